@@ -37,6 +37,7 @@ compression:
   enable_adaptive: true # codec and level follow the path and the data
   min_compression_ratio: 1.1
   enable_delta_encoding: true
+  delta_algorithm: auto # anchors: no archives are unpacked, and no chunk waits for another
   baseline_store_size: 4GiB # what was sent, kept for the differences of the next version
   baseline_interval: 5m # when that is full: versions that followed sooner go first
   max_delta_chain: 10 # then former versions become differences, at most so many after each other

@@ -51,6 +51,7 @@ impl Shape {
             codec: 0,
             codec_level: 0,
             deltas: false,
+            delta_portfolio: true,
             baseline_store_bytes: 0,
             ..defaults()
         }
@@ -80,6 +81,7 @@ pub fn defaults() -> Transport {
         codec_adaptive: true,
         codec_ratio_min_thousandths: 1_100,
         deltas: true,
+        delta_portfolio: true,
         baseline_store_bytes: 4 << 30,
         baseline_chain_max: 10,
         baseline_interval_s: 300,

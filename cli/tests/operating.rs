@@ -138,8 +138,12 @@ fn keys_are_explained_without_a_daemon() {
     let unknown = run(&["config", "explain", "transport.max_strems"]);
     assert_eq!(unknown.code, 78);
     assert!(unknown.stderr.contains("did you mean 'transport.max_streams'?"), "{}", unknown.stderr);
-    let idle = run(&["config", "explain", "compression.delta_algorithm"]);
-    assert!(idle.stderr.contains("it has no effect: there is one method"), "{}", idle.stderr);
+    let idle = run(&["config", "explain", "compression.enable_pruning"]);
+    assert!(
+        idle.stderr.contains("it has no effect: `compression.baseline_store_size` bounds"),
+        "{}",
+        idle.stderr
+    );
 }
 
 #[test]

@@ -113,6 +113,7 @@ impl Default for Plan {
             codec_adaptive: true,
             codec_ratio_min_thousandths: 1100,
             deltas: false,
+            delta_portfolio: true,
             baseline_store_bytes: 0,
             baseline_chain_max: 10,
             baseline_interval_s: 300,

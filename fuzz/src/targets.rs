@@ -11,8 +11,10 @@ use dwcp_abi::{disk, link, wire};
 use dwcp_consensus::{ProtocolKind, reencoded};
 use dwcp_crdt::{Answer, Entry, Hello, Message, NodeId, Offer, Section, Spans, Stamp, Told, Wanted};
 use dwcp_hde::{
-    Baseline, Copies, Cutter, Decoder, Dictionary, Encoder, Known, Limits, MemoryBaseline, PreparedDictionary,
+    ArchiveMap, Baseline, Copies, Cutter, Decoder, Dictionary, Encoder, Known, Limits, MemoryBaseline, Own,
+    PreparedDictionary, Repeats,
 };
+use miniz_oxide::deflate::compress_to_vec;
 
 /// One of them.
 pub(crate) struct Target {
@@ -31,6 +33,7 @@ pub(crate) const TARGETS: &[Target] = &[
     Target { name: "head", run: |bytes| chosen(HEADS, bytes), seeds: head_seeds },
     Target { name: "pack", run: pack, seeds: pack_seeds },
     Target { name: "block", run: block, seeds: block_seeds },
+    Target { name: "archive", run: archive, seeds: || vec![deflated(5)] },
     Target { name: "dictionary", run: dictionary, seeds: dictionary_seeds },
     Target { name: "signature", run: signature, seeds: signature_seeds },
     Target { name: "patch", run: patch, seeds: patch_seeds },
@@ -200,6 +203,10 @@ impl Known for Here<'_> {
     fn dictionary(&self, _id: ContentId) -> Option<&Dictionary> {
         Some(self.dictionary)
     }
+
+    fn before(&self) -> Option<&dyn Baseline> {
+        Some(&self.baseline)
+    }
 }
 
 /// Learned once: that takes longer than all else here.
@@ -237,7 +244,7 @@ fn block(bytes: &[u8]) {
         plain_crc: 0,
     };
     let block = [&header.to_bytes()[..], name, coded].concat();
-    let base = base();
+    let base = if codec == BlockCodec::Archive { ARCHIVE.clone() } else { base() };
     let here = Here { baseline: MemoryBaseline::new(&base), dictionary: &DICTIONARY };
     let mut plain = vec![0xcd; plain_length + MARGIN];
     let decoded = Decoder::new(limits()).decode_with(&block, plain_length as u32, &here, &mut plain);
@@ -246,7 +253,7 @@ fn block(bytes: &[u8]) {
 }
 
 /// What the first byte says.
-const CODECS: [(BlockCodec, Names); 8] = [
+const CODECS: [(BlockCodec, Names); 9] = [
     (BlockCodec::Delta, Names::Baseline),
     (BlockCodec::Lz4, Names::Nothing),
     (BlockCodec::Snappy, Names::Nothing),
@@ -255,6 +262,7 @@ const CODECS: [(BlockCodec, Names); 8] = [
     (BlockCodec::Same, Names::Baseline),
     (BlockCodec::Raw, Names::Nothing),
     (BlockCodec::Zstd, Names::Dictionary),
+    (BlockCodec::Archive, Names::Baseline),
 ];
 
 fn name_bytes(names: Names) -> usize {
@@ -293,6 +301,9 @@ fn block_seeds() -> Vec<Vec<u8>> {
                     .encoded
                     .length
             }
+            BlockCodec::Archive => {
+                unpacked(&mut encoder, &deflated(5), &mut out).expect("it is much the same")
+            }
             BlockCodec::Reference => {
                 let encoded =
                     encoder.encode_reference(&plain, &baseline, 3, &mut out).expect("there is room");
@@ -314,7 +325,45 @@ fn block_seeds() -> Vec<Vec<u8>> {
         let [low, high, ..] = header.plain_length.to_le_bytes();
         seeds.push([&[number as u8, low, high][..], coded].concat());
     }
+    let (mut repeats, mut out) = (Repeats::default(), vec![0; 2 * PLAIN_MAX]);
+    for (before, plain) in [(&base[..0], &base[..PLAIN_MAX]), (&base[..], &base[..PLAIN_MAX])] {
+        let mut own = Own { before: &MemoryBaseline::new(before), repeats: &mut repeats };
+        let encoded =
+            encoder.encode_repeats((plain, &mut own), baseline.id(), 3, &mut out).expect("there is room");
+        let coded = encoded.map(|encoded| &out[BLOCK_HEADER_BYTES + 16..encoded.length]);
+        assert_eq!(coded.is_none(), before.is_empty(), "the second one repeats the first");
+        seeds.extend(coded.map(|coded| [&[0][..], &(PLAIN_MAX as u16).to_le_bytes(), coded].concat()));
+    }
     seeds
+}
+
+static ARCHIVE: LazyLock<Vec<u8>> = LazyLock::new(|| deflated(0));
+
+/// Two streams of deflate, of which the last has a small object more.
+fn deflated(more: u32) -> Vec<u8> {
+    let stream = |numbers: &[u32]| {
+        compress_to_vec(&numbers.iter().flat_map(|number| sample(*number)).collect::<Vec<u8>>(), 6)
+    };
+    [stream(&[10, 11, 12, 13, 14, 15]), b"between".to_vec(), stream(&[20, 21, 22, 23, 24, 25, more])].concat()
+}
+
+/// The length of a block for `plain` against [`ARCHIVE`], if it gains.
+fn unpacked(encoder: &mut Encoder, plain: &[u8], out: &mut [u8]) -> Option<usize> {
+    let baseline = MemoryBaseline::new(&ARCHIVE);
+    let map = ArchiveMap::draw(&baseline).expect("it is in memory");
+    let encoded = encoder.encode_archive((plain, Some(&baseline)), (&baseline, &map), (1, usize::MAX), out);
+    Some(encoded.expect("there is room")?.length)
+}
+
+/// A file that may be an archive: a sender reads those of anybody. What is made of it comes back.
+fn archive(bytes: &[u8]) {
+    let (plain, mut block) = (&bytes[..bytes.len().min(PLAIN_MAX)], vec![0; 2 * PLAIN_MAX]);
+    drop(ArchiveMap::draw(&MemoryBaseline::new(plain)));
+    let Some(length) = unpacked(&mut Encoder::new(limits()), plain, &mut block) else { return };
+    let (here, mut again) =
+        (Here { baseline: MemoryBaseline::new(&ARCHIVE), dictionary: &DICTIONARY }, plain.to_vec());
+    let decoded = Decoder::new(limits()).decode_with(&block[..length], plain.len() as u32, &here, &mut again);
+    assert!(decoded.is_ok() && again == plain, "{decoded:?}");
 }
 
 /// A dictionary of another end, and a block that was made with it.
@@ -350,7 +399,8 @@ fn signature(bytes: &[u8]) {
     assert!(end <= file.len() as u64, "more is copied than there is");
     let known = (ContentId([0; 16]), &copied[..]);
     let plain = &file[..PLAIN_MAX];
-    let encoded = Encoder::new(limits()).encode_copies((0, plain), known, 1, &mut vec![0; 2 * PLAIN_MAX]);
+    let encoded =
+        Encoder::new(limits()).encode_copies((0, plain), None, known, 1, &mut vec![0; 2 * PLAIN_MAX]);
     assert!(encoded.is_ok());
 }
 

@@ -222,6 +222,7 @@ fn messages_of_the_set_up() {
         codec_adaptive: false,
         codec_ratio_min_thousandths: 1050,
         deltas: true,
+        delta_portfolio: true,
         baseline_store_bytes: 1 << 30,
         baseline_chain_max: 10,
         baseline_interval_s: 300,
@@ -306,7 +307,8 @@ fn headers_envelopes_and_lists() {
     let mut rng = Rng::new(5);
     let header =
         FrameHeader { kind: FrameKind::Chunk, flags: 1, length: 9, job: 8, sequence: 7, payload_crc: 6 };
-    let delta = DeltaHead { kind: DeltaKind::Exact, segments: 3, lengths: [3, 3, 3, 9, 9, 50, 70] };
+    let delta =
+        DeltaHead { has_pages: true, kind: DeltaKind::Exact, segments: 3, lengths: [3, 3, 3, 9, 9, 50, 70] };
     let list = b"\x03\0abc\0\0\x01\0z";
     for _ in 0..10 * rounds() {
         let bytes = mutate(&mut rng, &header.to_bytes());

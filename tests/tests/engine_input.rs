@@ -9,8 +9,8 @@ use dwcp_abi::wire::{
     JobShare, PACK_HEAD_BYTES, PackHead, TreeOptions,
 };
 use dwcp_engine::{
-    BufferId, Config, Engine, FileId, FinalCheck, FoundObject, Input, JobKey, LaneEnd, LaneId, OpenedObject,
-    Output, Owner, PackId, PeerId, Place, Tell,
+    BufferId, Config, Engine, FileId, FinalCheck, FoundObject, Input, JobKey, Lack, LaneEnd, LaneId,
+    OpenedObject, Output, Owner, PackId, PeerId, Place, Tell,
 };
 use dwcp_tests::sim::Rng;
 
@@ -293,8 +293,8 @@ impl Node {
         bytes[28..].copy_from_slice(&attempt);
         let head = ChunkHead::decode(&bytes).expect("the codec is known");
         if self.rng.chance(200) {
-            let changed = self.rng.chance(500);
-            return self.handle(worker, Input::Unmade { lane, header, head, buffer, changed });
+            let lack = self.rng.pick(&[Lack::Baseline, Lack::Changed, Lack::Parts]);
+            return self.handle(worker, Input::Unmade { lane, header, head, buffer, lack });
         }
         self.handle(worker, Input::Chunk { lane, header, head, buffer });
     }

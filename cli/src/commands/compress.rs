@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use dwcp_hde::{
-    Against, Auto, BlockCodec, Choice, Decoder, Encoded, Encoder, Index, Limits, MemoryBaseline,
-    SEGMENT_BYTES_MAX, Span, encoded_length_max,
+    Against, ArchiveMap, Auto, Baseline, BlockCodec, Choice, Decoder, Encoded, Encoder, Index, Limits,
+    MemoryBaseline, Own, Repeats, SEGMENT_BYTES_MAX, Span, encoded_length_max,
 };
 use serde::Serialize;
 
@@ -165,70 +165,104 @@ fn plain(sample: &Sample, choice: Choice) -> Result<Row, Failure> {
     Ok(Row::new(codec, sample.bytes(), bytes, encode_s, decode_s))
 }
 
-/// The first bytes of a file as differences to another: in chunks, as transfers send them, and as a whole.
-fn delta(arguments: &Analyze, baseline: &Path) -> Result<[Row; 2], Failure> {
+/// The first bytes of a file as differences to another: in chunks, as transfers send them; the same as over a slow path, where
+/// these are archives; and as a whole.
+fn delta(arguments: &Analyze, baseline: &Path) -> Result<Vec<Row>, Failure> {
     let target = head(&arguments.path)?;
     let bytes = head(baseline)?;
-    let known = Only(MemoryBaseline::new(&bytes));
+    let known = MemoryBaseline::new(&bytes);
     let index = Index::new(&bytes);
-    let Some(against) = Against::whole(&known.0, &index) else {
+    let Some(against) = Against::whole(&known, &index) else {
         return Err(Failure::general("a baseline in memory has no bytes"));
     };
     let mut encoder = Encoder::new(limits(dwcp_hde::BLOCK_PLAIN_MAX as usize)?);
-    let (mut hint, mut block) = (0, vec![0; encoded_length_max(BLOCK_BYTES)]);
-    let in_chunks = differences("delta", &target, &known, |blocks, spans| {
-        for chunk in target.chunks(BLOCK_BYTES) {
-            let coded = encoder.encode_delta(chunk, &against, hint, LEVEL, &mut block).map_err(failed)?;
-            let Encoded { length, codec } = coded.encoded;
-            hint = coded.hint_next;
-            blocks.extend_from_slice(&block[..length]);
-            spans.push(Span { plain_length: chunk.len(), length, codec });
-        }
-        Ok(())
-    })?;
+    let mut rows = vec![differences("delta", &target, known, |out| {
+        in_chunks(&mut encoder, &target, (&against, None), out)
+    })?];
+    if ArchiveMap::is_for(&known) {
+        rows.push(differences("delta, unpacked", &target, known, |out| {
+            let map = ArchiveMap::draw(&known).map_err(failed)?;
+            in_chunks(&mut encoder, &target, (&against, Some(&map)), out)
+        })?);
+    }
     let mut auto = Auto::new(LEVEL);
-    let as_a_whole = differences("delta, whole", &target, &known, |blocks, spans| {
+    rows.push(differences("delta, whole", &target, known, |(blocks, spans)| {
         let mut segments = target.chunks(SEGMENT_BYTES_MAX);
         segments.try_for_each(|part| auto.encode(&mut encoder, part, &against, blocks, spans)).map_err(failed)
-    })?;
-    Ok([in_chunks, as_a_whole])
+    })?);
+    Ok(rows)
+}
+
+/// Blocks, one behind the other, and what they are.
+type Blocks = (Vec<u8>, Vec<Span>);
+
+fn in_chunks(
+    encoder: &mut Encoder,
+    target: &[u8],
+    (against, map): (&Against<'_>, Option<&ArchiveMap>),
+    (blocks, spans): &mut Blocks,
+) -> Result<(), Failure> {
+    let (mut hint, mut repeats, mut block) =
+        (0, Repeats::default(), vec![0; encoded_length_max(BLOCK_BYTES)]);
+    for (offset, chunk) in (0..).step_by(BLOCK_BYTES).zip(target.chunks(BLOCK_BYTES)) {
+        let before = MemoryBaseline::named(against.baseline.id(), &target[..offset]);
+        let mut own = Own { before: &before, repeats: &mut repeats };
+        let coded = encoder
+            .encode_delta_in((chunk, Some(&mut own)), against, hint, LEVEL, &mut block)
+            .map_err(failed)?;
+        hint = coded.hint_next;
+        let below = (LEVEL, coded.encoded.length);
+        let unpack =
+            |map| encoder.encode_archive((chunk, Some(&before)), (against.baseline, map), below, &mut block);
+        let unpacked = map.map(unpack).transpose().map_err(failed)?.flatten();
+        let Encoded { length, codec } = unpacked.unwrap_or(coded.encoded);
+        blocks.extend_from_slice(&block[..length]);
+        spans.push(Span { plain_length: chunk.len(), length, codec });
+    }
+    Ok(())
 }
 
 /// Times a way to write differences, and their reader.
 fn differences(
     name: &str,
     target: &[u8],
-    known: &Only<'_>,
-    encode: impl FnOnce(&mut Vec<u8>, &mut Vec<Span>) -> Result<(), Failure>,
+    baseline: MemoryBaseline<'_>,
+    encode: impl FnOnce(&mut Blocks) -> Result<(), Failure>,
 ) -> Result<Row, Failure> {
-    let (mut blocks, mut spans) = (Vec::new(), Vec::new());
+    let mut coded = Blocks::default();
     let start = Instant::now();
-    encode(&mut blocks, &mut spans)?;
-    let encode_s = start.elapsed().as_secs_f64();
+    encode(&mut coded)?;
+    let (encode_s, (blocks, spans)) = (start.elapsed().as_secs_f64(), coded);
     let mut decoder = Decoder::new(limits(dwcp_hde::BLOCK_PLAIN_MAX as usize)?);
     let mut plain = vec![0; target.len()];
     let start = Instant::now();
     let (mut at, mut out) = (0, 0);
     for span in spans {
         let block = &blocks[at..at + span.length];
-        decoder.decode_with(block, span.plain_length as u32, known, &mut plain[out..]).map_err(failed)?;
+        let (before, rest) = plain.split_at_mut(out);
+        let known = Only(baseline, MemoryBaseline::named(baseline.id(), before));
+        decoder.decode_with(block, span.plain_length as u32, &known, rest).map_err(failed)?;
         (at, out) = (at + span.length, out + span.plain_length);
     }
     let decode_s = start.elapsed().as_secs_f64();
     Ok(Row::new(name.to_owned(), target.len() as u64, blocks.len() as u64, encode_s, decode_s))
 }
 
-/// The only baseline that is known.
-struct Only<'a>(MemoryBaseline<'a>);
+/// The only baseline that is known, and what lies before a block.
+struct Only<'a>(MemoryBaseline<'a>, MemoryBaseline<'a>);
 
 impl dwcp_hde::Known for Only<'_> {
-    fn baseline(&self, id: dwcp_hde::ContentId) -> Option<&dyn dwcp_hde::Baseline> {
-        let known: &dyn dwcp_hde::Baseline = &self.0;
+    fn baseline(&self, id: dwcp_hde::ContentId) -> Option<&dyn Baseline> {
+        let known: &dyn Baseline = &self.0;
         (known.id() == id).then_some(known)
     }
 
     fn dictionary(&self, _id: dwcp_hde::ContentId) -> Option<&dwcp_hde::Dictionary> {
         None
+    }
+
+    fn before(&self) -> Option<&dyn Baseline> {
+        Some(&self.1)
     }
 }
 

@@ -8,8 +8,8 @@ use dwcp_abi::link::{
     Setup, Transport, Tunnel, TunnelAllow,
 };
 use dwcp_config::{
-    Algorithm, Backend, Config, Congestion, Cores, ExportPeers, Fairness, Hugepages, LaneCongestion,
-    LogLevel, Mode, Workers,
+    Algorithm, Backend, Config, Congestion, Cores, DeltaAlgorithm, ExportPeers, Fairness, Hugepages,
+    LaneCongestion, LogLevel, Mode, Workers,
 };
 use dwcp_sys::link::{LinkError, send_message};
 
@@ -149,6 +149,7 @@ fn transport(config: &Config, pacing_bytes_per_s: u64) -> Transport {
         codec_adaptive: compression.enable_adaptive && compression.algorithm != Algorithm::ZstdMax,
         codec_ratio_min_thousandths: (compression.min_compression_ratio * 1000.0) as u16,
         deltas: compression.enabled && compression.enable_delta_encoding,
+        delta_portfolio: compression.delta_algorithm == DeltaAlgorithm::Auto,
         baseline_store_bytes: compression.baseline_store_size.0,
         baseline_chain_max: compression.max_delta_chain,
         baseline_interval_s: seconds(compression.baseline_interval),

@@ -212,6 +212,7 @@ fn setup() {
         codec_adaptive: true,
         codec_ratio_min_thousandths: 0x6162,
         deltas: true,
+        delta_portfolio: true,
         baseline_store_bytes: 0x7172_7374_7576_7778,
         baseline_chain_max: 0x8182,
         baseline_interval_s: 0x9192_9394,

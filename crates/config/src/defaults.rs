@@ -7,9 +7,9 @@ use crate::access::{CipherSuite, Mechanism, SubjectRole, TlsVersion};
 use crate::list::List;
 use crate::model::{
     Access, Algorithm, Api, Backend, CircuitBreaker, Class, Classes, Compression, Config, ConflictResolution,
-    Congestion, Consensus, ConsensusAlgorithm, Cores, Dataplane, Ebpf, Environment, Export, ExportPeers,
-    Fairness, Guard, GuardMode, Hugepages, LaneCongestion, Level, LogLevel, Mode, Monitoring, Recovery,
-    Security, State, StateBackend, Sync, Transport, Workers,
+    Congestion, Consensus, ConsensusAlgorithm, Cores, Dataplane, DeltaAlgorithm, Ebpf, Environment, Export,
+    ExportPeers, Fairness, Guard, GuardMode, Hugepages, LaneCongestion, Level, LogLevel, Mode, Monitoring,
+    Recovery, Security, State, StateBackend, Sync, Transport, Workers,
 };
 use crate::selector::Selectors;
 use crate::timetable::Timetable;
@@ -33,6 +33,7 @@ impl Default for Config {
                 enable_adaptive: true,
                 min_compression_ratio: 1.1,
                 enable_delta_encoding: true,
+                delta_algorithm: DeltaAlgorithm::Auto,
                 baseline_store_size: ByteSize(4 << 30),
                 baseline_interval: Duration::from_secs(300),
                 max_delta_chain: 10,

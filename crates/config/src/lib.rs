@@ -41,9 +41,9 @@ pub use loader::entry_of;
 pub use migrate::{LAST_GOOD_NAME, Migrated, migrate, text};
 pub use model::{
     Access, Algorithm, Api, Backend, CircuitBreaker, Class, Classes, Compression, Config, ConflictResolution,
-    Congestion, Consensus, ConsensusAlgorithm, Cores, Dataplane, Ebpf, Environment, Export, ExportPeers,
-    Fairness, Guard, GuardMode, Hugepages, Identity, LaneCongestion, Level, LogLevel, Mode, Monitoring, Peer,
-    Recovery, Security, State, StateBackend, Sync, Transport, Workers,
+    Congestion, Consensus, ConsensusAlgorithm, Cores, Dataplane, DeltaAlgorithm, Ebpf, Environment, Export,
+    ExportPeers, Fairness, Guard, GuardMode, Hugepages, Identity, LaneCongestion, Level, LogLevel, Mode,
+    Monitoring, Peer, Recovery, Security, State, StateBackend, Sync, Transport, Workers,
 };
 pub use nearest::nearest;
 pub use overrides::{Changes, OVERRIDES_NAME, Overrides};

@@ -96,6 +96,7 @@ pub struct Compression {
     pub enable_adaptive: bool,
     pub min_compression_ratio: f64,
     pub enable_delta_encoding: bool,
+    pub delta_algorithm: DeltaAlgorithm,
     pub baseline_store_size: ByteSize,
     pub baseline_interval: Duration,
     pub max_delta_chain: u16,
@@ -350,6 +351,8 @@ choices! {
     pub enum Congestion { Bbr = "bbr", Cubic = "cubic", Reno = "reno", Host = "host", }
     /// Codec.
     pub enum Algorithm { None = "none", Lz4 = "lz4", Snappy = "snappy", Zstd = "zstd", ZstdMax = "zstd-max", }
+    /// How differences are found.
+    pub enum DeltaAlgorithm { Auto = "auto", Anchors = "anchors", }
     /// Least severe line that is logged.
     pub enum LogLevel { Trace = "trace", Debug = "debug", Info = "info", Warn = "warn", Error = "error", }
     /// What peers may do below an export.

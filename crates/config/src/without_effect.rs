@@ -21,10 +21,6 @@ pub(crate) const TABLE: &[(&str, &str)] = &[
     ("resources", "the limits of the systemd units decide"),
     ("transport.enable_ecn", "the host decides (`net.ipv4.tcp_ecn`)"),
     ("compression.adaptive_threshold", "`compression.enable_adaptive` compares what each codec would gain"),
-    (
-        "compression.delta_algorithm",
-        "there is one method, chunk by chunk; where it saves nothing, a chunk is compressed by itself",
-    ),
     ("compression.enable_baseline_sync", "versions are kept where files are sent and received"),
     ("compression.baseline_sync_interval", "versions are kept where files are sent and received"),
     ("compression.enable_pruning", "`compression.baseline_store_size` bounds what is kept"),

@@ -19,9 +19,9 @@ mod tunnel;
 pub use digest::{SubtreeDigests, ZERO_CHUNK, is_piece};
 pub use engine::{BURST_BYTES_PER_S, Config, Engine, LONG_RTT_NS};
 pub use io::{
-    Asked, BufferId, Digest, FileId, Files, FinalCheck, FoundObject, Hash, Input, JobKey, LaneEnd, LaneId,
-    Leftovers, Offered, Offers, OpenedObject, Output, Owner, PackId, PeerId, Place, Source, TaskId, Tell,
-    Time,
+    Asked, BufferId, Digest, FileId, Files, FinalCheck, FoundObject, Hash, Input, JobKey, Lack, LaneEnd,
+    LaneId, Leftovers, Offered, Offers, OpenedObject, Output, Owner, PackId, PeerId, Place, Source, TaskId,
+    Tell, Time,
 };
 pub use path::{Congestion, Demand, Guidance, PathControl, PathMode, PathSample, PathWish, Reason};
 pub use range::RangeSet;

@@ -132,7 +132,11 @@ const LOOKS_PER_S: u64 = 50_000;
 
 fn pays(codec: BlockCodec, estimate: Estimate) -> bool {
     match codec {
-        BlockCodec::Raw | BlockCodec::Same | BlockCodec::Delta | BlockCodec::Reference => false,
+        BlockCodec::Raw
+        | BlockCodec::Same
+        | BlockCodec::Delta
+        | BlockCodec::Reference
+        | BlockCodec::Archive => false,
         BlockCodec::Lz4 | BlockCodec::Snappy => estimate.has_matches(),
         BlockCodec::Zstd => estimate.is_compressible(),
     }
@@ -163,7 +167,8 @@ impl ObjectMemory {
                 | BlockCodec::Zstd
                 | BlockCodec::Same
                 | BlockCodec::Delta
-                | BlockCodec::Reference,
+                | BlockCodec::Reference
+                | BlockCodec::Archive,
             ) => *self = Self::default(),
         }
     }

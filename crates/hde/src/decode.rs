@@ -5,16 +5,19 @@ use dwcp_abi::wire::{
 };
 use zstd_safe::DCtx;
 
+use crate::archive::block::Archives;
 use crate::codec::{lz4, reference, snappy, zstd};
 use crate::delta::apply::Applier;
 use crate::{Baseline, BaselineError, Dictionary, Limits};
 
 /// Decodes blocks, one after another. Its memory does not depend on what is decoded, but for what buffers
-/// take once there are delta blocks: up to four times the longest block and 1 MiB.
+/// take once there are delta blocks: up to four times the longest block and 3 MiB. Archives take
+/// some more.
 pub struct Decoder {
     limits: Limits,
     zstd: DCtx<'static>,
     delta: Applier,
+    archives: Archives,
 }
 
 /// What the decoder's side has, by name.
@@ -24,6 +27,11 @@ pub trait Known {
 
     /// A dictionary.
     fn dictionary(&self, id: ContentId) -> Option<&Dictionary>;
+
+    /// What lies before the block in its own object, whether it has arrived or not.
+    fn before(&self) -> Option<&dyn Baseline> {
+        None
+    }
 }
 
 /// Neither baselines nor dictionaries.
@@ -73,6 +81,9 @@ pub enum DecodeError {
     /// It was coded with a dictionary that is not here.
     #[error("block needs a dictionary that is not here: {0:?}")]
     DictionaryMissing(ContentId),
+    /// It repeats parts of its own object that are not there yet.
+    #[error("block needs parts of its object that have not arrived")]
+    Early,
     /// The baseline is here, but its storage fails.
     #[error(transparent)]
     Baseline(#[from] BaselineError),
@@ -93,7 +104,7 @@ impl Decoder {
     /// Where the allocator has no memory for zstd's context.
     #[must_use]
     pub fn new(limits: Limits) -> Self {
-        Self { limits, zstd: DCtx::create(), delta: Applier::default() }
+        Self { limits, zstd: DCtx::create(), delta: Applier::default(), archives: Archives::default() }
     }
 
     /// Decodes the whole of `block`, which names nothing, to the front of `out` and says how many bytes that is: always
@@ -139,7 +150,7 @@ impl Decoder {
             Names::Baseline => {
                 let (id, coded) = named(rest)?;
                 let baseline = known.baseline(id).ok_or(DecodeError::BaselineMissing(id))?;
-                self.decode_against(header.codec, baseline, coded, plain)?;
+                self.decode_against(header.codec, (baseline, known.before()), coded, plain)?;
             }
         }
         if checksum(plain) != header.plain_crc {
@@ -154,7 +165,9 @@ impl Decoder {
             BlockCodec::Lz4 => lz4::decode(coded, plain)?,
             BlockCodec::Snappy => snappy::decode(coded, plain)?,
             BlockCodec::Zstd => zstd::decode(&mut self.zstd, coded, plain)?,
-            BlockCodec::Same | BlockCodec::Delta | BlockCodec::Reference => return Err(UNNAMED),
+            BlockCodec::Same | BlockCodec::Delta | BlockCodec::Reference | BlockCodec::Archive => {
+                return Err(UNNAMED);
+            }
         }
         Ok(())
     }
@@ -162,7 +175,7 @@ impl Decoder {
     fn decode_against(
         &mut self,
         codec: BlockCodec,
-        baseline: &dyn Baseline,
+        (baseline, before): (&dyn Baseline, Option<&dyn Baseline>),
         coded: &[u8],
         plain: &mut [u8],
     ) -> Result<(), DecodeError> {
@@ -175,7 +188,10 @@ impl Decoder {
                 }
                 Ok(baseline.read(offset, plain)?)
             }
-            BlockCodec::Delta => self.delta.apply(&mut self.zstd, coded, baseline, plain),
+            BlockCodec::Delta => self.delta.apply(&mut self.zstd, coded, (baseline, before), plain),
+            BlockCodec::Archive => {
+                self.archives.decode((&mut self.delta, &mut self.zstd), coded, baseline, plain)
+            }
             BlockCodec::Reference => {
                 let bytes = baseline.bytes().ok_or(DecodeError::BaselineMissing(baseline.id()))?;
                 reference::decode(bytes, coded, plain)
@@ -187,7 +203,7 @@ impl Decoder {
     /// Bytes of memory held.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
-        size_of::<Self>() + self.zstd.sizeof() + self.delta.memory_bytes()
+        size_of::<Self>() + self.zstd.sizeof() + self.delta.memory_bytes() + self.archives.memory_bytes()
     }
 
     /// Checks all that the header alone can show. The bytes after it are as many as it says.
@@ -204,7 +220,8 @@ impl Decoder {
             | BlockCodec::Snappy
             | BlockCodec::Zstd
             | BlockCodec::Same
-            | BlockCodec::Delta => self.limits.plain_length_max() as u64,
+            | BlockCodec::Delta
+            | BlockCodec::Archive => self.limits.plain_length_max() as u64,
         };
         let max = u64::from(expected).min(limit);
         let value = u64::from(header.plain_length);

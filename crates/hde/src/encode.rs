@@ -5,10 +5,11 @@ use dwcp_abi::wire::{
 };
 use zstd_safe::CCtx;
 
+use crate::archive::block::Archives;
 use crate::codec::{lz4, reference, snappy, zstd};
 use crate::delta::encode::{Coded, DeltaEncoder};
-use crate::delta::{Against, Segment};
-use crate::{Baseline, Choice, Copied, Limits, MemoryBaseline, PreparedDictionary};
+use crate::delta::{Against, Own, Segment};
+use crate::{ArchiveMap, Baseline, Choice, Copied, Limits, MemoryBaseline, PreparedDictionary};
 
 /// Encodes blocks, one after another. Holds every codec's tables: about 1.2 times the longest block, and what zstd
 /// takes for the levels that were used.
@@ -19,6 +20,7 @@ pub struct Encoder {
     snappy: snap::raw::Encoder,
     zstd: CCtx<'static>,
     delta: DeltaEncoder,
+    archives: Archives,
 }
 
 /// What an encoder made.
@@ -84,6 +86,7 @@ impl Encoder {
             snappy: snap::raw::Encoder::new(),
             zstd: CCtx::create(),
             delta: DeltaEncoder::default(),
+            archives: Archives::default(),
         }
     }
 
@@ -130,10 +133,26 @@ impl Encoder {
         level: u8,
         out: &mut [u8],
     ) -> Result<EncodedDelta, EncodeError> {
+        self.encode_delta_in((plain, None), against, hint, level, out)
+    }
+
+    /// The same for a block that may repeat what came before it in its `own` object. The decoder's side has to have that
+    /// first ([`crate::Known::before`]).
+    ///
+    /// # Errors
+    /// As [`Self::encode`].
+    pub fn encode_delta_in(
+        &mut self,
+        (plain, own): (&[u8], Option<&mut Own<'_>>),
+        against: &Against<'_>,
+        hint: u64,
+        level: u8,
+        out: &mut [u8],
+    ) -> Result<EncodedDelta, EncodeError> {
         self.check(plain, out, self.limits.plain_length_max())?;
         let level = level.clamp(1, dwcp_abi::wire::ZSTD_LEVEL_MAX);
         let coded = self.room(plain, out);
-        match self.delta.encode(&mut self.zstd, plain, against, hint, level, coded) {
+        match self.delta.encode(&mut self.zstd, (plain, own), against, hint, level, coded) {
             Some(coded) => {
                 let length = finish(plain, coded, level, against.baseline.id(), out);
                 let encoded = Encoded { length, codec: coded.codec };
@@ -145,6 +164,55 @@ impl Encoder {
                 Ok(EncodedDelta { encoded, hint_next: hint.saturating_add(plain.len() as u64), literals })
             }
         }
+    }
+
+    /// Writes a block that stands for `plain`, of which the baseline has nothing, with what it repeats of its `own` object.
+    /// None where that is little.
+    ///
+    /// # Errors
+    /// As [`Self::encode`].
+    pub fn encode_repeats(
+        &mut self,
+        (plain, own): (&[u8], &mut Own<'_>),
+        baseline: ContentId,
+        level: u8,
+        out: &mut [u8],
+    ) -> Result<Option<Encoded>, EncodeError> {
+        self.check(plain, out, self.limits.plain_length_max())?;
+        let level = level.clamp(1, dwcp_abi::wire::ZSTD_LEVEL_MAX);
+        let room = self.room(plain, out);
+        let coded = self.delta.encode_copies(&mut self.zstd, (plain, Some(own)), [].into_iter(), level, room);
+        Ok(coded
+            .map(|coded| Encoded { length: finish(plain, coded, level, baseline, out), codec: coded.codec }))
+    }
+
+    /// Writes a block that stands for `plain`, a part of an archive in gzip or zip, as the differences of what is in it to
+    /// what is in the baseline. What lies `before` it in its object says how its first bytes are coded; the decoder does not
+    /// need that. None, and `out` stays as it is, where that block would not be shorter than `below` bytes.
+    ///
+    /// # Errors
+    /// As [`Self::encode`].
+    pub fn encode_archive(
+        &mut self,
+        (plain, before): (&[u8], Option<&dyn Baseline>),
+        against: (&dyn Baseline, &ArchiveMap),
+        (level, below): (u8, usize),
+        out: &mut [u8],
+    ) -> Result<Option<Encoded>, EncodeError> {
+        self.check(plain, out, self.limits.plain_length_max())?;
+        let level = level.clamp(1, dwcp_abi::wire::ZSTD_LEVEL_MAX);
+        let room = self.room(plain, out);
+        let length_max = room.len().min(below.saturating_sub(DELTA_AT + 1));
+        let coded = self.archives.encode(
+            (&mut self.delta, &mut self.zstd),
+            (plain, before),
+            against,
+            (level, length_max),
+        );
+        let Some(bytes) = coded else { return Ok(None) };
+        room[..bytes.len()].copy_from_slice(bytes);
+        let coded = Coded { codec: BlockCodec::Archive, length: bytes.len(), hint_next: 0, literals: 0 };
+        Ok(Some(Encoded { length: finish(plain, coded, level, against.0.id(), out), codec: coded.codec }))
     }
 
     /// Writes a block that stands for `plain`, which the caller has found at `offset` of a baseline as it is.
@@ -177,6 +245,7 @@ impl Encoder {
     pub fn encode_copies(
         &mut self,
         (offset, plain): (u64, &[u8]),
+        own: Option<&mut Own<'_>>,
         (baseline, copied): (ContentId, &[Copied]),
         level: u8,
         out: &mut [u8],
@@ -194,7 +263,7 @@ impl Encoder {
             }
         });
         let coded = self.room(plain, out);
-        let Some(coded) = self.delta.encode_copies(&mut self.zstd, plain, within, level, coded) else {
+        let Some(coded) = self.delta.encode_copies(&mut self.zstd, (plain, own), within, level, coded) else {
             return self.encode(plain, Choice::zstd(level), out);
         };
         Ok(Encoded { length: finish(plain, coded, level, baseline, out), codec: coded.codec })
@@ -283,7 +352,11 @@ impl Encoder {
     /// Bytes of memory held.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
-        size_of::<Self>() + self.scratch.len() + self.zstd.sizeof() + self.delta.memory_bytes()
+        size_of::<Self>()
+            + self.scratch.len()
+            + self.zstd.sizeof()
+            + self.delta.memory_bytes()
+            + self.archives.memory_bytes()
     }
 
     /// Where the coded bytes of a block go that names something; as long as they may be.
@@ -304,7 +377,11 @@ impl Encoder {
         let room = self.limits.coded_length_max(plain.len());
         let coded = body.get_mut(..room).filter(|room| !room.is_empty())?;
         match choice.codec() {
-            BlockCodec::Raw | BlockCodec::Same | BlockCodec::Delta | BlockCodec::Reference => None,
+            BlockCodec::Raw
+            | BlockCodec::Same
+            | BlockCodec::Delta
+            | BlockCodec::Reference
+            | BlockCodec::Archive => None,
             BlockCodec::Lz4 => self.lz4.encode(plain, &mut self.scratch, coded),
             BlockCodec::Snappy => snappy::encode(&mut self.snappy, plain, &mut self.scratch, coded),
             BlockCodec::Zstd => zstd::encode(&mut self.zstd, plain, choice.level(), coded),

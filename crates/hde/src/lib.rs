@@ -4,6 +4,7 @@
 //! independent of every other block: its header (`dwcp_abi::wire::BlockHeader`) says how it is coded, how long it is on
 //! both sides, and what the plain bytes' checksum must be. Nothing here opens, sends, waits, or reads a clock; memory
 //! is taken when a codec is made or first used, not per block.
+mod archive;
 mod baseline;
 mod choice;
 mod chooser;
@@ -20,6 +21,7 @@ mod probe;
 mod signature;
 mod versions;
 
+pub use archive::ArchiveMap;
 pub use baseline::{Baseline, BaselineError, MemoryBaseline, content_id, id_of_digest};
 pub use choice::{Choice, ChoiceError};
 pub use chooser::{
@@ -29,8 +31,8 @@ pub use compound::{PARTS_MAX, compound, parts_of};
 pub use cost::{CostModel, Outcome};
 pub use decode::{DecodeError, Decoder, Known, Nothing};
 pub use delta::{
-    Against, Auto, CoarseIndex, DELTA_BLOCK_BYTES, Index, Method, SEGMENT_BYTES_MAX, Span, WINDOW_BYTES,
-    Window, features,
+    Against, Auto, CoarseIndex, DELTA_BLOCK_BYTES, Index, Method, Own, Repeats, SEGMENT_BYTES_MAX, Span,
+    WINDOW_BYTES, Window, features,
 };
 pub use dictionary::{
     DICTIONARY_BYTES_MAX, Dictionary, DictionaryError, PreparedDictionary, SAMPLE_BYTES_MAX, train,

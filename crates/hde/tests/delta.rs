@@ -322,7 +322,7 @@ fn short_segments_are_read_together_and_too_many_far_from_each_other_are_refused
         let plain: Vec<u8> = copied.iter().flat_map(bytes).collect();
         let (far, mut block) = (Far { reads: Cell::new(0) }, vec![0; encoded_length_max(plain.len())]);
         let known = (far.id(), &copied[..]);
-        let encoded = Encoder::new(limits()).encode_copies((0, &plain), known, 3, &mut block).unwrap();
+        let encoded = Encoder::new(limits()).encode_copies((0, &plain), None, known, 3, &mut block).unwrap();
         assert_eq!(encoded.codec, BlockCodec::Delta);
         let (block, mut out) = (&block[..encoded.length], vec![0; plain.len()]);
         let known = One { id: far.id(), baseline: &far };

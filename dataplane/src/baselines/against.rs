@@ -7,9 +7,10 @@ use std::sync::{Arc, OnceLock, Weak};
 use dwcp_engine::ZERO_CHUNK;
 use dwcp_hde::{
     Baseline, BaselineError, Choice, CoarseIndex, ContentId, EncodedDelta, Encoder, Index, MemoryBaseline,
-    Window,
+    Own, Window,
 };
 
+use super::archive::Unpacked;
 use super::notes::name;
 use super::{FileBaseline, Shared, shelf};
 
@@ -17,6 +18,7 @@ use super::{FileBaseline, Shared, shelf};
 pub struct Against {
     kind: Kind,
     given_up: AtomicBool,
+    pub(super) unpacked: Unpacked,
 }
 
 enum Kind {
@@ -180,20 +182,32 @@ impl Against {
                 Kind::Large { baseline, coarse, index }
             }
         };
-        Self { kind, given_up: AtomicBool::new(false) }
+        Self { kind, given_up: AtomicBool::new(false), unpacked: Unpacked::default() }
     }
 
     /// What only the receiver has, as far as the file is like it.
     #[must_use]
-    pub const fn there(shared: Shared) -> Self {
-        Self { kind: Kind::There(shared), given_up: AtomicBool::new(false) }
+    pub fn there(shared: Shared) -> Self {
+        Self { kind: Kind::There(shared), given_up: AtomicBool::new(false), unpacked: Unpacked::default() }
     }
 
     /// The version that is here; none where only the receiver has it.
     #[must_use]
     pub fn content(&self) -> Option<ContentId> {
+        self.baseline().map(Baseline::id)
+    }
+
+    /// What its blocks name.
+    pub(super) fn names(&self) -> ContentId {
         match &self.kind {
-            Kind::Whole { baseline, .. } | Kind::Large { baseline, .. } => Some(baseline.id()),
+            Kind::Whole { baseline, .. } | Kind::Large { baseline, .. } => baseline.id(),
+            Kind::There(shared) => shared.content,
+        }
+    }
+
+    pub(super) const fn baseline(&self) -> Option<&FileBaseline> {
+        match &self.kind {
+            Kind::Whole { baseline, .. } | Kind::Large { baseline, .. } => Some(baseline),
             Kind::There(_) => None,
         }
     }
@@ -214,7 +228,20 @@ impl Against {
         &self,
         encoder: &mut Encoder,
         ground: &mut Ground,
+        chunk: (u64, &[u8]),
+        level: u8,
+        out: &mut [u8],
+    ) -> Option<EncodedDelta> {
+        self.encode_in(encoder, ground, chunk, None, level, out)
+    }
+
+    /// The same for a chunk that may repeat others of its `own` file.
+    pub(super) fn encode_in(
+        &self,
+        encoder: &mut Encoder,
+        ground: &mut Ground,
         (offset, plain): (u64, &[u8]),
+        mut own: Option<&mut Own<'_>>,
         level: u8,
         out: &mut [u8],
     ) -> Option<EncodedDelta> {
@@ -224,14 +251,14 @@ impl Against {
             return Some(EncodedDelta { encoded, hint_next: 0, literals: 0 });
         }
         if let Kind::There(Shared { content, copied }) = &self.kind {
-            let encoded = encoder.encode_copies((offset, plain), (*content, copied), level, out).ok()?;
+            let encoded = encoder.encode_copies((offset, plain), own, (*content, copied), level, out).ok()?;
             return Some(EncodedDelta { encoded, hint_next: 0, literals: 0 });
         }
         if ground.common == Common::Nothing && !self.has_any_of(&ground.window, plain) {
             return None;
         }
         let hint = offset.saturating_add_signed(ground.shift);
-        let mut encoded = self.encode_at(encoder, ground, (hint, plain), level, out);
+        let mut encoded = self.encode_at(encoder, ground, (hint, plain, own.as_deref_mut()), level, out);
         let common = |encoded: &Option<EncodedDelta>| {
             Common::of(plain.len(), encoded.as_ref().map_or(plain.len(), |encoded| encoded.literals))
         };
@@ -241,7 +268,7 @@ impl Against {
             && self.is_elsewhere(&ground.window, (hint, plain))
         {
             // It does not follow the last one.
-            encoded = self.encode_at(encoder, ground, (hint, plain), level, out);
+            encoded = self.encode_at(encoder, ground, (hint, plain, own), level, out);
             ground.common = common(&encoded);
         }
         let encoded = encoded?;
@@ -291,7 +318,7 @@ impl Against {
         &self,
         encoder: &mut Encoder,
         ground: &mut Ground,
-        (hint, plain): (u64, &[u8]),
+        (hint, plain, own): (u64, &[u8], Option<&mut Own<'_>>),
         level: u8,
         out: &mut [u8],
     ) -> Option<EncodedDelta> {
@@ -302,15 +329,20 @@ impl Against {
                     let (bytes, index) = book.content()?;
                     let whole = MemoryBaseline::named(baseline.id(), bytes);
                     let against = dwcp_hde::Against::whole(&whole, index)?;
-                    return encoder.encode_delta(plain, &against, hint, level, out).ok();
+                    return encoder.encode_delta_in((plain, own), &against, hint, level, out).ok();
                 }
                 let draw = || CoarseIndex::new(baseline).inspect_err(|error| self.lost(baseline, error)).ok();
                 let part = (baseline, coarse.get_or_init(draw).as_ref()?, index);
-                self.encode_by_parts(encoder, ground, part, (hint, plain), level, out)
+                self.encode_by_parts(encoder, ground, part, (hint, plain, own), level, out)
             }
-            Kind::Large { baseline, coarse, index } => {
-                self.encode_by_parts(encoder, ground, (baseline, coarse, index), (hint, plain), level, out)
-            }
+            Kind::Large { baseline, coarse, index } => self.encode_by_parts(
+                encoder,
+                ground,
+                (baseline, coarse, index),
+                (hint, plain, own),
+                level,
+                out,
+            ),
             Kind::There(_) => None,
         }
     }
@@ -320,7 +352,7 @@ impl Against {
         encoder: &mut Encoder,
         ground: &mut Ground,
         (baseline, coarse, index): (&FileBaseline, &CoarseIndex, &Weak<Index>),
-        (hint, plain): (u64, &[u8]),
+        (hint, plain, own): (u64, &[u8], Option<&mut Own<'_>>),
         level: u8,
         out: &mut [u8],
     ) -> Option<EncodedDelta> {
@@ -336,7 +368,7 @@ impl Against {
         let found: Result<_, BaselineError> =
             ground.window.against(baseline, index.as_deref(), (place, plain.len() as u64));
         let against = found.inspect_err(|error| self.lost(baseline, error)).ok()?;
-        encoder.encode_delta(plain, &against, hint, level, out).ok()
+        encoder.encode_delta_in((plain, own), &against, hint, level, out).ok()
     }
 
     /// Whether a worker needs memory of its own to search it.
@@ -349,7 +381,7 @@ impl Against {
         }
     }
 
-    fn lost(&self, baseline: &FileBaseline, error: &BaselineError) {
+    pub(super) fn lost(&self, baseline: &FileBaseline, error: &BaselineError) {
         let content = name(baseline.id());
         tracing::warn!(%content, %error, "a kept version cannot be searched: no more differences to it are sent");
         self.give_up();

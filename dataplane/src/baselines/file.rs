@@ -6,6 +6,7 @@ use std::os::unix::fs::FileExt;
 
 use dwcp_abi::wire::{ContentId, Held};
 use dwcp_hde::{Baseline, BaselineError, Dictionary, Known, compound, id_of_digest};
+use nix::sys::uio::pread;
 
 use crate::tree::Fingerprint;
 
@@ -170,8 +171,32 @@ impl Baseline for FileBaseline {
     }
 }
 
-/// The one baseline that blocks may name.
-pub struct Only<'a>(pub Option<&'a FileBaseline>);
+/// What lies before a chunk in its own file, which has no name yet.
+pub struct Front<'a> {
+    /// The file.
+    pub file: &'a OwnedFd,
+    /// Where the chunk begins.
+    pub length: u64,
+}
+
+impl Baseline for Front<'_> {
+    fn id(&self) -> ContentId {
+        Held::NOTHING.content
+    }
+
+    fn length(&self) -> u64 {
+        self.length
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BaselineError> {
+        let failed = BaselineError { offset, length: out.len() };
+        let read = i64::try_from(offset).ok().and_then(|offset| pread(self.file, out, offset).ok());
+        if read == Some(out.len()) { Ok(()) } else { Err(failed) }
+    }
+}
+
+/// The one baseline that a block may name, and what lies before it.
+pub struct Only<'a>(pub Option<&'a FileBaseline>, pub Option<Front<'a>>);
 
 impl Known for Only<'_> {
     fn baseline(&self, id: ContentId) -> Option<&dyn Baseline> {
@@ -180,6 +205,10 @@ impl Known for Only<'_> {
 
     fn dictionary(&self, _id: ContentId) -> Option<&Dictionary> {
         None
+    }
+
+    fn before(&self) -> Option<&dyn Baseline> {
+        self.1.as_ref().map(|front| front as &dyn Baseline)
     }
 }
 

@@ -3,7 +3,9 @@
 //! sender has what it sent before ([`kept`]), and knows which of that a new file is like ([`sent`]). Where both have
 //! the same content, [`against`] makes it ready for the search; where only the receiver has it, its signature says
 //! which parts of the new file are there ([`signing`]). What was received is of use the other way, too ([`received`]).
+//! [`search`] is what a worker does with all that for each chunk.
 mod against;
+mod archive;
 mod asked;
 mod contents;
 #[cfg(test)]
@@ -16,6 +18,7 @@ mod notes;
 mod packed;
 mod received;
 mod sample;
+mod search;
 mod sent;
 mod shelf;
 mod signing;
@@ -30,10 +33,11 @@ use std::path::Path;
 pub use against::{Against, Ground, Map, WHOLE_BYTES_MAX};
 pub use asked::{Answer, Wish};
 pub use contents::{Contents, Formers, Naming};
-pub use file::{FileBaseline, Only};
+pub use file::{FileBaseline, Front, Only};
 pub use kept::{Kept, KeptFigures};
 pub use received::Received;
 pub use sample::{Worth, weigh};
+pub use search::{Search, Ways};
 pub use sent::{Before, Features, LIKE_MAX, SentTo};
 pub use signing::{Heard, Hearing, Question, Shared, Signed, Signing};
 pub use stock::{Candidate, Coming, Likeness, Stock};

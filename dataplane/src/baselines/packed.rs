@@ -56,7 +56,7 @@ pub(super) fn unpack(
         let block = block.get_mut(..length).ok_or(io::ErrorKind::InvalidData)?;
         differences.read_exact(block)?;
         let expected = plain.len() as u32;
-        decoder.decode_with(block, expected, &Only(Some(parent)), plain).map_err(io::Error::other)?;
+        decoder.decode_with(block, expected, &Only(Some(parent), None), plain).map_err(io::Error::other)?;
         out.write_all(plain)?;
         Ok(true)
     })?;

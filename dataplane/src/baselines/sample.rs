@@ -52,7 +52,11 @@ pub fn weigh(file: &OwnedFd, length: u64, against: &Against) -> Worth {
             return Worth::Some;
         }
     }
-    worth(coded as u64, SAMPLED_BYTES)
+    match worth(coded as u64, SAMPLED_BYTES) {
+        // Its chunks show it, where the path is slow enough to unpack them.
+        Worth::Nothing if against.is_archive() => Worth::Some,
+        worth => worth,
+    }
 }
 
 /// Whether that is so after the samples of so many bytes, whatever becomes of the others.

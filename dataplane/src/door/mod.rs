@@ -34,8 +34,8 @@ use std::{fmt, io};
 use crossbeam_channel::{Sender, TrySendError, bounded};
 use dwcp_abi::bpf::TUNNEL_DSCP;
 use dwcp_abi::wire::hello::{
-    FEATURE_AHEAD, FEATURE_DICTIONARIES, FEATURE_LASTING, FEATURE_OFFERS, FEATURE_PAST, FEATURE_PATCHES,
-    FEATURE_SEEK, FEATURE_TUNNEL, VERSIONS, VersionRange,
+    FEATURE_AHEAD, FEATURE_ARCHIVES, FEATURE_DICTIONARIES, FEATURE_LASTING, FEATURE_OFFERS, FEATURE_PAST,
+    FEATURE_PATCHES, FEATURE_REPEATS, FEATURE_SEEK, FEATURE_TUNNEL, VERSIONS, VersionRange,
 };
 use dwcp_sys::rdma::QueuePair;
 use nix::sys::eventfd::{EfdFlags, EventFd};
@@ -311,7 +311,9 @@ impl DoorConfig {
                 | FEATURE_DICTIONARIES
                 | FEATURE_AHEAD
                 | FEATURE_PATCHES
-                | FEATURE_LASTING,
+                | FEATURE_LASTING
+                | FEATURE_REPEATS
+                | FEATURE_ARCHIVES,
             chunk_length_max,
             limits,
             rdma: Arc::default(),

@@ -56,7 +56,11 @@ impl Memory {
         match codec {
             BlockCodec::Reference => Some(MemoryBaseline::new(self.received.of(key))),
             BlockCodec::Same | BlockCodec::Delta => self.files.as_ref()?.answering.baseline(),
-            BlockCodec::Raw | BlockCodec::Lz4 | BlockCodec::Snappy | BlockCodec::Zstd => None,
+            BlockCodec::Raw
+            | BlockCodec::Lz4
+            | BlockCodec::Snappy
+            | BlockCodec::Zstd
+            | BlockCodec::Archive => None,
         }
     }
 

@@ -6,11 +6,14 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::link::Transport;
 use dwcp_abi::shm::Algorithm;
+use dwcp_abi::wire::hello::{FEATURE_ARCHIVES, FEATURE_REPEATS};
 use dwcp_abi::wire::{BlockCodec, CHUNK_BYTES};
 use dwcp_hde::{
     Choice, Chooser, Conditions, Configured, Decoder, Encoded, Encoder, Known, Limits, ObjectMemory, Outcome,
     PreparedDictionary,
 };
+
+use crate::baselines::Ways;
 
 /// A worker's codecs.
 pub(super) struct Coding {
@@ -21,6 +24,7 @@ pub(super) struct Coding {
     memories: HashMap<(u64, u64), ObjectMemory>,
     configured: Option<Choice>,
     adaptive: bool,
+    has_portfolio: bool,
     /// After so long a better dictionary is looked for; none = they are not used.
     dictionary_interval: Option<Duration>,
     workers: u16,
@@ -50,6 +54,8 @@ pub(super) struct Link {
     pub(super) is_long: bool,
     /// Most that it was seen to carry lately, all lanes and workers together.
     pub(super) bytes_per_s: Option<u64>,
+    /// What it cannot go beyond: where a queue has grown, or what is configured.
+    pub(super) limit_bytes_per_s: Option<u64>,
     /// One worker codes and sends all of a job.
     pub(super) at_home: bool,
 }
@@ -60,10 +66,17 @@ impl Link {
         let found = DELTA_BYTES_PER_S.saturating_mul(u64::from(workers.max(1)));
         self.bytes_per_s.map_or(self.is_long, |carried| carried < found)
     }
+
+    /// The same for unpacking archives. Only a limit tells: a path that is given little for that would look slow.
+    fn unpacking_pays(self) -> bool {
+        self.limit_bytes_per_s.is_some_and(|limit| limit < UNPACKED_BYTES_PER_S)
+    }
 }
 
 /// In how many bytes a second one core finds differences: measured over version pairs, at Zstandard's third level.
 const DELTA_BYTES_PER_S: u64 = 250_000_000;
+/// The same between archives, with the map of the former one.
+const UNPACKED_BYTES_PER_S: u64 = 30_000_000;
 /// Objects whose compressibility is remembered.
 const MEMORIES_MAX: usize = 256;
 /// One in so many coded chunks is timed, for the cost model.
@@ -88,6 +101,7 @@ impl Coding {
             memories: HashMap::new(),
             configured,
             adaptive: transport.codec_adaptive,
+            has_portfolio: transport.delta_portfolio,
             dictionary_interval: has_dictionaries.then_some(dictionary_interval),
             workers: workers.max(1),
             coded: 0,
@@ -104,14 +118,16 @@ impl Coding {
         share.map_or(link.is_long, |share| share < hopeless_from(choice))
     }
 
-    /// The encoder, and Zstandard's level for what a baseline does not have.
-    pub(super) fn for_differences(&mut self, link: Link) -> (&mut Encoder, u8) {
+    /// The encoder, and what it may do for a chunk on a lane that was greeted with these features.
+    pub(super) fn for_differences(&mut self, link: Link, features: u64) -> (&mut Encoder, Ways) {
         let level = match self.configured {
             Some(choice) if !self.adaptive && choice.codec() == BlockCodec::Zstd => choice.level(),
             _ if link.bytes_per_s.is_some_and(|rate| rate < SLOW_BYTES_PER_S) => 9,
             _ => 3,
         };
-        (&mut self.encoder, level)
+        let may = |feature| self.has_portfolio && features & feature != 0;
+        let (repeats, archives) = (may(FEATURE_REPEATS), may(FEATURE_ARCHIVES) && link.unpacking_pays());
+        (&mut self.encoder, Ways { level, repeats, archives })
     }
 
     /// Codes a chunk of an object into `out`; none where it is better sent as it is.
@@ -199,7 +215,11 @@ const fn hopeless_from(choice: Choice) -> u64 {
     match choice.codec() {
         BlockCodec::Lz4 | BlockCodec::Snappy | BlockCodec::Zstd => 370_000_000,
         // The first codes nothing; the others need a baseline and are not configured.
-        BlockCodec::Raw | BlockCodec::Same | BlockCodec::Delta | BlockCodec::Reference => 0,
+        BlockCodec::Raw
+        | BlockCodec::Same
+        | BlockCodec::Delta
+        | BlockCodec::Reference
+        | BlockCodec::Archive => 0,
     }
 }
 
@@ -208,10 +228,11 @@ mod tests {
     use super::*;
     use crate::plan::Plan;
 
-    const FAST: Link = Link { is_long: false, bytes_per_s: Some(2_000_000_000), at_home: false };
-    const SLOW: Link = Link { is_long: true, bytes_per_s: Some(10_000_000), at_home: false };
-    const UNKNOWN_SHORT: Link = Link { is_long: false, bytes_per_s: None, at_home: false };
-    const UNKNOWN_LONG: Link = Link { is_long: true, bytes_per_s: None, at_home: false };
+    const FAST: Link = Link { bytes_per_s: Some(2_000_000_000), ..UNKNOWN_SHORT };
+    const SLOW: Link = Link { bytes_per_s: Some(10_000_000), ..UNKNOWN_LONG };
+    const UNKNOWN_SHORT: Link =
+        Link { is_long: false, bytes_per_s: None, limit_bytes_per_s: None, at_home: false };
+    const UNKNOWN_LONG: Link = Link { is_long: true, ..UNKNOWN_SHORT };
 
     fn coding(codec: u8, codec_adaptive: bool) -> Coding {
         let plan = Plan::default();
@@ -234,6 +255,22 @@ mod tests {
         assert!([FAST, SLOW].into_iter().all(|link| !coding(0, true).is_on(link)));
     }
 
+    #[test]
+    fn archives_are_unpacked_below_a_limit_and_for_peers_that_can() {
+        let limited = |rate| Link { limit_bytes_per_s: Some(rate), ..SLOW };
+        let ways = |coding: &mut Coding, link, features| {
+            let (_, Ways { repeats, archives, .. }) = coding.for_differences(link, features);
+            (repeats, archives)
+        };
+        let (auto, all) = (&mut coding(3, true), FEATURE_REPEATS | FEATURE_ARCHIVES);
+        assert_eq!(ways(auto, limited(10_000_000), all), (true, true));
+        assert_eq!(ways(auto, limited(100_000_000), all), (true, false));
+        assert_eq!(ways(auto, SLOW, all), (true, false), "it may have been given little");
+        assert_eq!(ways(auto, limited(10_000_000), 0), (false, false), "a peer of a former version");
+        let anchors = &mut Coding::new(&Transport { delta_portfolio: false, ..Plan::default().transport }, 1);
+        assert_eq!(ways(anchors, limited(10_000_000), all), (false, false));
+    }
+
     /// What many cores could code in time would hold up a job that has one.
     #[test]
     fn a_job_that_stays_at_home_has_one_core() {
@@ -254,7 +291,7 @@ mod tests {
         };
         let text: Vec<u8> = crate::node::noise(120_000, 7).chunks(2).flat_map(word).collect();
         let plain = &text[..CHUNK_BYTES as usize / 2];
-        let fast = Link { is_long: true, bytes_per_s: Some(500_000_000), at_home: false };
+        let fast = Link { bytes_per_s: Some(500_000_000), ..SLOW };
         let slow = length(&mut coding, SLOW, plain).expect("text gets smaller");
         let fast = length(&mut coding, fast, plain).unwrap_or(plain.len());
         assert!(slow < fast, "{slow} {fast}");

@@ -1,17 +1,18 @@
 //! Chunks as differences to what the other end has: the sender's search for them, and the receiver's baseline.
 use std::collections::HashMap;
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BlockHeader, CHUNK_BYTES, ChunkHead, Names, PackHead};
-use dwcp_engine::{BufferId as Large, FileId, LaneId};
+use dwcp_engine::{BufferId as Large, FileId, Lack, LaneId};
 use dwcp_hde::{DecodeError, Encoded, Known, WINDOW_BYTES};
 use dwcp_sys::proactor::Span;
 
 use super::coding::Link;
 use super::{Worker, layout};
-use crate::baselines::{Against, FileBaseline, Ground, Only};
+use crate::baselines::{Against, FileBaseline, Front, Only, Search};
 
 /// What this worker knows of files that have a baseline. The table of all files is asked seldom.
 pub(super) struct Differences {
@@ -25,7 +26,7 @@ pub(super) struct Differences {
 
 struct Sent {
     against: Option<Arc<Against>>,
-    ground: Ground,
+    search: Search,
     /// When the table was asked.
     asked: Instant,
     used: Instant,
@@ -33,6 +34,9 @@ struct Sent {
 
 struct Received {
     former: Option<Arc<FileBaseline>>,
+    own: Option<Arc<OwnedFd>>,
+    /// A chunk has gone back for parts that it repeats. Others would wait for it, perhaps on the lane that brings it again.
+    is_impatient: bool,
     /// A chunk could not be made of it, and the log says so.
     reported: bool,
     used: Instant,
@@ -47,6 +51,9 @@ const ASK_AGAIN: Duration = Duration::from_millis(20);
 /// Memory of all workers together for parts of large baselines.
 const WINDOWS_BYTES_MAX: u64 = 48 << 20;
 
+/// Files of which a worker remembers at once what their chunks may repeat.
+const REPEATING_MAX: usize = 4;
+
 impl Differences {
     pub(super) fn new(workers: u16) -> Self {
         let share = WINDOWS_BYTES_MAX / u64::from(workers.max(1));
@@ -60,23 +67,24 @@ impl Differences {
     fn make_room(&mut self, file: FileId) {
         let room = self.window_bytes as usize / 8 * 9;
         loop {
-            let held: usize = self.sent.values().map(|sent| sent.ground.memory_bytes()).sum();
-            let own = self.sent.get(&file).map_or(0, |sent| sent.ground.memory_bytes());
+            let held: usize = self.sent.values().map(|sent| sent.search.ground.memory_bytes()).sum();
+            let own = self.sent.get(&file).map_or(0, |sent| sent.search.ground.memory_bytes());
             if held - own + room <= self.windows_bytes_max {
                 return;
             }
             let others = self.sent.iter_mut().filter(|(other, _)| **other != file).map(|(_, sent)| sent);
-            let oldest = others.filter(|sent| sent.ground.memory_bytes() > 0).min_by_key(|sent| sent.used);
+            let oldest =
+                others.filter(|sent| sent.search.ground.memory_bytes() > 0).min_by_key(|sent| sent.used);
             let Some(oldest) = oldest else { return };
-            oldest.ground.rest(self.window_bytes);
+            oldest.search.ground.rest(self.window_bytes);
         }
     }
 }
 
 /// Why a coded chunk has no plain bytes.
 pub(super) enum Unmade {
-    /// What it was made from is not here, or has `changed`: then only the chunk as it is helps.
-    Baseline { changed: bool },
+    /// What it was made from is not here.
+    Lacks(Lack),
     /// It is no block.
     Nonsense(String),
 }
@@ -86,8 +94,9 @@ impl Worker {
     pub(super) fn has_baseline(&mut self, file: FileId) -> bool {
         let (now, node, window_bytes) = (self.now, &self.node, self.differences.window_bytes);
         let look_up = || {
-            let (against, ground) = (node.files.against(file), Ground::new(window_bytes));
-            Sent { against, ground, asked: now, used: now }
+            let against = node.files.against(file);
+            let source = against.as_ref().and_then(|_| node.files.own(file));
+            Sent { against, search: Search::new(window_bytes, source), asked: now, used: now }
         };
         let sent = self.differences.sent.entry(file).or_insert_with(look_up);
         sent.used = now;
@@ -103,7 +112,7 @@ impl Worker {
     /// with it.
     pub(super) fn code_difference(
         &mut self,
-        link: Link,
+        (lane, link): (LaneId, Link),
         file: FileId,
         head: &ChunkHead,
         data: Span,
@@ -114,10 +123,12 @@ impl Worker {
         if against.needs_window() {
             self.differences.make_room(file);
         }
-        let Sent { ground, .. } = self.differences.sent.get_mut(&file)?;
+        let repeating = self.differences.sent.values().filter(|sent| sent.search.has_repeats()).count();
+        let Sent { search, .. } = self.differences.sent.get_mut(&file)?;
         let plain = (head.offset, self.proactor.bytes(data));
-        let (encoder, level) = self.coding.for_differences(link);
-        Some(against.encode(encoder, ground, plain, level, &mut self.scratch[start..])?.encoded)
+        let (encoder, mut ways) = self.coding.for_differences(link, self.lanes.get(lane)?.features);
+        ways.repeats &= search.has_repeats() || repeating < REPEATING_MAX;
+        search.encode((&against, encoder), plain, ways, &mut self.scratch[start..])
     }
 
     /// Puts the plain bytes of a coded chunk where those of a plain one would be.
@@ -133,17 +144,24 @@ impl Worker {
             return Err(Unmade::Nonsense(text));
         }
         let (now, node) = (self.now, &self.node);
-        let former = file.and_then(|file| {
+        let (former, own) = file.map_or((None, None), |file| {
             let received = self.differences.received.entry(file).or_insert_with(|| Received {
                 former: node.files.former(file),
+                own: node.files.own(file),
+                is_impatient: false,
                 reported: false,
                 used: now,
             });
             received.used = now;
-            received.former.clone()
+            (received.former.clone(), received.own.clone())
         });
-        let made = self.decode_in_place(buffer, coded, head.length as u32, &Only(former.as_deref()));
+        let before = own.as_deref().map(|file| Front { file, length: head.offset });
+        let made = self.decode_in_place(buffer, coded, head.length as u32, &Only(former.as_deref(), before));
         made.map_err(|error| {
+            if error == DecodeError::Early {
+                self.proactor.bytes_mut(layout::data(buffer, coded)).copy_from_slice(&self.scratch[..coded as usize]);
+                return Unmade::Lacks(Lack::Parts);
+            }
             let path = file.map_or_else(|| "nothing open".to_owned(), |file| self.node.files.path(file));
             if !names_baseline(&self.scratch[..coded as usize]) {
                 return Unmade::Nonsense(format!("{path}: the chunk at {}: {error}", head.offset));
@@ -154,8 +172,18 @@ impl Worker {
                 tracing::info!(%path, offset, %error, "a chunk cannot be made of what is here: it is to come plain");
             }
             self.figures.add(Counter::DeltaChunksUnmade, 1);
-            Unmade::Baseline { changed: !matches!(error, DecodeError::BaselineMissing(_)) }
+            Unmade::Lacks(if matches!(error, DecodeError::BaselineMissing(_)) { Lack::Baseline } else { Lack::Changed })
         })
+    }
+
+    /// Whether a chunk that came at `since` waits for the parts of its file that it repeats. Its lane is noted then.
+    pub(super) fn may_wait(&mut self, lane: LaneId, file: Option<FileId>, since: Instant) -> bool {
+        let Some(received) = file.and_then(|file| self.differences.received.get_mut(&file)) else {
+            return false;
+        };
+        received.is_impatient = received.is_impatient || !self.waiting.admit(lane, since, self.now);
+        self.figures.add(Counter::DeltaChunksUnmade, u64::from(received.is_impatient));
+        !received.is_impatient
     }
 
     /// Puts the plain entries of a coded pack where those of a plain one would be.

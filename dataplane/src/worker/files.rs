@@ -91,6 +91,11 @@ impl FileTable {
         files.1.get(&whole(id).0.0)?.former.clone()
     }
 
+    /// The file itself, which its chunks may repeat; none for a part of a stream.
+    pub fn own(&self, id: FileId) -> Option<Arc<OwnedFd>> {
+        self.get(id).filter(|_| whole(id).0 == id).map(|open| open.file)
+    }
+
     /// What to call the file in a message.
     pub fn path(&self, id: FileId) -> String {
         let files = self.files.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,7 +1,7 @@
 //! The driver's side of a lane: its socket, its two small buffers, its keys, and how far it is in both directions.
 use std::time::Instant;
 
-use dwcp_abi::wire::FrameHeader;
+use dwcp_abi::wire::{ChunkHead, FrameHeader};
 use dwcp_engine::{BufferId as Large, Congestion, LaneId, PeerId};
 use dwcp_sys::proactor::{BufferId, Handle};
 
@@ -84,6 +84,8 @@ pub(super) struct Lane {
     pub(super) seen: Seen,
     /// Its bytes go over a queue pair.
     pub(super) rdma: bool,
+    /// What both ends have greeted with.
+    pub(super) features: u64,
     /// Who has dictionaries at the other end; none = nobody takes any.
     pub(super) holder: Option<Holder>,
     /// Where the plan had the peer when it was dialled; none = the peer dialled.
@@ -130,6 +132,8 @@ pub(super) enum Reception {
     Starving { header: FrameHeader },
     /// A task's payload.
     Task { header: FrameHeader, buffer: Large, have: u32 },
+    /// Nothing yet: a chunk waits in its buffer for what it repeats.
+    Early { header: FrameHeader, head: ChunkHead, buffer: Large, since: Instant },
 }
 
 /// What is on its way to the kernel.
@@ -154,8 +158,8 @@ impl Lane {
         match self.reception {
             Reception::Header { have } => have > 0,
             Reception::Small { .. } | Reception::Task { .. } => true,
-            // We owe it a buffer.
-            Reception::Starving { .. } => false,
+            // It waits for us.
+            Reception::Starving { .. } | Reception::Early { .. } => false,
         }
     }
 }

@@ -98,6 +98,7 @@ impl Worker {
             congestion: Congestion::Bbr,
             seen: Seen::default(),
             rdma,
+            features: ready.features,
             holder: takes_dictionaries.then(|| Holder::new(ready.fingerprint, life)),
             dialled,
             life: ready.life,

@@ -21,6 +21,7 @@ mod timing;
 mod token;
 mod transmit;
 mod turn;
+mod waiting;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -37,6 +38,7 @@ use dwcp_sys::topology::pin_current_thread;
 pub use files::{FileTable, part_of};
 use files::{FileTask, Handles};
 use lane::{Lane, Lanes};
+pub use pace::UNSENT_BYTES;
 use report::Report;
 use token::Token;
 
@@ -127,6 +129,7 @@ pub(crate) struct Worker {
     checksums: checksums::Checksums,
     coding: coding::Coding,
     differences: differences::Differences,
+    waiting: waiting::Waiting,
     /// What is known of the paths to peers.
     links: HashMap<PeerId, coding::Link>,
     /// Bytes to and from each peer since that counted as a sign of life.
@@ -261,6 +264,7 @@ impl Worker {
             checksums: checksums::Checksums::new(large.len()),
             coding: coding::Coding::new(&Plan::default().transport, config.workers),
             differences: differences::Differences::new(config.workers),
+            waiting: waiting::Waiting::new(receive.len(), now),
             links: HashMap::new(),
             moved: HashMap::new(),
             figures: WorkerFigures::default(),

@@ -8,7 +8,7 @@ use dwcp_abi::wire::{
     CHUNK_HEAD_BYTES, ChunkHead, Code, Codec, FRAME_HEADER_BYTES, FrameHeader, FrameKind, PACK_HEAD_BYTES,
     PackHead, checksum, joined_checksum,
 };
-use dwcp_engine::{BufferId as Large, Input, LaneId};
+use dwcp_engine::{BufferId as Large, Input, Lack, LaneId};
 use dwcp_sys::proactor::{BufferId, Errno, Span};
 use std::time::Instant;
 
@@ -194,7 +194,7 @@ impl Worker {
             }
             Reception::Small { header, .. } => self.small_complete(id, header),
             Reception::Task { header, buffer, .. } => self.task_complete(id, header, buffer),
-            Reception::Starving { .. } => {}
+            Reception::Starving { .. } | Reception::Early { .. } => {}
         }
     }
 
@@ -248,7 +248,6 @@ impl Worker {
     fn task_complete(&mut self, id: LaneId, header: FrameHeader, buffer: Large) {
         let Some(lane) = self.lanes.get_mut(id) else { return };
         lane.reception = Reception::Header { have: 0 };
-        let peer_crc = lane.peer_crc;
         self.timing.received(id);
         let start = layout::payload_start(header.kind);
         let payload =
@@ -280,13 +279,32 @@ impl Worker {
         };
         self.figures.add(Counter::ChunksReceived, 1);
         self.timing.over(buffer, Over::Check);
+        self.chunk_complete(id, (header, head), buffer, self.now);
+    }
+
+    /// Gives the engine a chunk that has been in its buffer `since` then, unless it has to wait for others.
+    pub(super) fn chunk_complete(
+        &mut self,
+        id: LaneId,
+        (header, head): (FrameHeader, ChunkHead),
+        buffer: Large,
+        since: Instant,
+    ) {
+        let Some(lane) = self.lanes.get_mut(id) else { return };
+        lane.reception = Reception::Header { have: 0 };
+        let peer_crc = lane.peer_crc;
         if head.codec == Codec::Block {
             let file = self.engine.target_file(id, &header, head.object);
             match self.decode_chunk(file, &head, buffer, header.length - CHUNK_HEAD_BYTES as u32) {
                 Ok(()) => {}
                 Err(Unmade::Nonsense(why)) => return self.refuse_task(id, &why),
-                Err(Unmade::Baseline { changed }) => {
-                    return self.engine_input(Input::Unmade { lane: id, header, head, buffer, changed });
+                Err(Unmade::Lacks(Lack::Parts)) if self.may_wait(id, file, since) => {
+                    let Some(lane) = self.lanes.get_mut(id) else { return };
+                    lane.reception = Reception::Early { header, head, buffer, since };
+                    return;
+                }
+                Err(Unmade::Lacks(lack)) => {
+                    return self.engine_input(Input::Unmade { lane: id, header, head, buffer, lack });
                 }
             }
         }
@@ -317,7 +335,12 @@ impl Worker {
         let Reception::Starving { header } = lane.reception else { return };
         self.timing.received_into(id, buffer);
         lane.reception = Reception::Task { header, buffer, have: 0 };
-        // Until now this end owed it a buffer.
+        self.go_on_receiving(id);
+    }
+
+    /// A lane has waited for this end, and not the other way round.
+    pub(super) fn go_on_receiving(&mut self, id: LaneId) {
+        let Some(lane) = self.lanes.get_mut(id) else { return };
         lane.last_received = self.now;
         if lane.keys.is_some() {
             self.open_records(id);
@@ -338,7 +361,7 @@ fn place(lane: &Lane) -> Option<Place> {
         Reception::Small { header, have } => {
             Some(Place { buffer: lane.inbound, start: HEADER + have, length: header.length - have })
         }
-        Reception::Starving { .. } => None,
+        Reception::Starving { .. } | Reception::Early { .. } => None,
         Reception::Task { header, buffer, have } => Some(Place {
             buffer: layout::large(buffer),
             start: layout::payload_start(header.kind) + have,
@@ -352,7 +375,7 @@ fn advance(lane: &mut Lane, count: u32) {
         Reception::Header { have } | Reception::Small { have, .. } | Reception::Task { have, .. } => {
             *have += count
         }
-        Reception::Starving { .. } => {}
+        Reception::Starving { .. } | Reception::Early { .. } => {}
     }
 }
 

@@ -135,8 +135,11 @@ impl Worker {
     ) -> Option<usize> {
         let (link, since) = (self.link_of(lane), Instant::now());
         let has_baseline = self.has_baseline(file);
-        let difference =
-            if has_baseline { self.code_difference(link, file, head, data, HEAD_BYTES) } else { None };
+        let difference = if has_baseline {
+            self.code_difference((lane, link), file, head, data, HEAD_BYTES)
+        } else {
+            None
+        };
         let coded = match difference {
             Some(encoded) => Coded::of(encoded),
             // What has nothing in common with the baseline is compressed like any other chunk.

@@ -32,6 +32,7 @@ impl Worker {
         self.take_commands();
         if self.take_messages() {
             self.take_completions();
+            self.retry_waiting();
         }
         if self.now >= self.next_chores {
             self.chores();
@@ -54,7 +55,13 @@ impl Worker {
         let quiet = !self.takes_orders() || self.report.may_sleep();
         let idle = !more && self.inbox.is_empty() && self.completions.is_empty() && quiet;
         let wait = if idle {
-            Wait::Until(self.next_chores.min(self.next_pace).saturating_duration_since(Instant::now()))
+            let next = self.next_chores.min(self.next_pace);
+            Wait::Until(
+                self.waiting
+                    .next()
+                    .map_or(next, |retry| retry.min(next))
+                    .saturating_duration_since(Instant::now()),
+            )
         } else {
             Wait::Now
         };

@@ -22,6 +22,7 @@ mod offers;
 mod options;
 mod orders;
 mod patches;
+mod portfolio;
 mod rates;
 mod rdma;
 mod renamed;

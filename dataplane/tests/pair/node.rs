@@ -117,6 +117,7 @@ pub(crate) fn transport(shape: Shape) -> Transport {
         codec_adaptive: true,
         codec_ratio_min_thousandths: 1100,
         deltas: false,
+        delta_portfolio: true,
         baseline_store_bytes: 1 << 30,
         baseline_chain_max: 10,
         baseline_interval_s: 300,

@@ -5,7 +5,7 @@ use dwcp_abi::wire::{
     CHUNK_HEAD_BYTES, ChunkHead, Codec, FLAG_OWNER, FRAME_HEADER_BYTES, FrameHeader, FrameKind, ObjectEnd,
     PACK_HEAD_BYTES, PackHead, checksum,
 };
-use dwcp_engine::{BufferId, Input, JobKey, LaneId, Output, Owner, PeerId};
+use dwcp_engine::{BufferId, Input, JobKey, Lack, LaneId, Output, Owner, PeerId};
 
 use super::node::{Against, File};
 use super::op::Completion;
@@ -259,8 +259,8 @@ impl World {
             self.check_not_held(node, worker, lane, &header, &head);
             if head.codec == Codec::Block && self.rng.chance(UNMADE_PER_MILLE) {
                 self.unmade += 1;
-                let changed = self.rng.chance(500);
-                Input::Unmade { lane, header, head, buffer, changed }
+                let lack = self.rng.pick(&[Lack::Baseline, Lack::Changed, Lack::Parts]);
+                Input::Unmade { lane, header, head, buffer, lack }
             } else {
                 Input::Chunk { lane, header, head, buffer }
             }
@@ -317,6 +317,8 @@ impl World {
         }
         assert!(open.sending.is_none(), "a send starts while another is under way on its lane");
         let mut used = None;
+        // A block has all its plain bytes here, and counts for fewer.
+        let mut saved = 0;
         let bytes = match output {
             Output::SendChunk { job, flags, sequence, buffer, file, head, .. } => {
                 let mut head = *head;
@@ -325,7 +327,10 @@ impl World {
                 let against = self.nodes[node].files.get(file);
                 let differs = matches!(against, Some(File::Source { against: Against::Baseline, .. }));
                 if differs && head.codec == Codec::Raw && self.rng.chance(DIFFERENCES_PER_MILLE) {
-                    head.codec = Codec::Block;
+                    (head.codec, saved) = (
+                        Codec::Block,
+                        head.length.div_ceil(2) + (FRAME_HEADER_BYTES + CHUNK_HEAD_BYTES) as u64,
+                    );
                 }
                 let state = &mut self.nodes[node].workers[worker];
                 let data = match head.codec {
@@ -362,7 +367,7 @@ impl World {
             open.begun = begun;
         }
         let Some(open) = self.nodes[node].workers[worker].lane_mut(lane) else { return };
-        open.sending = Some((bytes.len() as u64, used));
+        open.sending = Some((bytes.len() as u64 - saved, used));
         self.transmit(connection, side, bytes);
     }
 

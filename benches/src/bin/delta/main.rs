@@ -4,7 +4,8 @@
 //! whole set: `zstd -19 --patch-from`, and xdelta3 where it is installed, once each.
 //!
 //! Most columns are of the codec at its best, in long blocks; `sent` is the ratio of the bytes that a worker sends, in
-//! chunks with their heads, to those of `zstd -3 --patch-from`.
+//! chunks with their heads, to those of `zstd -3 --patch-from`. Archives are unpacked for that, as on paths of less than
+//! 240 Mbit/s, unless `DWCP_BENCH_ARCHIVES=0`; `DWCP_BENCH_SENT=1` adds its speeds.
 //!
 //! Targets: 0.84 of the bytes of `zstd -3 --patch-from` over the set, none above 1.02, executables at most 0.65;
 //! encoding at least as fast with a cached index and 0.7 without one; decoding above 1.3 GB/s; at least 80 % saved
@@ -150,6 +151,16 @@ fn print(row: &Measured) {
         rate(row.patch_3.decode_s),
         row.method
     );
+    if setting("DWCP_BENCH_SENT", 0) > 0 {
+        let Row { bytes, encode_s, index_s, decode_s } = row.sent;
+        println!(
+            "    as sent: {bytes} bytes; encoding {:.2} of patch's speed, {:.2} cold, {:.0} MB/s; decoding {:.0} MB/s",
+            row.patch_3.encode_s / encode_s,
+            row.patch_3.encode_s / (encode_s + index_s),
+            rate(encode_s),
+            rate(decode_s)
+        );
+    }
     for (name, slow) in [("zstd -19 --patch-from", row.patch_19), ("xdelta3 -9", row.xdelta)] {
         let Some(slow) = slow else { continue };
         println!(

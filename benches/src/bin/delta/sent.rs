@@ -2,19 +2,22 @@
 //! and compressed or plain where those do not pay; made again from the file that the receiver has.
 use std::fs::File;
 use std::io::Write as _;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
 use dwcp_abi::wire::{CHUNK_BYTES, CHUNK_HEAD_BYTES, FRAME_HEADER_BYTES};
-use dwcp_dataplane::baselines::{Against, FileBaseline, Ground, Map, Only};
+use dwcp_dataplane::baselines::{Against, FileBaseline, Front, Map, Only, Search, Ways};
 use dwcp_hde::{
-    BlockCodec, Choice, Chooser, Conditions, Configured, Decoder, Encoded, Encoder, Known, Limits,
-    ObjectMemory, WINDOW_BYTES, content_id, encoded_length_max,
+    BlockCodec, Choice, Chooser, Conditions, Configured, Decoder, Encoded, Encoder, Limits, ObjectMemory,
+    WINDOW_BYTES, content_id, encoded_length_max,
 };
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
 use crate::Row;
 use dwcp_benches::data::Pair;
 use dwcp_benches::measure::thread_cpu_s;
+use dwcp_benches::setting;
 
 const CHUNK: usize = CHUNK_BYTES as usize;
 /// `compression.min_compression_ratio` out of the box.
@@ -26,8 +29,8 @@ struct Sender {
     chooser: Chooser,
     memory: ObjectMemory,
     conditions: Conditions,
-    level: u8,
-    baseline: Option<(Against, Ground)>,
+    ways: Ways,
+    baseline: Option<(Arc<Against>, Search)>,
     scratch: Vec<u8>,
 }
 
@@ -45,17 +48,20 @@ struct Chunk {
 /// What a target takes where the other end has its baseline.
 pub(crate) fn measure(pair: &Pair, level: u8) -> Result<Row> {
     let [here, there] = files(&pair.baseline)?;
+    let target = Arc::new(OwnedFd::from(file(&pair.target)?));
     let start = thread_cpu_s()?;
     // Kept while it is searched, as those of kept versions are.
     let map = Map::draw(&here)?.context("the baseline is not what its name says")?;
     let index_s = thread_cpu_s()? - start;
-    let mut sender = Sender::new(level, Some(Against::new(here, map.clone())))?;
+    // More than five workers have smaller windows.
+    let search = Search::new(WINDOW_BYTES, Some(Arc::clone(&target)));
+    let mut sender = Sender::new(level, Some((Arc::new(Against::new(here, map.clone())), search)))?;
     let start = thread_cpu_s()?;
     let sent = sender.send(&pair.target);
     let encode_s = thread_cpu_s()? - start;
     let mut plain = vec![1; pair.target.len()];
     let start = thread_cpu_s()?;
-    sent.receive(&Only(Some(&there)), &mut plain)?;
+    sent.receive((&there, &target), &mut plain)?;
     let decode_s = thread_cpu_s()? - start;
     ensure!(plain == pair.target, "{} came back wrong in chunks", pair.name);
     Ok(Row { bytes: sent.bytes(), encode_s, index_s, decode_s })
@@ -68,23 +74,26 @@ pub(crate) fn alone(plain: &[u8], level: u8) -> Result<usize> {
 
 /// A baseline as a file, for either end.
 fn files(bytes: &[u8]) -> Result<[FileBaseline; 2]> {
-    let mut file = File::from(memfd_create(c"dwcp-bench-baseline", MFdFlags::MFD_CLOEXEC)?);
-    file.write_all(bytes)?;
-    let (id, length) = (content_id(bytes), bytes.len() as u64);
+    let (file, id, length) = (file(bytes)?, content_id(bytes), bytes.len() as u64);
     Ok([file.try_clone()?, file].map(|file| FileBaseline::new(file.into(), id, length)))
 }
 
+fn file(bytes: &[u8]) -> Result<File> {
+    let mut file = File::from(memfd_create(c"dwcp-bench-delta", MFdFlags::MFD_CLOEXEC)?);
+    file.write_all(bytes)?;
+    Ok(file)
+}
+
 impl Sender {
-    fn new(level: u8, against: Option<Against>) -> Result<Self> {
+    fn new(level: u8, baseline: Option<(Arc<Against>, Search)>) -> Result<Self> {
         let configured = Configured::Fixed(Choice::new(BlockCodec::Zstd, level)?);
         Ok(Self {
             encoder: Encoder::new(Limits::new(CHUNK_BYTES, RATIO_MIN_THOUSANDTHS)?),
             chooser: Chooser::new(),
             memory: ObjectMemory::default(),
             conditions: Conditions { link_bytes_per_s: None, cores_thousandths: 1000, configured },
-            level,
-            // More than five workers have smaller windows.
-            baseline: against.map(|against| (against, Ground::new(WINDOW_BYTES))),
+            ways: Ways { level, repeats: true, archives: setting("DWCP_BENCH_ARCHIVES", 1) > 0 },
+            baseline,
             scratch: vec![1; encoded_length_max(CHUNK)],
         })
     }
@@ -102,13 +111,10 @@ impl Sender {
 
     /// Codes a chunk into the scratch; none where it is sent as it is.
     fn code(&mut self, offset: u64, plain: &[u8]) -> Option<usize> {
-        let difference = self.baseline.as_mut().and_then(|(against, ground)| {
-            against.encode(&mut self.encoder, ground, (offset, plain), self.level, &mut self.scratch)
+        let difference = self.baseline.as_mut().and_then(|(against, search)| {
+            search.encode((against, &mut self.encoder), (offset, plain), self.ways, &mut self.scratch)
         });
-        let encoded = match difference {
-            Some(difference) => difference.encoded,
-            None => self.compress(plain)?,
-        };
+        let encoded = difference.or_else(|| self.compress(plain))?;
         (encoded.codec != BlockCodec::Raw).then_some(encoded.length)
     }
 
@@ -129,14 +135,18 @@ impl Sent {
         self.data.len() + self.chunks.len() * (FRAME_HEADER_BYTES + CHUNK_HEAD_BYTES)
     }
 
-    fn receive(&self, known: &dyn Known, plain: &mut [u8]) -> Result<()> {
+    /// What chunks repeat is read from the `target`, as if they had been written there.
+    fn receive(&self, (baseline, target): (&FileBaseline, &OwnedFd), plain: &mut [u8]) -> Result<()> {
         let mut decoder = Decoder::new(Limits::new(CHUNK_BYTES, RATIO_MIN_THOUSANDTHS)?);
         let mut data = &self.data[..];
-        for (chunk, plain) in self.chunks.iter().zip(plain.chunks_mut(CHUNK)) {
+        for ((chunk, plain), length) in
+            self.chunks.iter().zip(plain.chunks_mut(CHUNK)).zip((0..).step_by(CHUNK))
+        {
             let (bytes, rest) = data.split_at(chunk.length);
             data = rest;
             if chunk.is_block {
-                decoder.decode_with(bytes, plain.len() as u32, known, plain)?;
+                let known = Only(Some(baseline), Some(Front { file: target, length }));
+                decoder.decode_with(bytes, plain.len() as u32, &known, plain)?;
             } else {
                 plain.copy_from_slice(bytes);
             }

@@ -26,7 +26,7 @@ pub use setup::{
 pub use stream::{STREAM_FRAME_BYTES_MAX, STREAM_HELLO_BYTES, STREAM_SOCKET, StreamHello, StreamWay};
 
 /// Version of everything in this module. Both sides must be equal; an unequal peer is told to restart.
-pub const LINK_VERSION: u32 = 15;
+pub const LINK_VERSION: u32 = 16;
 
 /// DSCP of connections that the dataplane makes to its own host for peers, one of those for local use (RFC 2474 §6).
 /// They are the dataplane's, whose user may do everything; by this control tells a peer from it.

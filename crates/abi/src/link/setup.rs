@@ -201,6 +201,8 @@ records! {
         pub codec_ratio_min_thousandths: u16,
         /// 1 = differences are sent to what the other end has, where that is faster.
         pub deltas: bool,
+        /// 1 = also to what came before in the same file, and between what is in archives.
+        pub delta_portfolio: bool,
         /// Bytes of what was sent that are kept for that.
         pub baseline_store_bytes: u64,
         /// Most versions that a kept one may be differences to, one after the other.

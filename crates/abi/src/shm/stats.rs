@@ -133,7 +133,7 @@ impl Algorithm {
             BlockCodec::Lz4 => Self::Lz4,
             BlockCodec::Snappy => Self::Snappy,
             BlockCodec::Zstd => Self::Zstd,
-            BlockCodec::Same | BlockCodec::Delta => Self::Delta,
+            BlockCodec::Same | BlockCodec::Delta | BlockCodec::Archive => Self::Delta,
             BlockCodec::Reference => Self::Reference,
         }
     }

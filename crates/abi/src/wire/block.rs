@@ -30,6 +30,8 @@ codes! {
         Delta = 5,
         /// One Zstandard frame whose window begins with the whole baseline.
         Reference = 6,
+        /// Differences to parts of the baseline, both without the Huffman coding of deflate (see [`super::ArchiveHead`]).
+        Archive = 7,
     }
 }
 
@@ -39,7 +41,7 @@ impl BlockCodec {
     pub const fn levels(self) -> core::ops::RangeInclusive<u8> {
         match self {
             Self::Raw | Self::Lz4 | Self::Snappy | Self::Same => 0..=0,
-            Self::Zstd | Self::Delta | Self::Reference => 1..=ZSTD_LEVEL_MAX,
+            Self::Zstd | Self::Delta | Self::Reference | Self::Archive => 1..=ZSTD_LEVEL_MAX,
         }
     }
 
@@ -47,7 +49,9 @@ impl BlockCodec {
     #[must_use]
     pub const fn plain_length_max(self) -> u32 {
         match self {
-            Self::Raw | Self::Lz4 | Self::Snappy | Self::Zstd | Self::Same | Self::Delta => BLOCK_PLAIN_MAX,
+            Self::Raw | Self::Lz4 | Self::Snappy | Self::Zstd | Self::Same | Self::Delta | Self::Archive => {
+                BLOCK_PLAIN_MAX
+            }
             Self::Reference => REFERENCE_PLAIN_MAX,
         }
     }
@@ -58,7 +62,7 @@ impl BlockCodec {
         match self {
             Self::Raw | Self::Lz4 | Self::Snappy => Names::Nothing,
             Self::Zstd => Names::Dictionary,
-            Self::Same | Self::Delta | Self::Reference => Names::Baseline,
+            Self::Same | Self::Delta | Self::Reference | Self::Archive => Names::Baseline,
         }
     }
 }
@@ -208,6 +212,7 @@ impl BlockHeader {
             | BlockCodec::Zstd
             | BlockCodec::Delta
             | BlockCodec::Reference
+            | BlockCodec::Archive
                 if self.coded_length == 0 =>
             {
                 Err(CodecError::Unknown { field: "block coded length", value: coded })
@@ -216,7 +221,8 @@ impl BlockHeader {
             | BlockCodec::Snappy
             | BlockCodec::Zstd
             | BlockCodec::Delta
-            | BlockCodec::Reference => {
+            | BlockCodec::Reference
+            | BlockCodec::Archive => {
                 at_most("block coded length", self.coded_length, self.plain_length.saturating_sub(1))
             }
         }

@@ -1,10 +1,13 @@
 //! The coded bytes of a [`super::BlockCodec::Delta`] block: a head, then seven streams, each in pieces.
 //!
 //! ```text
-//!  0      1           4          8                             36
-//!  ┌──────┬─── ─ ─ ───┬──────────┬───────────────────────────────┐
-//!  │ kind │     0     │ segments │ plain lengths of the streams  │   then of each stream its pieces:
-//!  └──────┴─── ─ ─ ───┴──────────┴───────────────────────────────┘
+//!  0      1       2   4          8                             36
+//!  ┌──────┬───────┬───┬──────────┬───────────────────────────────┐
+//!  │ kind │ pages │ 0 │ segments │ plain lengths of the streams  │   then, where `pages` is 1:
+//!  └──────┴───────┴───┴──────────┴───────────────────────────────┘
+//!  ┌─────────────┬───────────┬──────┐
+//!  │ list length │ pages CRC │ list │   then of each stream its pieces:
+//!  └─────────────┴───────────┴──────┘
 //!  ┌────────────────────────────────────────┬──────────────┐
 //!  │ length, and in the highest bit: coded? │ that many    │   a Zstandard frame, or the bytes as they are
 //!  └────────────────────────────────────────┴──────────────┘
@@ -65,6 +68,8 @@ pub const DELTA_SEGMENT_BYTES_MIN: u32 = 16;
 pub struct DeltaHead {
     /// How differences are written.
     pub kind: DeltaKind,
+    /// A [`PagesHead`] follows. Only for peers with [`super::hello::FEATURE_REPEATS`].
+    pub has_pages: bool,
     /// Number of segments.
     pub segments: u32,
     /// Plain bytes of each stream.
@@ -77,6 +82,7 @@ impl DeltaHead {
     pub fn to_bytes(&self) -> [u8; DELTA_HEAD_BYTES] {
         let mut bytes = [0; DELTA_HEAD_BYTES];
         bytes[0] = self.kind as u8;
+        bytes[1] = u8::from(self.has_pages);
         bytes[4..8].copy_from_slice(&self.segments.to_le_bytes());
         for (room, length) in bytes[8..].chunks_exact_mut(4).zip(self.lengths) {
             room.copy_from_slice(&length.to_le_bytes());
@@ -91,10 +97,10 @@ impl DeltaHead {
     /// the plain bytes, or literals that are longer than them.
     pub fn read(reader: &mut Reader<'_>, plain_length: u32) -> Result<Self, CodecError> {
         let kind = DeltaKind::decode(&[reader.u8()?])?;
-        let zeros = reader.array::<3>()?;
-        if zeros != [0; 3] {
-            return Err(CodecError::Unknown { field: "delta flags", value: u64::from(zeros[0]) });
-        }
+        let has_pages = match reader.array::<3>()? {
+            [pages @ (0 | 1), 0, 0] => pages == 1,
+            [value, ..] => return Err(CodecError::Unknown { field: "delta flags", value: u64::from(value) }),
+        };
         let segments = reader.u32()?;
         let segments_max = plain_length / DELTA_SEGMENT_BYTES_MIN;
         at_most("delta segments", u64::from(segments), u64::from(segments_max))?;
@@ -106,7 +112,42 @@ impl DeltaHead {
         at_most("delta streams", streams, 2 * u64::from(plain_length))?;
         let literals = u64::from(lengths[Stream::Literals as usize]);
         at_most("delta literals", literals, u64::from(plain_length))?;
-        Ok(Self { kind, segments, lengths })
+        Ok(Self { kind, has_pages, segments, lengths })
+    }
+}
+
+/// Pages of the block's own object, all before the block, that its literals are compressed with. They stand behind the
+/// parts of the baseline. The list has two numbers for each run of pages: how many lie between it and the one before,
+/// and how many it has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PagesHead {
+    /// Bytes of the list.
+    pub list_length: u32,
+    /// CRC-32C of all these pages: by it a receiver sees whether they have arrived.
+    pub pages_crc: u32,
+}
+
+/// Bytes of such a page.
+pub const PAGE_BYTES: usize = 4096;
+
+/// Most pages that a block names.
+pub const PAGES_MAX: usize = 256;
+
+impl PagesHead {
+    /// Writes it.
+    #[must_use]
+    pub const fn to_bytes(self) -> [u8; 8] {
+        (self.list_length as u64 | (self.pages_crc as u64) << 32).to_le_bytes()
+    }
+
+    /// Reads it.
+    ///
+    /// # Errors
+    /// A list that is longer than that of the most pages can be.
+    pub fn read(reader: &mut Reader<'_>) -> Result<Self, CodecError> {
+        let head = Self { list_length: reader.u32()?, pages_crc: reader.u32()? };
+        at_most("delta pages", u64::from(head.list_length), 6 * PAGES_MAX as u64)?;
+        Ok(head)
     }
 }
 
@@ -147,7 +188,7 @@ impl PieceHead {
 
 const CODED: u32 = 1 << 31;
 
-fn at_most(field: &'static str, value: u64, max: u64) -> Result<(), CodecError> {
+pub(super) fn at_most(field: &'static str, value: u64, max: u64) -> Result<(), CodecError> {
     if value <= max { Ok(()) } else { Err(CodecError::TooLarge { field, value, max }) }
 }
 
@@ -155,17 +196,24 @@ fn at_most(field: &'static str, value: u64, max: u64) -> Result<(), CodecError> 
 mod tests {
     use super::*;
 
-    const HEAD: DeltaHead =
-        DeltaHead { kind: DeltaKind::Exact, segments: 0x102, lengths: [1, 2, 3, 4, 5, 0x600, 7] };
+    const HEAD: DeltaHead = DeltaHead {
+        kind: DeltaKind::Exact,
+        has_pages: true,
+        segments: 0x102,
+        lengths: [1, 2, 3, 4, 5, 0x600, 7],
+    };
 
     #[test]
     fn layout_is_pinned() {
         let golden = [
-            1, 0, 0, 0, 2, 1, 0, 0, // kind, segments
+            1, 1, 0, 0, 2, 1, 0, 0, // kind, pages, segments
             1, 0, 0, 0, 2, 0, 0, 0, 3, 0, 0, 0, 4, 0, 0, 0, 5, 0, 0, 0, 0, 6, 0, 0, 7, 0, 0, 0,
         ];
         assert_eq!(HEAD.to_bytes(), golden);
         assert_eq!(DeltaHead::read(&mut Reader::new(&golden), 0x1020), Ok(HEAD));
+        let pages = PagesHead { list_length: 0x102, pages_crc: 0x0304_0506 };
+        assert_eq!(pages.to_bytes(), [2, 1, 0, 0, 6, 5, 4, 3]);
+        assert_eq!(PagesHead::read(&mut Reader::new(&pages.to_bytes())), Ok(pages));
         let piece = PieceHead { length: 0x1_0203, coded: true };
         assert_eq!(piece.to_bytes(), [3, 2, 1, 0x80]);
         assert_eq!(PieceHead::read(&mut Reader::new(&piece.to_bytes()), 0x1_0204), Ok(piece));

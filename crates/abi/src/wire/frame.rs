@@ -46,8 +46,9 @@ codes! {
         Wanted = 20,
         /// A dictionary that packs will name (`GivenDictionary`). Without its bytes: it is here.
         Dictionary = 21,
-        /// A chunk came before there was a place for its object, or was made for something else than is there: it is to
-        /// be sent again. The payload is its number on the lane, 8 bytes little-endian.
+        /// A chunk came before there was a place for its object, was made for something else than is there, or
+        /// repeats parts that have not come: it is to be sent again.
+        /// The payload is its number on the lane, 8 bytes little-endian.
         TaskBack = 22,
     }
 }

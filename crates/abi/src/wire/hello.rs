@@ -115,6 +115,13 @@ pub const FEATURE_PATCHES: u64 = 128;
 /// have left of one ([`super::STREAM_THERE`]).
 pub const FEATURE_LASTING: u64 = 256;
 
+/// Feature bit: differences may name pages of their own object ([`super::PagesHead`]). Such a chunk waits for those, and
+/// goes back where they do not come ([`super::FrameKind::TaskBack`]).
+pub const FEATURE_REPEATS: u64 = 512;
+
+/// Feature bit: chunks may be differences between what is in archives ([`super::ArchiveHead`]).
+pub const FEATURE_ARCHIVES: u64 = 1024;
+
 /// Code of a [`Refuse`] for want of a common version.
 pub const REFUSE_VERSION: u16 = 1;
 

@@ -11,6 +11,7 @@
 //! Chunks and packs are *tasks*: they count up in `sequence` per lane and direction and are acknowledged by
 //! [`Ack`]. All other frames are small, and are not acknowledged as such.
 mod ack;
+mod archive;
 mod block;
 mod changes;
 mod chunk;
@@ -35,6 +36,7 @@ mod stream;
 mod tunnel;
 
 pub use ack::{Ack, RANGES_MAX, SequenceRange};
+pub use archive::{ARCHIVE_BYTES_MAX, ArchiveHead, TOKEN_BYTES_MAX};
 pub use block::{
     BLOCK_HEADER_BYTES, BLOCK_PLAIN_MAX, BLOCK_VERSION, BlockCodec, BlockHeader, CONTENT_ID_BYTES, ContentId,
     Names, REFERENCE_PLAIN_MAX, ZSTD_LEVEL_MAX,
@@ -50,8 +52,8 @@ pub use cluster::{
     cluster_frame_header, read_cluster_frame_header,
 };
 pub use delta::{
-    DELTA_HEAD_BYTES, DELTA_PIECE_BYTES, DELTA_SEGMENT_BYTES_MIN, DeltaHead, DeltaKind, PieceHead, STREAMS,
-    Stream,
+    DELTA_HEAD_BYTES, DELTA_PIECE_BYTES, DELTA_SEGMENT_BYTES_MIN, DeltaHead, DeltaKind, PAGE_BYTES,
+    PAGES_MAX, PagesHead, PieceHead, STREAMS, Stream,
 };
 pub use dictionary::{DICTIONARIES_KEPT_MAX, GivenDictionary};
 pub use entry::{

@@ -17,7 +17,7 @@ use super::Engine;
 use super::lanes::{Incoming, LaneRef, Sending};
 use super::objects::with_holes;
 use super::task::Task;
-use super::work::{Extent, Piece};
+use super::work::Extent;
 use crate::io::{JobKey, LaneId, Owner, PeerId, TaskId, Tell, Time};
 
 /// Bytes of a job's objects that may go ahead as they are.
@@ -119,7 +119,7 @@ impl Engine {
         }
     }
 
-    /// The peer has no place yet for a chunk that went ahead. It goes ahead once.
+    /// The peer has no place yet for a chunk that went ahead, which it does once; or lacks what a coded one repeats.
     pub(super) fn task_back(&mut self, id: LaneId, payload: &[u8]) {
         let sequence = payload.first_chunk().map_or(u64::MAX, |bytes| u64::from_le_bytes(*bytes));
         let Some(lane) = self.lane_mut(id) else { return };
@@ -131,7 +131,7 @@ impl Engine {
             return self.close_lane(id, Code::Again, "gave back what was being sent");
         }
         let known = self.tasks.get(task.0);
-        if !matches!(known, Some(Task::Chunk { piece: Piece { ahead: true, .. }, .. })) {
+        if !matches!(known, Some(Task::Chunk { piece, wire, .. }) if piece.ahead || *wire < piece.bytes()) {
             return self.close_lane(id, Code::Protocol, "gave back what did not go ahead");
         }
         if let Some(lane) = self.lane_mut(id) {
@@ -201,7 +201,7 @@ impl Engine {
         self.give_back(lane, sequence);
     }
 
-    /// A chunk that went ahead is of no use yet: its sender sends it again once it has heard what is here.
+    /// A chunk is of no use yet: its sender sends it again once it has heard what is here.
     pub(super) fn give_back(&mut self, lane: LaneRef, sequence: u64) {
         let Some(state) = self.lane_at(lane) else { return };
         state.granted += 1;

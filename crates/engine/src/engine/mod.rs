@@ -205,8 +205,8 @@ impl Engine {
             Input::Say { lane, kind, payload } => self.append_frame(lane, kind, 0, 0, payload),
             Input::TaskHeader { lane, header } => self.task_header(lane, header),
             Input::Chunk { lane, header, head, buffer } => self.chunk(lane, header, head, buffer),
-            Input::Unmade { lane, header, head, buffer, changed } => {
-                self.unmade(lane, header, head, buffer, changed);
+            Input::Unmade { lane, header, head, buffer, lack } => {
+                self.unmade(lane, header, head, buffer, lack);
             }
             Input::Pack { lane, header, head, buffer } => self.pack(lane, header, head, buffer),
             Input::Read { task, result } => self.read(task, result),

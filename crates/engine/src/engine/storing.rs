@@ -12,7 +12,9 @@ use super::receiving::{FRAGMENTS_MAX, ReceiveJob, wire_bytes};
 use super::targets::Target;
 use super::task::Task;
 use crate::digest::{SubtreeDigests, is_piece};
-use crate::io::{BufferId, Digest, Hash, JobKey, LaneId, OpenedObject, Output, Place, Source, TaskId, Tell};
+use crate::io::{
+    BufferId, Digest, Hash, JobKey, Lack, LaneId, OpenedObject, Output, Place, Source, TaskId, Tell,
+};
 use crate::range::RangeSet;
 
 /// Objects of one job that may be open at once, whatever the sender announces: each is an open file.
@@ -131,7 +133,7 @@ impl Engine {
         header: FrameHeader,
         head: ChunkHead,
         buffer: BufferId,
-        changed: bool,
+        lack: Lack,
     ) {
         let Some(state) = self.lane_mut(lane) else { return };
         state.incoming = Incoming::Nothing;
@@ -142,8 +144,8 @@ impl Engine {
         if target.is_none_or(|target| target.attempt != attempt) {
             return self.no_place(from, job, &header, &head);
         }
-        if header.flags & FLAG_AHEAD != 0 && !changed {
-            // It was made for what its sender thought to be here: it comes again as differences to what is.
+        if lack == Lack::Parts || lack == Lack::Baseline && header.flags & FLAG_AHEAD != 0 {
+            // It comes again as differences to what is here, not to what its sender thought to be.
             return self.give_back(from, header.sequence);
         }
         self.acknowledge((from, header.sequence));

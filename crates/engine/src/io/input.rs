@@ -72,9 +72,8 @@ pub enum Input<'a> {
     TaskHeader { lane: LaneId, header: FrameHeader },
     /// A chunk is in its buffer and its checksum fits.
     Chunk { lane: LaneId, header: FrameHeader, head: ChunkHead, buffer: BufferId },
-    /// A chunk was received in vain: it is made of a baseline, and that is not here, or has `changed` since this node has
-    /// named it.
-    Unmade { lane: LaneId, header: FrameHeader, head: ChunkHead, buffer: BufferId, changed: bool },
+    /// A chunk was received in vain: it is made of something that is not here.
+    Unmade { lane: LaneId, header: FrameHeader, head: ChunkHead, buffer: BufferId, lack: Lack },
     /// A pack is in its buffer and its checksum fits.
     Pack { lane: LaneId, header: FrameHeader, head: PackHead, buffer: BufferId },
 
@@ -143,4 +142,15 @@ pub enum Input<'a> {
     Told { worker: u16, tell: Tell },
     /// Time passed.
     Tick,
+}
+
+/// What a chunk could not be made for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Lack {
+    /// Its baseline is not here.
+    Baseline,
+    /// Its baseline has changed since this node has named it.
+    Changed,
+    /// Parts of its own object, which it has waited for.
+    Parts,
 }

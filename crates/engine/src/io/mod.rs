@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use dwcp_abi::wire::{Code, Held};
 
-pub use input::Input;
+pub use input::{Input, Lack};
 pub use output::Output;
 pub use tell::Tell;
 

@@ -4,7 +4,7 @@ use dwcp_abi::wire::{
     CHUNK_BYTES, ChunkHead, ChunkRanges, Code, Codec, ContentId, FLAG_AHEAD, FLAG_OWNER, FrameHeader,
     FrameKind, Held, JobAbort, JobOpen, ObjectOpened, TreeOptions, checksum,
 };
-use dwcp_engine::{Engine, FileId, Input, LaneId, Output, Tell};
+use dwcp_engine::{Engine, FileId, Input, Lack, LaneId, Output, Tell};
 
 use crate::driver::{
     CHUNK, JOB, PEER, THEIR_JOB, ack, announce, down, engine_of, fill_pack, find_object, frames, heard,
@@ -64,19 +64,20 @@ fn differences_of_a_long_file_go_ahead() {
     assert_eq!(ahead.iter().map(|chunk| chunk.2).sum::<u64>(), 50 * CHUNK);
 }
 
-/// Where its sender was wrong about what is here. Where that has changed, differences to it would fail again.
+/// Where its sender was wrong about what is here, or parts that it repeats are late. Where that has changed, differences to it would fail again.
 #[test]
 fn a_chunk_ahead_that_cannot_be_made_goes_back_or_is_to_come_plain() {
-    for changed in [false, true] {
+    for (lack, ahead) in [(Lack::Baseline, FLAG_AHEAD), (Lack::Changed, FLAG_AHEAD), (Lack::Parts, 0)] {
+        let changed = lack == Lack::Changed;
         let mut engine = engine_of(0, 1);
         receiving(&mut engine);
         heard(&mut engine, 0);
-        let flags = FLAG_OWNER | FLAG_AHEAD;
+        let flags = FLAG_OWNER | ahead;
         let header = FrameHeader { flags, ..task_header(FrameKind::Chunk, 2, 100) };
         let buffer = announce(&mut engine, header);
         let (offset, codec) = (CHUNK, Codec::Block);
         let head = ChunkHead { object: 1, offset, length: CHUNK, codec, reserved: [0; 3], attempt: 1 };
-        engine.handle(1, Input::Unmade { lane: LaneId(0), header, head, buffer, changed });
+        engine.handle(1, Input::Unmade { lane: LaneId(0), header, head, buffer, lack });
         outputs(&mut engine);
         let said = heard(&mut engine, 0);
         let is_said = |kind| said.iter().any(|said| said.0 == kind);

@@ -4,7 +4,7 @@ use dwcp_abi::wire::{
     CHUNK_BYTES, CHUNK_HEAD_BYTES, ChunkHead, ChunkRanges, Code, Codec, ContentId, FrameKind, Held, JobDone,
     ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, PIECE_BYTES,
 };
-use dwcp_engine::{FileId, FinalCheck, Input, LaneId, OpenedObject, Output, Place};
+use dwcp_engine::{FileId, FinalCheck, Input, Lack, LaneId, OpenedObject, Output, Place};
 
 use crate::driver::{
     BUFFERS, CHUNK, JOB, PEER, THEIR_JOB, ack, announce, engine_of, frames, heard, outputs, reads, receiving,
@@ -89,7 +89,7 @@ fn a_chunk_that_cannot_be_made_is_asked_for_until_it_comes() {
     let (offset, codec) = (CHUNK, Codec::Block);
     let head = ChunkHead { object: 1, offset, length: CHUNK, codec, reserved: [0; 3], attempt: 1 };
     assert_eq!(engine.target_file(LaneId(0), &header, 1), Some(FileId(4)));
-    engine.handle(1, Input::Unmade { lane: LaneId(0), header, head, buffer, changed: true });
+    engine.handle(1, Input::Unmade { lane: LaneId(0), header, head, buffer, lack: Lack::Changed });
     outputs(&mut engine);
     let said = heard(&mut engine, 0);
     assert!(said.iter().any(|&(kind, _)| kind == FrameKind::ObjectPlain), "{said:?}");
@@ -102,7 +102,7 @@ fn a_chunk_that_cannot_be_made_is_asked_for_until_it_comes() {
     let header = task_header(FrameKind::Chunk, 3, 100);
     let buffer = announce(&mut engine, header);
     let head = ChunkHead { length: u64::from(PIECE_BYTES), ..head };
-    engine.handle(1, Input::Unmade { lane: LaneId(0), header, head, buffer, changed: true });
+    engine.handle(1, Input::Unmade { lane: LaneId(0), header, head, buffer, lack: Lack::Changed });
     outputs(&mut engine);
     let said = frames(&mut engine, 0);
     let asked = said.iter().find(|(header, _)| header.kind == FrameKind::ObjectPlain).expect("it is asked");

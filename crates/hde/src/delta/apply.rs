@@ -4,6 +4,7 @@ use dwcp_abi::wire::{DeltaHead, DeltaKind, Stream};
 use zstd_safe::DCtx;
 
 use super::reads::read_places;
+use super::repeats::Pages;
 use super::streams::{take, unzigzag};
 use super::{near, pieces, words};
 use crate::{Baseline, DecodeError};
@@ -26,31 +27,39 @@ impl Place {
     }
 }
 
-/// Decodes delta blocks. Keeps its buffers: together at most four times the longest block, and 1 MiB.
+/// Decodes delta blocks. Keeps its buffers: together at most four times the longest block, and 3 MiB.
 #[derive(Debug, Default)]
 pub(crate) struct Applier {
     streams: [Vec<u8>; dwcp_abi::wire::STREAMS],
     places: Vec<Place>,
     near: Vec<u8>,
+    pages: Pages,
+    /// Bytes of the pages.
+    repeated: Vec<u8>,
 }
 
 impl Applier {
-    /// Fills `plain` from `coded` and the baseline.
+    /// Fills `plain` from `coded`, the baseline, and what lies `before` it in its object.
     pub(crate) fn apply(
         &mut self,
         context: &mut DCtx<'static>,
         coded: &[u8],
-        baseline: &dyn Baseline,
+        (baseline, before): (&dyn Baseline, Option<&dyn Baseline>),
         plain: &mut [u8],
     ) -> Result<(), DecodeError> {
         let mut reader = Reader::new(coded);
         let head = DeltaHead::read(&mut reader, plain.len() as u32)?;
+        self.repeated.clear();
+        if head.has_pages {
+            self.pages.read(&mut reader, before, &mut self.repeated)?;
+        }
         for (stream, length) in self.streams.iter_mut().zip(head.lengths).take(Stream::Literals as usize) {
             pieces::read(context, &mut reader, length as usize, stream)?;
         }
         self.read_places(&head, plain.len(), baseline.length())?;
         let literals = head.lengths[Stream::Literals as usize] as usize;
         self.read_near(head.kind, baseline, plain.len(), literals)?;
+        self.near.extend_from_slice(&self.repeated);
         let stream = &mut self.streams[Stream::Literals as usize];
         pieces::read_near(context, &mut reader, &self.near, literals, stream)?;
         reader.finish()?;
@@ -59,7 +68,8 @@ impl Applier {
 
     pub(crate) fn memory_bytes(&self) -> usize {
         let streams: usize = self.streams.iter().map(Vec::capacity).sum();
-        streams + self.near.capacity() + self.places.capacity() * size_of::<Place>()
+        let pages = self.pages.memory_bytes() + self.repeated.capacity();
+        streams + pages + self.near.capacity() + self.places.capacity() * size_of::<Place>()
     }
 
     /// Reads the segments, in order in the target and within target and baseline.

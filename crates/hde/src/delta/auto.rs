@@ -1,6 +1,6 @@
 //! Which delta method suits an object that is coded as a whole. Called by `dwcp compress analyze` and the benchmark
 //! with its bytes in segments; decides by what the bytes become, never by their name. Transfers do not ask: the
-//! dataplane's workers code each chunk by itself and know deltas only.
+//! dataplane's workers code chunks, which get the same from [`super::repeats`].
 //!
 //! Blocks against anchors are nearly always the smaller and the faster way, and can be made and read in any order. They
 //! miss what new content repeats of other new content far away. Whether an object does that shows in the anchors of its

@@ -6,6 +6,7 @@ use zstd_safe::CCtx;
 use super::apply::{Place, gather_near};
 use super::matcher::{Segment, find};
 use super::pieces::{self, Out};
+use super::repeats::{Own, Pages};
 use super::streams::{Run, Streams, find_runs};
 use super::tables::Tables;
 use super::{Index, near, words};
@@ -44,7 +45,7 @@ pub(crate) struct Coded {
     pub(crate) literals: usize,
 }
 
-/// Codes blocks against baselines. Keeps its buffers: at most three times the longest block, 1 MiB, and what Zstandard
+/// Codes blocks against baselines. Keeps its buffers: at most three times the longest block, 2 MiB, and what Zstandard
 /// takes.
 #[derive(Default)]
 pub(crate) struct DeltaEncoder {
@@ -56,6 +57,7 @@ pub(crate) struct DeltaEncoder {
     is_improved: bool,
     streams: Streams,
     near: Vec<u8>,
+    pages: Pages,
     trial: Vec<u8>,
 }
 
@@ -64,7 +66,7 @@ impl DeltaEncoder {
     pub(crate) fn encode(
         &mut self,
         context: &mut CCtx<'static>,
-        plain: &[u8],
+        (plain, own): (&[u8], Option<&mut Own<'_>>),
         against: &Against<'_>,
         hint: u64,
         level: u8,
@@ -97,7 +99,8 @@ impl DeltaEncoder {
         let near = |near: &mut Vec<u8>, places: &[Place], literals| {
             gather_near(near, places, plain.len(), literals, baseline).ok()
         };
-        let length = self.write(context, plain, (kind, level), near, out)?;
+        let object = self.find_pages(plain, own);
+        let length = self.write(context, (plain, object), (kind, level), near, out)?;
         let literals = self.streams.literals.len();
         Some(Coded { codec: BlockCodec::Delta, length, hint_next, literals })
     }
@@ -107,7 +110,7 @@ impl DeltaEncoder {
     pub(crate) fn encode_copies(
         &mut self,
         context: &mut CCtx<'static>,
-        plain: &[u8],
+        (plain, own): (&[u8], Option<&mut Own<'_>>),
         copied: impl Iterator<Item = Segment>,
         level: u8,
         out: &mut [u8],
@@ -122,7 +125,8 @@ impl DeltaEncoder {
             out.get_mut(..8)?.copy_from_slice(&(whole.base as u64).to_le_bytes());
             return Some(Coded { codec: BlockCodec::Same, length: 8, hint_next: 0, literals: 0 });
         }
-        if self.segments.is_empty() {
+        let object = self.find_pages(plain, own);
+        if self.segments.is_empty() && object.is_none() {
             return None;
         }
         self.place(0);
@@ -135,7 +139,7 @@ impl DeltaEncoder {
             }
             Some(())
         };
-        let length = self.write(context, plain, (DeltaKind::Copies, level), near, out)?;
+        let length = self.write(context, (plain, object), (DeltaKind::Copies, level), near, out)?;
         let literals = self.streams.literals.len();
         Some(Coded { codec: BlockCodec::Delta, length, hint_next: 0, literals })
     }
@@ -193,6 +197,15 @@ impl DeltaEncoder {
         (0..4).filter(pays).count() >= 3
     }
 
+    /// Looks for what the segments leave of `plain` among what came before it. Its object, where pages of that are of use.
+    fn find_pages<'a>(&mut self, plain: &[u8], own: Option<&mut Own<'a>>) -> Option<&'a dyn Baseline> {
+        let own = own?;
+        let starts = [0].into_iter().chain(self.segments.iter().map(|segment| segment.target_end()));
+        let ends = self.segments.iter().map(|segment| segment.target).chain([plain.len()]);
+        self.pages.find(own, starts.zip(ends).map(|(start, end)| (start, &plain[start..end])));
+        (!self.pages.is_empty()).then_some(own.before)
+    }
+
     /// Where the segments are in the whole baseline.
     fn place(&mut self, window_offset: u64) {
         self.places.clear();
@@ -209,11 +222,11 @@ impl DeltaEncoder {
         self.streams.write_literals(plain, kind, &self.segments, &self.runs);
     }
 
-    /// Writes the streams. `gather` finds what literals are compressed with.
+    /// Writes the streams. `gather` finds what literals are compressed with, beside the pages of the `object`.
     fn write(
         &mut self,
         context: &mut CCtx<'static>,
-        plain: &[u8],
+        (plain, object): (&[u8], Option<&dyn Baseline>),
         (kind, level): (DeltaKind, u8),
         gather: impl FnOnce(&mut Vec<u8>, &[Place], usize) -> Option<()>,
         out: &mut [u8],
@@ -227,11 +240,19 @@ impl DeltaEncoder {
         if all.iter().map(|length| *length as usize).sum::<usize>() > 2 * plain.len() {
             return None;
         }
-        let mut out = Out::new(out);
-        out.bytes(&DeltaHead { kind, segments: self.segments.len() as u32, lengths: all }.to_bytes())?;
-        plain_streams.iter().try_for_each(|stream| pieces::write(context, stream, level, &mut out))?;
         if !literals.is_empty() {
             gather(&mut self.near, &self.places, literals.len())?;
+        }
+        let mut out = Out::new(out);
+        let (has_pages, segments) = (object.is_some(), self.segments.len() as u32);
+        out.bytes(&DeltaHead { kind, has_pages, segments, lengths: all }.to_bytes())?;
+        if let Some(object) = object {
+            let (head, list) = self.pages.write(object, &mut self.near)?;
+            out.bytes(&head.to_bytes())?;
+            out.bytes(list)?;
+        }
+        plain_streams.iter().try_for_each(|stream| pieces::write(context, stream, level, &mut out))?;
+        if !literals.is_empty() {
             // Behind each other in memory, both are searched by Zstandard as one, which is faster.
             let end = self.near.len();
             self.near.extend_from_slice(literals);
@@ -258,6 +279,7 @@ impl DeltaEncoder {
             + self.places.capacity() * size_of::<Place>()
             + self.runs.capacity() * size_of::<Run>()
             + self.near.capacity()
+            + self.pages.memory_bytes()
             + self.trial.capacity()
             + self.tables.memory_bytes()
     }

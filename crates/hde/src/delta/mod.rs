@@ -15,6 +15,7 @@ mod matcher;
 mod near;
 mod pieces;
 mod reads;
+mod repeats;
 mod shapes;
 mod streams;
 mod tables;
@@ -26,9 +27,11 @@ pub use encode::Against;
 pub use features::features;
 pub use index::Index;
 pub(crate) use matcher::Segment;
+pub use repeats::{Own, Repeats};
+pub(crate) use streams::{put, take};
 
 /// Calls `found` with the hash of each anchor's window.
-fn anchor_hashes(bytes: &[u8], mut found: impl FnMut(u32)) {
+pub(crate) fn anchor_hashes(bytes: &[u8], mut found: impl FnMut(u32)) {
     let mut anchors = gear::Gear::starting(0);
     while let Some(at) = anchors.next(bytes, bytes.len()) {
         if let Some(window) = bytes[at..].first_chunk() {

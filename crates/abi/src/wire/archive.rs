@@ -1,0 +1,64 @@
+//! The coded bytes of a [`super::BlockCodec::Archive`] block. Only for peers with [`super::hello::FEATURE_ARCHIVES`].
+//!
+//! ```text
+//!  0             4               8             12
+//!  ┌─────────────┬───────────────┬─────────────┬──────┬────────────────────────────────────────────┐
+//!  │ list length │ tokens length │ lead length │ list │ the tokens as a delta to those of the list │
+//!  └─────────────┴───────────────┴─────────────┴──────┴────────────────────────────────────────────┘
+//! ```
+//! The list names records of the baseline by three numbers of bits in LEB128: since the end of the one before, of its gap,
+//! of its block of deflate. What records and tokens are is said in `hde` (`crates/hde/src/archive/tokens.rs`).
+use super::delta::at_most;
+use crate::codec::{CodecError, Reader};
+
+/// The first bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ArchiveHead {
+    /// Bytes of the list.
+    pub list_length: u32,
+    /// Bytes that the delta stands for.
+    pub tokens_length: u32,
+    /// Bytes that the tokens stand for before the plain ones: the header of a block of deflate that began earlier.
+    pub lead_length: u32,
+}
+
+/// Most bytes of the baseline that a list names.
+pub const ARCHIVE_BYTES_MAX: usize = 1 << 20;
+
+/// Most bytes of a block's tokens. Those of the list's records are cut off when there are so many.
+pub const TOKEN_BYTES_MAX: usize = 2 << 20;
+
+impl ArchiveHead {
+    /// Writes it.
+    #[must_use]
+    pub fn to_bytes(self) -> [u8; 12] {
+        let words = [self.list_length, self.tokens_length, self.lead_length].map(u32::to_le_bytes);
+        core::array::from_fn(|at| words[at / 4][at % 4])
+    }
+
+    /// Reads it.
+    ///
+    /// # Errors
+    /// More tokens than [`TOKEN_BYTES_MAX`], or a longer lead than any header is.
+    pub fn read(reader: &mut Reader<'_>) -> Result<Self, CodecError> {
+        let head =
+            Self { list_length: reader.u32()?, tokens_length: reader.u32()?, lead_length: reader.u32()? };
+        at_most("archive lead", u64::from(head.lead_length), 1024)?;
+        at_most("archive tokens", u64::from(head.tokens_length), TOKEN_BYTES_MAX as u64)?;
+        Ok(head)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn layout_is_pinned_and_bounded() {
+        let read = |head: ArchiveHead| ArchiveHead::read(&mut Reader::new(&head.to_bytes()));
+        let head = ArchiveHead { list_length: 0x102, tokens_length: 0x3_0405, lead_length: 6 };
+        assert_eq!((head.to_bytes(), read(head)), ([2, 1, 0, 0, 5, 4, 3, 0, 6, 0, 0, 0], Ok(head)));
+        assert!(read(ArchiveHead { tokens_length: TOKEN_BYTES_MAX as u32 + 1, ..head }).is_err());
+        assert!(read(ArchiveHead { lead_length: 1025, ..head }).is_err());
+    }
+}

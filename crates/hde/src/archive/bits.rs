@@ -1,0 +1,70 @@
+//! Bits in deflate's order: the lowest of a byte first. Places count bits.
+
+/// At least 57 bits from `at` on; zeros behind the end.
+#[inline]
+pub(super) fn peek(bytes: &[u8], at: usize) -> u64 {
+    let rest = bytes.get(at / 8..).unwrap_or_default();
+    let word = rest.first_chunk().copied().unwrap_or_else(|| {
+        let mut word = [0; 8];
+        word[..rest.len()].copy_from_slice(rest);
+        word
+    });
+    u64::from_le_bytes(word) >> (at % 8)
+}
+
+/// The lowest `count` bits of a word.
+#[inline]
+pub(super) const fn low(word: u64, count: usize) -> usize {
+    (word & ((1 << count) - 1)) as usize
+}
+
+/// Fills a buffer from its front.
+pub(super) struct Writer<'a> {
+    bytes: &'a mut [u8],
+    at: usize,
+    /// The bits before `at` in its byte.
+    begun: u64,
+}
+
+impl<'a> Writer<'a> {
+    pub(super) const fn new(bytes: &'a mut [u8]) -> Self {
+        Self { bytes, at: 0, begun: 0 }
+    }
+
+    pub(super) const fn at(&self) -> usize {
+        self.at
+    }
+
+    /// The whole buffer, which means something before [`Self::at`].
+    pub(super) const fn bytes(&self) -> &[u8] {
+        self.bytes
+    }
+
+    /// Appends up to 56 bits. None where there is no room.
+    #[inline]
+    pub(super) fn put(&mut self, bits: u64, count: usize) -> Option<()> {
+        let (word, filled) = (self.begun | bits << (self.at % 8), self.at % 8 + count);
+        let rest = &mut self.bytes[self.at / 8..];
+        match rest.first_chunk_mut() {
+            Some(room) => *room = word.to_le_bytes(),
+            None => {
+                let length = filled.div_ceil(8);
+                rest.get_mut(..length)?.copy_from_slice(&word.to_le_bytes()[..length]);
+            }
+        }
+        (self.at, self.begun) = (self.at + count, word >> (filled / 8 * 8));
+        Some(())
+    }
+
+    /// Appends `count` bits from the front of `source`, where they stand in their bytes as they will here.
+    pub(super) fn copy(&mut self, source: &mut &[u8], count: usize) -> Option<()> {
+        let (first, end) = (self.at / 8, self.at.checked_add(count)?);
+        let room = self.bytes.get_mut(first..end.div_ceil(8))?;
+        room.copy_from_slice(source.split_off(..room.len())?);
+        if let Some(byte) = room.first_mut() {
+            *byte = *byte & 0xff << (self.at % 8) | self.begun as u8;
+        }
+        (self.at, self.begun) = (end, low(room.last().map_or(0, |byte| u64::from(*byte)), end % 8) as u64);
+        Some(())
+    }
+}

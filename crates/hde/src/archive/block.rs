@@ -1,0 +1,144 @@
+//! Blocks of an archive as the differences of their tokens to those of some records of the baseline. Called by
+//! [`crate::Encoder`] and [`crate::Decoder`]; the layout is `dwcp_abi::wire::ArchiveHead`.
+use dwcp_abi::codec::Reader;
+use dwcp_abi::wire::{ARCHIVE_BYTES_MAX, ArchiveHead, BlockCodec, TOKEN_BYTES_MAX};
+use zstd_safe::{CCtx, DCtx};
+
+use super::ArchiveMap;
+use super::codes::Codes;
+use super::scan::{Scan, lead};
+use super::tokens::{RECORDS_MAX, Record, pack, unpack};
+use crate::delta::apply::Applier;
+use crate::delta::encode::DeltaEncoder;
+use crate::delta::{put, take};
+use crate::{Against, Baseline, DecodeError, Index, MemoryBaseline};
+
+/// Either direction. Keeps its buffers from the first archive on: some 3 MiB, and at most 14.
+#[derive(Default)]
+pub(crate) struct Archives {
+    /// Records of the block, and of the baseline.
+    tokens: Vec<u8>,
+    former: Vec<u8>,
+    /// The block behind its lead.
+    led: Vec<u8>,
+    /// Bytes of the baseline; then the coded ones.
+    bytes: Vec<u8>,
+}
+
+impl Archives {
+    /// The coded bytes for `plain`, where they are at most `length_max`.
+    pub(crate) fn encode(
+        &mut self,
+        (delta, context): (&mut DeltaEncoder, &mut CCtx<'static>),
+        (plain, before): (&[u8], Option<&dyn Baseline>),
+        (baseline, map): (&dyn Baseline, &ArchiveMap),
+        (level, length_max): (u8, usize),
+    ) -> Option<&[u8]> {
+        if before.and_then(|before| self.find_lead(before)).is_none() {
+            self.led.clear();
+        }
+        let lead_length = self.led.len() as u32;
+        self.led.extend_from_slice(plain);
+        self.tokens.clear();
+        let mut scan = Scan::new(&self.led, 0);
+        let records = std::iter::from_fn(|| scan.next(&mut self.tokens, TOKEN_BYTES_MAX)).take(RECORDS_MAX);
+        if records.last()?.end < 8 * self.led.len() || self.tokens.len() > TOKEN_BYTES_MAX {
+            return None;
+        }
+        let records = map.like(&self.tokens, ARCHIVE_BYTES_MAX.min(2 * plain.len() + BESIDE_BYTES));
+        if records.is_empty() {
+            return None;
+        }
+        let list = list_of(&records);
+        self.unpack_former(&list, baseline).ok()?;
+        let (former, index) = (MemoryBaseline::named(baseline.id(), &self.former), Index::new(&self.former));
+        let head = ArchiveHead {
+            list_length: list.len() as u32,
+            tokens_length: self.tokens.len() as u32,
+            lead_length,
+        };
+        self.bytes.clear();
+        self.bytes.extend(head.to_bytes().iter().chain(&list));
+        let start = self.bytes.len();
+        self.bytes.resize(length_max, 0);
+        let (against, room) = (Against::whole(&former, &index)?, self.bytes.get_mut(start..)?);
+        let coded = delta.encode(context, (&self.tokens, None), &against, 0, level, room)?;
+        // The same tokens are the same bits, which need no unpacking to be found.
+        (coded.codec == BlockCodec::Delta).then(|| &self.bytes[..start + coded.length])
+    }
+
+    /// Fills `plain` from `coded` and the baseline.
+    pub(crate) fn decode(
+        &mut self,
+        (delta, context): (&mut Applier, &mut DCtx<'static>),
+        coded: &[u8],
+        baseline: &dyn Baseline,
+        plain: &mut [u8],
+    ) -> Result<(), DecodeError> {
+        let mut reader = Reader::new(coded);
+        let head = ArchiveHead::read(&mut reader)?;
+        self.unpack_former(reader.bytes(head.list_length as usize)?, baseline)?;
+        self.tokens.resize(head.tokens_length as usize, 0);
+        let former = MemoryBaseline::named(baseline.id(), &self.former);
+        delta.apply(context, reader.rest(), (&former, None), &mut self.tokens)?;
+        self.led.resize(head.lead_length as usize + plain.len(), 0);
+        pack(&self.tokens, &mut self.led).ok_or(DecodeError::Corrupt { field: "archive tokens" })?;
+        plain.copy_from_slice(&self.led[head.lead_length as usize..]);
+        Ok(())
+    }
+
+    fn find_lead(&mut self, before: &dyn Baseline) -> Option<()> {
+        let start = before.length().saturating_sub(BEFORE_BYTES);
+        self.bytes.resize((before.length() - start) as usize, 0);
+        before.read(start, &mut self.bytes).ok()?;
+        lead(&self.bytes, &mut self.tokens, &mut self.led)
+    }
+
+    /// Unpacks the records of the baseline that a list names.
+    fn unpack_former(&mut self, mut list: &[u8], baseline: &dyn Baseline) -> Result<(), DecodeError> {
+        self.former.clear();
+        let (mut at, mut bits_left) = (0_u64, 8 * ARCHIVE_BYTES_MAX as u64);
+        for _ in 0..RECORDS_MAX {
+            if list.is_empty() {
+                break;
+            }
+            let mut number = || take(&mut list).ok_or(LIST);
+            let (start, gap, block) = (at.checked_add(number()?).ok_or(LIST)?, number()?, number()?);
+            bits_left = bits_left.checked_sub(gap).and_then(|left| left.checked_sub(block)).ok_or(LIST)?;
+            at = start
+                .checked_add(gap + block)
+                .filter(|end| end.div_ceil(8) <= baseline.length())
+                .ok_or(LIST)?;
+            let first = (start % 8) as usize;
+            let record =
+                Record { start: first, header: first + gap as usize, end: first + (gap + block) as usize };
+            self.bytes.resize(record.end.div_ceil(8), 0);
+            baseline.read(start / 8, &mut self.bytes)?;
+            let codes = || Codes::read(&self.bytes, record.header).filter(|codes| codes.end <= record.end);
+            let codes = (block > 0).then(|| codes().ok_or(LIST)).transpose()?;
+            unpack(&self.bytes, record, codes.as_ref(), &mut self.former, TOKEN_BYTES_MAX);
+        }
+        if list.is_empty() { Ok(()) } else { Err(LIST) }
+    }
+
+    pub(crate) const fn memory_bytes(&self) -> usize {
+        self.tokens.capacity() + self.former.capacity() + self.led.capacity() + self.bytes.capacity()
+    }
+}
+
+fn list_of(records: &[Record]) -> Vec<u8> {
+    let (mut list, mut at) = (Vec::new(), 0);
+    for &Record { start, header, end } in records {
+        [start - at, header - start, end - header].into_iter().for_each(|bits| put(&mut list, bits as u64));
+        at = end;
+    }
+    list
+}
+
+/// Of the baseline twice as many bytes are unpacked as a block has, and so many more: its ends lie inside of records.
+const BESIDE_BYTES: usize = 128 << 10;
+
+/// So far before a block its first header is looked for: zlib and gzip begin another one every 20 to 60 kB.
+const BEFORE_BYTES: u64 = 96 << 10;
+
+const LIST: DecodeError = DecodeError::Corrupt { field: "archive records" };

@@ -1,0 +1,157 @@
+//! New content that repeats other new content of its object, megabytes before it: a record in a journal and in its table,
+//! a package and what was unpacked of it. No baseline has that, and no block sees it by itself. The encoder remembers on
+//! which pages of the object the anchors of its literals stood; a block names those that it repeats, and both ends put
+//! them before its literals, out of the object itself. The layout is `dwcp_abi::wire::PagesHead`.
+use dwcp_abi::codec::Reader;
+use dwcp_abi::wire::{PAGE_BYTES, PAGES_MAX, PagesHead, checksum};
+
+use super::gear::{Gear, window_hash};
+use super::streams::{put, take};
+use crate::{Baseline, DecodeError};
+
+/// The object that a block is a part of.
+pub struct Own<'a> {
+    /// Its bytes before the block.
+    pub before: &'a dyn Baseline,
+    /// What former blocks have brought.
+    pub repeats: &'a mut Repeats,
+}
+
+/// Where the literals of an object's blocks stood. Takes [`Repeats::BYTES`] from the first literals on.
+#[derive(Debug, Default)]
+pub struct Repeats {
+    /// The hash of an anchor, and one more than the number of its page; 0 is empty.
+    slots: Vec<(u32, u32)>,
+    /// Page and hash of the anchors that the latest block has repeated.
+    found: Vec<(u32, u32)>,
+}
+
+/// Pages that a block names.
+#[derive(Debug, Default)]
+pub(crate) struct Pages {
+    /// In rising order.
+    numbers: Vec<u32>,
+    list: Vec<u8>,
+}
+
+impl Repeats {
+    /// Memory for the anchors of 8 MiB of literals; later ones take their places.
+    pub const BYTES: usize = SLOTS * size_of::<(u32, u32)>();
+
+    /// Bytes of memory held.
+    #[must_use]
+    pub const fn memory_bytes(&self) -> usize {
+        (self.slots.capacity() + self.found.capacity()) * size_of::<(u32, u32)>()
+    }
+
+    /// Looks for the anchors of literals that begin at `start` of the object among those before its page `limit`, and
+    /// remembers the others.
+    fn look_up(&mut self, literals: &[u8], start: u64, limit: u64) {
+        let mut anchors = Gear::starting(0);
+        while let Some(at) = anchors.next(literals, literals.len()) {
+            let Some(window) = literals[at..].first_chunk() else { return };
+            let Ok(page) = u32::try_from((start + at as u64) / PAGE_BYTES as u64 + 1) else { return };
+            self.slots.resize(SLOTS, (0, 0));
+            let hash = window_hash(window);
+            let slot = &mut self.slots[hash as usize % SLOTS];
+            match *slot {
+                // The first place stays: it has most likely arrived, and what is everywhere costs one page.
+                (known, first @ 1..) if known == hash => {
+                    if u64::from(first) <= limit {
+                        self.found.push((first - 1, hash));
+                    }
+                }
+                _ => *slot = (hash, page),
+            }
+        }
+    }
+}
+
+impl Pages {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.numbers.is_empty()
+    }
+
+    /// Finds those that a block's literals repeat, which are given with their places in it. None where little is: such a
+    /// block can be made without waiting for others.
+    pub(crate) fn find<'a>(&mut self, own: &mut Own<'_>, literals: impl Iterator<Item = (usize, &'a [u8])>) {
+        let (offset, repeats) = (own.before.length(), &mut *own.repeats);
+        repeats.found.clear();
+        let mut length = 0;
+        for (at, bytes) in literals {
+            repeats.look_up(bytes, offset + at as u64, offset / PAGE_BYTES as u64);
+            length += bytes.len();
+        }
+        repeats.found.sort_unstable();
+        repeats.found.dedup();
+        self.numbers.clear();
+        if repeats.found.len() >= ANCHORS_MIN.max(length / LITERALS_PER_ANCHOR) {
+            let pages = repeats.found.chunk_by(|left, right| left.0 == right.0).map(|same| same[0].0);
+            self.numbers.extend(pages.take(PAGES_MAX));
+        }
+    }
+
+    /// Appends their bytes to `near`, and says what stands for them in a block.
+    pub(crate) fn write(&mut self, object: &dyn Baseline, near: &mut Vec<u8>) -> Option<(PagesHead, &[u8])> {
+        let pages_crc = self.gather(object, near)?;
+        self.list.clear();
+        let mut end = 0;
+        for (first, count) in runs(&self.numbers) {
+            put(&mut self.list, first - end);
+            put(&mut self.list, count as u64);
+            end = first + count as u64;
+        }
+        Some((PagesHead { list_length: self.list.len() as u32, pages_crc }, &self.list))
+    }
+
+    /// Reads which they are, and puts their bytes into `bytes`. `before` is what there is of the object.
+    pub(crate) fn read(
+        &mut self,
+        reader: &mut Reader<'_>,
+        before: Option<&dyn Baseline>,
+        bytes: &mut Vec<u8>,
+    ) -> Result<(), DecodeError> {
+        let head = PagesHead::read(reader)?;
+        let mut list = reader.bytes(head.list_length as usize)?;
+        let before = before.ok_or(LIST)?;
+        let limit = (before.length() / PAGE_BYTES as u64).min(u64::from(u32::MAX));
+        self.numbers.clear();
+        let mut end = 0_u64;
+        while !list.is_empty() {
+            let first = take(&mut list).and_then(|skipped| end.checked_add(skipped)).ok_or(LIST)?;
+            let count = take(&mut list).filter(|count| *count <= (PAGES_MAX - self.numbers.len()) as u64);
+            end = count.and_then(|count| first.checked_add(count)).filter(|end| *end <= limit).ok_or(LIST)?;
+            self.numbers.extend(first as u32..end as u32);
+        }
+        // A file that is being written has holes, or ends too early.
+        if self.gather(before, bytes) == Some(head.pages_crc) { Ok(()) } else { Err(DecodeError::Early) }
+    }
+
+    /// Appends their bytes; the checksum of these.
+    fn gather(&self, object: &dyn Baseline, bytes: &mut Vec<u8>) -> Option<u32> {
+        let start = bytes.len();
+        for (first, count) in runs(&self.numbers) {
+            let at = bytes.len();
+            bytes.resize(at + count * PAGE_BYTES, 0);
+            object.read(first * PAGE_BYTES as u64, &mut bytes[at..]).ok()?;
+        }
+        Some(checksum(&bytes[start..]))
+    }
+
+    pub(crate) const fn memory_bytes(&self) -> usize {
+        self.numbers.capacity() * size_of::<u32>() + self.list.capacity()
+    }
+}
+
+/// First and count of the numbers that follow each other.
+fn runs(numbers: &[u32]) -> impl Iterator<Item = (u64, usize)> {
+    numbers.chunk_by(|left, right| left + 1 == *right).map(|run| (u64::from(run[0]), run.len()))
+}
+
+const SLOTS: usize = 1 << 17;
+
+/// Different anchors that a block has to repeat: so many, and one for so many of its literals, which is a 32nd of them.
+const ANCHORS_MIN: usize = 32;
+const LITERALS_PER_ANCHOR: usize = 2048;
+
+const LIST: DecodeError = DecodeError::Corrupt { field: "delta pages" };

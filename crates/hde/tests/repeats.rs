@@ -1,0 +1,94 @@
+//! Blocks that repeat what came before them in their own object.
+#[expect(dead_code, reason = "each program of tests uses a part")]
+mod data;
+
+use data::{limits, next};
+use dwcp_hde::{
+    Against, Baseline, ContentId, DecodeError, Decoder, Dictionary, Encoder, Index, Known, MemoryBaseline,
+    Own, Repeats, encoded_length_max,
+};
+
+const CHUNK: usize = 64 << 10;
+const UNNAMED: ContentId = ContentId([0; 16]);
+
+struct Here<'a>(MemoryBaseline<'a>, Option<MemoryBaseline<'a>>);
+
+impl Known for Here<'_> {
+    fn baseline(&self, _id: ContentId) -> Option<&dyn Baseline> {
+        Some(&self.0)
+    }
+
+    fn dictionary(&self, _id: ContentId) -> Option<&Dictionary> {
+        None
+    }
+
+    fn before(&self) -> Option<&dyn Baseline> {
+        self.1.as_ref().map(|before| before as &dyn Baseline)
+    }
+}
+
+fn noise(length: usize, mut seed: u64) -> Vec<u8> {
+    (0..length).map(|_| (next(&mut seed) >> 32) as u8).collect()
+}
+
+/// Blocks of the chunks with these numbers, coded in that order.
+fn blocks(object: &[u8], baseline: &[u8], order: &[usize]) -> Vec<Vec<u8>> {
+    let (known, index) = (MemoryBaseline::new(baseline), Index::new(baseline));
+    let against = Against::whole(&known, &index).unwrap();
+    let (mut encoder, mut repeats) = (Encoder::new(limits()), Repeats::default());
+    let code = |number: &usize| {
+        let (before, plain) = object[..(number + 1) * CHUNK].split_at(number * CHUNK);
+        let mut own = Own { before: &MemoryBaseline::named(UNNAMED, before), repeats: &mut repeats };
+        let mut block = vec![0; encoded_length_max(CHUNK)];
+        let encoded = encoder.encode_delta_in((plain, Some(&mut own)), &against, 0, 3, &mut block);
+        block.truncate(encoded.unwrap().encoded.length);
+        block
+    };
+    order.iter().map(code).collect()
+}
+
+fn decode(block: &[u8], baseline: &[u8], before: Option<&[u8]>) -> Result<Vec<u8>, DecodeError> {
+    let named = |bytes| MemoryBaseline::named(UNNAMED, bytes);
+    let (here, mut plain) = (Here(named(baseline), before.map(named)), vec![0; CHUNK]);
+    Decoder::new(limits()).decode_with(block, CHUNK as u32, &here, &mut plain).map(|_| plain)
+}
+
+/// New records, the baseline, and half of each again: the records in another order.
+fn object(baseline: &[u8]) -> Vec<u8> {
+    let new = noise(CHUNK, 2);
+    let again: Vec<u8> = new[..CHUNK / 2].chunks(256).rev().flatten().copied().collect();
+    [&new, baseline, &again, &baseline[..CHUNK / 2]].concat()
+}
+
+#[test]
+fn what_is_new_is_sent_once_and_made_when_that_has_arrived() {
+    let baseline = noise(CHUNK, 1);
+    let object = object(&baseline);
+    let block = blocks(&object, &baseline, &[0, 1, 2]).remove(2);
+    assert!(block.len() < CHUNK / 32, "{}", block.len());
+    let (before, plain) = object.split_at(2 * CHUNK);
+    assert_eq!(decode(&block, &baseline, Some(before)).as_deref(), Ok(plain));
+    let mut with_hole = before.to_vec();
+    with_hole[8192..12_288].fill(0);
+    assert_eq!(decode(&block, &baseline, Some(&with_hole)), Err(DecodeError::Early));
+}
+
+/// Or two blocks could wait for each other.
+#[test]
+fn a_block_names_nothing_that_lies_behind_it_or_has_not_left() {
+    let baseline = noise(CHUNK, 1);
+    let object = object(&baseline);
+    for (block, number) in blocks(&object, &baseline, &[2, 1, 0]).iter().zip([2, 1, 0]) {
+        assert_eq!(decode(block, &baseline, None).as_deref(), Ok(&object[number * CHUNK..][..CHUNK]));
+    }
+}
+
+#[test]
+fn pages_that_are_not_before_a_block_are_refused() {
+    let baseline = noise(CHUNK, 1);
+    let object = object(&baseline);
+    let block = blocks(&object, &baseline, &[0, 1, 2]).remove(2);
+    for before in [None, Some(&object[..CHUNK / 4])] {
+        assert_eq!(decode(&block, &baseline, before), Err(DecodeError::Corrupt { field: "delta pages" }));
+    }
+}
