@@ -129,7 +129,10 @@ pub fn connections(count: usize) -> Result<(Vec<TcpStream>, Vec<TcpStream>)> {
         stream.set_nodelay(true)?;
         setsockopt(&stream, TcpCongestion, &"cubic".into())?;
         near.push(stream);
-        far.push(listener.accept()?.0);
+        // As on a lane. Or acknowledgements of chunks wait for those of TCP, and the sender for its credit.
+        let accepted = listener.accept()?.0;
+        accepted.set_nodelay(true)?;
+        far.push(accepted);
     }
     Ok((near, far))
 }

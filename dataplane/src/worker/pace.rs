@@ -24,8 +24,8 @@ const ENDING: Duration = Duration::from_millis(10);
 /// Measurements for which a lane without work keeps its part: between two tasks it has none.
 const SHARES: u8 = 2;
 
-/// What may wait in the socket of a lane that is slow or long: 10 ms at 100 Mbit/s.
-const UNSENT_BYTES: u32 = 128 * 1024;
+/// Bytes that may wait unsent in the socket of a lane, unless it is alone on a short path: 10 ms at 100 Mbit/s.
+pub const UNSENT_BYTES: u32 = 128 * 1024;
 
 /// Bytes that count as a sign of life: many more than our own questions, which the kernel of a peer that is deaf takes
 /// too.
@@ -112,7 +112,9 @@ impl Worker {
         let bytes_per_s = advice.rates(false).of(true).filter(|_| terms.have_ceiling());
         self.engine_input(Input::LaneRate { peer, bytes_per_s });
         let at_home = self.engine.sends_at_home(peer);
-        let link = Link { is_long: advice.is_long, bytes_per_s: carried, at_home };
+        let limit_bytes_per_s =
+            advice.found_bytes_per_s.into_iter().chain(terms.total).chain(terms.peer).min();
+        let link = Link { is_long: advice.is_long, bytes_per_s: carried, limit_bytes_per_s, at_home };
         self.links.insert(peer, link);
         let pay = self.node.plan().transport.deltas && link.differences_pay(self.node.worker_count());
         self.engine_input(Input::Deltas { peer, pay });
@@ -124,12 +126,13 @@ impl Worker {
             .filter(|(_, lane)| lane.peer == peer)
             .map(|(id, lane)| (id, advice.rates(lane.rdma).of(lane.shares > 0)))
             .collect();
+        let are_several = lanes.len() > 1;
         let is_chosen = self.node.plan().transport.congestion == CONGESTION_AUTO;
         let congestion = is_chosen.then_some(advice.congestion);
         for (id, ceiling) in lanes {
             self.pace_lane(id, ceiling);
             self.choose_congestion(id, congestion);
-            self.shorten(id, advice.is_long || terms.have_ceiling());
+            self.shorten(id, advice.is_long || terms.have_ceiling() || are_several);
         }
         if let Some(decided) = &advice.decided {
             // Asked of the kernel: it may have refused what was decided.
@@ -241,7 +244,9 @@ impl Worker {
     }
 
     /// On a long path, and under a ceiling, little waits in a lane's socket: a small frame soon gets its turn, and at
-    /// the end of an object no lane still has two chunks before it while others have none.
+    /// the end of an object no lane still has two chunks before it while others have none. Nor where lanes are
+    /// several: what waits leaves the cache, and is sent by whichever core takes the acknowledgements. Four lanes over
+    /// loopback are half as fast then.
     fn shorten(&mut self, id: LaneId, wanted: bool) {
         let Some(lane) = self.lanes.get_mut(id) else { return };
         if std::mem::replace(&mut lane.short, wanted) == wanted {

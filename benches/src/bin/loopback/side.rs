@@ -12,12 +12,14 @@ use dwcp_abi::wire::{
     PACK_HEAD_BYTES, PackHead, TreeOptions, checksum,
 };
 use dwcp_benches::setting;
+use dwcp_dataplane::worker::UNSENT_BYTES;
 use dwcp_engine::{
     BufferId as Large, Config, Engine, FileId, FinalCheck, FoundObject, Input, JobKey, LaneEnd, LaneId,
     OpenedObject, Output, Owner, PackId, PeerId, Place,
 };
 use dwcp_sys::checksum::crc32c;
 use dwcp_sys::proactor::{BackendChoice, BufferId, Completion, Handle, Options, Proactor, Span, Wait};
+use dwcp_sys::socket::set_unsent_bound;
 
 /// What a sender sends.
 #[derive(Debug, Clone, Copy)]
@@ -91,7 +93,9 @@ impl<'a> Side<'a> {
         });
         let mut small: Vec<BufferId> = proactor.small().collect();
         let mut lanes = Vec::new();
+        let unsent_max = (sockets.len() > 1).then_some(UNSENT_BYTES);
         for socket in sockets {
+            set_unsent_bound(&socket, unsent_max)?;
             let (inbound, outbound) = small.pop().zip(small.pop()).context("two small buffers per lane")?;
             let socket = proactor.add(socket.into())?;
             lanes.push(Lane { socket, inbound, outbound, reception: Reception::Header });
