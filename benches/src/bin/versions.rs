@@ -2,7 +2,7 @@
 //! receipt, where the former one is at the receiver: two dataplanes as they come out of the box that have sent the
 //! former version, beside `rsync -z` and its daemon. Version pairs of `../shared/data/hde`; a word behind the name
 //! selects the pairs that contain it. Then the same once more as if the sender had never sent anything: the receiver's
-//! former version is from elsewhere.
+//! former version is from elsewhere. `DWCP_BENCH_SLOW=1` takes 100 Mbit/s and 80 ms, where archives are unpacked.
 //!
 //! Targets: five times as fast as rsync over the set, and on no pair slower.
 use std::fs;
@@ -17,7 +17,7 @@ use dwcp_benches::far::FarPair;
 use dwcp_benches::measure::median;
 use dwcp_benches::peers::installed;
 use dwcp_benches::report::load;
-use dwcp_benches::road::{Road, SECOND, SLOW_LINK, rsync_daemon, start};
+use dwcp_benches::road::{LinkRow, Road, SECOND, SHARED_LINK, SLOW_LINK, rsync_daemon, start};
 use dwcp_benches::scratch::{Scratch, same};
 use dwcp_benches::setting;
 use dwcp_wan::{Emulator, unavailable};
@@ -80,7 +80,7 @@ fn main() -> Result<()> {
     println!(
         "{slower} of {} pairs slower than rsync; {rounds} rounds, {}, load {}",
         pairs.len(),
-        SLOW_LINK.name,
+        link().name,
         load()
     );
     println!(
@@ -91,6 +91,10 @@ fn main() -> Result<()> {
         })
     );
     Ok(())
+}
+
+fn link() -> &'static LinkRow {
+    if setting("DWCP_BENCH_SLOW", 0) > 0 { &SHARED_LINK } else { &SLOW_LINK }
 }
 
 fn print(name: &str, plain: usize, [first, ours, rsync, asked]: [Sent; 4]) {
@@ -114,7 +118,7 @@ fn print(name: &str, plain: usize, [first, ours, rsync, asked]: [Sent; 4]) {
 /// own.
 fn measure(pair: &Pair) -> Result<[Sent; 4]> {
     let scratch = Scratch::new()?;
-    let road = Road::lay(&SLOW_LINK)?;
+    let road = Road::lay(link())?;
     let source = scratch.path().join(&pair.name);
     fs::write(&source, &pair.baseline)?;
     let mut nodes = FarPair::start(&scratch, (road.first(), road.second()), Emulator::ADDRESSES[1])?;

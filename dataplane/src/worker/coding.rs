@@ -75,8 +75,8 @@ impl Link {
 
 /// In how many bytes a second one core finds differences: measured over version pairs, at Zstandard's third level.
 const DELTA_BYTES_PER_S: u64 = 250_000_000;
-/// The same between archives, with the map of the former one.
-const UNPACKED_BYTES_PER_S: u64 = 30_000_000;
+/// The same between archives, with the map of the former one, is 20 to 30 MB; and some chunks gain nothing.
+const UNPACKED_BYTES_PER_S: u64 = 15_000_000;
 /// Objects whose compressibility is remembered.
 const MEMORIES_MAX: usize = 256;
 /// One in so many coded chunks is timed, for the cost model.

@@ -5,7 +5,7 @@
 //!
 //! Most columns are of the codec at its best, in long blocks; `sent` is the ratio of the bytes that a worker sends, in
 //! chunks with their heads, to those of `zstd -3 --patch-from`. Archives are unpacked for that, as on paths of less than
-//! 240 Mbit/s, unless `DWCP_BENCH_ARCHIVES=0`; `DWCP_BENCH_SENT=1` adds its speeds.
+//! 120 Mbit/s, unless `DWCP_BENCH_ARCHIVES=0`; `DWCP_BENCH_SENT=1` adds its speeds.
 //!
 //! Targets: 0.84 of the bytes of `zstd -3 --patch-from` over the set, none above 1.02, executables at most 0.65;
 //! encoding at least as fast with a cached index and 0.7 without one; decoding above 1.3 GB/s; at least 80 % saved

@@ -3,13 +3,13 @@
 /// At least 57 bits from `at` on; zeros behind the end.
 #[inline]
 pub(super) fn peek(bytes: &[u8], at: usize) -> u64 {
-    let rest = bytes.get(at / 8..).unwrap_or_default();
-    let word = rest.first_chunk().copied().unwrap_or_else(|| {
-        let mut word = [0; 8];
-        word[..rest.len()].copy_from_slice(rest);
-        word
-    });
-    u64::from_le_bytes(word) >> (at % 8)
+    let word = bytes.get(at / 8..at / 8 + 8).and_then(|word| word.try_into().ok());
+    word.map_or_else(|| last_word(bytes, at / 8), u64::from_le_bytes) >> (at % 8)
+}
+
+#[cold]
+fn last_word(bytes: &[u8], start: usize) -> u64 {
+    bytes.iter().skip(start).rev().fold(0, |word, byte| word << 8 | u64::from(*byte))
 }
 
 /// The lowest `count` bits of a word.

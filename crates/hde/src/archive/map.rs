@@ -2,7 +2,7 @@
 //! only those that a block is like, wherever they lie: the members of a zip file come in any order.
 use super::scan::Scan;
 use super::tokens::{RECORDS_MAX, Record};
-use crate::delta::anchor_hashes;
+use crate::delta::each_anchor;
 use crate::{Baseline, BaselineError};
 
 /// The map of a baseline that is an archive. Takes a 16th of its bytes and at most 8 MiB, and 24 bytes for each block of
@@ -53,7 +53,7 @@ impl ArchiveMap {
             tokens.clear();
             let Some(Record { start, header, end }) = scan.next(tokens, READ_BYTES) else { break };
             self.records.push(Record { start: before + start, header: before + header, end: before + end });
-            anchor_hashes(tokens, |hash| {
+            each_anchor(tokens, |_, hash| {
                 if let Some(slot) = self.slot_of(hash) {
                     self.slots[slot] = (hash, self.records.len() as u32);
                 }
@@ -66,7 +66,7 @@ impl ArchiveMap {
     /// The records that these tokens have most in common with, in their order and with at most so many bytes.
     pub(super) fn like(&self, tokens: &[u8], bytes_max: usize) -> Vec<Record> {
         let mut votes = Vec::new();
-        anchor_hashes(tokens, |hash| {
+        each_anchor(tokens, |_, hash| {
             let slot = self.slot_of(hash).map(|slot| self.slots[slot]);
             votes.extend(
                 slot.filter(|(known, _)| *known == hash).and_then(|(_, number)| number.checked_sub(1)),

@@ -9,8 +9,8 @@
 //!            0x80 + the upper bits of distance − 1, its lower eight, length − 3
 //! ```
 //! A gap is what is no block with Huffman codes: names, checksums, what is stored, the rest of a block that began before.
-use super::bits::{Writer, low, peek};
-use super::codes::Codes;
+use super::bits::{Writer, peek};
+use super::codes::{Codes, END, Entry, LONGEST, SHORTEST, step_of};
 use crate::delta::{put, take};
 
 /// Which bits a record stands for.
@@ -31,39 +31,73 @@ pub(super) fn unpack(
     out: &mut Vec<u8>,
     length_max: usize,
 ) -> usize {
-    let mut at = codes.map_or(record.header, |codes| codes.end);
+    let at = codes.map_or(record.header, |codes| codes.end);
     put(out, (record.header - record.start) as u64);
     put(out, (at - record.header) as u64);
     out.extend_from_slice(&bytes[record.start / 8..at.div_ceil(8)]);
     let Some(codes) = codes else { return at };
-    // Where the count of the latest literals stands, while more may follow.
-    let mut run: Option<usize> = None;
-    let mut last = CUT;
-    while out.len() < length_max {
-        let token = Token::read(codes, peek(bytes, at));
-        let Some((token, bits)) = token.filter(|(_, bits)| at + bits <= record.end) else { break };
-        at += bits;
-        match (token, run) {
-            (Token::Literal(byte), Some(count)) if out[count] < MARK - 1 => {
-                out[count] += 1;
-                out.push(byte);
-            }
-            (Token::Literal(byte), _) => {
-                run = Some(out.len());
-                out.extend_from_slice(&[0, byte]);
-            }
-            (Token::Match { length, distance }, _) => {
-                run = None;
-                out.extend_from_slice(&[0x80 | (distance >> 8) as u8, distance as u8, length]);
-            }
-            (Token::End, _) => {
-                last = ENDED;
-                break;
-            }
+    let mut tokens = Tokens { at, run: 0, length: out.len() };
+    let last = loop {
+        let room = length_max.saturating_sub(tokens.length).min(ROOM_BYTES);
+        out.resize(tokens.length + room + TOKEN_BYTES, 0);
+        match tokens.fill((bytes, record.end), codes, out) {
+            None if room > 0 => {}
+            last => break last.unwrap_or(CUT),
         }
-    }
+    };
+    out.truncate(tokens.length);
     out.extend_from_slice(&[MARK, last]);
-    at
+    tokens.at
+}
+
+/// How far a block is unpacked.
+#[derive(Clone, Copy)]
+struct Tokens {
+    /// In its bits.
+    at: usize,
+    /// Literals that more may follow.
+    run: u8,
+    /// In the bytes that are made.
+    length: usize,
+}
+
+impl Tokens {
+    /// Goes on until `out` is full, or says how the block ends.
+    fn fill(&mut self, (bytes, end): (&[u8], usize), codes: &Codes, out: &mut [u8]) -> Option<u8> {
+        let Self { mut at, mut run, mut length } = *self;
+        let last = loop {
+            if length + TOKEN_BYTES >= out.len() {
+                break None;
+            }
+            let word = peek(bytes, at);
+            let entry = codes.main.decode(word);
+            if entry.least() < END && at + entry.bits() <= end {
+                // The first of a run leaves room for their count.
+                length += usize::from(run == 0);
+                (out[length - 1 - usize::from(run)], out[length]) = (run, entry.least() as u8);
+                (at, length, run) =
+                    (at + entry.bits(), length + 1, if run + 1 == MARK { 0 } else { run + 1 });
+                continue;
+            }
+            if entry.least() <= END {
+                let is_whole = at + entry.bits() <= end;
+                at += if is_whole { entry.bits() } else { 0 };
+                break Some(if is_whole { ENDED } else { CUT });
+            }
+            let (matched, far) =
+                (entry.number(word) - SHORTEST, codes.distances.decode(word >> entry.bits()));
+            let behind = at + entry.bits() + far.bits();
+            // Of the two ways to write the longest match only the usual one comes back.
+            if entry == Entry::NONE || far == Entry::NONE || matched == 255 || behind > end {
+                break Some(CUT);
+            }
+            let [upper, lower] = (far.number(word >> entry.bits()) as u16).to_be_bytes();
+            out[length..length + TOKEN_BYTES].copy_from_slice(&[0x80 | upper, lower, matched.min(255) as u8]);
+            (at, length, run) = (behind, length + TOKEN_BYTES, 0);
+        };
+        *self = Self { at, run, length };
+        last
+    }
 }
 
 /// Whether the last of these records, which has a header, stops before the end of its block.
@@ -126,29 +160,6 @@ enum Token {
 }
 
 impl Token {
-    /// The one that these bits begin with, and how many it takes.
-    #[inline]
-    fn read(codes: &Codes, word: u64) -> Option<(Self, usize)> {
-        let (symbol, mut bits) = codes.main.decode(word)?;
-        let length = match symbol {
-            0..END => return Some((Self::Literal(symbol as u8), bits)),
-            END => return Some((Self::End, bits)),
-            // The longest can be written in two ways, of which only the usual one comes back.
-            FIRST_LENGTH..LONGEST => {
-                let (least, extra) = first_of(symbol - FIRST_LENGTH, 2);
-                let length = least + low(word >> bits, extra);
-                bits += extra;
-                (length < 255).then_some(length)?
-            }
-            LONGEST => 255,
-            _ => return None,
-        };
-        let (step, taken) = codes.distances.decode(word >> bits).filter(|(step, _)| *step < 30)?;
-        let (least, extra) = first_of(step, 1);
-        let distance = least + low(word >> (bits + taken), extra);
-        Some((Self::Match { length: length as u8, distance: distance as u16 }, bits + taken + extra))
-    }
-
     /// Its bits, and how many they are. None where the codes do not have it.
     #[inline]
     fn bits(self, codes: &Codes) -> Option<(u64, usize)> {
@@ -157,26 +168,11 @@ impl Token {
             Self::End => return codes.main.encode(END),
             Self::Match { length, distance } => (usize::from(length), usize::from(distance)),
         };
-        let (step, rest) = if length == 255 { (LONGEST - FIRST_LENGTH, (0, 0)) } else { step_of(length, 2) };
-        let length = joined(codes.main.encode(FIRST_LENGTH + step)?, rest);
+        let (step, rest) = if length == 255 { (LONGEST - SHORTEST, (0, 0)) } else { step_of(length, 2) };
+        let length = joined(codes.main.encode(SHORTEST + step)?, rest);
         let (step, rest) = step_of(distance, 1);
         Some(joined(length, joined(codes.distances.encode(step)?, rest)))
     }
-}
-
-/// Lengths and distances grow in steps, `1 << fine` of them to each power of two. The least number of a step, and how
-/// many bits say the rest.
-#[inline]
-const fn first_of(step: usize, fine: usize) -> (usize, usize) {
-    let extra = (step >> fine).saturating_sub(1);
-    ((step - (extra << fine)) << extra, extra)
-}
-
-/// The step of a number, and those bits.
-#[inline]
-const fn step_of(number: usize, fine: usize) -> (usize, (u64, usize)) {
-    let extra = ((number | 1).ilog2() as usize).saturating_sub(fine);
-    ((extra << fine) + (number >> extra), (low(number as u64, extra) as u64, extra))
 }
 
 #[inline]
@@ -187,9 +183,9 @@ const fn joined((first, count): (u64, usize), (second, more): (u64, usize)) -> (
 /// Most records of a block, and of what it names of its baseline.
 pub(super) const RECORDS_MAX: usize = 4096;
 
-const END: usize = 256;
-const FIRST_LENGTH: usize = 257;
-const LONGEST: usize = 285;
+/// Bytes of the longest token, and of those that room is made for at a time.
+const TOKEN_BYTES: usize = 3;
+const ROOM_BYTES: usize = 4096;
 
 const MARK: u8 = 0x7f;
 const ENDED: u8 = 0;

@@ -8,7 +8,7 @@
 //! from then on.
 use std::collections::HashMap;
 
-use super::{Against, anchor_hashes};
+use super::{Against, each_anchor};
 use crate::{BlockCodec, EncodeError, Encoded, Encoder, REFERENCE_PLAIN_MAX, encoded_length_max};
 
 /// A way to write a segment.
@@ -165,7 +165,7 @@ impl Literals {
             return;
         }
         let block = self.blocks;
-        anchor_hashes(&literals[..literals.len().min(LITERALS_MAX)], |hash| {
+        each_anchor(&literals[..literals.len().min(LITERALS_MAX)], |_, hash| {
             let first = *self.seen.entry(hash).or_insert(block);
             self.anchors += 1;
             self.repeated += usize::from(first != block);

@@ -1,6 +1,6 @@
 //! Baselines larger than memory: one anchor in 64 says where in the baseline a block belongs, and only that part is read
 //! and indexed. Called by the dataplane's helper threads in place of one [`Index`] over everything.
-use super::gear::{Gear, WINDOW, window_hash};
+use super::gear::{WINDOW, each_anchor};
 use super::{Against, Index};
 use crate::{Baseline, BaselineError};
 
@@ -157,14 +157,11 @@ impl Window {
 
 /// Anchors whose hash of all 32 bytes ends in six more zero bits.
 fn coarse_anchors(bytes: &[u8], mut found: impl FnMut(usize, u32)) {
-    let mut gear = Gear::starting(0);
-    while let Some(at) = gear.next(bytes, bytes.len()) {
-        let Some(window) = bytes[at..].first_chunk() else { return };
-        let hash = window_hash(window);
+    each_anchor(bytes, |at, hash| {
         if hash & COARSE_MASK == 0 {
             found(at, hash);
         }
-    }
+    });
 }
 
 /// Bytes of a baseline that are searched at once where nothing else is said. In twice as many next to nothing more is

@@ -1,14 +1,14 @@
 //! What bytes are like, wherever they stand: hashes of a few of their anchors, chosen by what stands there. Two files that
 //! share a part have the features of that part in common. Called by the dataplane, which remembers those of what it has
 //! sent.
-use super::anchor_hashes;
+use super::each_anchor;
 use super::gear::SPACING;
 
 /// Calls `found` with a feature for each `spacing` bytes on the average. Those of a wider spacing are among those of a
 /// narrower one.
 pub fn features(bytes: &[u8], spacing: u64, mut found: impl FnMut(u32)) {
     let anchors = u32::try_from(spacing / SPACING as u64).unwrap_or(u32::MAX).max(1);
-    anchor_hashes(bytes, |hash| {
+    each_anchor(bytes, |_, hash| {
         if hash <= u32::MAX / anchors {
             found(hash);
         }

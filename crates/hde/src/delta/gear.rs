@@ -70,6 +70,46 @@ impl Gear {
     }
 }
 
+/// Calls `found` with the start and the hash of each anchor, in their order. Faster than [`Gear`], which can stop
+/// anywhere: it looks at no byte twice, and asks once in 64.
+#[inline]
+pub(crate) fn each_anchor(bytes: &[u8], mut found: impl FnMut(usize, u32)) {
+    let Some((cold, warm)) = bytes.split_at_checked(WINDOW - 1) else { return };
+    let mut hash = cold.iter().fold(0, |hash, byte| roll(hash, *byte));
+    let (stretches, rest) = warm.as_chunks::<STRETCH>();
+    let mut last = [0; STRETCH];
+    last[..rest.len()].copy_from_slice(rest);
+    for (first, stretch) in (0..).step_by(STRETCH).zip(stretches.iter().chain([&last])) {
+        let mut anchors = anchors_in(&mut hash, stretch);
+        while anchors != 0 {
+            let start = first + anchors.trailing_zeros() as usize;
+            anchors &= anchors - 1;
+            if let Some(window) = bytes.get(start..).and_then(<[u8]>::first_chunk) {
+                found(start, window_hash(window));
+            }
+        }
+    }
+}
+
+/// A bit for each byte at which an anchor ends. Written so that all but the rolling becomes vector instructions.
+fn anchors_in(hash: &mut u32, bytes: &[u8; STRETCH]) -> u64 {
+    if *hash == OF_ZEROS && bytes.iter().fold(0, |any, byte| any | byte) == 0 {
+        return 0;
+    }
+    let mut hashes = [0; STRETCH];
+    for (hashes, [first, second]) in hashes.as_chunks_mut().0.iter_mut().zip(bytes.as_chunks().0) {
+        let between = roll(*hash, *first);
+        // Two bytes in one step: the next need not wait for the one between.
+        *hash = (*hash << 2).wrapping_add(roll(GEAR[usize::from(*first)], *second));
+        *hashes = [between, *hash];
+    }
+    let mut are_anchors = [0; STRETCH];
+    are_anchors.iter_mut().zip(&hashes).for_each(|(is, hash)| *is = u8::from(hash & SAMPLE_MASK == 0));
+    // The product has the lowest bits of eight bytes in its highest byte.
+    let gathered = |eight: &[u8; 8]| u64::from_le_bytes(*eight).wrapping_mul(0x0102_0408_1020_4080) >> 56;
+    are_anchors.as_chunks().0.iter().rev().fold(0, |anchors, eight| anchors << 8 | gathered(eight))
+}
+
 /// Rolls over a whole group, and says whether an anchor is in it. The smallest hash says so without a branch per byte.
 #[inline]
 fn group_has_anchor(mut hash: u32, group: &[u8; GROUP]) -> (u32, bool) {
@@ -100,6 +140,10 @@ pub(crate) fn window_hash(window: &[u8; WINDOW]) -> u32 {
 }
 
 const GROUP: usize = 16;
+const STRETCH: usize = 64;
+/// What the hash stays in a run of zeros, of which images have many. They are no anchors.
+const OF_ZEROS: u32 = GEAR[0].wrapping_neg();
+const _: () = assert!(OF_ZEROS & SAMPLE_MASK != 0);
 const SAMPLE_MASK: u32 = 0xfc00_0000;
 const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
 
@@ -139,6 +183,9 @@ mod tests {
         let bytes = noise(20_000, 5);
         let all = anchors(&bytes, 0, 20_000);
         assert!((200..450).contains(&all.len()), "{}", all.len());
+        let mut at_once = Vec::new();
+        each_anchor(&bytes, |start, _| at_once.push(start));
+        assert_eq!(at_once, all);
         for (from, step) in [(0, 1), (0, 7), (0, 33), (0, 4096)] {
             assert_eq!(anchors(&bytes, from, step), all, "from {from} in steps of {step}");
         }

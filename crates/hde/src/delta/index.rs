@@ -1,5 +1,5 @@
 //! Where a baseline's anchors are. Built once per baseline by whoever sends and kept with it; asked by the delta search.
-use super::gear::{Gear, SPACING, WINDOW, window_hash};
+use super::gear::{Gear, SPACING, WINDOW, each_anchor, window_hash};
 use crate::{Baseline, BaselineError};
 
 /// Anchors of a baseline, or of a window of one: two places per bucket, an eighth of the bytes that it covers.
@@ -46,15 +46,15 @@ impl Index {
 
     /// Takes in the anchors of a part that begins at `start`.
     fn add(&mut self, part: &[u8], start: usize) {
-        let mut gear = Gear::starting(0);
-        let mut batch = [(0, 0); BATCH];
-        loop {
-            let found = self.gather((part, start), &mut gear, &mut batch);
-            self.insert(&batch[..found]);
-            if found < BATCH {
-                return;
+        let (mut batch, mut found) = ([(0, 0); BATCH], 0);
+        each_anchor(part, |at, hash| {
+            batch[found] = (self.bucket_of(hash), self.tag_of(hash) | ((start + at) as u32 + 1));
+            found = (found + 1) % BATCH;
+            if found == 0 {
+                self.insert(&batch);
             }
-        }
+        });
+        self.insert(&batch[..found]);
     }
 
     /// Bytes of the baseline that it was made for.
@@ -97,22 +97,6 @@ impl Index {
         let (tag, start_bits) = (self.tag_of(hash), self.start_bits);
         let own = self.buckets[self.bucket_of(hash)].into_iter().map(move |entry| entry ^ tag);
         own.filter(move |start| *start <= start_bits).filter_map(|start| (start as usize).checked_sub(1))
-    }
-
-    /// The next anchors: bucket and value of each.
-    fn gather(
-        &self,
-        (part, offset): (&[u8], usize),
-        gear: &mut Gear,
-        batch: &mut [(usize, u32); BATCH],
-    ) -> usize {
-        for (found, entry) in batch.iter_mut().enumerate() {
-            let Some(start) = gear.next(part, part.len()) else { return found };
-            let Some(window) = part[start..].first_chunk() else { return found };
-            let hash = window_hash(window);
-            *entry = (self.bucket_of(hash), self.tag_of(hash) | ((offset + start) as u32 + 1));
-        }
-        BATCH
     }
 
     /// Keeps the first and the latest of what falls into one bucket. Memory is slow here, and waits for many at once.

@@ -25,17 +25,8 @@ pub use auto::{Auto, DELTA_BLOCK_BYTES, Method, SEGMENT_BYTES_MAX, Span};
 pub use coarse::{CoarseIndex, WINDOW_BYTES, Window};
 pub use encode::Against;
 pub use features::features;
+pub(crate) use gear::each_anchor;
 pub use index::Index;
 pub(crate) use matcher::Segment;
 pub use repeats::{Own, Repeats};
 pub(crate) use streams::{put, take};
-
-/// Calls `found` with the hash of each anchor's window.
-pub(crate) fn anchor_hashes(bytes: &[u8], mut found: impl FnMut(u32)) {
-    let mut anchors = gear::Gear::starting(0);
-    while let Some(at) = anchors.next(bytes, bytes.len()) {
-        if let Some(window) = bytes[at..].first_chunk() {
-            found(gear::window_hash(window));
-        }
-    }
-}

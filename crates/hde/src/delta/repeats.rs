@@ -5,7 +5,7 @@
 use dwcp_abi::codec::Reader;
 use dwcp_abi::wire::{PAGE_BYTES, PAGES_MAX, PagesHead, checksum};
 
-use super::gear::{Gear, window_hash};
+use super::gear::each_anchor;
 use super::streams::{put, take};
 use crate::{Baseline, DecodeError};
 
@@ -47,12 +47,9 @@ impl Repeats {
     /// Looks for the anchors of literals that begin at `start` of the object among those before its page `limit`, and
     /// remembers the others.
     fn look_up(&mut self, literals: &[u8], start: u64, limit: u64) {
-        let mut anchors = Gear::starting(0);
-        while let Some(at) = anchors.next(literals, literals.len()) {
-            let Some(window) = literals[at..].first_chunk() else { return };
+        each_anchor(literals, |at, hash| {
             let Ok(page) = u32::try_from((start + at as u64) / PAGE_BYTES as u64 + 1) else { return };
             self.slots.resize(SLOTS, (0, 0));
-            let hash = window_hash(window);
             let slot = &mut self.slots[hash as usize % SLOTS];
             match *slot {
                 // The first place stays: it has most likely arrived, and what is everywhere costs one page.
@@ -63,7 +60,7 @@ impl Repeats {
                 }
                 _ => *slot = (hash, page),
             }
-        }
+        });
     }
 }
 
