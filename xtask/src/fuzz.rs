@@ -7,8 +7,19 @@ use anyhow::{Context as _, Result};
 use crate::{Outcome, shell, suggest};
 
 /// As `fuzz/src/targets.rs` has them.
-const TARGETS: [&str; 10] =
-    ["wire", "link", "head", "pack", "block", "dictionary", "signature", "patch", "consensus", "state"];
+const TARGETS: [&str; 11] = [
+    "wire",
+    "link",
+    "head",
+    "pack",
+    "block",
+    "archive",
+    "dictionary",
+    "signature",
+    "patch",
+    "consensus",
+    "state",
+];
 
 /// Seconds for each target where nothing is said.
 const SECONDS: u32 = 60;

@@ -153,7 +153,7 @@ const COMMANDS: &[Command] = &[
     Command {
         name: "fuzz",
         arguments: "[TARGET]... [--seconds N]",
-        summary: "fuzz the decoders, guided by coverage, a minute each: wire, link, head, pack, block, dictionary, signature, consensus, state",
+        summary: "fuzz the decoders, guided by coverage, a minute each: wire, link, head, pack, block, archive, dictionary, signature, patch, consensus, state",
         run: fuzz::run,
     },
     Command {

@@ -268,7 +268,7 @@ mod tests {
     fn codes_are_pinned() {
         let codes: Vec<_> =
             BlockCodec::ALL.iter().map(|codec| (*codec as u8, *codec.levels().end())).collect();
-        assert_eq!(codes, [(0, 0), (1, 0), (2, 0), (3, 22), (4, 0), (5, 22), (6, 22)]);
+        assert_eq!(codes, [(0, 0), (1, 0), (2, 0), (3, 22), (4, 0), (5, 22), (6, 22), (7, 22)]);
     }
 
     #[test]
