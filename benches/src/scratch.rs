@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
+use nix::fcntl::{FallocateFlags, fallocate};
 
 /// A directory on tmpfs.
 #[derive(Debug)]
@@ -34,6 +35,26 @@ impl Scratch {
             scratch.is_mounted = true;
         }
         Ok(scratch)
+    }
+
+    /// Has so many bytes of free memory stay with this machine, for the files that arrive. A virtual one gives free blocks
+    /// of 2 MiB back to its host (free page reporting), and waits five times as long for them as it takes to fill them: that
+    /// would be measured, and differently in each run. So they are written once, and a page here and there is kept.
+    ///
+    /// # Errors
+    /// The memory does not suffice.
+    pub fn keep_free(&self, bytes: u64) -> Result<()> {
+        const RUN: u64 = 512 << 10;
+        const PAGE: u64 = 4096;
+        if self.is_mounted {
+            // Huge pages need such blocks whole.
+            return Ok(());
+        }
+        let mut file = File::create(self.path.join("kept-free"))?;
+        let (run, runs) = (vec![1; RUN as usize], bytes.div_ceil(RUN));
+        (0..runs).try_for_each(|_| file.write_all(&run))?;
+        let hole = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
+        Ok((0..runs).try_for_each(|at| fallocate(&file, hole, (at * RUN) as i64, (RUN - PAGE) as i64))?)
     }
 
     /// Where it is.

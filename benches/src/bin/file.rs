@@ -26,6 +26,8 @@ fn main() -> Result<()> {
     let scratch = Scratch::new()?;
     let warm = scratch.file("warm", 64 << 20)?;
     let source = scratch.file("source", bytes)?;
+    // Ours and the latest of another program lie there together.
+    scratch.keep_free(2 * bytes + (512 << 20))?;
     let mut variants: Vec<Variant<'_>> = vec![
         ("iperf3 -P 1".to_owned(), Box::new(|| peers::iperf3(1, bytes))),
         ("cp".to_owned(), Box::new(|| peers::copy(&source, &scratch.fresh("to")?, bytes))),

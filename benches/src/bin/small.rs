@@ -22,6 +22,7 @@ fn main() -> Result<()> {
     let (warm, warm_bytes) = scratch.tree("warm", 300, BYTES_MEAN)?;
     let (source, bytes) = scratch.tree("source", FILES, BYTES_MEAN)?;
     println!("bench small: {FILES} files, {:.1} MB", bytes as f64 / 1e6);
+    scratch.keep_free(4 * bytes)?;
     let mut variants: Vec<Variant<'_>> = vec![
         ("cp -r".to_owned(), Box::new(|| peers::copy(&source, &scratch.fresh("to")?, bytes))),
         ("rsync daemon".to_owned(), Box::new(|| peers::rsync(&source, &scratch.fresh("to")?, bytes))),

@@ -42,6 +42,10 @@ fn main() -> Result<()> {
         let labels: Vec<String> = all.iter().map(Planned::label).collect();
         bail!("no row holds {words:?}; there are:\n{}", labels.join("\n"));
     }
+    // What is sent, and what arrives of it.
+    let is_long = |planned: &&Planned| matches!(planned.kind, Kind::Stream);
+    let most = if selected.iter().any(is_long) { GBIT_BYTES_PER_S * (bench.seconds + 1) } else { FILE_BYTES };
+    bench.scratch.keep_free(2 * (most + WARM_BYTES))?;
     print_header();
     for planned in selected {
         bench.run(planned)?;
@@ -293,6 +297,7 @@ impl Bench {
     }
 }
 
+const GBIT_BYTES_PER_S: u64 = 125_000_000;
 const FILE_BYTES: u64 = 200_000_000;
 /// Enough that every lane has carried something.
 const WARM_BYTES: u64 = 40_000_000;
