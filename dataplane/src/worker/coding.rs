@@ -25,6 +25,8 @@ pub(super) struct Coding {
     configured: Option<Choice>,
     adaptive: bool,
     has_portfolio: bool,
+    /// Of archives, since this worker had nothing to do.
+    pub(super) unpacked_bytes: usize,
     /// After so long a better dictionary is looked for; none = they are not used.
     dictionary_interval: Option<Duration>,
     workers: u16,
@@ -67,9 +69,11 @@ impl Link {
         self.bytes_per_s.map_or(self.is_long, |carried| carried < found)
     }
 
-    /// The same for unpacking archives. Only a limit tells: a path that is given little for that would look slow.
-    fn unpacking_pays(self) -> bool {
-        self.limit_bytes_per_s.is_some_and(|limit| limit < UNPACKED_BYTES_PER_S)
+    /// The same for unpacking archives. Only a limit tells for sure: a path that is given little for that looks slow. Until
+    /// one is found, a long path that was not seen to be fast may be taken `on_trust`.
+    fn unpacking_pays(self, on_trust: bool) -> bool {
+        let may_be_slow = self.is_long && self.bytes_per_s.is_none_or(|rate| rate < UNPACKED_BYTES_PER_S);
+        self.limit_bytes_per_s.map_or(on_trust && may_be_slow, |limit| limit < UNPACKED_BYTES_PER_S)
     }
 }
 
@@ -77,6 +81,8 @@ impl Link {
 const DELTA_BYTES_PER_S: u64 = 250_000_000;
 /// The same between archives, with the map of the former one, is 20 to 30 MB; and some chunks gain nothing.
 const UNPACKED_BYTES_PER_S: u64 = 15_000_000;
+/// So many are unpacked while a path's rate is searched for. Where it turns out to be fast, that has cost half a second.
+const TRUSTED_BYTES: usize = 8 << 20;
 /// Objects whose compressibility is remembered.
 const MEMORIES_MAX: usize = 256;
 /// One in so many coded chunks is timed, for the cost model.
@@ -102,6 +108,7 @@ impl Coding {
             configured,
             adaptive: transport.codec_adaptive,
             has_portfolio: transport.delta_portfolio,
+            unpacked_bytes: 0,
             dictionary_interval: has_dictionaries.then_some(dictionary_interval),
             workers: workers.max(1),
             coded: 0,
@@ -126,7 +133,10 @@ impl Coding {
             _ => 3,
         };
         let may = |feature| self.has_portfolio && features & feature != 0;
-        let (repeats, archives) = (may(FEATURE_REPEATS), may(FEATURE_ARCHIVES) && link.unpacking_pays());
+        let (repeats, archives) = (
+            may(FEATURE_REPEATS),
+            may(FEATURE_ARCHIVES) && link.unpacking_pays(self.unpacked_bytes < TRUSTED_BYTES),
+        );
         (&mut self.encoder, Ways { level, repeats, archives })
     }
 
@@ -265,6 +275,8 @@ mod tests {
         let (auto, all) = (&mut coding(3, true), FEATURE_REPEATS | FEATURE_ARCHIVES);
         assert_eq!(ways(auto, limited(10_000_000), all), (true, true));
         assert_eq!(ways(auto, limited(100_000_000), all), (true, false));
+        assert_eq!([SLOW, UNKNOWN_SHORT].map(|link| ways(auto, link, all).1), [true, false]);
+        auto.unpacked_bytes = TRUSTED_BYTES;
         assert_eq!(ways(auto, SLOW, all), (true, false), "it may have been given little");
         assert_eq!(ways(auto, limited(10_000_000), 0), (false, false), "a peer of a former version");
         let anchors = &mut Coding::new(&Transport { delta_portfolio: false, ..Plan::default().transport }, 1);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::shm::WorkerCounter as Counter;
-use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BlockHeader, CHUNK_BYTES, ChunkHead, Names, PackHead};
+use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, CHUNK_BYTES, ChunkHead, Names, PackHead};
 use dwcp_engine::{BufferId as Large, FileId, Lack, LaneId};
 use dwcp_hde::{DecodeError, Encoded, Known, WINDOW_BYTES};
 use dwcp_sys::proactor::Span;
@@ -128,7 +128,11 @@ impl Worker {
         let plain = (head.offset, self.proactor.bytes(data));
         let (encoder, mut ways) = self.coding.for_differences(link, self.lanes.get(lane)?.features);
         ways.repeats &= search.has_repeats() || repeating < REPEATING_MAX;
-        search.encode((&against, encoder), plain, ways, &mut self.scratch[start..])
+        let encoded = search.encode((&against, encoder), plain, ways, &mut self.scratch[start..])?;
+        if encoded.codec == BlockCodec::Archive {
+            self.coding.unpacked_bytes = self.coding.unpacked_bytes.saturating_add(data.length as usize);
+        }
+        Some(encoded)
     }
 
     /// Puts the plain bytes of a coded chunk where those of a plain one would be.

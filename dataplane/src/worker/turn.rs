@@ -155,6 +155,7 @@ impl Worker {
         self.give_up_early_packs();
         if self.engine.jobs() == 0 {
             self.rooms.clear();
+            self.coding.unpacked_bytes = 0;
         }
         self.level_figures();
         self.figures.set(Counter::HeartbeatNs, monotonic_ns());
