@@ -17,6 +17,8 @@ pub struct Measured {
     pub rtt_min_ns: u64,
     /// Lanes with something to send.
     pub busy: u16,
+    /// What those cannot use of their parts of the rate, in thousandths of one part.
+    pub spare_thousandths: u32,
     /// Lanes that had something to send lately.
     pub sharing: u16,
     /// All of them.

@@ -77,6 +77,7 @@ struct Path {
 #[derive(Debug, Clone, Copy)]
 struct Lanes {
     busy: u16,
+    spare_thousandths: u32,
     sharing: u16,
     standing: u16,
     seen: Instant,
@@ -108,8 +109,8 @@ impl Paths {
         now: Instant,
     ) -> Advice {
         let path = self.paths.entry(peer).or_insert_with(|| Path::new(now));
-        let Measured { busy, sharing, standing, .. } = *measured;
-        path.lanes.insert(worker, Lanes { busy, sharing, standing, seen: now });
+        let Measured { busy, spare_thousandths, sharing, standing, .. } = *measured;
+        path.lanes.insert(worker, Lanes { busy, spare_thousandths, sharing, standing, seen: now });
         path.terms = *terms;
         path.control.wish(terms.wish);
         path.gathered.add(measured);
@@ -367,7 +368,10 @@ impl Path {
     fn advice(&self, share: &Share) -> Advice {
         let Guidance { rate_bytes_per_s, lanes, congestion, .. } = self.control.guidance();
         let busy = self.lanes.values().map(|lanes| u64::from(lanes.busy)).sum::<u64>().max(1);
-        let paced = rate_bytes_per_s.map(|rate| (rate / busy).max(1));
+        // What lanes with small windows leave is for the others, which get at most twice their part.
+        let spare: u64 = self.lanes.values().map(|lanes| u64::from(lanes.spare_thousandths)).sum();
+        let used = 1000 * busy - spare.min(500 * busy);
+        let paced = rate_bytes_per_s.map(|rate| (rate.saturating_mul(1000) / used).max(1));
         let Rates { sharing, resting } = share.rates;
         let (sharing, resting) = (sharing.map(held), resting.map(held));
         let least = |allowed: Option<u64>| paced.into_iter().chain(allowed).min();

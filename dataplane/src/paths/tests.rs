@@ -11,6 +11,7 @@ const QUIET: Measured = Measured {
     rtt_ns: 0,
     rtt_min_ns: 100_000,
     busy: 0,
+    spare_thousandths: 0,
     sharing: 0,
     standing: 32,
     busy_us: 0,
@@ -198,4 +199,21 @@ fn control_hears_that_nothing_arrives_any_more() {
     assert!(heard.starts_with(&[PathLimit::Short]) && heard.ends_with(&[PathLimit::Silent]), "{heard:?}");
     let rests = Measured { busy: 0, busy_us: 0, ..stuck };
     assert!((20..40).all(|half_second| limit(half_second, &rests).is_none()));
+}
+
+/// Or lanes that are added to get more would take a third from those that carry it all.
+#[test]
+fn what_lanes_with_small_windows_leave_goes_to_the_others() {
+    let each = |spare_thousandths| {
+        let (mut paths, start) = (Paths::default(), Instant::now());
+        let (rtt_ns, rtt_min_ns) = (50_000_000, 50_000_000);
+        let measured = Measured { rtt_ns, rtt_min_ns, spare_thousandths, ..busy(6) };
+        let report = |span: u32| {
+            let now = start + Duration::from_nanos(rtt_ns) * span;
+            paths.report(PeerId(1), 0, &measured, &Terms::default(), now).rates(false).of(true)
+        };
+        (0..3).map(report).fold(None, |_, latest| latest).expect("a long path is paced")
+    };
+    let alike = each(0);
+    assert_eq!([each(2000) * 100 / alike, each(6000) * 100 / alike], [150, 200]);
 }

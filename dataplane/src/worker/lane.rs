@@ -79,8 +79,9 @@ pub(super) struct Lane {
     pub(super) shares: u8,
     /// Whether little may wait in its socket.
     pub(super) short: bool,
-    /// What was chosen for it last.
+    /// What was chosen for it last, and when.
     pub(super) congestion: Congestion,
+    pub(super) chosen: Instant,
     pub(super) seen: Seen,
     /// Its bytes go over a queue pair.
     pub(super) rdma: bool,

@@ -96,6 +96,7 @@ impl Worker {
             shares: 0,
             short: false,
             congestion: Congestion::Bbr,
+            chosen: self.now,
             seen: Seen::default(),
             rdma,
             features: ready.features,

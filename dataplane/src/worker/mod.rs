@@ -4,6 +4,7 @@
 mod checksums;
 mod coding;
 mod commands;
+mod congestion;
 mod dictionaries;
 mod differences;
 mod files;

@@ -4,10 +4,8 @@
 use std::time::Duration;
 
 use dwcp_abi::link::CONGESTION_AUTO;
-use dwcp_engine::{Congestion, Input, LaneId, PeerId};
-use dwcp_sys::socket::{
-    TcpFigures, congestion_control, set_congestion_control, set_pacing_rate, set_unsent_bound, tcp_figures,
-};
+use dwcp_engine::{Input, LaneId, PeerId};
+use dwcp_sys::socket::{TcpFigures, congestion_control, set_pacing_rate, set_unsent_bound, tcp_figures};
 
 use super::Worker;
 use super::coding::Link;
@@ -55,6 +53,13 @@ impl Seen {
             buffer_us: figures.buffer_limited_us,
         }
     }
+}
+
+/// What a lane leaves of its ceiling in the next round trip, although its window doubles: it has just come, or has lost much.
+fn spare_thousandths(figures: &TcpFigures, ceiling_bytes_per_s: u64) -> u32 {
+    let window = f64::from(figures.window_segments) * f64::from(figures.segment_bytes);
+    let most_bytes_per_s = 2.0 * window * 1e6 / f64::from(figures.rtt_us.max(1));
+    (1000.0 * (1.0 - most_bytes_per_s / ceiling_bytes_per_s as f64)).max(0.0) as u32
 }
 
 impl Worker {
@@ -128,10 +133,11 @@ impl Worker {
             .collect();
         let are_several = lanes.len() > 1;
         let is_chosen = self.node.plan().transport.congestion == CONGESTION_AUTO;
-        let congestion = is_chosen.then_some(advice.congestion);
         for (id, ceiling) in lanes {
             self.pace_lane(id, ceiling);
-            self.choose_congestion(id, congestion);
+            if is_chosen {
+                self.choose_congestion(id, &advice);
+            }
             self.shorten(id, advice.is_long || terms.have_ceiling() || are_several);
         }
         if let Some(decided) = &advice.decided {
@@ -217,6 +223,8 @@ impl Worker {
             measured.sharing += u16::from(lane.shares > 0);
             if is_busy {
                 measured.busy += 1;
+                measured.spare_thousandths +=
+                    lane.pacing.map_or(0, |ceiling| spare_thousandths(&figures, ceiling));
                 let lane_weight = u128::from(delivered) + 1;
                 weighted += u128::from(figures.rtt_us) * 1000 * lane_weight;
                 weight += lane_weight;
@@ -225,22 +233,6 @@ impl Worker {
         measured.rtt_ns = (weighted / weight.max(1)) as u64;
         measured.rationed = self.engine.waits_for_rates(peer);
         (measured, received)
-    }
-
-    /// A lane is made with bbr (the door); what it is worth is only known later.
-    fn choose_congestion(&mut self, id: LaneId, wanted: Option<Congestion>) {
-        let (Some(lane), Some(wanted)) = (self.lanes.get_mut(id), wanted) else { return };
-        if std::mem::replace(&mut lane.congestion, wanted) == wanted {
-            return;
-        }
-        let Some(fd) = self.proactor.fd(lane.socket) else { return };
-        let name = match wanted {
-            Congestion::Bbr => "bbr",
-            Congestion::Cubic => "cubic",
-        };
-        if let Err(error) = set_congestion_control(&fd, name) {
-            tracing::debug!(name, %error, "a lane keeps its congestion control");
-        }
     }
 
     /// On a long path, and under a ceiling, little waits in a lane's socket: a small frame soon gets its turn, and at
