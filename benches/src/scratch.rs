@@ -204,7 +204,9 @@ pub fn noise(length: usize, seed: u64) -> Vec<u8> {
     Noise(seed).bytes(length)
 }
 
-struct Noise(u64);
+/// Bytes that no codec shortens, from a seed that is not 0.
+#[derive(Debug)]
+pub struct Noise(pub u64);
 
 impl Noise {
     fn next(&mut self) -> u64 {
@@ -214,7 +216,8 @@ impl Noise {
         self.0
     }
 
-    fn bytes(&mut self, length: usize) -> Vec<u8> {
+    /// So many more.
+    pub fn bytes(&mut self, length: usize) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(length + 8);
         while bytes.len() < length {
             bytes.extend(self.next().to_le_bytes());

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result};
 use dwcp_abi::link::Transport;
 use dwcp_benches::far::FarPair;
 use dwcp_benches::node::{BBR, defaults};
-use dwcp_benches::scratch::Scratch;
+use dwcp_benches::scratch::{Noise, Scratch};
 use dwcp_wan::{Emulator, Link, Namespace};
 use serde_json::{Value, json};
 
@@ -113,9 +113,10 @@ fn measure(scratch: &Scratch, way: Way, beside: Beside, seconds: u64) -> Result<
             let mut stream = connect(near, ENTRANCE.parse()?)?;
             stream.write_all(b"B")?;
             thread::spawn(move || {
-                let piece = vec![7; 64 * 1024];
+                // Anything else would be compressed, and leave the link empty.
+                let mut noise = Noise(7);
                 // Until the row is over and the tunnel with it.
-                while stream.write_all(&piece).is_ok() {}
+                while stream.write_all(&noise.bytes(64 * 1024)).is_ok() {}
             });
             Some(())
         }
