@@ -333,8 +333,9 @@ const SCRATCH_BYTES: usize = layout::LARGE_BYTES as usize;
 /// Large buffers of a worker: enough for a few lanes, and no more than anybody keeps hot.
 const LARGE_MIN: u64 = 16;
 const LARGE_MAX: u64 = 1024;
-/// Packs of a job that are filled and not acknowledged; each has up to 512 KiB.
-const PACKS_MAX: u32 = 32;
+/// Packs of all jobs that are filled and not acknowledged; each has up to 512 KiB. They wait for a lane, for a round trip and
+/// for the receiver's disk: half as many keep 1 Gbit/s over 100 ms full only while that never lags.
+const PACKS_MAX: u32 = 64;
 /// Objects of a job that are announced and not done; each is an open file at both ends.
 const OBJECTS_MAX: u32 = 128;
 /// Jobs of a worker.

@@ -85,7 +85,7 @@ impl Scenario {
             nodes,
             workers: (0..nodes).map(|_| rng.between(1, 3) as u16).collect(),
             buffers: rng.between(1, 8) as u32,
-            packs_max: rng.between(1, 6) as u32,
+            packs_max: rng.between(1, 8) as u32,
             objects_max: rng.between(1, 12) as u32,
             streams: rng.between(1, 10) as u16,
             lanes_max: rng.between(1, 12) as u16,

@@ -77,7 +77,7 @@ pub struct Config {
     pub initial_streams: u16,
     /// Most lanes of a session.
     pub max_streams: u16,
-    /// Packs of one job that are filled and not yet acknowledged.
+    /// Packs of all jobs that are filled and not yet acknowledged; a job may have four whatever the others have.
     pub packs_max: u32,
     /// Objects of one job that are announced and not yet done.
     pub objects_max: u32,

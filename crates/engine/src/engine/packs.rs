@@ -10,10 +10,15 @@ use super::sending::Stage;
 use super::work::FullPack;
 use crate::io::{FoundObject, JobKey, Output, Owner, PackId};
 
+/// Packs that a job may have whatever the others have. When one is acknowledged, it looks for room again.
+const PACKS_OWN: u32 = 4;
+
 impl Engine {
     /// Asks the scanner for the next pack, if there is room for one.
     pub(super) fn fill(&mut self, job: JobKey) {
-        let limits = (self.config.packs_max, self.config.objects_max as usize);
+        let is_full = self.sends.values().map(|send| send.packs_open).sum::<u32>() >= self.config.packs_max;
+        let packs_max = if is_full { PACKS_OWN.min(self.config.packs_max) } else { self.config.packs_max };
+        let limits = (packs_max, self.config.objects_max as usize);
         let packs_ahead = self.packs_ahead(job.peer);
         let Some(send) = self.sends.get_mut(&job) else { return };
         // A peer's fetch may begin twice under one number; its packs must not be taken for each other.

@@ -20,8 +20,12 @@ pub(crate) fn engine_of(worker: u16, workers: u16) -> Engine {
     engine_with(BUFFERS as u32, (worker, workers))
 }
 
-pub(crate) fn engine_with(buffers: u32, (worker, workers): (u16, u16)) -> Engine {
-    Engine::new(Config {
+pub(crate) fn engine_with(buffers: u32, place: (u16, u16)) -> Engine {
+    Engine::new(config(buffers, place))
+}
+
+pub(crate) fn config(buffers: u32, (worker, workers): (u16, u16)) -> Config {
+    Config {
         worker,
         workers,
         send_buffers: (0..buffers).map(BufferId).collect(),
@@ -32,7 +36,7 @@ pub(crate) fn engine_with(buffers: u32, (worker, workers): (u16, u16)) -> Engine
         objects_max: 4,
         jobs_max: 8,
         patience: 30 * SECOND,
-    })
+    }
 }
 
 pub(crate) fn outputs(engine: &mut Engine) -> Vec<Output> {

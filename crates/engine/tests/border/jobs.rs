@@ -4,11 +4,13 @@ use dwcp_abi::link::Outcome;
 use dwcp_abi::wire::{
     ChunkRanges, Code, FetchRequest, FrameKind, Held, JobAbort, JobAccept, JobOpen, ObjectOpened, TreeOptions,
 };
-use dwcp_engine::{Engine, Files, Input, JobKey, LaneEnd, LaneId, Leftovers, Offers, Output, PackId, PeerId};
+use dwcp_engine::{
+    Config, Engine, Files, Input, JobKey, LaneEnd, LaneId, Leftovers, Offers, Output, PackId, PeerId,
+};
 
 use crate::driver::{
-    JOB, PEER, SECOND, THEIR_JOB, ack, down, engine_of, frames, heard, outputs, receiving, receiving_as, say,
-    sending, sending_as, up,
+    JOB, PEER, SECOND, THEIR_JOB, ack, config, down, engine_of, frames, heard, outputs, receiving,
+    receiving_as, say, sending, sending_as, up,
 };
 
 #[test]
@@ -393,4 +395,28 @@ fn a_fetch_that_is_cancelled_drops_what_it_has_left_without_its_peer() {
     let closed = Output::CloseReceiver { job: JOB, leftovers: Leftovers::Remove };
     let closed = told.iter().position(|output| *output == closed);
     assert!(opened.is_some() && opened < closed && is_cancelled(&told), "{told:?}");
+}
+
+/// One tree has enough of them for a long path, and many trees do not take as much memory each.
+#[test]
+fn jobs_share_the_packs_of_a_worker_and_each_has_a_few() {
+    let mut engine = Engine::new(Config { packs_max: 10, ..config(4, (0, 1)) });
+    up(&mut engine, 0, 7);
+    let mut fill_all = |id: u64| {
+        let (job, destination, options) = (JobKey { id, ..JOB }, &b"there"[..], TreeOptions::NONE);
+        engine.handle(1, Input::Send { job, attempt: 1, destination, filters: b"", streams: 1, options });
+        engine.handle(1, Input::ScannerOpened { job, result: Ok(()) });
+        let mut asked = say(&mut engine, 0, (FrameKind::JobAccept, job, 1), &JobAccept { question: false });
+        let mut filled = 0;
+        while asked.contains(&Output::Fill { job }) {
+            let (pack, objects) = (PackId(100 * id + filled), Vec::new());
+            engine.handle(
+                1,
+                Input::Filled { job, pack, entries: 1, bytes: 1, objects, failures: 0, end: false },
+            );
+            (asked, filled) = (outputs(&mut engine), filled + 1);
+        }
+        filled
+    };
+    assert_eq!([1, 2, 3].map(&mut fill_all), [10, 4, 4]);
 }
