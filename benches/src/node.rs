@@ -104,7 +104,7 @@ pub enum Cipher {
 pub struct Node {
     /// Its directory; `export` in it may be written by the peer.
     pub root: PathBuf,
-    process: Child,
+    process: Running,
     socket: UnixStream,
     attached: Attached,
     link: Link,
@@ -128,8 +128,9 @@ impl Node {
             .env("DWCP_LOG_LEVEL", std::env::var("DWCP_LOG_LEVEL").unwrap_or("error".to_owned()))
             .stdout(Stdio::null())
             .spawn()
+            .map(Running)
             .with_context(|| format!("{}: build it first, as cargo xtask bench does", program.display()))?;
-        let socket = connect(&root.join("run/dataplane.sock"), &mut process)?;
+        let socket = connect(&root.join("run/dataplane.sock"), &mut process.0)?;
         let online = std::thread::available_parallelism()?.get() as u16;
         let cores: Vec<u8> =
             (0..shape.workers).flat_map(|worker| ((first_core + worker) % online).to_le_bytes()).collect();
@@ -249,8 +250,8 @@ impl Node {
     /// # Errors
     /// It is gone, or ends with an error.
     pub fn end(mut self) -> Result<()> {
-        kill(Pid::from_raw(self.process.id() as i32), Signal::SIGTERM)?;
-        let status = self.process.wait()?;
+        kill(Pid::from_raw(self.process.0.id() as i32), Signal::SIGTERM)?;
+        let status = self.process.0.wait()?;
         ensure!(status.success(), "the dataplane ended: {status}");
         Ok(())
     }
@@ -310,7 +311,7 @@ impl Node {
     /// # Errors
     /// It is gone.
     pub fn cpu(&self) -> Result<Duration> {
-        process_cpu(self.process.id())
+        process_cpu(self.process.0.id())
     }
 
     /// Most resident bytes so far.
@@ -318,15 +319,18 @@ impl Node {
     /// # Errors
     /// It is gone.
     pub fn peak_resident_bytes(&self) -> Result<u64> {
-        peak_resident_bytes(self.process.id())
+        peak_resident_bytes(self.process.0.id())
     }
 }
 
-impl Drop for Node {
+/// A process that ends with its owner, also where that never becomes a node.
+struct Running(Child);
+
+impl Drop for Running {
     fn drop(&mut self) {
         // It may have ended before.
-        drop(self.process.kill());
-        drop(self.process.wait());
+        drop(self.0.kill());
+        drop(self.0.wait());
     }
 }
 
