@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
+use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::thread;
@@ -12,6 +13,7 @@ use anyhow::{Context as _, Result, ensure};
 use dwcp_abi::wire::CHUNK_BYTES;
 use dwcp_sys::checksum::crc32c;
 use dwcp_sys::topology::pin_current_thread;
+use nix::fcntl::{FcntlArg, SpliceFFlags, fcntl, splice};
 use nix::sys::socket::{setsockopt, sockopt::TcpCongestion};
 
 use crate::measure::{Cost, process_cpu};
@@ -60,33 +62,34 @@ fn receive(mut socket: TcpStream, target: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The least that a file which arrives can cost: one buffer, hot at both ends, is sent again and again and written into a
-/// new file. Nothing is read, and nothing is checked.
+/// The least that a file which arrives can cost: its pages are lent to the socket, and copied once, into the new file. No end
+/// sees a byte, so nothing could be checked or encrypted.
 ///
 /// # Errors
 /// An end fails.
-pub fn fill(directory: &Path, bytes: u64) -> Result<Option<Cost>> {
+pub fn lend(source: &Path, directory: &Path, bytes: u64) -> Result<Option<Cost>> {
     let (mut near, mut far) = connections(1)?;
-    let (mut near, mut far) = near.pop().zip(far.pop()).context("a connection")?;
-    let target = directory.join("filled");
-    let send = move || {
-        let buffer = vec![1; HOT_BYTES];
-        (0..bytes / HOT_BYTES as u64).try_for_each(|_| near.write_all(&buffer))?;
-        Ok(())
-    };
-    let receive = || {
-        let (file, mut buffer) = (File::create(&target)?, vec![0; HOT_BYTES]);
-        for part in 0..bytes / HOT_BYTES as u64 {
-            far.read_exact(&mut buffer)?;
-            file.write_all_at(&buffer, part * HOT_BYTES as u64)?;
-        }
-        Ok(())
-    };
-    Ok(Some(ends(bytes, send, receive)?))
+    let (near, far) = near.pop().zip(far.pop()).context("a connection")?;
+    let target = directory.join("spliced");
+    let cost = ends(bytes, || pour(File::open(source)?, near), || pour(far, File::create(&target)?))?;
+    ensure!(fs::metadata(&target)?.len() == bytes, "splicing lost bytes");
+    Ok(Some(cost))
 }
 
-/// As iperf3 has it: a quarter of a core's second cache.
-const HOT_BYTES: usize = 128 << 10;
+/// Everything, through a pipe: splice(2) wants one at an end.
+fn pour(from: impl AsFd, to: impl AsFd) -> Result<()> {
+    let (outlet, inlet) = std::io::pipe()?;
+    fcntl(&inlet, FcntlArg::F_SETPIPE_SZ(CHUNK_BYTES as i32))?;
+    loop {
+        let mut left = splice(&from, None, &inlet, None, CHUNK_BYTES as usize, SpliceFFlags::empty())?;
+        if left == 0 {
+            return Ok(());
+        }
+        while left > 0 {
+            left -= splice(&outlet, None, &to, None, left, SpliceFFlags::empty())?;
+        }
+    }
+}
 
 /// Runs both ends, each on its core, until the receiver has everything.
 ///

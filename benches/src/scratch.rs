@@ -57,6 +57,21 @@ impl Scratch {
         Ok((0..runs).try_for_each(|at| fallocate(&file, hole, (at * RUN) as i64, (RUN - PAGE) as i64))?)
     }
 
+    /// The same for huge pages, none of which can be kept: they are written and freed just before they are needed. The
+    /// kernel waits two seconds before it reports them (`PAGE_REPORTING_DELAY`, mm/page_reporting.c).
+    ///
+    /// # Errors
+    /// The memory does not suffice.
+    pub fn warm_free(&self, bytes: u64) -> Result<()> {
+        if self.is_mounted {
+            let path = self.path.join("warmed");
+            let (mut file, run) = (File::create(&path)?, vec![1; 2 << 20]);
+            (0..bytes.div_ceil(run.len() as u64)).try_for_each(|_| file.write_all(&run))?;
+            fs::remove_file(path)?;
+        }
+        Ok(())
+    }
+
     /// Where it is.
     #[must_use]
     pub fn path(&self) -> &Path {

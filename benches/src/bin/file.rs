@@ -1,8 +1,8 @@
 //! `bench file`: one large file from memory (tmpfs) to memory on the other node, both ends' CPU time together, against
 //! `iperf3 -P 1` for the same bytes, `cp` and rsync's daemon. Targets: at most 2.2 of iperf3 in clear and 3.2 encrypted;
 //! no longer than `cp`, and a third of rsync. The plain program shows what is left to gain: it reads, sends, receives and
-//! writes, with a checksum at both ends, and does nothing else. *Written only* is the least that any program needs: what
-//! it writes is one buffer, which nobody has read or checked.
+//! writes, with a checksum at both ends, and does nothing else. *Spliced* is the least that any program needs: its
+//! bytes stay in the kernel, where nobody checks them.
 use anyhow::Result;
 use dwcp_benches::node::{Cipher, Shape};
 use dwcp_benches::pair::Pair;
@@ -28,12 +28,13 @@ fn main() -> Result<()> {
     let source = scratch.file("source", bytes)?;
     // Ours and the latest of another program lie there together.
     scratch.keep_free(2 * bytes + (512 << 20))?;
+    let room = || scratch.fresh("to").and_then(|to| scratch.warm_free(bytes).map(|()| to));
     let mut variants: Vec<Variant<'_>> = vec![
         ("iperf3 -P 1".to_owned(), Box::new(|| peers::iperf3(1, bytes))),
-        ("cp".to_owned(), Box::new(|| peers::copy(&source, &scratch.fresh("to")?, bytes))),
-        ("plain program".to_owned(), Box::new(|| plain::copy(&source, &scratch.fresh("to")?, bytes))),
-        ("written only".to_owned(), Box::new(|| plain::fill(&scratch.fresh("to")?, bytes))),
-        ("rsync daemon".to_owned(), Box::new(|| peers::rsync(&source, &scratch.fresh("to")?, bytes))),
+        ("cp".to_owned(), Box::new(|| peers::copy(&source, &room()?, bytes))),
+        ("plain program".to_owned(), Box::new(|| plain::copy(&source, &room()?, bytes))),
+        ("spliced".to_owned(), Box::new(|| plain::lend(&source, &room()?, bytes))),
+        ("rsync daemon".to_owned(), Box::new(|| peers::rsync(&source, &room()?, bytes))),
     ];
     let only = std::env::args().nth(1).unwrap_or_default();
     for &(label, shape) in SHAPES.iter().filter(|(label, _)| label.contains(&only)) {
@@ -43,6 +44,7 @@ fn main() -> Result<()> {
             scratch.fresh("to")?;
             let mut pair = Pair::start(scratch, shape)?;
             pair.send(warm, 64 << 20)?;
+            scratch.warm_free(bytes)?;
             let cost = pair.send(source, bytes)?;
             if !std::mem::replace(&mut checked, true) {
                 same(source, &pair.arrived().join("source"))?;
