@@ -5,6 +5,7 @@
 //! own buffers, so that no byte is copied that need not be and nothing is allocated per record. It moves no bytes
 //! over sockets, and it speaks of TLS only what lanes use: application data and alerts. Keys are never updated
 //! within a lane; [`Sealer::needs_retirement`] says when a lane must be replaced instead.
+mod cipher;
 mod open;
 mod seal;
 mod secrets;
@@ -95,7 +96,7 @@ struct Sequence {
 
 impl Sequence {
     /// Nonce of the next record: the sequence number, big-endian, over the IV (RFC 8446 §5.3).
-    fn nonce(&self) -> Result<ring::aead::Nonce, RecordError> {
+    fn nonce(&self) -> Result<[u8; 12], RecordError> {
         if self.next >= RECORDS_MAX {
             return Err(RecordError::Exhausted);
         }
@@ -103,7 +104,7 @@ impl Sequence {
         for (byte, number) in nonce[4..].iter_mut().zip(self.next.to_be_bytes()) {
             *byte ^= number;
         }
-        Ok(ring::aead::Nonce::assume_unique_for_key(nonce))
+        Ok(nonce)
     }
 
     /// The record of the last nonce was used.

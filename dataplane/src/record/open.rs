@@ -1,7 +1,6 @@
 //! Protected records into plain bytes: the receiving direction of a lane. Called by workers for what arrived; it
 //! neither reads from sockets nor keeps parts of records.
-use ring::aead::{Aad, LessSafeKey};
-
+use super::cipher::Key;
 use super::{
     ALERT_CLOSE_NOTIFY, BODY_MAX, DirectionSecrets, HEADER_LENGTH, PLAIN_MAX, RecordError, Sequence,
     TAG_LENGTH, TYPE_ALERT, TYPE_APPLICATION_DATA,
@@ -10,7 +9,7 @@ use super::{
 /// Opens what the peer sends on a lane.
 #[derive(Debug)]
 pub struct Opener {
-    key: LessSafeKey,
+    key: Key,
     pub(super) sequence: Sequence,
 }
 
@@ -34,7 +33,7 @@ impl Opener {
     }
 
     #[cfg(test)]
-    pub(super) fn from_parts(key: LessSafeKey, sequence: Sequence) -> Self {
+    pub(super) fn from_parts(key: Key, sequence: Sequence) -> Self {
         Self { key, sequence }
     }
 
@@ -73,21 +72,11 @@ impl Opener {
         if expected != found {
             return Err(RecordError::Length { expected, found });
         }
-        let room = out.len();
-        if room < Self::room_for(found) {
-            return Err(RecordError::NoRoom { needed: Self::room_for(found), room });
-        }
-        let nonce = self.sequence.nonce()?;
-        let inner =
-            self.key.open_in_place(nonce, Aad::from(*header), body).map_err(|_| RecordError::Forged)?;
+        let (needed, room) = (Self::room_for(found), out.len());
+        let inner = out.get_mut(..needed).ok_or(RecordError::NoRoom { needed, room })?;
+        self.key.open((self.sequence.nonce()?, *header), body, inner)?;
         self.sequence.advance();
-        // Sixteen KiB that were just written are in the nearest cache: copying them is nearly free, and the record may
-        // lie anywhere in what was received.
-        let opened = content(inner)?;
-        if let Opened::Data(count) = opened {
-            out[..count].copy_from_slice(&inner[..count]);
-        }
-        Ok(opened)
+        content(inner)
     }
 
     /// The lane has carried so much under its key that another should take its place.

@@ -1,7 +1,6 @@
 //! Plain bytes into protected records: the sending direction of a lane. Called by workers for what they are about
 //! to send.
-use ring::aead::{Aad, LessSafeKey};
-
+use super::cipher::Key;
 use super::{
     DirectionSecrets, HEADER_LENGTH, OVERHEAD, PLAIN_MAX, RecordError, Sequence, TYPE_APPLICATION_DATA,
 };
@@ -9,7 +8,7 @@ use super::{
 /// Seals what this node sends on a lane.
 #[derive(Debug)]
 pub struct Sealer {
-    key: LessSafeKey,
+    key: Key,
     pub(super) sequence: Sequence,
 }
 
@@ -24,7 +23,7 @@ impl Sealer {
     }
 
     #[cfg(test)]
-    pub(super) fn from_parts(key: LessSafeKey, sequence: Sequence) -> Self {
+    pub(super) fn from_parts(key: Key, sequence: Sequence) -> Self {
         Self { key, sequence }
     }
 
@@ -62,12 +61,7 @@ impl Sealer {
         let length = record.len();
         let (header, body) = record.split_first_chunk_mut().ok_or(RecordError::Library)?;
         *header = record_header(body.len());
-        let (inner, tag) = body.split_at_mut(plain.len() + 1);
-        inner[..plain.len()].copy_from_slice(plain);
-        inner[plain.len()] = content_type;
-        let nonce = self.sequence.nonce()?;
-        let sealed = self.key.seal_in_place_separate_tag(nonce, Aad::from(*header), inner);
-        tag.copy_from_slice(sealed.map_err(|_| RecordError::Library)?.as_ref());
+        self.key.seal((self.sequence.nonce()?, *header), (plain, content_type), body)?;
         self.sequence.advance();
         Ok(length)
     }

@@ -1,8 +1,8 @@
 //! The secrets of a lane: what rustls gives out after a handshake, in the form that the record layer takes.
 //! Made by the door, spent by a worker; it derives nothing itself.
-use ring::aead::{AES_128_GCM, AES_256_GCM, Algorithm, LessSafeKey, UnboundKey};
 use rustls::{ConnectionTrafficSecrets, ExtractedSecrets};
 
+use super::cipher::{Key, Library};
 use super::{RecordError, Sequence};
 
 /// Cipher suites that a lane may have.
@@ -59,24 +59,14 @@ impl DirectionSecrets {
         Ok(Self { suite, secrets, sequence })
     }
 
-    pub(super) fn key(&self) -> Result<(LessSafeKey, Sequence), RecordError> {
+    pub(super) fn key(&self) -> Result<(Key, Sequence), RecordError> {
         let (key, iv) = match &self.secrets {
             ConnectionTrafficSecrets::Aes128Gcm { key, iv }
             | ConnectionTrafficSecrets::Aes256Gcm { key, iv } => (key.as_ref(), iv.as_ref()),
             _ => return Err(RecordError::Library),
         };
         let iv = iv.try_into().map_err(|_| RecordError::Library)?;
-        let unbound = UnboundKey::new(self.suite.algorithm(), key).map_err(|_| RecordError::Library)?;
-        Ok((LessSafeKey::new(unbound), Sequence { iv, next: self.sequence }))
-    }
-}
-
-impl Suite {
-    fn algorithm(self) -> &'static Algorithm {
-        match self {
-            Self::Aes128Gcm => &AES_128_GCM,
-            Self::Aes256Gcm => &AES_256_GCM,
-        }
+        Ok((Key::new(Library::fastest(), self.suite, key)?, Sequence { iv, next: self.sequence }))
     }
 }
 

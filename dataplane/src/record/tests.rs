@@ -3,11 +3,13 @@ use std::io::{Read as _, Write as _};
 
 use rustls::{CipherSuite, Connection};
 
+use super::cipher::{Key, Library};
 use super::*;
 use crate::door::tls::testing::{carry, connected, hear};
 
 const SUITES: [CipherSuite; 2] =
     [CipherSuite::TLS13_AES_128_GCM_SHA256, CipherSuite::TLS13_AES_256_GCM_SHA384];
+const LIBRARIES: [Library; 2] = [Library::Ring, Library::AwsLc];
 const LENGTHS: [usize; 14] =
     [0, 1, 2, 15, 16, 17, 255, 256, 1500, 16_383, 16_384, 16_385, 50_000, 3 * PLAIN_MAX];
 
@@ -119,8 +121,8 @@ fn sequence_numbers_continue_after_data_in_tls() {
 fn every_changed_bit_is_found() {
     let (mut sealer, _) = lane(SUITES[0]);
     let sealed = seal(&mut sealer, b"some plain text");
-    for bit in 0..sealed.len() * 8 {
-        let (mut sealer, mut opener) = lane_again();
+    for (bit, library) in (0..sealed.len() * 8).flat_map(|bit| LIBRARIES.map(|library| (bit, library))) {
+        let (mut sealer, mut opener) = lane_of(library, Suite::Aes128Gcm);
         let mut changed = seal(&mut sealer, b"some plain text");
         changed[bit / 8] ^= 1 << (bit % 8);
         let failed = opener.open(&mut changed.to_vec(), &mut [0; 64]).expect_err("changed");
@@ -136,12 +138,30 @@ fn every_changed_bit_is_found() {
 
 /// A lane with fixed keys: a handshake for every bit would take long.
 fn lane_again() -> (Sealer, Opener) {
-    let key = |sequence| {
-        let unbound = ring::aead::UnboundKey::new(&ring::aead::AES_128_GCM, &[7; 16]).expect("key");
-        (ring::aead::LessSafeKey::new(unbound), Sequence { iv: [9; 12], next: sequence })
-    };
-    let ((seal, ahead), (open, behind)) = (key(0), key(0));
-    (Sealer::from_parts(seal, ahead), Opener::from_parts(open, behind))
+    lane_of(Library::fastest(), Suite::Aes128Gcm)
+}
+
+fn lane_of(library: Library, suite: Suite) -> (Sealer, Opener) {
+    let bytes = vec![7; if suite == Suite::Aes128Gcm { 16 } else { 32 }];
+    let key = || Key::new(library, suite, &bytes).expect("key");
+    let start = || Sequence { iv: [9; 12], next: 0 };
+    (Sealer::from_parts(key(), start()), Opener::from_parts(key(), start()))
+}
+
+/// Whichever of them this processor takes is compared with rustls.
+#[test]
+fn both_libraries_make_and_read_the_same_records() {
+    for suite in [Suite::Aes128Gcm, Suite::Aes256Gcm] {
+        let mut lanes = LIBRARIES.map(|library| lane_of(library, suite));
+        for length in LENGTHS {
+            let plain = pattern(length);
+            let [one, other] = lanes.each_mut().map(|(sealer, _)| seal(sealer, &plain));
+            assert_eq!(one, other, "{suite:?} {length}");
+            for (_, opener) in &mut lanes {
+                assert_eq!(open_all(opener, &one).as_ref(), Ok(&plain), "{suite:?} {length}");
+            }
+        }
+    }
 }
 
 #[test]

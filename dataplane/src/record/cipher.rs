@@ -1,0 +1,107 @@
+//! AES-GCM for one record, by the library that is faster on this processor. Both make the same bytes, so the ends of a lane
+//! need not agree.
+use aws_lc_rs::aead as aws_lc;
+use ring::aead as ring;
+
+use super::{HEADER_LENGTH, RecordError, Suite, TAG_LENGTH};
+
+/// Who computes. Where a processor has VAES, the right one seals records of 16 KiB about twice as fast as the other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Library {
+    /// Has AES on vectors of 256 bits, and no wider.
+    Ring,
+    /// Has it on vectors of 512 bits, and else on none.
+    AwsLc,
+}
+
+impl Library {
+    /// Asks what `crypto_gcm_avx512_enabled` of AWS-LC does.
+    pub(super) fn fastest() -> Self {
+        #[cfg(target_arch = "x86_64")]
+        if is_x86_feature_detected!("avx512vl")
+            && is_x86_feature_detected!("vaes")
+            && is_x86_feature_detected!("vpclmulqdq")
+        {
+            return Self::AwsLc;
+        }
+        Self::Ring
+    }
+}
+
+/// The key of one direction.
+#[derive(Debug)]
+pub(super) enum Key {
+    Ring(Box<ring::LessSafeKey>),
+    AwsLc(aws_lc::LessSafeKey),
+}
+
+/// What a record is sealed with beside the key: its nonce, and its header.
+pub(super) type Context = ([u8; 12], [u8; HEADER_LENGTH]);
+
+impl Key {
+    pub(super) fn new(library: Library, suite: Suite, bytes: &[u8]) -> Result<Self, RecordError> {
+        let (of_ring, of_aws_lc) = match suite {
+            Suite::Aes128Gcm => (&ring::AES_128_GCM, &aws_lc::AES_128_GCM),
+            Suite::Aes256Gcm => (&ring::AES_256_GCM, &aws_lc::AES_256_GCM),
+        };
+        Ok(match library {
+            Library::Ring => {
+                let key = ring::UnboundKey::new(of_ring, bytes).or(Err(RecordError::Library))?;
+                Self::Ring(Box::new(ring::LessSafeKey::new(key)))
+            }
+            Library::AwsLc => {
+                let key = aws_lc::UnboundKey::new(of_aws_lc, bytes).or(Err(RecordError::Library))?;
+                Self::AwsLc(aws_lc::LessSafeKey::new(key))
+            }
+        })
+    }
+
+    /// Fills `body`, which is exactly as long as plain bytes, content type and tag.
+    pub(super) fn seal(
+        &self,
+        (nonce, header): Context,
+        (plain, content_type): (&[u8], u8),
+        body: &mut [u8],
+    ) -> Result<(), RecordError> {
+        match self {
+            Self::Ring(key) => {
+                let (inner, tag) = body.split_at_mut(plain.len() + 1);
+                inner[..plain.len()].copy_from_slice(plain);
+                inner[plain.len()] = content_type;
+                let (nonce, header) = (ring::Nonce::assume_unique_for_key(nonce), ring::Aad::from(header));
+                let made = key.seal_in_place_separate_tag(nonce, header, inner);
+                tag.copy_from_slice(made.or(Err(RecordError::Library))?.as_ref());
+                Ok(())
+            }
+            Self::AwsLc(key) => {
+                let (sealed, rest) = body.split_at_mut(plain.len());
+                let (nonce, header) =
+                    (aws_lc::Nonce::assume_unique_for_key(nonce), aws_lc::Aad::from(header));
+                key.seal_out_of_place_scatter(nonce, header, plain, sealed, &[content_type], rest)
+                    .or(Err(RecordError::Library))
+            }
+        }
+    }
+
+    /// Fills `inner`, which is exactly a tag shorter than `body`. After an error it holds nothing that may be used.
+    pub(super) fn open(
+        &self,
+        (nonce, header): Context,
+        body: &mut [u8],
+        inner: &mut [u8],
+    ) -> Result<(), RecordError> {
+        match self {
+            Self::Ring(key) => {
+                let (nonce, header) = (ring::Nonce::assume_unique_for_key(nonce), ring::Aad::from(header));
+                inner.copy_from_slice(key.open_in_place(nonce, header, body).or(Err(RecordError::Forged))?);
+                Ok(())
+            }
+            Self::AwsLc(key) => {
+                let (sealed, tag) = body.split_at(body.len() - TAG_LENGTH);
+                let (nonce, header) =
+                    (aws_lc::Nonce::assume_unique_for_key(nonce), aws_lc::Aad::from(header));
+                key.open_separate_gather(nonce, header, sealed, tag, inner).or(Err(RecordError::Forged))
+            }
+        }
+    }
+}
