@@ -10,6 +10,8 @@ fn main() -> Result<()> {
     let bytes = setting("DWCP_BENCH_MIB", 1024) << 20;
     let scratch = Scratch::new()?;
     let source = scratch.file("source", bytes)?;
+    // The file arrives twice, and the first stays until the second has its name.
+    scratch.keep_free(3 * bytes)?;
     let mut variants: Vec<Variant<'_>> = Vec::new();
     for (label, cipher) in [("clear, 4 lanes", Cipher::Clear), ("tls, 4 lanes", Cipher::Tls)] {
         let (scratch, source) = (&scratch, &source);
