@@ -62,7 +62,7 @@ fn receive(mut socket: TcpStream, target: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The least that a file which arrives can cost: its pages are lent to the socket, and copied once, into the new file. No end
+/// A file with the fewest copies: its pages are lent to the socket, and copied once, into the new file. No end
 /// sees a byte, so nothing could be checked or encrypted.
 ///
 /// # Errors

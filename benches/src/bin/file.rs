@@ -1,8 +1,8 @@
 //! `bench file`: one large file from memory (tmpfs) to memory on the other node, both ends' CPU time together, against
 //! `iperf3 -P 1` for the same bytes, `cp` and rsync's daemon. Targets: at most 2.2 of iperf3 in clear and 3.2 encrypted;
 //! no longer than `cp`, and a third of rsync. The plain program shows what is left to gain: it reads, sends, receives and
-//! writes, with a checksum at both ends, and does nothing else. *Spliced* is the least that any program needs: its
-//! bytes stay in the kernel, where nobody checks them.
+//! writes, with a checksum at both ends, and does nothing else. *Spliced* shows what the fewest copies gain: its bytes
+//! stay in the kernel, where nobody checks them.
 use anyhow::Result;
 use dwcp_benches::node::{Cipher, Shape};
 use dwcp_benches::pair::Pair;
