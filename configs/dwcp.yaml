@@ -85,9 +85,9 @@ api:
 
 state: # transfers, API keys, audit log, tunnels
   backend: embedded # a file in the state directory; or postgres
-  postgres_url: "" # postgres://USER@HOST/DATABASE
+  postgres_url: "" # postgres://USER@HOST/DATABASE?sslmode=verify-full&sslrootcert=FILE; no password
   postgres_password_file: "" # empty: no password
-  postgres_ca_file: "" # empty: no TLS
+  postgres_ca_file: "" # verify the server against this file; empty: sslmode in the URL decides
   keep_transfers: 168h # after their end
   keep_performance: 2160h # 90 days
   keep_allocations: 720h # 30 days

@@ -1,9 +1,12 @@
 //! Rules between keys. Called by the loader when all layers are read; it knows nothing of files.
 use std::collections::HashMap;
+use std::net::SocketAddr;
 
-use crate::model::{Config, Export, ExportPeers, Identity, Peer, StateBackend};
+use crate::loader::ITEMS_MAX;
+use crate::model::{Config, Cores, Export, ExportPeers, Identity, Peer, State, StateBackend, Workers};
 use crate::nearest::nearest;
-use crate::value::{Value, shorten};
+use crate::postgres::PostgresUrl;
+use crate::value::{Value, WORKERS_RUNNING_MAX, shorten};
 
 /// Every broken rule, as key and message.
 pub(crate) fn check(config: &Config) -> Vec<(String, String)> {
@@ -35,10 +38,8 @@ pub(crate) fn check(config: &Config) -> Vec<(String, String)> {
     if config.recovery.backoff.is_empty() || config.recovery.backoff.len() > 16 {
         broken.push(("recovery.backoff".into(), "needs 1 to 16 pauses".into()));
     }
-    if config.state.backend == StateBackend::Postgres && config.state.postgres_url.is_empty() {
-        let message = "must name the server: postgres://USER@HOST/DATABASE";
-        broken.push(("state.postgres_url".into(), message.into()));
-    }
+    postgres(&config.state, &mut broken);
+    startup(config, &mut broken);
     let path = &config.monitoring.metrics_path;
     if !path.starts_with('/') || !path.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c)) {
         let message = "must begin with `/` and have only letters, digits, `.`, `_`, `-` and `/`";
@@ -48,6 +49,45 @@ pub(crate) fn check(config: &Config) -> Vec<(String, String)> {
 }
 
 type Broken = Vec<(String, String)>;
+
+fn postgres(state: &State, broken: &mut Broken) {
+    if state.backend != StateBackend::Postgres {
+        return;
+    }
+    if state.postgres_url.is_empty() {
+        broken.push((PostgresUrl::KEY.into(), "must name the server: postgres://USER@HOST/DATABASE".into()));
+    } else if let Err(message) = PostgresUrl::parse(&state.postgres_url).and_then(|url| url.tls(state)) {
+        broken.push((PostgresUrl::KEY.into(), message));
+    }
+}
+
+/// Values with which control or the dataplane could not start on any host.
+fn startup(config: &Config, broken: &mut Broken) {
+    let length = config.api.socket.as_os_str().len();
+    if length > SOCKET_PATH_MAX {
+        let message =
+            format!("has {length} bytes, but the path of a unix socket has at most {SOCKET_PATH_MAX}");
+        broken.push(("api.socket".into(), message));
+    }
+    if let (Workers::Auto, Cores::List(cores)) = (config.dataplane.workers, &config.dataplane.cores)
+        && cores.len() > usize::from(WORKERS_RUNNING_MAX)
+    {
+        let message = format!("lists {} cores, but the limit is {WORKERS_RUNNING_MAX} workers", cores.len());
+        broken.push(("dataplane.cores".into(), message));
+    }
+    if overlap(config.peer_listen, config.api.listen) {
+        let is_default = config.peer_listen == Config::default().peer_listen;
+        let (key, other) =
+            if is_default { ("api.listen", "peer.listen") } else { ("peer.listen", "api.listen") };
+        broken.push((key.into(), format!("has the same port as `{other}`; change one of them")));
+    }
+}
+
+/// Whether two listeners would compete for the same address and port. `[::]` includes IPv4.
+pub(crate) fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
+    let covers = |a: SocketAddr, b: SocketAddr| a.ip().is_unspecified() && (a.is_ipv6() || b.is_ipv4());
+    a.port() != 0 && a.port() == b.port() && (a.ip() == b.ip() || covers(a, b) || covers(b, a))
+}
 
 fn streams(config: &Config, broken: &mut Broken) {
     let transport = &config.transport;
@@ -146,6 +186,10 @@ fn one_export(number: usize, export: &Export, names: &[&str], broken: &mut Broke
         broken.push((format!("exports[{number}].path"), message));
     }
     let ExportPeers::Only(wanted) = &export.peers else { return };
+    // The list must fit into one message to the dataplane.
+    if wanted.len() > ITEMS_MAX {
+        broken.push((format!("exports[{number}].peers"), format!("has more than {ITEMS_MAX} names")));
+    }
     for name in wanted.iter().filter(|name| !names.contains(&name.as_str())) {
         broken.push((format!("exports[{number}].peers"), no_peer(name, names)));
     }
@@ -185,3 +229,5 @@ fn tunnels(config: &Config, names: &[&str], broken: &mut Broken) {
 }
 
 const NAME_MAX: usize = 64;
+/// `sun_path` without its terminating null byte (unix(7)).
+const SOCKET_PATH_MAX: usize = 107;

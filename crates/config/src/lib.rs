@@ -1,7 +1,7 @@
 //! YAML into the canonical configuration of a node, with every mistake named by file, line and column.
 //!
 //! Used by control, by the dataplane's command line and by `dwcp config`. It reads files and the environment that
-//! it is given; it opens no socket, resolves no name and changes nothing.
+//! it is given; it sends nothing, resolves no name and changes nothing.
 mod access;
 mod aliases;
 mod check;
@@ -15,13 +15,16 @@ mod migrate;
 mod model;
 mod nearest;
 mod overrides;
+mod postgres;
 mod presets;
 mod reference;
+mod secrets;
 mod selector;
 mod timetable;
 mod tunnels;
 mod units;
 mod value;
+mod variables;
 mod without_effect;
 mod yaml;
 
@@ -35,7 +38,7 @@ pub use keys::{Applies, EXPORT_KEYS, KEYS, Key, PEER_KEYS};
 pub use list::List;
 pub use load::{
     FILE_BYTES_MAX, Layer, Loaded, Origin, is_closed, load, load_with, locate, parse, parse_known,
-    read_overrides,
+    parse_with_warnings, read_overrides,
 };
 pub use loader::entry_of;
 pub use migrate::{LAST_GOOD_NAME, Migrated, migrate, text};
@@ -47,8 +50,10 @@ pub use model::{
 };
 pub use nearest::nearest;
 pub use overrides::{Changes, OVERRIDES_NAME, Overrides};
+pub use postgres::{ClientCertificate, PostgresTls, PostgresUrl, RootCertificates, SslMode};
 pub use presets::{PRESETS, Preset};
 pub use reference::{Explained, changed, effective, explain, reference, text_of};
+pub use secrets::mask_passwords;
 pub use selector::{Protocol, Selector, Selectors};
 pub use timetable::{Timetable, WeekTime};
 pub use tunnels::{Tunnel, TunnelAllow, Tunnels};

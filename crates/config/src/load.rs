@@ -129,6 +129,10 @@ pub fn load_with(
             Err(message) => loader.complain(None, "", message),
         }
     }
+    if let Some(path) = path {
+        loader.warn_of_unread_files(path, &files);
+    }
+    loader.is_for_this_host = true;
     above.iter().for_each(|layer| loader.overrides(layer.values, layer.name));
     loader.environment(environment);
     loader.loaded(files)
@@ -155,10 +159,18 @@ pub(crate) fn load_lenient(path: &Path) -> Result<(Loaded, Vec<Finding>), Findin
 /// # Errors
 /// Every mistake found.
 pub fn parse(text: &str, name: &str) -> Result<Config, Findings> {
+    parse_with_warnings(text, name).map(|loaded| loaded.config)
+}
+
+/// As [`parse`], with the warnings and origins.
+///
+/// # Errors
+/// Every mistake found.
+pub fn parse_with_warnings(text: &str, name: &str) -> Result<Loaded, Findings> {
     let mut loader = Loader::new();
     loader.file = name.to_owned();
     loader.text(text);
-    loader.loaded(Vec::new()).map(|loaded| loaded.config)
+    loader.loaded(Vec::new())
 }
 
 /// As [`parse`], of a text that a newer version may have written: what this one does not know is left out, and told.

@@ -1,8 +1,11 @@
 //! Reads text, overrides and variables into the configuration, one above the other, and collects every mistake. Called by
 //! `load`, `load_with` and `parse`, which know where they come from.
 mod entries;
+mod host;
+mod implied;
+mod ineffective;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
 
 use crate::aliases::{self, canonical};
@@ -31,6 +34,12 @@ pub(crate) struct Loader {
     pub(crate) file: String,
     places: Places,
     is_canonical: bool,
+    /// Keys whose last value in a file was written in another dialect's section.
+    in_other_dialect: HashSet<&'static str>,
+    /// Whether such a section is being read.
+    is_reading_other_dialect: bool,
+    /// Whether the configuration is loaded from this host's files, so that warnings about the host apply.
+    pub(crate) is_for_this_host: bool,
 }
 
 impl Loader {
@@ -42,6 +51,9 @@ impl Loader {
             file: String::new(),
             places: Places::new(),
             is_canonical: true,
+            in_other_dialect: HashSet::new(),
+            is_reading_other_dialect: false,
+            is_for_this_host: false,
         }
     }
 
@@ -57,6 +69,20 @@ impl Loader {
             let (file, key, message) = (self.file.clone(), key.to_owned(), message.into());
             self.warnings.push(Finding { file, at, key, message });
         }
+    }
+
+    /// Warns at the location of a key that has been read.
+    fn warn_about(&mut self, key: &str, message: impl Into<String>) {
+        let (file, at) = place(&self.places, key);
+        let key = entries::by_name(&self.config, key).unwrap_or_else(|| key.to_owned());
+        if self.warnings.len() < FINDINGS_MAX {
+            let file = file.unwrap_or_else(|| "defaults".into());
+            self.warnings.push(Finding { file, at, key, message: message.into() });
+        }
+    }
+
+    fn is_given(&self, key: &str) -> bool {
+        self.places.contains_key(key)
     }
 
     /// Takes a name of another dialect for the canonical one.
@@ -96,9 +122,12 @@ impl Loader {
             } else if let Some(key) = alias {
                 self.warn_of_alias(entry.at, &name, key.name);
                 self.set(key, &entry.value, entry.at);
+                self.in_other_dialect.insert(key.name);
             } else if let Some((_, canonical)) = section {
                 self.warn_of_alias(entry.at, &name, canonical);
+                self.is_reading_other_dialect = true;
                 self.subsection(canonical, entry);
+                self.is_reading_other_dialect = false;
             } else if prefix.is_empty() && LISTS.contains(&name.as_str()) {
                 self.list(&name, entry);
             } else if KEYS.iter().any(|key| is_below(key.name, &name)) {
@@ -122,9 +151,26 @@ impl Loader {
     }
 
     fn set(&mut self, key: &Key<Config>, node: &Node, at: Position) {
+        let before = key.text(&self.config);
         match (key.read)(&mut self.config, node, key.range) {
             Ok(()) => {
-                self.places.insert(key.name.to_owned(), (self.file.clone(), Some(at)));
+                let earlier = self.places.insert(key.name.to_owned(), (self.file.clone(), Some(at)));
+                // A file can set one key twice under different names.
+                if let Some((file, Some(first))) = earlier
+                    && file == self.file
+                    && before != key.text(&self.config)
+                {
+                    self.warn(
+                        Some(first),
+                        key.name,
+                        format!("has no effect because line {} sets it again", at.line),
+                    );
+                }
+                if self.is_reading_other_dialect {
+                    self.in_other_dialect.insert(key.name);
+                } else {
+                    self.in_other_dialect.remove(key.name);
+                }
             }
             Err(complaint) => self.complain(Some(complaint.at), key.name, complaint.message),
         }
@@ -227,6 +273,7 @@ impl Loader {
         self.file = "environment".into();
         let mut named: Vec<(String, String)> = variables.into_iter().collect();
         named.sort();
+        let mut others = Vec::new();
         for (variable, text) in named {
             let name = match variable.as_str() {
                 "DWCP_MODE" => "mode".to_owned(),
@@ -234,7 +281,10 @@ impl Loader {
                 "DWCP_LOG_LEVEL" => "monitoring.log_level".to_owned(),
                 other => match other.strip_prefix("DWCP__") {
                     Some(rest) => rest.to_lowercase().replace("__", "."),
-                    None => continue,
+                    None => {
+                        others.push(variable);
+                        continue;
+                    }
                 },
             };
             let node = Node { at: START, value: Content::Scalar(text) };
@@ -247,6 +297,11 @@ impl Loader {
                     self.places.insert(name, (self.file.clone(), None));
                 }
                 Err(complaint) => self.complain(None, &variable, complaint.message),
+            }
+        }
+        for variable in others {
+            if let Some(instead) = crate::variables::instead(&variable, &self.config) {
+                self.warn(None, &variable, format!("has no effect here: {instead}"));
             }
         }
         // What is wrong from here on with a key that nobody gave.
@@ -263,17 +318,9 @@ impl Loader {
         if wrong.is_empty() { Ok(unknown) } else { Err(Findings(wrong)) }
     }
 
-    /// Judges everything that was read, from these files.
+    /// Completes and validates everything that was read from `files`.
     pub(crate) fn loaded(mut self, files: Vec<PathBuf>) -> Result<Loaded, Findings> {
-        if !self.places.contains_key("monitoring.health_check_interval") {
-            self.config.monitoring.health_check_interval = self.config.environment.health_check_interval();
-        }
-        if !self.places.contains_key("transport.initial_streams") {
-            // Nobody wants to hear of a key that nobody gave.
-            let transport = &mut self.config.transport;
-            let first = transport.initial_streams.max(transport.min_streams);
-            transport.initial_streams = first.min(transport.max_streams);
-        }
+        self.apply_implied();
         for (key, message) in check(&self.config) {
             let (file, at) = place(&self.places, &key);
             let added = if at.is_none() { entries::by_name(&self.config, &key) } else { None };
@@ -289,6 +336,10 @@ impl Loader {
         }
         if !self.findings.is_empty() {
             return Err(Findings(self.findings));
+        }
+        self.warn_of_ineffective();
+        if self.is_for_this_host {
+            self.warn_of_host();
         }
         let is_key =
             |name: &String| LISTS.contains(&name.as_str()) || KEYS.iter().any(|key| key.name == *name);
@@ -350,4 +401,4 @@ fn unknown_among<'a>(word: &str, names: impl Iterator<Item = &'a str> + Clone) -
 }
 
 const FINDINGS_MAX: usize = 200;
-const ITEMS_MAX: usize = 256;
+pub(crate) const ITEMS_MAX: usize = 256;

@@ -165,7 +165,7 @@ pub struct State {
     pub postgres_url: String,
     /// Empty = no password.
     pub postgres_password_file: PathBuf,
-    /// Empty = no TLS.
+    /// Empty = the URL decides.
     pub postgres_ca_file: PathBuf,
     pub keep_transfers: Duration,
     pub keep_performance: Duration,

@@ -126,7 +126,12 @@ what the members of its cluster agreed on (`dwcp config set --cluster`), and abo
 the files' `peers` and `exports`; where a file has one of the same name, the file counts.
 
 Unknown keys are errors, and every mistake is named as `file:line:column key: message`. Check a file with
-`dwcp config validate FILE` or `dwcp-control --config FILE --validate`.
+`dwcp config validate FILE` or `dwcp-control --config FILE --validate`. YAML tags other than those of the core schema
+(`!!str`, `!!int` and so on) are errors, and `${VARIABLE}` is not expanded.
+
+Both commands, `dwcp doctor` and control's log also warn about settings without effect: a key that another key disables,
+a configuration file at a usual location that is not read, a misspelled or unsupported environment variable. They also
+warn if no client could authenticate over HTTPS. Warnings do not change the exit code; `--json` lists them as `warnings`.
 
 Sizes are bytes, `16MiB` (2^20) or `16MB` (10^6). Rates are **bits** per second, `10Gbps` or `125MB/s`. Durations are
 `150ms`, `30s`, `5m`, `1h30m`, `30d`. A range stands behind the type. *restart* says which process must be started again;

@@ -72,7 +72,7 @@ fn selector(text: &str) -> Option<Selector> {
         "cgroup" => {
             let path = PathBuf::from(rest.trim_matches('/'));
             let is_plain = path.components().all(|part| matches!(part, std::path::Component::Normal(_)));
-            (is_plain && !rest.is_empty()).then_some(Selector::Cgroup(path))
+            (is_plain && (1..=CGROUP_BYTES_MAX).contains(&rest.len())).then_some(Selector::Cgroup(path))
         }
         _ => None,
     }
@@ -132,6 +132,8 @@ impl Value for Selectors {
 const DSCP_MAX: u8 = 63;
 /// Of one class; the kernel's tables hold 256 of each kind.
 const SELECTORS_MAX: usize = 64;
+/// `PATH_MAX`. A selector must fit into one message to the dataplane.
+const CGROUP_BYTES_MAX: usize = 4096;
 
 #[cfg(test)]
 mod tests {

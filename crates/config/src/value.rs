@@ -52,11 +52,12 @@ pub(crate) trait Value: Sized {
     }
 }
 
-/// At most 60 characters of what somebody wrote, for a message.
+/// At most 60 characters of an operator's input, without passwords, for a message.
 pub(crate) fn shorten(text: &str) -> String {
+    let text = crate::secrets::mask_passwords(text);
     match text.char_indices().nth(60) {
         Some((end, _)) => format!("{}…", &text[..end]),
-        None => text.to_owned(),
+        None => text,
     }
 }
 
@@ -452,3 +453,5 @@ pub(crate) fn read_joined<V: Value>(node: &Node) -> Result<V, Complaint> {
 const TEXT_MAX: usize = 1024;
 pub(crate) const LIST_MAX: usize = 1024;
 const WORKERS_MAX: u16 = 256;
+/// The dataplane's shared memory has room for this many workers.
+pub(crate) const WORKERS_RUNNING_MAX: u16 = 64;

@@ -124,7 +124,14 @@ impl<'a, I: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> Builder<I> {
         if depth > DEPTH_MAX {
             return Err(Complaint::new(at, format!("nested deeper than {DEPTH_MAX} levels")));
         }
+        if let Some(tag) = event.tag().filter(|tag| !tag.is_yaml_core_schema() && tag.original() != "!") {
+            let tag = crate::value::shorten(&tag.original());
+            let advice = "write the value itself, or set it with an environment variable DWCP__SECTION__KEY";
+            return Err(Complaint::new(at, format!("unknown tag {tag}: {advice}")));
+        }
+        let is_string = event.tag().is_some_and(|tag| tag.is_yaml_core_schema_tag("str"));
         let value = match event {
+            Event::Scalar(text, ..) if is_string && text != "~" => Content::Scalar(text.into_owned()),
             Event::Scalar(text, style, ..) => scalar(text.into_owned(), style),
             Event::SequenceStart(..) => self.list(depth)?,
             Event::MappingStart(..) => self.map(depth)?,
