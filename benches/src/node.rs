@@ -228,7 +228,7 @@ impl Node {
         let mut sources = (path.len() as u16).to_le_bytes().to_vec();
         sources.extend(path);
         let worker = (job % u64::from(self.attached.workers)) as usize;
-        let options = JobOptions { streams: lanes, tree: TreeOptions::NONE };
+        let options = JobOptions { streams: lanes, is_urgent: false, tree: TreeOptions::NONE };
         let order = SendJob {
             job,
             attempt: 1,

@@ -253,6 +253,13 @@ impl Plan {
         paths.iter().map(|path| of(path)).collect()
     }
 
+    /// The name of the most specific export that covers a peer's path, whether or not the peer may use it.
+    #[must_use]
+    pub fn export_name(&self, path: &[u8]) -> Option<&[u8]> {
+        let covering = self.exports.iter().filter_map(|export| Some((export, export.below(path)?)));
+        covering.min_by_key(|(_, below)| below.len()).map(|(export, _)| &export.name[..])
+    }
+
     /// Whether a peer's tunnels may be connected to `host` (without brackets) and `port`.
     #[must_use]
     pub fn allows_tunnel(&self, peer: &PeerName, host: &str, port: u16) -> bool {

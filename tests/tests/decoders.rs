@@ -110,7 +110,7 @@ fn frames_of_the_wire() {
 fn messages_of_the_link() {
     let mut rng = Rng::new(2);
     let (peer, sources, text) = (&b"peer"[..], &b"\x02\0/a"[..], &b"why"[..]);
-    let options = JobOptions { streams: 4, tree: TreeOptions::SKIP_UNCHANGED };
+    let options = JobOptions { streams: 4, is_urgent: true, tree: TreeOptions::SKIP_UNCHANGED };
     let counts = Counts {
         entries_done: 1,
         entries_total: 2,
@@ -147,6 +147,27 @@ fn messages_of_the_link() {
         Command<'_>: Command::Share(dwcp_abi::link::ShareJob { job: 1, share: JobShare::default() }),
         Command<'_>: Command::Ping(dwcp_abi::link::Ping { token: 1, peer }),
         Event<'_>: Event::Progress(progress),
+        Event<'_>: Event::IncomingEnded(dwcp_abi::link::IncomingEnded {
+            job: dwcp_abi::link::IncomingJob {
+                serial: 1,
+                peer,
+                job: 2,
+                attempt: 3,
+                is_fetch: false,
+                options: TreeOptions::DELETE,
+                export: b"data",
+                paths: b"\x06\0data/a",
+                path_count: 1,
+                state: progress.state,
+                counts: progress.counts,
+                at_ms: 4,
+                elapsed_ms: 5,
+            },
+            outcome: finished.outcome,
+            deleted: 1,
+            deleted_names: b"\x01\0n",
+            text,
+        }),
         Event<'_>: Event::Finished(finished),
         Event<'_>: Event::Lane(LaneChange { peer, up: true, lanes: 3, encrypted: true, stood_ms: 5, text }),
         Event<'_>: Event::SnapshotEnd(SnapshotEnd { token: 1 }),

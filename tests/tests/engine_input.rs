@@ -93,7 +93,7 @@ impl Node {
                     let place = &mut self.ready[worker][lane.0 as usize];
                     assert!(place.replace(buffer).is_none(), "a lane gets two buffers");
                 }
-                Output::Ended { job, .. } => assert_eq!(job.owner, Owner::Local, "a peer's job ends here"),
+                Output::Ended { .. } => {}
                 output => self.owed.push((worker, output)),
             }
         }

@@ -132,7 +132,9 @@ impl Jobs {
             | Event::TunnelPeer(_)
             | Event::Pong(_)
             | Event::Baselines(_)
-            | Event::Decision(_) => Ok(()),
+            | Event::Decision(_)
+            | Event::Incoming(_)
+            | Event::IncomingEnded(_) => Ok(()),
         }
     }
 

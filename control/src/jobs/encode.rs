@@ -112,7 +112,8 @@ pub(super) fn start(record: &JobRecord) -> Result<Vec<u8>, CodecError> {
     let (sources, filters) = (join_paths(&request.sources), join_filters(&request.options.filters));
     let (sources, filters) = (&sources[..], &filters[..]);
     let tree = tree_options(&request.options).with(TreeOptions::STREAM, request.is_stream());
-    let options = JobOptions { streams: request.options.streams, tree };
+    let is_urgent = request.options.priority == dwcp_api::Priority::High;
+    let options = JobOptions { streams: request.options.streams, is_urgent, tree };
     let (job, attempt) = (record.id, record.attempt);
     let (peer, destination) = (request.peer.as_bytes(), request.destination.as_bytes());
     let command = match request.direction {

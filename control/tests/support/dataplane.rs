@@ -39,6 +39,7 @@ pub(crate) enum Said {
     /// Its weight and its bytes per second.
     Share(u64, u8, u64),
     Forget(u64),
+    ForgetIncoming(u64),
 }
 
 /// What the fake knows of a job, for snapshots.
@@ -221,6 +222,7 @@ impl FakeDataplane {
                         self.emit(worker, &Event::Pong(pong));
                     }
                     Command::Baselines(ask) => self.say_baselines(worker, &ask),
+                    Command::ForgetIncoming(forget) => return Some(Said::ForgetIncoming(forget.serial)),
                     Command::Cancel(cancel) => return Some(Said::Cancel(cancel.job)),
                     Command::Pause(pause) => return Some(Said::Pause(pause.job)),
                     Command::Share(order) => {

@@ -23,7 +23,7 @@ fn demand(name: &str, rendered: &str) {
 
 #[test]
 fn commands() {
-    let options = JobOptions { streams: 0x0102, tree: TreeOptions::SKIP_UNCHANGED };
+    let options = JobOptions { streams: 0x0102, is_urgent: true, tree: TreeOptions::SKIP_UNCHANGED };
     let (job, attempt, peer) = (0x1112_1314_1516_1718, 0x2122_2324, &b"peer"[..]);
     let (destination, sources) = (&b"/d"[..], &b"\x02\0/a\x03\0/bc"[..]);
     let filters = &b"\x02\x03\0*.o"[..];
@@ -42,6 +42,7 @@ fn commands() {
             path: b"/d",
         }),
         Command::Share(ShareJob { job, share: JobShare { weight: 16, bytes_per_s: 1 << 33 } }),
+        Command::ForgetIncoming(link::ForgetIncoming { serial: 0x8182_8384_8586_8788 }),
     ];
     let mut text = format!("version {LINK_VERSION}\n");
     for command in all {
@@ -56,6 +57,7 @@ fn commands() {
             Command::Pause(_) => "Pause",
             Command::Baselines(_) => "Baselines",
             Command::Share(_) => "Share",
+            Command::ForgetIncoming(_) => "ForgetIncoming",
         };
         writeln!(text, "{name} {}", hex(&command)).unwrap();
     }
@@ -154,6 +156,14 @@ fn events() {
             rtt_min_us: 0x2122_2324,
             rate_bytes_per_s: 0x3132_3334_3536_3738,
         }),
+        Event::Incoming(incoming_job()),
+        Event::IncomingEnded(link::IncomingEnded {
+            job: incoming_job(),
+            outcome: Outcome::Partial,
+            deleted: 0x7172_7374_7576_7778,
+            deleted_names: b"\x01\0n",
+            text,
+        }),
     ];
     let mut rendered = format!("version {LINK_VERSION}\n");
     for event in all {
@@ -170,6 +180,8 @@ fn events() {
             Event::Pong(_) => "Pong",
             Event::Baselines(_) => "Baselines",
             Event::Decision(_) => "Decision",
+            Event::Incoming(_) => "Incoming",
+            Event::IncomingEnded(_) => "IncomingEnded",
         };
         writeln!(rendered, "{name} {}", hex(&event)).unwrap();
     }
@@ -187,6 +199,24 @@ fn events() {
     TunnelState::ALL.iter().for_each(|state| writeln!(rendered, "{state:?} {}", hex(state)).unwrap());
     Outcome::ALL.iter().for_each(|outcome| writeln!(rendered, "{outcome:?} {}", hex(outcome)).unwrap());
     demand("events.txt", &rendered);
+}
+
+fn incoming_job() -> link::IncomingJob<'static> {
+    link::IncomingJob {
+        serial: 0x0102_0304_0506_0708,
+        peer: b"peer",
+        job: 0x1112_1314_1516_1718,
+        attempt: 0x2122_2324,
+        is_fetch: true,
+        options: TreeOptions::DELETE,
+        export: b"data",
+        paths: b"\x06\0data/a",
+        path_count: 0x3132_3334,
+        state: JobState::Running,
+        counts: Counts { bytes_done: 0x4142_4344_4546_4748, ..Counts::NOTHING },
+        at_ms: 0x5152_5354_5556_5758,
+        elapsed_ms: 0x6162_6364_6566_6768,
+    }
 }
 
 #[test]

@@ -35,7 +35,7 @@ use crossbeam_channel::{Sender, TrySendError, bounded};
 use dwcp_abi::bpf::TUNNEL_DSCP;
 use dwcp_abi::wire::hello::{
     FEATURE_AHEAD, FEATURE_ARCHIVES, FEATURE_DICTIONARIES, FEATURE_LASTING, FEATURE_OFFERS, FEATURE_PAST,
-    FEATURE_PATCHES, FEATURE_REPEATS, FEATURE_SEEK, FEATURE_TUNNEL, VERSIONS, VersionRange,
+    FEATURE_PATCHES, FEATURE_REPEATS, FEATURE_SEEK, FEATURE_TUNNEL, FEATURE_URGENT, VERSIONS, VersionRange,
 };
 use dwcp_sys::rdma::QueuePair;
 use nix::sys::eventfd::{EfdFlags, EventFd};
@@ -308,6 +308,7 @@ impl DoorConfig {
             instance,
             versions: VERSIONS,
             features: FEATURE_OFFERS
+                | FEATURE_URGENT
                 | FEATURE_DICTIONARIES
                 | FEATURE_AHEAD
                 | FEATURE_PATCHES

@@ -31,6 +31,7 @@ impl Worker {
                 None => tracing::debug!(job = order.job, "no such job to share lanes with"),
             },
             Command::Forget(forget) => self.report.forget(forget.job),
+            Command::ForgetIncoming(forget) => self.report.forget_incoming(forget.serial),
             Command::Snapshot(snapshot) => self.report.snapshot(snapshot.token),
             Command::Ping(ping) => self.ping(ping),
             Command::Baselines(ask) => self.baselines(ask),
@@ -63,6 +64,7 @@ impl Worker {
         let Some(job) = self.accept_job(send.job, send.attempt, send.peer, lists, send.destination) else {
             return;
         };
+        self.engine_input(Input::Priority { job, is_urgent: send.options.is_urgent });
         self.engine_input(Input::Send {
             job,
             attempt: send.attempt,
@@ -79,6 +81,7 @@ impl Worker {
         else {
             return;
         };
+        self.engine_input(Input::Priority { job, is_urgent: fetch.options.is_urgent });
         self.engine_input(Input::Fetch {
             job,
             attempt: fetch.attempt,

@@ -111,6 +111,8 @@ impl Worker {
             Direction::Accepted => LaneEnd::Accepted,
         };
         self.node.greeted(peer, ready.features);
+        let accepts_urgent = ready.features & dwcp_abi::wire::hello::FEATURE_URGENT != 0;
+        self.engine_input(Input::Greeted { peer, accepts_urgent });
         self.expect_lane(peer);
         self.engine_input(Input::LaneUp { lane: id, peer, instance: life, end });
         self.receive_more(id);

@@ -9,6 +9,7 @@ mod dictionaries;
 mod differences;
 mod files;
 mod grants;
+mod incoming;
 mod lane;
 mod lanes;
 mod layout;

@@ -31,6 +31,7 @@ impl Worker {
     }
 
     fn carry_out_one(&mut self, output: Output) {
+        self.track_incoming(&output);
         match output {
             Output::WantLanes { peer, lanes } => self.want_lanes(peer, lanes),
             Output::SendOutbox { lane } => self.send_outbox(lane),
@@ -120,6 +121,7 @@ impl Worker {
             }
             Output::Finish { job } => self.order_store(job, ReceiveOrder::Finish),
             Output::CloseReceiver { job, leftovers } => self.close_receiver(job, leftovers),
+            Output::Progress { job, .. } | Output::Ended { job, .. } if job.owner == Owner::Remote => {}
             Output::Progress { job, attempt, state, scanned, lanes, counts } => {
                 self.report.progress(job.id, attempt, state, scanned, lanes, counts);
             }
@@ -305,6 +307,9 @@ impl Worker {
 
     /// A job's tree answers; one that is closed already is not heard any more.
     pub(super) fn tree_reply(&mut self, serial: u64, reply: TreeReply) {
+        if let TreeReply::Finished { job, changes, .. } = &reply {
+            self.report.incoming_tree_finished(*job, changes, self.now);
+        }
         let current = match &reply {
             TreeReply::ScannerOpened { job, .. }
             | TreeReply::Filled { job, .. }

@@ -2,7 +2,7 @@
 //! with anything. Ends of jobs are kept until control has stored them; progress may be dropped.
 use std::collections::{BTreeMap, VecDeque};
 use std::os::fd::{AsFd, OwnedFd};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dwcp_abi::codec::{Encoded, SHORT_BYTES_MAX};
 use dwcp_abi::link::{
@@ -12,12 +12,14 @@ use dwcp_abi::link::{
 use dwcp_abi::shm::{Consumer, Producer, PushError, RECORD_BYTES_MAX};
 use dwcp_abi::shm::{TraceFigures, TracesWriter, WorkerCounter as Counter, WorkerFigures, WorkerStatsWriter};
 use dwcp_abi::wire::JOB_CHANGES_BYTES_MAX;
+use dwcp_engine::JobKey;
 use dwcp_hde::ObjectFigures;
 use dwcp_sys::doorbell::Doorbell;
 use dwcp_sys::link::WorkerLink;
 use dwcp_sys::proactor::Proactor;
 use dwcp_sys::shm::Part;
 
+use super::incoming::IncomingJobs;
 use super::{Token, Worker, WorkerError};
 use crate::baselines::Answer;
 
@@ -40,6 +42,8 @@ pub(super) struct Report {
     finished: BTreeMap<u64, Vec<u8>>,
     /// Where running jobs are.
     running: BTreeMap<u64, JobProgress>,
+    /// Jobs that peers started here.
+    pub(super) incoming: IncomingJobs,
     dropped: u64,
     /// Control may not know how many lanes stand: it is another one, or there was no room for what came and went.
     pub(super) lanes_untold: bool,
@@ -71,6 +75,7 @@ impl Report {
             waiting: VecDeque::new(),
             finished: BTreeMap::new(),
             running: BTreeMap::new(),
+            incoming: IncomingJobs::default(),
             dropped: 0,
             lanes_untold: false,
             resets: 0,
@@ -94,6 +99,7 @@ impl Report {
     pub(super) fn publish(&mut self, figures: &WorkerFigures) {
         self.stats.publish(figures);
         self.retry();
+        self.send_incoming_ends();
     }
 
     pub(super) fn show_traces(&mut self, traces: &TraceFigures) {
@@ -219,6 +225,32 @@ impl Report {
         }
         self.say_encoded(&Event::SnapshotEnd(SnapshotEnd { token }));
         self.lanes_untold = true;
+        self.incoming.resend();
+    }
+
+    pub(super) fn incoming_progress(&mut self, job: JobKey, state: JobState, counts: Counts, now: Instant) {
+        self.with_incoming(|incoming, send| incoming.progress(job, state, counts, now, send));
+    }
+
+    pub(super) fn incoming_tree_finished(&mut self, job: JobKey, changes: &[u8], now: Instant) {
+        self.incoming.tree_finished(job, changes, now);
+        self.send_incoming_ends();
+    }
+
+    pub(super) fn forget_incoming(&mut self, serial: u64) {
+        self.incoming.forget(serial);
+        self.send_incoming_ends();
+    }
+
+    pub(super) fn send_incoming_ends(&mut self) {
+        self.with_incoming(|incoming, send| incoming.send_ends(send));
+    }
+
+    /// Lends out the table of incoming jobs together with a function that writes to the event ring.
+    fn with_incoming(&mut self, work: impl FnOnce(&mut IncomingJobs, &mut dyn FnMut(&Event<'_>) -> bool)) {
+        let mut incoming = std::mem::take(&mut self.incoming);
+        work(&mut incoming, &mut |event| self.try_to_say(event));
+        self.incoming = incoming;
     }
 
     pub(super) fn forget(&mut self, job: u64) {

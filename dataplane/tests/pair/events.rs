@@ -29,6 +29,7 @@ pub(crate) enum Heard {
     /// So many stand.
     Lanes(u16),
     Path,
+    Incoming,
     SnapshotEnd(u64),
     RingReset,
     Tunnel {
@@ -122,6 +123,7 @@ impl Node {
             Event::Lane(lane) if lane.up => Heard::Lanes(lane.lanes),
             Event::Lane(lane) => Heard::Lane(String::from_utf8_lossy(lane.text).into_owned()),
             Event::Path(_) | Event::Decision(_) => Heard::Path,
+            Event::Incoming(_) | Event::IncomingEnded(_) => Heard::Incoming,
             Event::Tunnel(tunnel) => Heard::Tunnel {
                 listen: String::from_utf8_lossy(tunnel.listen).into_owned(),
                 state: tunnel.state,

@@ -121,6 +121,7 @@ impl World {
             }
             Output::CloseReceiver { job, leftovers } => self.nodes[node].close_tree(job, leftovers),
             Output::Progress { .. } => {}
+            Output::Ended { job, .. } if job.owner == dwcp_engine::Owner::Remote => {}
             Output::Ended { job, attempt, outcome, counts, text, .. } => {
                 self.ended(node, job, attempt, (outcome, counts), text);
             }

@@ -192,6 +192,7 @@ impl<'a> Side<'a> {
                     self.input(Input::Written { task, result: Ok([0; 32]), text: "" })
                 }
                 Output::Unpack { task, .. } => self.unpack(task),
+                Output::Ended { job, .. } if job.owner == dwcp_engine::Owner::Remote => {}
                 Output::Ended { text, .. } => {
                     ensure!(text.is_empty(), "the job failed: {text}");
                     self.state = State::Over;

@@ -100,6 +100,7 @@ impl Bench {
                 Command::Pause(_) => "pause".into(),
                 Command::Share(order) => format!("share {} {}", order.share.weight, order.share.bytes_per_s),
                 Command::Forget(_) => "forget".into(),
+                Command::ForgetIncoming(_) => "forget incoming".into(),
                 Command::Snapshot(_) => "snapshot".into(),
                 Command::Ping(_) => "ping".into(),
                 Command::Baselines(_) => "baselines".into(),

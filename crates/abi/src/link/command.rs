@@ -1,4 +1,5 @@
 //! Commands: control to one worker, through that worker's command ring.
+use super::ForgetIncoming;
 use crate::codec::{messages, records};
 use crate::wire::{JobShare, TreeOptions};
 
@@ -23,6 +24,8 @@ messages! {
         Baselines(AskBaselines<'a>) = 8,
         /// What a job gets of the lanes from now on; until then what [`JobShare`] has by default.
         Share(ShareJob) = 9,
+        /// Control has stored the end of a job that a peer started.
+        ForgetIncoming(ForgetIncoming) = 10,
     }
 }
 
@@ -31,6 +34,8 @@ records! {
     pub struct JobOptions {
         /// Lanes wanted for the job's session; 0 = the plan's `initial_streams`.
         pub streams: u16,
+        /// 1 = the job has high priority and may use the reserved slots.
+        pub is_urgent: bool,
         /// How the tree is treated.
         pub tree: TreeOptions,
     }

@@ -1,4 +1,5 @@
 //! Events: one worker to control, through that worker's event ring.
+use super::{IncomingEnded, IncomingJob};
 use crate::codec::{codes, messages, records};
 
 messages! {
@@ -26,6 +27,10 @@ messages! {
         Baselines(Baselines<'a>) = 10,
         /// What the lanes to a peer do from now on; said when any of it changes, may be dropped.
         Decision(PathDecision<'a>) = 11,
+        /// Progress of a job that a peer started; may be dropped.
+        Incoming(IncomingJob<'a>) = 12,
+        /// The end of such a job. Repeated after every snapshot until control sends `ForgetIncoming`.
+        IncomingEnded(IncomingEnded<'a>) = 13,
     }
 }
 

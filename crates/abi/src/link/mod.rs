@@ -6,6 +6,7 @@
 //! stands alone and is checked as hostile input.
 mod command;
 mod event;
+mod incoming;
 mod setup;
 mod stream;
 
@@ -18,6 +19,7 @@ pub use event::{
     PathDecision, PathFigures, PathLimit, Pong, RingReset, SnapshotEnd, TunnelFigures, TunnelPeerFigures,
     TunnelState,
 };
+pub use incoming::{ForgetIncoming, IncomingEnded, IncomingJob};
 pub use setup::{
     Access, Admission, Attach, Attached, CONGESTION_AUTO, Class, ENVELOPE_MAX, Export, Fairness, GuardMode,
     Kernel, Links, LogLevel, Peer, PlanEnd, Rdma, Selector, SelectorKind, Setup, Transport, Tunnel,
@@ -26,7 +28,7 @@ pub use setup::{
 pub use stream::{STREAM_FRAME_BYTES_MAX, STREAM_HELLO_BYTES, STREAM_SOCKET, StreamHello, StreamWay};
 
 /// Version of everything in this module. Both sides must be equal; an unequal peer is told to restart.
-pub const LINK_VERSION: u32 = 16;
+pub const LINK_VERSION: u32 = 17;
 
 /// DSCP of connections that the dataplane makes to its own host for peers, one of those for local use (RFC 2474 §6).
 /// They are the dataplane's, whose user may do everything; by this control tells a peer from it.

@@ -68,6 +68,10 @@ pub const FLAG_OWNER: u8 = 1;
 /// [`super::hello::FEATURE_AHEAD`]. Any other chunk that finds no place is of an object that is over.
 pub const FLAG_AHEAD: u8 = 2;
 
+/// Flag of `JobOpen` and `Fetch`: the job has high priority and may use the peer's reserved slots. Sent only to peers
+/// with [`super::hello::FEATURE_URGENT`].
+pub const FLAG_URGENT: u8 = 4;
+
 /// Bytes of a [`FrameHeader`].
 pub const FRAME_HEADER_BYTES: usize = 32;
 
@@ -79,7 +83,7 @@ pub const CONTROL_PAYLOAD_MAX: usize = 16 * 1024;
 pub struct FrameHeader {
     /// What it is.
     pub kind: FrameKind,
-    /// [`FLAG_OWNER`] and [`FLAG_AHEAD`], or 0.
+    /// Any of [`FLAG_OWNER`], [`FLAG_AHEAD`] and [`FLAG_URGENT`].
     pub flags: u8,
     /// Bytes of payload.
     pub length: u32,
@@ -128,7 +132,7 @@ impl FrameHeader {
         if reader.u32()? != checksum(&bytes[..28]) {
             return Err(CodecError::Checksum { what: "frame header" });
         }
-        if reserved != 0 || flags & !(FLAG_OWNER | FLAG_AHEAD) != 0 {
+        if reserved != 0 || flags & !(FLAG_OWNER | FLAG_AHEAD | FLAG_URGENT) != 0 {
             return Err(CodecError::Unknown {
                 field: "frame flags",
                 value: u64::from(reserved) << 8 | u64::from(flags),

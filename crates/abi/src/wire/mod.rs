@@ -70,8 +70,8 @@ pub use filter::{
     FILTER_LIST_BYTES_MAX, FILTER_PATTERN_BYTES_MAX, FILTERS_MAX, FilterAction, FilterRule, filter_rules,
 };
 pub use frame::{
-    CONTROL_PAYLOAD_MAX, FLAG_AHEAD, FLAG_OWNER, FRAME_HEADER_BYTES, FrameHeader, FrameKind, checksum, frame,
-    joined_checksum,
+    CONTROL_PAYLOAD_MAX, FLAG_AHEAD, FLAG_OWNER, FLAG_URGENT, FRAME_HEADER_BYTES, FrameHeader, FrameKind,
+    checksum, frame, joined_checksum,
 };
 pub use job::{
     Close, Code, FetchRequest, Held, JobAbort, JobAccept, JobDone, JobEnd, JobOpen, JobShare, ObjectDone,

@@ -1,8 +1,9 @@
 //! What the peer says. Frames of a lane are handled where they arrive; frames of a job at the job's home.
 use dwcp_abi::codec::{CodecError, Encoded};
 use dwcp_abi::wire::{
-    Ack, Close, Code, FLAG_OWNER, FetchRequest, FrameHeader, FrameKind, JobAbort, JobAccept, JobDone, JobEnd,
-    JobOpen, JobShare, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, Signature, SignatureRequest, Wanted,
+    Ack, Close, Code, FLAG_OWNER, FLAG_URGENT, FetchRequest, FrameHeader, FrameKind, JobAbort, JobAccept,
+    JobDone, JobEnd, JobOpen, JobShare, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, Signature,
+    SignatureRequest, Wanted,
 };
 
 use alloc::string::String;
@@ -80,6 +81,9 @@ impl Engine {
         let opens = matches!(header.kind, FrameKind::JobOpen | FrameKind::Fetch);
         if !opens && !self.is_current(job, &header) {
             return;
+        }
+        if opens && job.owner == Owner::Remote {
+            self.set_urgent(job, header.flags & FLAG_URGENT != 0);
         }
         if self.try_job_frame(job, header.kind, payload).is_err() {
             let text =

@@ -183,16 +183,21 @@ impl Engine {
             if ask {
                 send.asked = now;
             }
-            if job.owner == Owner::Local {
-                let is_sent = send.objects.is_empty() && send.packs_open == 0;
-                let state = match send.stage {
-                    _ if !send.accepted => JobState::Connecting,
-                    sending::Stage::Finals | sending::Stage::Ending if is_sent => JobState::Finishing,
-                    _ => JobState::Running,
-                };
-                let (attempt, scanned, lanes, counts) = (send.attempt, send.scanned, carrying, send.counts);
-                self.outputs.push_back(Output::Progress { job, attempt, state, scanned, lanes, counts });
-            }
+            let is_sent = send.objects.is_empty() && send.packs_open == 0;
+            let state = match send.stage {
+                _ if !send.accepted => JobState::Connecting,
+                sending::Stage::Finals | sending::Stage::Ending if is_sent => JobState::Finishing,
+                _ => JobState::Running,
+            };
+            let (attempt, scanned, counts) = (send.attempt, send.scanned, send.counts);
+            self.outputs.push_back(Output::Progress {
+                job,
+                attempt,
+                state,
+                scanned,
+                lanes: carrying,
+                counts,
+            });
             if ask {
                 self.resync_send(job);
             }
@@ -228,14 +233,14 @@ impl Engine {
             if ask {
                 receive.asked = now;
             }
+            let state = match receive.stage {
+                receiving::Stage::Asking | receiving::Stage::Opening => JobState::Connecting,
+                receiving::Stage::Running => JobState::Running,
+                receiving::Stage::Finishing => JobState::Finishing,
+            };
+            let (attempt, scanned, counts) = (receive.attempt, receive.end.is_some(), receive.reported(job));
+            self.outputs.push_back(Output::Progress { job, attempt, state, scanned, lanes, counts });
             if job.owner == Owner::Local {
-                let state = match receive.stage {
-                    receiving::Stage::Asking | receiving::Stage::Opening => JobState::Connecting,
-                    receiving::Stage::Running => JobState::Running,
-                    receiving::Stage::Finishing => JobState::Finishing,
-                };
-                let (attempt, scanned, counts) = (receive.attempt, receive.end.is_some(), receive.counts);
-                self.outputs.push_back(Output::Progress { job, attempt, state, scanned, lanes, counts });
                 self.want_lanes_again(job.peer, lanes);
             }
             if ask {

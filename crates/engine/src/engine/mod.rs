@@ -11,8 +11,10 @@
 //! | `sending`, `packs`, `objects` | the sender's end of a job, its packs and its objects |
 //! | `ahead`, `offers`, `known`, `signatures` | what is sent before the answer; what need not be sent |
 //! | `receiving`, `storing`, `targets` | the receiver's end of a job and its objects; where their chunks go |
+//! | `admission` | whether there is a slot for another job |
 //! | `past` | last words of jobs that are over |
 //! | `team`, `carry` | what the workers tell each other; work that goes to the lanes of others |
+mod admission;
 mod ahead;
 mod buffers;
 mod cancelling;
@@ -43,7 +45,7 @@ mod task;
 mod team;
 mod work;
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
 use dwcp_abi::wire::Code;
@@ -81,7 +83,7 @@ pub struct Config {
     pub packs_max: u32,
     /// Objects of one job that are announced and not yet done.
     pub objects_max: u32,
-    /// Jobs of this worker, both directions. Neither this node nor its peers get all, nor does a single peer.
+    /// Slots for jobs of this worker, in both directions; `admission.rs` divides them.
     pub jobs_max: usize,
     /// How long a job waits for a lane or for the peer's answer, in nanoseconds.
     pub patience: Time,
@@ -99,6 +101,8 @@ pub struct Engine {
     /// Jobs whose home this is.
     sends: BTreeMap<JobKey, SendJob>,
     receives: BTreeMap<JobKey, ReceiveJob>,
+    /// Those of them with high priority. Entries of ended jobs remain until the next job starts.
+    urgent: BTreeSet<JobKey>,
     /// Jobs with another home that this worker carries chunks for.
     carried: BTreeMap<JobKey, Carried>,
     /// Packs that two lanes carry, and whether one of them has got it through.
@@ -146,6 +150,7 @@ impl Engine {
             tasks: Slab::new(),
             sends: BTreeMap::new(),
             receives: BTreeMap::new(),
+            urgent: BTreeSet::new(),
             carried: BTreeMap::new(),
             raced_packs: BTreeMap::new(),
             targets: BTreeMap::new(),
@@ -180,6 +185,8 @@ impl Engine {
                 let asked = Asked { sources: sources.to_vec(), filters: filters.to_vec() };
                 self.start_fetch(job, attempt, asked, streams, options);
             }
+            Input::Priority { job, is_urgent } => self.set_urgent(job, is_urgent),
+            Input::Greeted { peer, accepts_urgent } => self.peer_greeted(peer, accepts_urgent),
             Input::Cancel { job } => self.cancel(job),
             // The code of an attempt that another one follows: every peer keeps what it has.
             Input::Pause { job } => self.stop(job, Code::Again, "paused by the operator"),
@@ -293,17 +300,6 @@ impl Engine {
     #[must_use]
     pub fn jobs_of_peers(&self) -> usize {
         self.sends.keys().chain(self.receives.keys()).filter(|job| job.owner == Owner::Remote).count()
-    }
-
-    /// Whether there is a place for one more job. This node and its peers leave each other an eighth of the places: peers
-    /// that order much do not hold up this node, and two nodes full of orders for each other get on. What is ordered with
-    /// one peer leaves another eighth to other peers: their jobs would wait for ever behind those of a busy one.
-    fn has_place(&self, job: JobKey) -> bool {
-        let (most, kept) = (self.config.jobs_max, self.config.jobs_max / 8);
-        let all = self.sends.keys().chain(self.receives.keys());
-        let of_owner = all.filter(|other| other.owner == job.owner);
-        let of_peer = of_owner.clone().filter(|other| other.peer == job.peer).count();
-        self.jobs() < most && of_owner.count() < most - kept && of_peer < most - 2 * kept
     }
 
     /// Jobs that live here, or that this worker carries something of.

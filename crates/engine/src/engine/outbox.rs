@@ -2,7 +2,7 @@
 //! understood in `frames`.
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
-    CONTROL_PAYLOAD_MAX, Code, FLAG_OWNER, FRAME_HEADER_BYTES, FrameHeader, FrameKind, checksum,
+    CONTROL_PAYLOAD_MAX, Code, FLAG_OWNER, FLAG_URGENT, FRAME_HEADER_BYTES, FrameHeader, FrameKind, checksum,
 };
 
 use super::Engine;
@@ -51,7 +51,9 @@ impl Engine {
         then: impl FnOnce(&mut Self, &[u8]) -> T,
     ) -> Option<T> {
         let mut bytes = [0; FRAME_HEADER_BYTES + CONTROL_PAYLOAD_MAX];
-        let (flags, sequence) = (flags_of(job), u64::from(attempt));
+        let is_urgent = matches!(kind, FrameKind::JobOpen | FrameKind::Fetch) && self.announces_urgency(job);
+        let flags = flags_of(job) | if is_urgent { FLAG_URGENT } else { 0 };
+        let sequence = u64::from(attempt);
         let Ok(length) = dwcp_abi::wire::frame(kind, flags, job.id, sequence, payload, &mut bytes) else {
             debug_assert!(false, "frames are built from bounded fields");
             return None;

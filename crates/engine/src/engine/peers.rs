@@ -47,6 +47,8 @@ pub(super) struct Peer {
     pub(super) youngest: Time,
     /// Differences to what it has are worth looking for.
     pub(super) deltas: bool,
+    /// Its latest handshake offered the urgent flag.
+    pub(super) accepts_urgent: bool,
     /// When bytes went to it or came from it last.
     pub(super) alive: Time,
     /// Jobs with chunks or packs to send.

@@ -12,7 +12,7 @@ use dwcp_abi::wire::{
 
 use super::Engine;
 use super::lanes::Incoming;
-use super::sending::{NO_PLACE, UNNAMED_FAILURES, bounded};
+use super::sending::{UNNAMED_FAILURES, bounded};
 use super::storing::ReceiveObject;
 use super::task::Task;
 use crate::io::{
@@ -57,6 +57,16 @@ impl ReceiveJob {
     /// All of a fetch is here: it ends well without its peer.
     pub(super) fn needs_nobody(&self, job: JobKey) -> bool {
         job.owner == Owner::Local && self.stage == Stage::Finishing
+    }
+
+    /// The counts to report. The record of a peer's job shows the entries stored so far even if the attempt never
+    /// finishes, because they have changed the export.
+    pub(super) fn reported(&self, job: JobKey) -> Counts {
+        if job.owner == Owner::Local {
+            return self.counts;
+        }
+        let missing = self.counts.failures.saturating_add(self.objects.len() as u64);
+        Counts { entries_done: self.counts.entries_total.saturating_sub(missing), ..self.counts }
     }
 }
 
@@ -139,8 +149,9 @@ impl Engine {
         if self.sends.contains_key(&job) {
             return;
         }
-        if !self.has_place(job) {
-            return self.refuse_job((job, attempt), Code::Draining, NO_PLACE);
+        if let Err(limit) = self.admit(job) {
+            // `Draining` lets the job wait; after several `Busy` it would fail.
+            return self.refuse_job((job, attempt), Code::Draining, &limit);
         }
         if open.packs > 0 {
             return self.refuse_job((job, attempt), Code::Again, PACKS_LOST);
@@ -381,20 +392,19 @@ impl Engine {
         let Some(receive) = self.receives.remove(&job) else { return };
         self.receive_gone(job);
         self.tell_others(&Tell::JobGone { job });
-        if job.owner == Owner::Local {
-            let lanes = receive.lanes_most.max(self.lanes_of(job.peer));
-            let (attempt, counts, elapsed_ns) = (receive.attempt, receive.counts, self.now - receive.started);
-            self.outputs.push_back(Output::Ended {
-                job,
-                attempt,
-                outcome,
-                lanes,
-                counts,
-                elapsed_ns,
-                text,
-                changes,
-            });
-        }
+        let lanes = receive.lanes_most.max(self.lanes_of(job.peer));
+        let (attempt, counts, elapsed_ns) =
+            (receive.attempt, receive.reported(job), self.now - receive.started);
+        self.outputs.push_back(Output::Ended {
+            job,
+            attempt,
+            outcome,
+            lanes,
+            counts,
+            elapsed_ns,
+            text,
+            changes,
+        });
         self.release_lanes(job);
     }
 }

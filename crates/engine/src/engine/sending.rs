@@ -77,9 +77,6 @@ pub(super) enum Stage {
 const LANES_AT_FIRST: u16 = 4;
 /// Most bytes of the paths and filters that a frame names to the peer.
 const PATHS_BYTES_MAX: usize = 15 * 1024;
-/// For a peer whose job finds no place. It goes with `Draining`, which lets the job wait: after a few times `Busy` it
-/// would fail.
-pub(super) const NO_PLACE: &str = "the peer has as many jobs as it takes at once: it is asked again";
 /// For a job whose failures nobody put into words.
 pub(super) const UNNAMED_FAILURES: &str =
     "some entries could not be transferred: the logs of both nodes name them";
@@ -122,8 +119,9 @@ impl Engine {
             }
             None => {}
         }
-        if !self.has_place(job) {
-            let refusal = JobAbort { code: Code::Draining, text: NO_PLACE.as_bytes() };
+        if let Err(limit) = self.admit(job) {
+            // `Draining` lets the job wait; after several `Busy` it would fail.
+            let refusal = JobAbort { code: Code::Draining, text: limit.as_bytes() };
             return self.send_frame((job, attempt), FrameKind::JobAbort, &refusal);
         }
         self.add_send(job, attempt, Offered::default(), 0, fetch.options);
@@ -171,12 +169,10 @@ impl Engine {
             return true;
         }
         let (outcome, text) = if paths_bytes > PATHS_BYTES_MAX {
-            (
-                Outcome::Failed,
-                "the paths at the peer, and what is left out, are too long together: name fewer, or a directory",
-            )
-        } else if !self.has_place(job) {
-            (Outcome::Interrupted, "too many jobs run on this worker: it is tried again")
+            let text = "the paths at the peer, and what is left out, are too long together: name fewer, or a directory";
+            (Outcome::Failed, String::from(text))
+        } else if let Err(limit) = self.admit(job) {
+            (Outcome::Interrupted, limit)
         } else {
             return false;
         };
@@ -187,7 +183,7 @@ impl Engine {
             lanes: 0,
             counts: Counts::NOTHING,
             elapsed_ns: 0,
-            text: String::from(text),
+            text,
             changes: Vec::new(),
         });
         true
@@ -323,21 +319,19 @@ impl Engine {
         }
         self.tell_others(&Tell::JobGone { job });
         self.end_turns(job);
-        if job.owner == Owner::Local {
-            let elapsed_ns = self.now - send.started;
-            let lanes = send.lanes_most.max(self.lanes_for(job.peer, send.streams));
-            let (attempt, counts) = (send.attempt, send.counts);
-            self.outputs.push_back(Output::Ended {
-                job,
-                attempt,
-                outcome,
-                lanes,
-                counts,
-                elapsed_ns,
-                text,
-                changes,
-            });
-        }
+        let elapsed_ns = self.now - send.started;
+        let lanes = send.lanes_most.max(self.lanes_for(job.peer, send.streams));
+        let (attempt, counts) = (send.attempt, send.counts);
+        self.outputs.push_back(Output::Ended {
+            job,
+            attempt,
+            outcome,
+            lanes,
+            counts,
+            elapsed_ns,
+            text,
+            changes,
+        });
         self.release_lanes(job);
     }
 }

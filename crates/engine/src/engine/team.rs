@@ -15,6 +15,9 @@ impl Engine {
             Tell::Lanes { peer, instance, lanes, lost, has_left } => {
                 self.lanes_elsewhere(worker, (peer, instance), lanes, (lost, has_left));
             }
+            Tell::Greeted { peer, accepts_urgent } => {
+                self.peers.entry(peer).or_default().accepts_urgent = accepts_urgent;
+            }
             Tell::Work { job, attempt, streams } => self.work_announced(job, attempt, streams),
             Tell::Share { job, share } => self.share_told(job, share),
             Tell::Want { job, attempt } => self.give(worker, job, attempt),

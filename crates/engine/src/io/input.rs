@@ -29,6 +29,8 @@ pub enum Input<'a> {
         streams: u16,
         options: TreeOptions,
     },
+    /// The priority of the job that the next `Send` or `Fetch` starts. An urgent job may use the reserved slots.
+    Priority { job: JobKey, is_urgent: bool },
     /// Control gives up a job.
     Cancel { job: JobKey },
     /// Control ends an attempt; what arrived is kept for the next one.
@@ -53,6 +55,8 @@ pub enum Input<'a> {
     /// A peer cannot be reached; lanes that are up go on.
     DialFailed { peer: PeerId, text: &'a str },
 
+    /// Whether a peer accepts [`dwcp_abi::wire::FLAG_URGENT`], according to the handshake. Precedes `LaneUp`.
+    Greeted { peer: PeerId, accepts_urgent: bool },
     /// A lane stands. `instance` says to which process of the peer: those that came later have greater numbers. The
     /// end that accepted the lane is silent until it hears something.
     LaneUp { lane: LaneId, peer: PeerId, instance: u64, end: LaneEnd },

@@ -106,9 +106,10 @@ pub enum Output {
     /// no tree; what is early of it waits no longer for one, and ends in `Unpacked` with nothing in it.
     CloseReceiver { job: JobKey, leftovers: Leftovers },
 
-    /// Where a local job is.
+    /// Progress of a job, whichever node started it.
     Progress { job: JobKey, attempt: u32, state: JobState, scanned: bool, lanes: u16, counts: Counts },
-    /// A job's end; `elapsed_ns` since its command.
+    /// The end of a job, whichever node started it; `elapsed_ns` since its start. A peer's job that was refused before
+    /// `OpenScanner` or `OpenReceiver` has none.
     Ended {
         job: JobKey,
         attempt: u32,

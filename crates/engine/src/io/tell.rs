@@ -16,6 +16,8 @@ pub enum Tell {
     /// So many lanes to this process of the peer are up here. A lane that died may have swallowed frames; the peer may
     /// have closed the one that went last.
     Lanes { peer: PeerId, instance: u64, lanes: u16, lost: bool, has_left: bool },
+    /// Repeats [`super::Input::Greeted`] to the other workers.
+    Greeted { peer: PeerId, accepts_urgent: bool },
 
     /// Home: there is something to carry, on so many lanes of all workers; 0 = as many as the path can use.
     Work { job: JobKey, attempt: u32, streams: u16 },

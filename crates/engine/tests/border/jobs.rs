@@ -157,6 +157,8 @@ fn this_node_leaves_its_peers_a_place() {
     let (options, destination, filters) = (TreeOptions::NONE, &b"there"[..], &b""[..]);
     for id in 10..18 {
         let job = JobKey { peer: PeerId(id), id: id.into(), ..JOB };
+        let (lane, end) = (LaneId(id.into()), LaneEnd::Dialled);
+        engine.handle(1, Input::LaneUp { lane, peer: job.peer, instance: 7, end });
         engine.handle(1, Input::Send { job, attempt: 1, destination, filters, streams: 1, options });
     }
     let told = outputs(&mut engine);

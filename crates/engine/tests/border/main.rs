@@ -1,4 +1,5 @@
 //! What an engine does, seen at its border: one worker, one peer, and a driver that answers at once.
+mod admission;
 mod ahead;
 mod buffers;
 mod driver;
