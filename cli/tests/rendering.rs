@@ -147,12 +147,20 @@ fn a_path_that_its_ends_slow_down_names_the_slowest_part() {
 }
 
 #[test]
-fn the_runbook_shows_what_is_printed() {
-    let runbook = include_str!("../../docs/runbook.md");
-    let [flows, programs] = [include_str!("golden/flows.txt"), include_str!("golden/debug-ebpf.txt")];
-    let transport = [include_str!("golden/debug-rdma.txt"), include_str!("golden/debug-latency.txt")];
-    for shown in [flows, programs].into_iter().chain(transport) {
-        assert!(runbook.contains(shown), "docs/runbook.md shows something else than:\n{shown}");
+fn the_guides_show_what_is_printed() {
+    let guides = concat!(
+        include_str!("../../docs/guide/bandwidth.md"),
+        include_str!("../../docs/guide/rdma.md"),
+        include_str!("../../docs/guide/tuning.md"),
+    );
+    for shown in [
+        include_str!("golden/flows.txt"),
+        include_str!("golden/debug-ebpf.txt"),
+        include_str!("golden/debug-rdma.txt"),
+        include_str!("golden/debug-latency.txt"),
+        include_str!("golden/path.txt"),
+    ] {
+        assert!(guides.contains(shown), "no page in docs/guide contains:\n{shown}");
     }
 }
 

@@ -252,13 +252,13 @@ mod tests {
     }
 
     #[test]
-    fn the_runbook_shows_what_is_printed() {
+    fn the_guide_shows_what_is_printed() {
         let host = Host::new();
         let facts = Facts::read(host.root.path(), &[]);
         let plan = plan::plan(&facts, &Config::default(), &[]);
         let shown = render(&Outcome::of(plan));
-        let runbook = include_str!("../../../docs/runbook.md");
-        assert!(runbook.contains(&shown), "docs/runbook.md shows something else than:\n{shown}");
+        let guide = include_str!("../../../docs/guide/tuning.md");
+        assert!(guide.contains(&shown), "docs/guide/tuning.md does not contain:\n{shown}");
     }
 
     #[test]

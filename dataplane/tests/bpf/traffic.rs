@@ -175,7 +175,7 @@ fn a_control_group_that_is_made_anew_is_followed() {
     }
 }
 
-/// Names and sizes of our maps, as a report or the runbook lists them.
+/// Names and sizes of our maps, as a report or the guide lists them.
 fn maps(text: &str) -> BTreeSet<(&str, &str)> {
     let lines = text.lines().filter_map(|line| line.strip_prefix("map"));
     let named = lines.filter_map(|line| line.trim_start().split_once(char::is_whitespace));
@@ -184,12 +184,12 @@ fn maps(text: &str) -> BTreeSet<(&str, &str)> {
 }
 
 #[test]
-fn the_runbook_shows_the_maps_that_there_are() {
+fn the_guide_shows_the_maps_that_there_are() {
     let Some(object) = object_or_skip() else { return };
     let mut load = options(object, Vec::new());
     load.interfaces = Interfaces::Named(Vec::new());
     let report = Programs::load(load).unwrap().report();
-    assert_eq!(maps(include_str!("../../../docs/runbook.md")), maps(report.text()));
+    assert_eq!(maps(include_str!("../../../docs/guide/bandwidth.md")), maps(report.text()));
 }
 
 #[test]
