@@ -1,9 +1,5 @@
 //! `build`: the release binaries and, beside them, the kernel programs. Called by people, `install`, `demo`, `bench`.
-use std::{
-    path::PathBuf,
-    process::Command,
-    time::{Duration, Instant},
-};
+use std::{path::PathBuf, process::Command, time::Instant};
 
 use anyhow::Result;
 
@@ -42,7 +38,7 @@ pub(crate) fn release() -> Result<PathBuf> {
         let answer = shell::ask(shell::command(question[0]).args(&question[1..]));
         cargo.envs(answer.map(|answer| (name, answer.trim().to_owned())));
     }
-    shell::run(&mut shell::bounded(&cargo, LIMIT))?;
+    shell::run(&mut cargo)?;
     match ebpf::build("release")? {
         Built::Object(object) => println!("build: kernel programs {}", object.display()),
         Built::Impossible(reason) => println!("build: no kernel programs: {reason}; everything else works"),
@@ -56,7 +52,7 @@ pub(crate) fn release() -> Result<PathBuf> {
 /// The build fails.
 pub(crate) fn liar() -> Result<()> {
     let mut cargo = shell::cargo(["build", "--release", "--package", "dwcp-control", "--example", "liar"]);
-    shell::run(&mut shell::bounded(cargo.args(hwloc_features()), LIMIT))
+    shell::run(cargo.args(hwloc_features()))
 }
 
 /// Packages and binaries that an operator runs.
@@ -67,5 +63,3 @@ pub(crate) fn hwloc_features() -> &'static [&'static str] {
     let there = shell::ask(Command::new("pkg-config").args(["--exists", "hwloc"])).is_some();
     if there { &["--features", "dwcp-sys/hwloc"] } else { &[] }
 }
-
-const LIMIT: Duration = Duration::from_secs(1800);

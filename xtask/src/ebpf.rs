@@ -3,7 +3,7 @@
 use std::{
     path::{Path, PathBuf},
     process::Command,
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use anyhow::{Context as _, Result};
@@ -63,7 +63,7 @@ pub(crate) fn build(profile: &str) -> Result<Built> {
     cargo.args(["--target", TARGET, "-Z", "build-std=core", "--target-dir"]).arg(&folder);
     // Without it the object has no .BTF, and the kernel's complaints no line numbers.
     cargo.env("CARGO_ENCODED_RUSTFLAGS", "-Clink-arg=--btf").env_remove("RUSTFLAGS");
-    shell::run(&mut shell::bounded(&cargo, LIMIT))?;
+    shell::run(&mut cargo)?;
 
     let built = folder.join(TARGET).join("bpf/dwcp-ebpf");
     let object = folder.join("dwcp-ebpf");
@@ -121,7 +121,8 @@ impl Toolchain {
         nightly_root().is_some_and(|root| !root.join(SOURCE).is_dir()) && nightly_fits_linker()
     }
 
-    fn cargo(self) -> Command {
+    /// Cargo of this toolchain, able to build the standard library from source.
+    pub(crate) fn cargo(self) -> Command {
         match self {
             Self::Nightly => {
                 let mut cargo = shell::command("rustup");
@@ -162,7 +163,6 @@ const SOURCE: &str = "lib/rustlib/src/rust/library/core";
 const DEBIAN_RUSTC: &str = "/usr/bin/rustc";
 const DEBIAN_CARGO: &str = "/usr/bin/cargo";
 const LINKER_LLVM_MAJOR: u32 = 22;
-const LIMIT: Duration = Duration::from_secs(900);
 
 #[cfg(test)]
 mod tests {

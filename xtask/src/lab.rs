@@ -121,7 +121,7 @@ fn find(tool: &str) -> Option<PathBuf> {
 
 const PROGRAMS: [&str; 2] = ["lab", "dwcp-dataplane"];
 const TOOLS: [&str; 2] = ["ip", "tc"];
-/// Alone it takes five minutes; beside everything else it gets what others leave.
+/// The run needs about five minutes of CPU time.
 const LIMIT: Duration = Duration::from_secs(2100);
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ mod ebpf;
 mod fuzz;
 mod install;
 mod lab;
+mod processes;
 mod setup;
 mod shell;
 mod suggest;

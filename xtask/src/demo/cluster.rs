@@ -16,7 +16,7 @@ const NAMES: [&str; 4] = ["berlin", "paris", "oslo", "lima"];
 /// Commands that are decided in each situation.
 const COMMANDS: usize = 20;
 /// Longest that one command may take while a member fails.
-const PATIENCE: Duration = Duration::from_secs(30);
+const PATIENCE: Duration = Duration::from_secs(120);
 const ROOM_BYTES: u64 = 64 << 20;
 
 /// Everything between the start and the end of the janitor.

@@ -81,7 +81,7 @@ fn apt_get<const N: usize>(arguments: [&str; N], packages: &[&str]) -> Result<()
 
 static UPDATED: AtomicBool = AtomicBool::new(false);
 
-const LIMIT: Duration = Duration::from_secs(600);
+const LIMIT: Duration = Duration::from_secs(3600);
 
 #[cfg(test)]
 mod tests {

@@ -57,4 +57,5 @@ fn build_linker() -> Result<()> {
 }
 
 const LLVM_PREFIX: &str = "/usr/lib/llvm-22";
-const LIMIT: Duration = Duration::from_secs(600);
+/// Catches a stalled download; generous, because a busy machine compiles slowly.
+const LIMIT: Duration = Duration::from_secs(3600);

@@ -54,6 +54,10 @@ impl Group {
                 "git",
                 "rsync",
                 "redis-tools",
+                // Mounts and attributes for the storage tests.
+                "bindfs",
+                "fuse3",
+                "attr",
                 // schemathesis lives in an environment of its own.
                 "python3-venv",
                 // Judges the units, and runs the package in the virtual machine. Containers come without it.
@@ -106,6 +110,9 @@ pub(crate) fn prepare(groups: &[Group]) {
     let mut report = Report::default();
     let mut packages = BASE_PACKAGES.to_vec();
     packages.extend(groups.iter().flat_map(|group| group.packages()));
+    if groups.contains(&Group::Test) && !cfg!(target_arch = "aarch64") {
+        packages.extend(crate::test::aarch64::CROSS_PACKAGES);
+    }
     apt::install(&packages, &mut report);
     kernel_toolchain::install(&mut report);
     if groups.contains(&Group::Vm) {

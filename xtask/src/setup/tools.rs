@@ -96,6 +96,6 @@ fn download(package: &str, program: &str) -> Result<()> {
 
 /// The version that the interface was last compared with.
 const SCHEMATHESIS: &str = "schemathesis==4.32.5";
-const PYTHON_LIMIT: Duration = Duration::from_secs(240);
+const PYTHON_LIMIT: Duration = Duration::from_secs(1800);
 const CARGO_DENY: &str = "0.20.2";
 const CARGO_LIMIT: Duration = Duration::from_secs(1800);

@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Context as _, Result};
 
 use super::{FAILED, tally::Tally};
-use crate::shell;
+use crate::{processes::ProcessTree, shell};
 
 /// A run that has begun. Ended when dropped.
 pub(super) struct Run {
@@ -25,14 +25,16 @@ impl Run {
         Self::with(Command::new(std::env::current_exe().context("this program")?), words, log)
     }
 
-    /// The same with what the others leave of the processor.
+    /// The same at a low priority, so that tests with timeouts do not wait for a compiler. Waiting for the run restores
+    /// the normal priority; otherwise other work on the machine could starve it indefinitely.
     ///
     /// # Errors
     /// As [`Self::begin`].
-    pub(super) fn begin_humbly(words: &[&str], log: &str) -> Result<Self> {
-        // Not a low priority, but none: whoever measures time is not to wait for a compiler.
-        let mut command = Command::new("chrt");
-        command.args(["--idle", "0"]).arg(std::env::current_exe().context("this program")?);
+    pub(super) fn begin_in_background(words: &[&str], log: &str) -> Result<Self> {
+        // Only root can leave SCHED_IDLE again (sched(7)), so other users get a moderate nice value.
+        let wrapper = if shell::is_root() { ["chrt", "--idle", "0"] } else { ["nice", "-n", "5"] };
+        let mut command = Command::new(wrapper[0]);
+        command.args(&wrapper[1..]).arg(std::env::current_exe().context("this program")?);
         Self::with(command, words, log)
     }
 
@@ -71,6 +73,11 @@ impl Run {
     }
 
     fn wait(mut self) -> Result<(ExitStatus, String)> {
+        for pid in ProcessTree::read().family(self.child.id()) {
+            let mut restore = Command::new("chrt");
+            // Fails harmlessly if the process has exited meanwhile.
+            drop(restore.args(["--all-tasks", "--other", "--pid", "0", &pid.to_string()]).output());
+        }
         let status = self.child.wait().context("this program")?;
         let said = std::fs::read_to_string(&self.log).with_context(|| self.log.display().to_string())?;
         Ok((status, said))

@@ -133,4 +133,4 @@ impl Demo {
 /// The files of a demo, and the three processes of each node.
 const RUNNING_MIN: usize = 7;
 /// It takes a quarter of a minute on a busy machine.
-const LIMIT: Duration = Duration::from_secs(180);
+const LIMIT: Duration = Duration::from_secs(900);

@@ -11,8 +11,8 @@ use crate::shell;
 /// # Errors
 /// A rule is broken.
 pub(super) fn terms() -> Result<Tally> {
-    if is_missing() {
-        return Ok(Tally::skipped());
+    if shell::find("cargo-deny").is_none() {
+        return Ok(Tally::skipped(NOT_INSTALLED));
     }
     checked(&mut shell::cargo(["deny", "--workspace", "check", "licenses", "bans", "sources"]))
 }
@@ -23,26 +23,19 @@ pub(super) fn terms() -> Result<Tally> {
 /// # Errors
 /// A dependency has one.
 pub(super) fn advisories() -> Result<Tally> {
-    if is_missing() {
-        return Ok(Tally::skipped());
+    if shell::find("cargo-deny").is_none() {
+        return Ok(Tally::skipped(NOT_INSTALLED));
     }
     if let Err(error) = shell::run_quietly(&mut shell::cargo(["deny", "fetch", "db"])) {
         if !is_list_there() {
-            println!("skipped: the list of known flaws cannot be fetched: {error:#}");
-            return Ok(Tally::skipped());
+            return Ok(Tally::skipped(&format!("the advisory database cannot be fetched: {error:#}")));
         }
         println!("the list of known flaws is that of an earlier run: {error:#}");
     }
     checked(&mut shell::cargo(["deny", "--offline", "--workspace", "check", "advisories"]))
 }
 
-fn is_missing() -> bool {
-    let is_missing = shell::find("cargo-deny").is_none();
-    if is_missing {
-        println!("skipped: cargo-deny is not there: `cargo xtask setup --for ci` says why");
-    }
-    is_missing
-}
+const NOT_INSTALLED: &str = "cargo-deny is not installed; `cargo xtask setup --for ci` says why";
 
 /// Whether cargo-deny has one of an earlier run: a directory beside its lock file.
 fn is_list_there() -> bool {

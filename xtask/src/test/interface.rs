@@ -16,8 +16,7 @@ use crate::shell;
 /// Requests made of the description, answers compared with it.
 pub(super) fn described() -> Result<Tally> {
     let Some(schemathesis) = tool("schemathesis/bin/schemathesis", "schemathesis") else {
-        println!("skipped: schemathesis is not installed (cargo xtask setup --for test says why)");
-        return Ok(Tally::skipped());
+        return Ok(Tally::skipped("schemathesis is not installed (cargo xtask setup --for test says why)"));
     };
     let node = Node::start("interface")?;
     // Its number is 1, and it waits: the requests about a transfer have one to speak of.
@@ -58,8 +57,7 @@ fn unreached(text: &str) -> Option<String> {
 /// TLS 1.3 and nothing older, with the cipher suites of the configuration.
 pub(super) fn tls() -> Result<Tally> {
     let Some(sslscan) = tool("sslscan", "sslscan") else {
-        println!("skipped: sslscan is not installed (cargo xtask setup --for test says why)");
-        return Ok(Tally::skipped());
+        return Ok(Tally::skipped("sslscan is not installed (cargo xtask setup --for test says why)"));
     };
     let node = Node::start("tls")?;
     let mut command = shell::command(sslscan);
@@ -187,7 +185,7 @@ fn between<'a>(text: &'a str, start: &str, end: &str) -> Option<&'a str> {
     rest.split_once(end).map(|(inner, _)| inner)
 }
 
-const LIMIT: Duration = Duration::from_secs(600);
+const LIMIT: Duration = Duration::from_secs(3600);
 
 const PROTOCOLS: [(&str, &str); 6] = [
     ("SSLv2 ", "disabled"),

@@ -3,7 +3,7 @@
 //! boots there. Called by `test`.
 use std::{path::Path, process::Stdio};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 
 use super::tally::Tally;
 use crate::{Outcome, build::hwloc_features, dist, lab, shell, vm};
@@ -19,27 +19,51 @@ pub(super) fn all() -> Result<Tally> {
     run(&["departure", "guard", "lasting"], &["rdma::"])
 }
 
-/// Builds the tests here and runs some of them there: of the kernel programs and of the transfers over RDMA those with
-/// these parts of names.
+/// Builds the tests on the host and runs those that match the filters in the virtual machine.
 fn run(kernel_programs: &[&str], transfers: &[&str]) -> Result<Tally> {
+    let mut total = Tally::default();
     let mut suites =
         vec![Suite { program: "rdma", filters: &[] }, Suite { program: "pair", filters: transfers }];
     if shell::target().join("bpf/dwcp-ebpf").is_file() {
         suites.insert(0, Suite { program: "bpf", filters: kernel_programs });
     } else {
-        println!("skipped: the kernel programs are not built");
+        total.add(Tally::skipped("the eBPF programs are not built"));
     }
-    let mut script = "status=0\n".to_owned();
+    let mut commands = Vec::new();
     for suite in &suites {
         let program = test_program(suite.program)?;
-        let words = [&[program.as_str()][..], suite.filters].concat();
-        // One at a time: the machine is emulated, rates are measured, and wires are cut.
-        script += &format!("{} --test-threads=1 --show-output || status=1\n", words.join(" "));
+        require_matches(&list_tests(&program)?, suite)?;
+        // One at a time: the machine is emulated, and some tests take network interfaces down.
+        let filters = suite.filters.join(" ");
+        commands.push(format!("{} {filters} --test-threads=1 --show-output", vm::image::quoted(&program)));
     }
-    script += "exit $status\n";
+    let script = script_without_skips(&commands);
     let words = ["--rdma", "--timeout", "700", "--", "env", "DWCP_TEST_DEMANDS=fq,rdma", "RUST_BACKTRACE=0"];
     let arguments: Vec<String> = words.into_iter().chain(["sh", "-c", &script]).map(String::from).collect();
-    in_machine(&arguments)
+    total.add(in_machine(&arguments)?);
+    Ok(total)
+}
+
+fn list_tests(program: &str) -> Result<String> {
+    shell::run_quietly(shell::command(program).args(["--list", "--format=terse"]))
+}
+
+/// libtest exits with 0 if a filter matches nothing, so a renamed test would silently stop running.
+fn require_matches(listing: &str, suite: &Suite<'_>) -> Result<()> {
+    let names: Vec<_> = listing.lines().filter_map(|line| line.strip_suffix(": test")).collect();
+    ensure!(!names.is_empty(), "the test binary '{}' has no tests", suite.program);
+    for filter in suite.filters {
+        let matches = names.iter().any(|name| name.contains(filter));
+        ensure!(matches, "the filter '{filter}' matches no test of '{}'", suite.program);
+    }
+    Ok(())
+}
+
+/// A shell script that runs every command and fails if one fails or skips a test: the machine has all that tests need.
+fn script_without_skips(commands: &[String]) -> String {
+    let runs: String =
+        commands.iter().map(|command| format!("{command} 2>&1 || echo 'failed: status'\n")).collect();
+    format!("log=$(mktemp)\n{{\n{runs}}} | tee $log\n! grep -qE '^(skipped: |failed: status)' $log\n")
 }
 
 /// A stream over a queue pair beside perftest's. Instructions are counted, so that the ratio is the same on a busy
@@ -61,12 +85,12 @@ pub(super) fn long_links() -> Result<Tally> {
 /// Makes a package of the programs that the other tests use, and has it installed, run and purged in there.
 pub(super) fn package_tests() -> Result<Tally> {
     if shell::find("dpkg-deb").is_none() || !Path::new("/lib/systemd/systemd").exists() {
-        println!("skipped: this system has no dpkg-deb or no systemd");
-        return Ok(Tally::skipped());
+        return Ok(Tally::skipped("this system has no dpkg-deb or no systemd"));
     }
     // Not compressed: an emulated processor unpacks slowly.
     let package = dist::package(&shell::target().join("debug"), &shell::target().join("vm/dist"), "none")?;
     let program = test_program("booted")?;
+    require_matches(&list_tests(&program)?, &Suite { program: "booted", filters: &[] })?;
     let package = format!("DWCP_TEST_PACKAGE={}", package.display());
     let words = ["--systemd", "--timeout", "900", "--", "env", &package, "RUST_BACKTRACE=0", &program];
     let arguments: Vec<String> = words.into_iter().chain(["--nocapture"]).map(String::from).collect();
@@ -80,7 +104,7 @@ fn in_machine(arguments: &[String]) -> Result<Tally> {
 fn tally(outcome: Outcome) -> Tally {
     match outcome {
         Outcome::Done => Tally::passed(),
-        Outcome::Skipped => Tally::skipped(),
+        Outcome::Skipped => Tally::skipped("the virtual machine is not available"),
         Outcome::Usage | Outcome::Failed(_) => Tally::failed(),
     }
 }
@@ -112,6 +136,27 @@ fn executable(line: &str) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_filter_that_matches_nothing_is_an_error() {
+        let check = |listing, filters| require_matches(listing, &Suite { program: "bpf", filters });
+        assert!(check("guard::floods: test\n", &["guard"]).is_ok());
+        assert!(
+            check("guard::floods: test\n", &["guard", "gone"]).unwrap_err().to_string().contains("'gone'")
+        );
+        assert!(check("", &[]).is_err());
+    }
+
+    #[test]
+    fn a_failure_or_a_skip_fails_the_script() {
+        let passes = |first: &str| {
+            let script = script_without_skips(&[first.to_owned(), "true".to_owned()]);
+            shell::run_quietly(shell::command("sh").args(["-c", &script])).is_ok()
+        };
+        assert!(passes("echo ok"));
+        assert!(!passes("false"));
+        assert!(!passes("echo 'skipped: no namespaces'"));
+    }
 
     #[test]
     fn the_program_is_named_in_cargos_messages() {

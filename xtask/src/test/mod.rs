@@ -1,19 +1,18 @@
 //! `test` and `ci`: every check in order, each announced and timed, and one summary line at the end that a runner can
 //! read: `N passed, N failed, N skipped`. A failed step does not stop the ones after it.
+pub(crate) mod aarch64;
 mod beside;
 mod demo;
 mod dependencies;
 mod interface;
 mod machine;
+mod skips;
 mod tally;
 mod watched;
 
-use std::{
-    process::Command,
-    time::{Duration, Instant},
-};
+use std::{process::Command, time::Instant};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use tally::Tally;
 use watched::tallied;
 
@@ -137,8 +136,8 @@ impl Session {
             self.step("kernel programs", kernel_programs);
         }
         // Many tests wait for clocks and disks, and leave a third of the processors.
-        let checks =
-            (pace == Pace::Full).then(|| beside::Run::begin_humbly(&["test", "--checks"], "checks.log"));
+        let checks = (pace == Pace::Full)
+            .then(|| beside::Run::begin_in_background(&["test", "--checks"], "checks.log"));
         self.step("tests", || cargo_tests(&["--workspace"], None));
         if pace == Pace::Full {
             // Its machine is emulated and waits for itself most of the time; the other one measures rates and wants to
@@ -169,6 +168,7 @@ impl Session {
         // One processor for minutes, whose clock counts instructions: the other one is for the rest.
         let links = beside::Run::begin(&["test", "--links"], "links.log");
         self.step("lints", lints);
+        self.step("aarch64", aarch64::check);
         self.step("fuzz targets", || fuzz::check().map(|()| Tally::passed()));
         self.step("memory-order models", loom);
         self.step(PERFTEST_STEP, machine::beside_perftest);
@@ -193,10 +193,13 @@ impl Session {
     fn step(&mut self, name: &'static str, body: impl FnOnce() -> Result<Tally>) {
         println!("==> {name}");
         let started = Instant::now();
-        let tally = body().unwrap_or_else(|error| {
+        let mut tally = body().unwrap_or_else(|error| {
             println!("{name}: {error:#}");
             Tally::failed()
         });
+        if skips::is_ci() {
+            skips::reject_unexpected(&mut tally);
+        }
         println!("==> {name}: {tally} ({:.1} s)", started.elapsed().as_secs_f64());
         if tally.failed > 0 {
             self.failed_steps.push(name);
@@ -217,7 +220,7 @@ impl Session {
 
 /// A command that passes or fails as a whole.
 fn checked(command: &mut Command) -> Result<Tally> {
-    shell::run(&mut shell::bounded(command, STEP_LIMIT))?;
+    shell::run(command)?;
     Ok(Tally::passed())
 }
 
@@ -235,10 +238,7 @@ fn binaries() -> Result<Tally> {
 fn kernel_programs() -> Result<Tally> {
     match ebpf::build("debug")? {
         ebpf::Built::Object(_) => Ok(Tally::passed()),
-        ebpf::Built::Impossible(reason) => {
-            println!("skipped: {reason}");
-            Ok(Tally::skipped())
-        }
+        ebpf::Built::Impossible(reason) => Ok(Tally::skipped(&reason)),
     }
 }
 
@@ -257,11 +257,11 @@ fn loom() -> Result<Tally> {
 fn cargo_tests(packages: &[&str], filter: Option<&str>) -> Result<Tally> {
     let mut cargo = shell::cargo(["test", "--no-fail-fast"]);
     cargo.args(packages).args(hwloc_features()).arg("--").args(filter).arg("--show-output");
-    tallied(&mut cargo)
+    let tally = tallied(&mut cargo)?;
+    ensure!(tally != Tally::default(), "no test matches '{}'", filter.unwrap_or_default());
+    Ok(tally)
 }
 
-/// Nothing here takes this long; what does hangs.
-const STEP_LIMIT: Duration = Duration::from_secs(2400);
 /// Begins the line that names the failed steps; what failed in them follows.
 const FAILED: &str = "failed: ";
 const PACKAGE_STEP: &str = "package and units in the virtual machine";

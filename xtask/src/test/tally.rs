@@ -9,6 +9,26 @@ pub(super) struct Tally {
     pub(super) skipped: u64,
     /// Which failed and how, a few lines each.
     pub(super) failures: Vec<String>,
+    /// The skips whose reason is known. A tally parsed from a child's summary has none.
+    pub(super) skips: Vec<Skip>,
+}
+
+/// A test or step that did not run.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Skip {
+    /// Empty for a whole step.
+    pub(super) test: String,
+    pub(super) reason: String,
+}
+
+impl std::fmt::Display for Skip {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if self.test.is_empty() {
+            f.write_str(&self.reason)
+        } else {
+            write!(f, "{}: {}", self.test, self.reason)
+        }
+    }
 }
 
 impl Tally {
@@ -20,8 +40,11 @@ impl Tally {
         Self { failed: 1, ..Self::default() }
     }
 
-    pub(super) fn skipped() -> Self {
-        Self { skipped: 1, ..Self::default() }
+    /// Prints the reason and counts one skipped step.
+    pub(super) fn skipped(reason: &str) -> Self {
+        println!("skipped: {reason}");
+        let skip = Skip { test: String::new(), reason: reason.to_owned() };
+        Self { skipped: 1, skips: vec![skip], ..Self::default() }
     }
 
     /// Reads what `Display` writes.
@@ -29,7 +52,7 @@ impl Tally {
         let mut words = line.split(", ");
         let mut number = |name: &str| words.next()?.strip_suffix(name)?.trim_end().parse().ok();
         let [passed, failed, skipped] = [number("passed")?, number("failed")?, number("skipped")?];
-        let tally = Self { passed, failed, skipped, failures: Vec::new() };
+        let tally = Self { passed, failed, skipped, ..Self::default() };
         words.next().is_none().then_some(tally)
     }
 
@@ -38,6 +61,7 @@ impl Tally {
         self.failed += other.failed;
         self.skipped += other.skipped;
         self.failures.extend(other.failures);
+        self.skips.extend(other.skips);
     }
 }
 
@@ -75,9 +99,10 @@ pub(super) struct Reader {
     is_running: bool,
     /// Of its tests those that have failed so far.
     fallen: Vec<String>,
-    /// Headings of tests that have said `skipped:` in this binary: one test is one skip, however much it says.
+    /// The test whose captured output is being read.
     test: String,
-    skipped_tests: Vec<String>,
+    /// The tests of this binary that printed `skipped:`, once each.
+    skipped_tests: Vec<Skip>,
     /// Names of tests that libtest says to run for long.
     lasting: Vec<String>,
     /// Lines of the latest failure that are still of interest.
@@ -110,12 +135,13 @@ impl Reader {
             return if is_noise(line) { Shown::No } else { Shown::Yes };
         }
         if let Some(heading) = line.strip_prefix("---- ") {
-            self.test = heading.to_owned();
+            self.test = heading.trim_end_matches(" stdout ----").to_owned();
         }
-        if !line.starts_with("skipped: ") || self.skipped_tests.contains(&self.test) {
+        let Some(reason) = line.strip_prefix("skipped: ") else { return Shown::No };
+        if self.skipped_tests.iter().any(|skip| skip.test == self.test) {
             return Shown::No;
         }
-        self.skipped_tests.push(self.test.clone());
+        self.skipped_tests.push(Skip { test: self.test.clone(), reason: reason.to_owned() });
         Shown::Yes
     }
 
@@ -192,13 +218,17 @@ impl Reader {
                 number
             })
         };
-        let skipped = self.skipped_tests.len() as u64;
+        let mut skips = std::mem::take(&mut self.skipped_tests);
+        let skipped = skips.len() as u64;
+        let ignored = Skip { test: String::new(), reason: "a test is marked as ignored".to_owned() };
+        skips.extend((0..count("ignored").unwrap_or(0)).map(|_| ignored.clone()));
         self.forget_program();
         self.tally.add(Tally {
             passed: count("passed").unwrap_or(0).saturating_sub(skipped),
             failed: count("failed").unwrap_or(0),
             failures: Vec::new(),
-            skipped: skipped + count("ignored").unwrap_or(0),
+            skipped: skips.len() as u64,
+            skips,
         });
     }
 }
@@ -229,7 +259,7 @@ mod tests {
             "test result: FAILED. 2 passed; 1 failed; 0 ignored; 0 measured; 0 filtered out; finished in 0.00s\n",
             "test result: ok. 5 passed; 0 failed; 2 ignored; 0 measured; 9 filtered out; finished in 0.00s\n",
         ));
-        assert_eq!(tally, Tally { passed: 7, failed: 1, skipped: 2, failures: Vec::new() });
+        assert_eq!((tally.passed, tally.failed, tally.skipped, tally.skips.len()), (7, 1, 2, 2));
     }
 
     #[test]
@@ -239,7 +269,8 @@ mod tests {
             "---- other stdout ----\nnot skipped: this one\n\nsuccesses:\n    veth\n    other\n\n",
             "test result: ok. 2 passed; 0 failed; 0 ignored; 0 measured; 0 filtered out; finished in 0.00s\n",
         ));
-        assert_eq!(tally, Tally { passed: 1, skipped: 1, ..Tally::default() });
+        let skips = vec![Skip { test: "veth".into(), reason: "needs root".into() }];
+        assert_eq!(tally, Tally { passed: 1, skipped: 1, skips, ..Tally::default() });
         assert!(shown.contains(&"skipped: needs root"));
         assert!(!shown.contains(&"chatter"));
     }

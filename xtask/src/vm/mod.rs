@@ -11,13 +11,13 @@ use std::{
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     thread::sleep,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use anyhow::{Context as _, Result};
 pub(crate) use kernel::fetch as fetch_kernel;
 
-use crate::{Outcome, setup, shell};
+use crate::{Outcome, processes::WorkClock, setup, shell};
 
 /// Entry point of the command.
 ///
@@ -43,9 +43,9 @@ pub(crate) struct Guest {
     /// Where its files come from.
     pub(crate) files: Files,
     pub(crate) clock: Clock,
-    /// How long until its command is started, on the clock of this machine, which others use too.
+    /// Timeout for the boot. Neither timeout counts time in which QEMU waits for a CPU of the host.
     pub(crate) boot_limit: Duration,
-    /// How long that may take.
+    /// Timeout for the boot and the command together.
     pub(crate) limit: Duration,
     /// Its memory in MiB.
     pub(crate) memory_mib: u32,
@@ -192,11 +192,11 @@ fn boot(guest: &Guest, kernel: &Path, initial: &Path, folder: &Path) -> Result<E
     let status = folder.join(STATUS);
     File::create(&status).with_context(|| status.display().to_string())?;
     let mut machine = Machine(qemu(guest, kernel, initial, folder).spawn().context("qemu-system-x86_64")?);
-    let started = Instant::now();
+    let mut clock = WorkClock::start();
     loop {
         let said = std::fs::read_to_string(&status).unwrap_or_default();
         let off = machine.0.try_wait().context("qemu-system-x86_64")?.is_some();
-        if let Some(ended) = judge(&said, off, started.elapsed(), guest) {
+        if let Some(ended) = judge(&said, off, clock.sample(&[machine.0.id()]), guest) {
             return Ok(ended);
         }
         sleep(POLL);
@@ -270,7 +270,7 @@ const BOOTS_MAX: u32 = 3;
 pub(crate) const BOOT_LIMIT: Duration = Duration::from_secs(120);
 const STATUS: &str = "status";
 const MESSAGES: &str = "messages";
-const POLL: Duration = Duration::from_millis(50);
+const POLL: Duration = Duration::from_millis(100);
 /// As `timeout(1)` says it.
 const TIMEOUT_STATUS: u8 = 124;
 

@@ -1,0 +1,128 @@
+//! The process tree from `/proc`, and a clock for timeouts that does not run while processes wait for a CPU.
+use std::{
+    collections::HashMap,
+    fs,
+    time::{Duration, Instant},
+};
+
+use crate::demo::process::field;
+
+/// A snapshot of every process and its parent.
+pub(crate) struct ProcessTree {
+    parents: HashMap<u32, u32>,
+}
+
+impl ProcessTree {
+    pub(crate) fn read() -> Self {
+        let parents =
+            numeric_entries("/proc").filter_map(|pid| Some((pid, field(pid, PARENT_FIELD)?.parse().ok()?)));
+        Self { parents: parents.collect() }
+    }
+
+    /// `root` and its descendants, each parent before its children.
+    pub(crate) fn family(&self, root: u32) -> Vec<u32> {
+        let depth = |pid: u32| self.ancestors(pid).position(|ancestor| ancestor == root);
+        let mut family: Vec<_> = self.parents.keys().filter_map(|&pid| Some((depth(pid)?, pid))).collect();
+        family.sort_unstable();
+        family.into_iter().map(|(_, pid)| pid).collect()
+    }
+
+    fn ancestors(&self, pid: u32) -> impl Iterator<Item = u32> {
+        // PIDs can be reused while the snapshot is read, which could form a cycle.
+        std::iter::successors(Some(pid), |pid| self.parents.get(pid).copied()).take(DEPTH_MAX)
+    }
+}
+
+/// Measures how long a group of processes has run or slept, without the time it spent in the run queue.
+///
+/// A timeout on this clock still catches a deadlock or an endless loop, but a busy machine does not trigger it.
+pub(crate) struct WorkClock {
+    elapsed: Duration,
+    sampled_at: Instant,
+    cpu_by_thread: HashMap<u32, Duration>,
+}
+
+impl WorkClock {
+    pub(crate) fn start() -> Self {
+        Self { elapsed: Duration::ZERO, sampled_at: Instant::now(), cpu_by_thread: HashMap::new() }
+    }
+
+    /// Samples the threads of `pids` and returns the time counted since the start.
+    pub(crate) fn sample(&mut self, pids: &[u32]) -> Duration {
+        let wall = std::mem::replace(&mut self.sampled_at, Instant::now()).elapsed();
+        let threads = pids.iter().flat_map(|pid| numeric_entries(&format!("/proc/{pid}/task")));
+        let threads: Vec<_> = threads.filter_map(ThreadSample::read).collect();
+        self.advance(wall, &threads)
+    }
+
+    fn advance(&mut self, wall: Duration, threads: &[ThreadSample]) -> Duration {
+        let cpu_used = |thread: &ThreadSample| {
+            thread.cpu.saturating_sub(self.cpu_by_thread.get(&thread.id).copied().unwrap_or_default())
+        };
+        self.elapsed += if threads.iter().any(|thread| thread.is_runnable) {
+            threads.iter().map(cpu_used).max().unwrap_or_default().min(wall)
+        } else {
+            wall
+        };
+        self.cpu_by_thread = threads.iter().map(|thread| (thread.id, thread.cpu)).collect();
+        self.elapsed
+    }
+}
+
+struct ThreadSample {
+    id: u32,
+    is_runnable: bool,
+    cpu: Duration,
+}
+
+impl ThreadSample {
+    fn read(id: u32) -> Option<Self> {
+        let stat = fs::read_to_string(format!("/proc/{id}/task/{id}/stat")).ok()?;
+        // proc_pid_stat(5): the state is field 3, utime and stime are fields 14 and 15, in ticks of 10 ms.
+        let fields: Vec<_> = stat.rsplit_once(") ")?.1.split(' ').collect();
+        let ticks = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
+        let cpu = Duration::from_millis(10 * (ticks(14)? + ticks(15)?));
+        Some(Self { id, is_runnable: fields.first() == Some(&"R"), cpu })
+    }
+}
+
+fn numeric_entries(directory: &str) -> impl Iterator<Item = u32> + use<> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+}
+
+const DEPTH_MAX: usize = 64;
+const PARENT_FIELD: usize = 4;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn thread(is_runnable: bool, cpu_ms: u64) -> [ThreadSample; 1] {
+        [ThreadSample { id: 7, is_runnable, cpu: Duration::from_millis(cpu_ms) }]
+    }
+
+    #[test]
+    fn the_clock_counts_running_and_sleeping_but_not_waiting_for_a_cpu() {
+        let mut clock = WorkClock::start();
+        assert_eq!(clock.advance(SECOND, &thread(true, 1000)), SECOND, "running");
+        assert_eq!(clock.advance(SECOND, &thread(true, 1000)), SECOND, "starved");
+        assert_eq!(clock.advance(SECOND, &thread(true, 1250)), SECOND * 5 / 4, "a quarter of a CPU");
+        assert_eq!(clock.advance(SECOND, &thread(false, 1250)), SECOND * 9 / 4, "asleep");
+    }
+
+    #[test]
+    fn the_reading_thread_is_runnable() {
+        let own = fs::read_link("/proc/thread-self").unwrap();
+        let id = own.file_name().unwrap().to_str().unwrap().parse().unwrap();
+        assert!(ThreadSample::read(id).unwrap().is_runnable);
+    }
+
+    #[test]
+    fn a_family_lists_parents_first() {
+        let tree = ProcessTree { parents: [(9, 1), (5, 9), (3, 5), (4, 1)].into() };
+        assert_eq!(tree.family(9), [9, 5, 3]);
+    }
+}

@@ -1,0 +1,46 @@
+//! The skips that CI accepts. With `CI` set in the environment, any other skip is a failure: a missing tool or a broken
+//! set-up must not turn into a green run that tested nothing.
+use super::tally::Tally;
+
+/// Reasons that apply on a correctly prepared CI machine.
+const EXPECTED: &[&str] = &[
+    // These tests run in the virtual machine instead.
+    "this kernel has no fq",
+    "this machine has no RDMA ports",
+    "it wants a system of its own",
+    // CI runs as root. The scanner's test of unreadable files drops its privileges and does run.
+    "this user may read every file",
+    // The link emulator discards a measurement if its thread was scheduled too late.
+    "the emulator was too late",
+];
+
+pub(super) fn is_ci() -> bool {
+    std::env::var_os("CI").is_some_and(|value| !value.is_empty() && value != "false")
+}
+
+/// Turns every skip that is not expected into a failure.
+pub(super) fn reject_unexpected(tally: &mut Tally) {
+    let (expected, unexpected): (Vec<_>, Vec<_>) = std::mem::take(&mut tally.skips)
+        .into_iter()
+        .partition(|skip| EXPECTED.iter().any(|reason| skip.reason.starts_with(reason)));
+    tally.skips = expected;
+    for skip in unexpected {
+        tally.skipped = tally.skipped.saturating_sub(1);
+        tally.failed += 1;
+        tally.failures.push(format!("unexpected skip: {skip}"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_listed_reasons_stay_skips() {
+        let mut tally = Tally::skipped("this kernel has no fq: unknown qdisc");
+        tally.add(Tally::skipped("promtool is not installed"));
+        reject_unexpected(&mut tally);
+        assert_eq!((tally.skipped, tally.failed), (1, 1));
+        assert_eq!(tally.failures, ["unexpected skip: promtool is not installed"]);
+    }
+}
