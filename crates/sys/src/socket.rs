@@ -48,6 +48,16 @@ pub fn set_pacing_rate(socket: &impl AsFd, rate_bytes_per_s: Option<u64>) -> io:
     set_option(socket, libc::SOL_SOCKET, libc::SO_MAX_PACING_RATE, &rate.to_ne_bytes())
 }
 
+/// Reads `SO_MAX_PACING_RATE` in bytes per second; `None` if the socket has no limit.
+///
+/// # Errors
+/// The descriptor is not a socket.
+pub fn pacing_rate(socket: &impl AsFd) -> io::Result<Option<u64>> {
+    let mut bytes = [0; 8];
+    get_option(socket, libc::SOL_SOCKET, libc::SO_MAX_PACING_RATE, &mut bytes)?;
+    Ok(Some(u64::from_ne_bytes(bytes)).filter(|&rate| rate != u64::MAX))
+}
+
 /// Bounds what waits in the socket without having been sent (TCP_NOTSENT_LOWAT, tcp(7)), so that what is written next is
 /// chosen late; `None` = no bound but the buffer's.
 ///

@@ -17,7 +17,7 @@ fn ports() -> Option<[Arc<Device>; 2]> {
         [Ok(one), Ok(other)] => Some([one, other]),
         [Err(why), _] | [_, Err(why)] => {
             assert!(!demanded, "{why}");
-            println!("skipped: {why}");
+            println!("skipped: this machine has no RDMA ports rxe0 and rxe1: {why}");
             None
         }
     }

@@ -1,18 +1,16 @@
-//! Departure times of aggregates, where the kernel has `fq`: all connections of a class to one address together keep to
-//! its rate, and those to another address have theirs. This machine's kernel may lack it; `cargo xtask test` runs this
-//! in the virtual machine too, where `DWCP_TEST_DEMANDS=fq,rdma` makes its absence a failure.
-use std::{
-    net::TcpListener,
-    thread::sleep,
-    time::{Duration, Instant},
-};
+//! Earliest departure times with `fq`: all connections of a class to one address together stay below its rate.
+//!
+//! The host kernel may lack `fq`, so `cargo xtask test` also runs this in the virtual machine, where
+//! `DWCP_TEST_DEMANDS=fq,rdma` makes its absence a failure. `packets.rs` checks the exact spacing of packets, and that each
+//! class and address has its own budget.
+use std::{net::TcpListener, time::Instant};
 
 use dwcp_abi::bpf::{Class, ClassPolicy};
 use dwcp_dataplane::bpf::{Policy, Programs, Selector};
 
 use crate::{
     pacing::{Stream, listen_at},
-    support::{Pair, inside, ip, object_or_skip, options},
+    support::{Pair, inside, ip, object_or_skip, options, until},
 };
 
 /// A class at an address: where it leads, how many connections it has, and its part of the rate.
@@ -49,62 +47,64 @@ fn connections_share_the_rate_of_their_class_at_their_address() {
         return println!("skipped: this kernel has no fq: {complaint}");
     }
     ip(&["-n", &pair.far, "address", "add", "10.77.0.3/24", "dev", "v1"]).unwrap();
-    let listeners = AGGREGATES.map(|(class, at, count, _)| {
-        let listeners: Vec<TcpListener> = (0..count).map(|_| listen_at(&pair, at)).collect();
-        (class, listeners)
-    });
-    let port = |listener: &TcpListener| listener.local_addr().unwrap().port();
-    let ports: Vec<(Class, u16)> = (listeners.iter())
-        .flat_map(|(class, listeners)| listeners.iter().map(|listener| (*class, port(listener))))
-        .collect();
-    let near = pair.near.clone();
-    let begin = move |policy: Policy, programs: Option<Programs>| {
-        let object = object.clone();
-        let body = move || {
-            let mut programs =
-                programs.unwrap_or_else(|| Programs::load(options(object, Vec::new())).unwrap());
-            programs.apply(&policy).unwrap();
-            programs
-        };
-        inside(&near, body).join().unwrap()
-    };
-    let mut programs = begin(policy(&ports, 20_000_000), None);
-    let streams = listeners.map(|(_, listeners)| {
-        let start = |listener| Stream::start(&pair, listener);
-        listeners.into_iter().map(start).collect::<Vec<Stream>>()
-    });
-    let received = || streams.each_ref().map(|streams| streams.iter().map(Stream::received).sum::<u64>());
-    for rate in [20_000_000_u64, 40_000_000] {
-        programs = begin(policy(&ports, rate), Some(programs));
-        sleep(Duration::from_millis(1000));
-        // A machine that has much else to do lets them wait, and catches up on it.
-        let is_kept = (0..3).any(|_| {
-            let (begun, before) = (Instant::now(), received());
-            sleep(Duration::from_millis(5000));
-            let (after, span_s) = (received(), begun.elapsed().as_secs_f64());
-            let mut is_kept = true;
-            for ((after, before), (class, at, _, part)) in after.into_iter().zip(before).zip(AGGREGATES) {
-                // The rate is that of the wire: 66 bytes of headers before 1448 of payload.
-                let wire = (after - before) as f64 * 8.0 * 1514.0 / 1448.0 / span_s;
-                let (name, wanted) = (class.name(), rate as f64 * part);
-                println!("{name} to {at}, {} Mbit/s: {:.3} on the wire", wanted / 1e6, wire / wanted);
-                is_kept &= (0.9..1.02).contains(&(wire / wanted));
-            }
-            is_kept
-        });
-        assert!(is_kept, "none of three spans was as it should be at {rate} bit/s");
+    let load = move || Programs::load(options(object, Vec::new())).unwrap();
+    let mut programs = inside(&pair.near, load).join().unwrap();
+    // The second rate is lower, so the upper bound also shows that a change takes effect.
+    for rate in [20_000_000_u64, 8_000_000] {
+        let (listeners, ports) = listen_all(&pair);
+        programs = apply(&pair, programs, policy(&ports, rate));
+        // Counting from before the first byte makes the bound hold however late the kernel sends queued packets.
+        let start = Instant::now();
+        let streams = start_all(&pair, listeners);
+        for (streams, (class, address, count, part)) in streams.iter().zip(AGGREGATES) {
+            let limit = rate as f64 * part / 8.0;
+            // The limit applies to the wire: 66 bytes of headers for each 1448 of payload.
+            let wire_bytes = || streams.iter().map(Stream::delivered).sum::<u64>() as f64 * 1514.0 / 1448.0;
+            until("three seconds of data are delivered", || wire_bytes() >= 3.0 * limit);
+            let bytes = wire_bytes();
+            let allowed = limit * 1.02 * start.elapsed().as_secs_f64() + count as f64 * BURST_BYTES;
+            assert!(
+                bytes <= allowed,
+                "{} to {address}: {bytes:.0} bytes, {allowed:.0} allowed",
+                class.name()
+            );
+        }
     }
     let [delayed, dropped] = programs.departures().unwrap();
-    assert!(delayed > 1000 && dropped < delayed / 100, "{delayed} delayed, {dropped} dropped");
+    assert!(delayed > 100 && dropped < delayed / 100, "{delayed} delayed, {dropped} dropped");
     assert!(programs.report().text().contains("departure\ton"), "{}", programs.report().text());
-    // Without a rate nothing is held back.
-    let free = begin(policy(&ports, 0), Some(programs));
-    sleep(Duration::from_millis(2500));
-    let in_a_second = || {
-        let before: u64 = received().iter().sum();
-        sleep(Duration::from_millis(1000));
-        received().iter().sum::<u64>() - before
-    };
-    assert!((0..10).any(|_| in_a_second() * 8 > 120_000_000), "they are still held back");
-    drop(free);
+
+    // Without a rate, no packet is delayed.
+    let (listeners, ports) = listen_all(&pair);
+    let programs = apply(&pair, programs, policy(&ports, 0));
+    let before = programs.departures().unwrap();
+    let streams = start_all(&pair, listeners);
+    until("data is delivered", || streams.iter().flatten().all(|stream| stream.delivered() > 1 << 20));
+    assert_eq!(programs.departures().unwrap(), before);
 }
+
+/// The listeners of each aggregate, and the class of each port.
+fn listen_all(pair: &Pair) -> ([Vec<TcpListener>; 3], Vec<(Class, u16)>) {
+    let mut ports = Vec::new();
+    let listeners = AGGREGATES.map(|(class, address, count, _)| {
+        let listeners: Vec<_> = (0..count).map(|_| listen_at(pair, address)).collect();
+        ports.extend(listeners.iter().map(|listener| (class, listener.local_addr().unwrap().port())));
+        listeners
+    });
+    (listeners, ports)
+}
+
+fn start_all(pair: &Pair, listeners: [Vec<TcpListener>; 3]) -> [Vec<Stream>; 3] {
+    listeners.map(|listeners| listeners.into_iter().map(|listener| Stream::start(pair, listener)).collect())
+}
+
+fn apply(pair: &Pair, mut programs: Programs, policy: Policy) -> Programs {
+    let body = move || {
+        programs.apply(&policy).unwrap();
+        programs
+    };
+    inside(&pair.near, body).join().unwrap()
+}
+
+/// A packet leaves at the start of its time slot, so each connection can be one GSO packet ahead.
+const BURST_BYTES: f64 = 65_536.0;

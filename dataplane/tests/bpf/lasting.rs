@@ -204,18 +204,14 @@ fn pacing_stays_without_a_process_and_is_taken_over() {
     // Those of the sockets' program, and of two more where they have links.
     let least = if has_tcx { 21 } else { 8 };
     assert!(lasting.len() >= least && lasting.iter().all(|&map| is_there(map)), "{lasting:?}");
-    let is_held = |stream: &Stream| {
-        sleep(Duration::from_millis(300));
-        let rates = (0..3).map(|_| stream.measure(Duration::from_millis(300)));
-        rates.fold(f64::MAX, f64::min) < 48e6
-    };
-    assert!(is_held(&stream), "a connection that stood");
+    stream.assert_capped_at(40_000_000);
     drop(stream);
     let stream = Stream::start(&pair, second);
-    assert!(is_held(&stream), "and one that came while no dataplane ran");
+    // This connection was opened while no dataplane was running.
+    stream.assert_capped_at(40_000_000);
 
     let next = life(&pair.near, &options, &held);
-    assert!(is_held(&stream));
+    stream.assert_capped_at(40_000_000);
     assert_eq!(names(&bpffs.links()), links, "no more attachments than before");
     let after: Vec<u32> = links.iter().map(|name| program_of(&bpffs.links().join(name))).collect();
     assert!(before.iter().all(|id| !after.contains(id)), "{before:?} {after:?}");

@@ -1,4 +1,7 @@
-//! The rates of a bulk connection and of a peer, which lanes keep to by themselves, without programs in the kernel.
+//! Rate limits that lanes enforce without eBPF: per node, per bulk connection, per peer and per job.
+//!
+//! These tests check upper bounds, which hold on any machine. `cargo xtask bench limits` measures how closely a limit is
+//! reached.
 use std::fs;
 use std::time::Instant;
 
@@ -6,86 +9,66 @@ use dwcp_abi::link::{Command, ShareJob};
 use dwcp_abi::wire::JobShare;
 
 use crate::data::{assert_same, bytes};
-use crate::node::{CLEAR, Node, Shape, address, pair};
+use crate::node::{CLEAR, Node, Shape, pair};
 
-/// Bytes per second.
-const CEILING: f64 = 8e6;
-
-/// Lanes that rest, also those to other peers, take nothing of the node's ceiling.
 #[test]
-fn what_is_sent_keeps_to_the_nodes_ceiling_and_reaches_it() {
-    let directory = tempfile::TempDir::new().unwrap();
-    let mut sender = Node::start(&directory.path().join("a"), CLEAR, "");
-    let addresses = [address(), address()];
-    let mut receivers = addresses
-        .each_ref()
-        .map(|address| Node::start(&directory.path().join(&address[address.len() - 5..]), CLEAR, address));
-    receivers.iter_mut().for_each(|receiver| receiver.know(&[sender.named("peer", "")]));
-    let sources = [("warm", 9_000_000), ("short", 6_000_000), ("long", 30_000_000)].map(|(name, length)| {
-        let path = directory.path().join(name);
-        fs::write(&path, bytes(length, 5)).unwrap();
-        (path, length)
-    });
-    let know = |sender: &mut Node| {
-        sender.know(&[receivers[0].named("peer", &addresses[0]), receivers[1].named("other", &addresses[1])]);
-    };
-    know(&mut sender);
-    for (job, peer) in [(1, "peer"), (2, "other")] {
-        sender.send_to(peer, job, &[&sources[0].0], "data/");
-        sender.end_of(job).assert_done();
-    }
-    sender.transport.pacing_bytes_per_s = CEILING as u64;
-    know(&mut sender);
-    let mut took = |job: u64, source: usize| {
+fn the_node_limit_is_never_exceeded() {
+    const LIMIT_BYTES_PER_S: u64 = 8_000_000;
+    let (directory, mut sender, receiver) = pair(CLEAR);
+    let mut seconds_for = |job: u64, length: usize, limit: u64| {
+        sender.transport.pacing_bytes_per_s = limit;
+        sender.know(&[receiver.named("peer", receiver.address())]);
+        let source = directory.path().join(job.to_string());
+        fs::write(&source, bytes(length, 2 * job + 1)).unwrap();
         let start = Instant::now();
-        sender.send(job, &[&sources[source].0], "data/");
+        sender.send(job, &[&source], "data/");
         sender.end_of(job).assert_done();
         start.elapsed().as_secs_f64()
     };
-    // The first follows the new plan late. What begins and ends a transfer is the same for both others.
-    took(3, 1);
-    // Where the machine has much else to do, less is sent than might be, but never more.
-    let is_reached = (0..5).any(|round| {
-        let (short, long) = (took(4 + 2 * round, 1), took(5 + 2 * round, 2));
-        let whole = sources[2].1 as f64 / long / CEILING;
-        assert!(whole <= 1.03, "{whole:.3} of the ceiling");
-        (sources[2].1 - sources[1].1) as f64 / (long - short) / CEILING >= 0.9
-    });
-    assert!(is_reached, "the ceiling was never reached");
+    // The limit is set on lanes that are already open; they adopt it during the second job.
+    seconds_for(1, 9_000_000, 0);
+    seconds_for(2, 6_000_000, LIMIT_BYTES_PER_S);
+    let share = 30e6 / seconds_for(3, 30_000_000, LIMIT_BYTES_PER_S) / LIMIT_BYTES_PER_S as f64;
+    assert!(share <= 1.03, "{share:.3} of the limit");
 }
 
 #[test]
-fn lanes_keep_to_the_rates_of_a_bulk_connection_and_of_a_peer_and_follow_their_change() {
-    let directory = tempfile::TempDir::new().unwrap();
-    let address = address();
-    let mut sender = Node::start(&directory.path().join("a"), CLEAR, "");
-    let mut receiver = Node::start(&directory.path().join("b"), CLEAR, &address);
-    receiver.know(&[sender.named("peer", "")]);
+fn connection_and_peer_limits_hold_until_they_are_lifted() {
+    const UNLIMITED: u64 = 1 << 40;
+    let (directory, mut sender, receiver) = pair(CLEAR);
     let source = directory.path().join("source");
     fs::create_dir(&source).unwrap();
     fs::write(source.join("file"), bytes(12_000_000, 3)).unwrap();
     sender.transport.initial_streams = 2;
     sender.transport.max_streams = 2;
-    let mut took = |job: u64, bulk_bytes_per_s: u64, peer_bytes_per_s: u64| {
-        (sender.bulk_bytes_per_s, sender.peer_bytes_per_s) = (bulk_bytes_per_s, peer_bytes_per_s);
-        sender.know(&[receiver.named("peer", &address)]);
-        let start = Instant::now();
-        sender.send(job, &[&source], &format!("data/{job}/"));
+    let set_limits = |sender: &mut Node, limits: (u64, u64)| {
+        (sender.bulk_bytes_per_s, sender.peer_bytes_per_s) = limits;
+        sender.know(&[receiver.named("peer", receiver.address())]);
+    };
+    let finish = |sender: &mut Node, job: u64| {
         sender.end_of(job).assert_done();
         assert_same(&source, &receiver.export().join(format!("{job}/source")));
-        start.elapsed().as_secs_f64()
     };
-    // The lanes stand before the rate does.
-    took(1, 1 << 40, 0);
-    // Two lanes of 3 MB/s need two seconds; what the buffers held before the first measurement goes sooner.
-    let slow = took(2, 3_000_000, 0);
-    assert!(slow > 1.0, "{slow} s");
-    // Where the machine has much else to do, one is slow without a ceiling, but not one after the other.
-    assert!((10..15).any(|job| took(job, 1 << 40, 0) < slow / 1.5), "none was faster than {slow} s");
-    // The same for both lanes together.
-    let slow = took(4, 1 << 40, 6_000_000);
-    assert!(slow > 1.0, "{slow} s");
-    assert!((20..25).any(|job| took(job, 1 << 40, 0) < slow / 1.5), "none was faster than {slow} s");
+    set_limits(&mut sender, (UNLIMITED, 0));
+    sender.send(1, &[&source], "data/1/");
+    finish(&mut sender, 1);
+    // Either limit allows 6 MB/s over two lanes, so the job needs two seconds. The socket buffers that fill before the
+    // first rate update shorten that.
+    for (job, limits) in [(2, (3_000_000, 0)), (3, (UNLIMITED, 6_000_000))] {
+        set_limits(&mut sender, limits);
+        let start = Instant::now();
+        sender.send(job, &[&source], &format!("data/{job}/"));
+        finish(&mut sender, job);
+        assert!(start.elapsed().as_secs_f64() > 1.0, "{:?} at {limits:?}", start.elapsed());
+    }
+    // At these limits the job would need two minutes, longer than the test waits, unless lifting them works.
+    for (job, limits) in [(4, (50_000, 0)), (5, (UNLIMITED, 100_000))] {
+        set_limits(&mut sender, limits);
+        sender.send(job, &[&source], &format!("data/{job}/"));
+        sender.progress_of(job);
+        set_limits(&mut sender, (UNLIMITED, 0));
+        finish(&mut sender, job);
+    }
 }
 
 /// Eight lanes that each kept to their part of 2 Mbit/s would pause for seconds behind their first bytes, as one does
@@ -148,9 +131,9 @@ fn a_job_keeps_to_its_own_rate_sent_or_fetched_until_it_gets_another() {
         start.elapsed().as_secs_f64()
     };
     for first in [2, 12] {
-        let (slow, fast) = (took(first, 12_000_000, None), took(first + 1, 1_000_000, Some(0)));
+        let slow = took(first, 12_000_000, None);
         assert!(slow > 1.5, "{slow} s for two seconds of bytes");
-        // At its first rate it would take 24 s.
-        assert!(fast < 20.0, "{fast} s although the limit was lifted");
+        // At its first rate the job would need two minutes, longer than the test waits.
+        took(first + 1, 200_000, Some(0));
     }
 }

@@ -83,7 +83,7 @@ fn assert_named(case: &Case) {
             if let Some(reason) = emulator.snapshot().void() {
                 command.kill().unwrap();
                 command.wait().unwrap();
-                return println!("skipped: {reason}");
+                return println!("skipped: the emulator was too late: {reason}");
             }
             panic!("{}: {path}, before {seen:?}\n{}", case.link, sender.log());
         }

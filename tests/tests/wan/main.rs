@@ -24,7 +24,7 @@ impl Lane {
         let snapshot = self.emulator.stop().expect("the relay ran to its end");
         let refused = snapshot.there.refused + snapshot.back.refused;
         if refused > 0 {
-            println!("skipped: the emulator could not carry {refused} packets");
+            println!("skipped: the emulator was too late: it could not carry {refused} packets");
         }
         (refused == 0).then_some(snapshot)
     }
