@@ -2,6 +2,8 @@
 use crate::{File, holds};
 
 const SCRIPT: &str = ".ci/run";
+/// Recorded from a release's binaries, so this build cannot regenerate them.
+const RELEASE_FIXTURES: &str = "tests/tests/compat/release/";
 
 /// First bytes of executables, objects, archives and bitcode.
 const BUILT: &[(&[u8], &str)] = &[
@@ -23,6 +25,7 @@ fn no_built_objects(files: &[File]) -> Vec<String> {
         |file: &File| BUILT.iter().find(|(magic, _)| file.bytes.starts_with(magic)).map(|(_, kind)| *kind);
     files
         .iter()
+        .filter(|file| !file.path.starts_with(RELEASE_FIXTURES))
         .filter_map(|file| Some(format!("{}: is built ({}): make it instead", file.path, kind(file)?)))
         .collect()
 }

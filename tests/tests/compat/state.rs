@@ -1,0 +1,197 @@
+//! The data that the release stored opens whole: state store, backups, identity, overrides, cluster records, baselines,
+//! dictionaries and a partial file.
+//!
+//! `release/state.tar.gz` holds the directories of two stopped nodes. Their keys were made for this test only.
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, UNIX_EPOCH};
+
+use serde_json::{Value, json};
+
+use crate::node::{Node, ROOT, bind, path, read, sandboxed, until, write};
+use crate::{current_binaries, fixture, release_binaries};
+
+#[test]
+fn this_build_takes_over_the_state_of_the_release() {
+    if let Some(binaries) = release_binaries() {
+        sandboxed(|| record(&binaries));
+    }
+    sandboxed(|| check(&current_binaries()));
+}
+
+fn check(binaries: &Path) {
+    tar(&["-xzpf", fixture("state.tar.gz").to_str().unwrap()]);
+    write_large_source();
+    let expected: Value = serde_json::from_slice(&read("expected.json")).unwrap();
+    let [a, b] = ['a', 'b'].map(|name| Node::start(name, binaries));
+    assert_contains(&stored_state(&a), &expected["a"], "a");
+    assert_contains(&stored_state(&b), &expected["b"], "b");
+
+    until("both members read the stored value", || {
+        [&a, &b].iter().all(|node| node.output("cluster get colour").stdout == b"green\n")
+    });
+    b.run("cluster set colour blue");
+    assert_eq!(a.run("cluster get colour"), "blue\n");
+    until("the dictionary is loaded", || {
+        a.json("stats compression")["dictionary_size_bytes"].as_u64() > Some(0)
+    });
+    assert_eq!(a.json("send --idempotency-key first tree b:data/")["id"], 1);
+
+    let paused = &expected["paused"];
+    a.run(&format!("limit {paused} off"));
+    a.run(&format!("resume {paused}"));
+    let resumed = a.json(&format!("transfers follow {paused}"));
+    assert!(resumed["counts"]["bytes_resumed"].as_u64() >= Some(CHUNK_BYTES), "{resumed}");
+    assert!(read("b/data/large") == read("large"));
+
+    // Random bytes are this cheap only as a delta.
+    write("image", [read("image"), b"appended".to_vec()].concat());
+    let next = a.json("send image b:data/");
+    assert!(next["counts"]["bytes_wire"].as_u64() < Some(IMAGE_BYTES as u64 / 4), "{next}");
+    assert!(next["id"].as_u64() > paused.as_u64() && read("b/data/image") == read("image"));
+
+    let mut a = a;
+    for backup in ["plain.backup", "encrypted.backup --passphrase-file passphrase"] {
+        a.run(&format!("backup verify {backup}"));
+        a.run("drain");
+        a.run(&format!("restore state --input {backup}"));
+        drop(a);
+        a = Node::start('a', binaries);
+        let transfers = a.json("transfers --limit 500")["transfers"].clone();
+        assert_eq!(transfers[0]["id"], expected["last_in_backup"], "{backup}");
+        assert_contains(&stored_state(&a)["keys"], &expected["a"]["keys"], backup);
+    }
+}
+
+fn record(binaries: &Path) {
+    // Only flushed chunks of a partial file count after a reboot, so record under another boot ID.
+    write("boot_id", "7a1f0c52-93be-4d0a-8c44-5e2b6f9d1e07\n");
+    bind(Path::new(&path("boot_id")), "/proc/sys/kernel/random/boot_id");
+    let [a, b] = Node::pair(binaries);
+    // Baselines and dictionaries are only kept for slow paths.
+    a.run("config set transport.pacing_rate=40Mbps");
+    b.run("config set tunnels.allow=a:127.0.0.1:7007");
+    a.run("tunnel add 127.0.0.1:17007 b:127.0.0.1:7007");
+    a.run("auth key create --name nightly --role operate");
+    a.run("cluster init --address 127.0.0.1:6000 --region north");
+    let token = a.run("cluster token");
+    b.run(&format!("cluster join --peer 127.0.0.1:6000 --address 127.0.0.2:6000 --token {}", token.trim()));
+    a.run("cluster set colour green");
+
+    write("tree/directory/file", "content");
+    a.run("send --idempotency-key first tree b:data/");
+    a.run("fetch -a --exclude *.tmp b:data/tree a/data/");
+    assert!(!a.output("send tree b:not-exported/").status.success());
+    write("image", random_bytes("image", IMAGE_BYTES));
+    a.run("send image b:data/");
+    let mut number = 0;
+    until("a dictionary is trained", || {
+        number += 1;
+        write("document.json", document(number));
+        a.run(&format!("send document.json b:data/document-{}.json", number % 2));
+        fs::read_dir(path("a/state/dictionaries")).is_ok_and(|mut entries| entries.next().is_some())
+    });
+    let last_in_backup = a.json("transfers")["transfers"][0]["id"].clone();
+    write("passphrase", "only for this test\n");
+    fs::set_permissions(path("passphrase"), std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
+    a.run("backup state --output plain.backup");
+    a.run("backup state --output encrypted.backup --passphrase-file passphrase");
+
+    write_large_source();
+    let paused = a.json("send large b:data/ --bwlimit 256kbps --priority low --detach")["id"].clone();
+    let done = || a.json(&format!("transfers show {paused}"))["counts"]["bytes_done"].as_u64();
+    until("a chunk has arrived", || done() >= Some(CHUNK_BYTES));
+    // The receiver marks chunks as flushed about once a second.
+    std::thread::sleep(Duration::from_secs(3));
+    a.run(&format!("pause {paused}"));
+    let expected = json!({"a": stored_state(&a), "b": stored_state(&b), "paused": paused, "last_in_backup": last_in_backup});
+    write("expected.json", expected.to_string());
+    drop((a, b));
+    let archive = fixture("state.tar.gz");
+    let members =
+        "a/state a/data b/state b/data tree image passphrase plain.backup encrypted.backup expected.json";
+    tar(&[
+        &["--format=posix", "-czf", archive.to_str().unwrap()],
+        &members.split(' ').collect::<Vec<_>>()[..],
+    ]
+    .concat());
+}
+
+/// The part of a node's state that a restart must not change.
+fn stored_state(node: &Node) -> Value {
+    let pick = |list: &Value, fields: &str| -> Vec<Value> {
+        let entries = list.as_array().unwrap_or_else(|| panic!("no list with {fields}")).iter();
+        entries.map(|entry| fields.split(' ').map(|field| (field, entry[field].clone())).collect()).collect()
+    };
+    let config = node.json("config show")["config"].clone();
+    json!({
+        "identity": node.identity(),
+        "overrides": [config["transport.pacing_rate"], config["tunnels.allow"]],
+        "peers": pick(&node.json("peers")["peers"], "name address fingerprint"),
+        "tunnels": pick(&node.json("tunnel list")["tunnels"], "listen peer target"),
+        "keys": node.json("auth key list")["keys"],
+        "audit": node.json("audit --lines 500")["entries"],
+        "members": pick(&node.json("cluster list")["members"], "name address region identity"),
+        "baselines": pick(&node.json("baseline list")["objects"], "path versions bytes"),
+        "transfers": pick(
+            &node.json("transfers --limit 500")["transfers"],
+            "id direction peer sources destination options state created_at finished_at"
+        ),
+    })
+}
+
+/// Asserts that `actual` has everything in `expected`. Objects may have gained fields, and lists entries.
+#[track_caller]
+fn assert_contains(actual: &Value, expected: &Value, what: &str) {
+    fn contains(actual: &Value, expected: &Value) -> bool {
+        match (actual, expected) {
+            (Value::Object(_), Value::Object(old)) => {
+                old.iter().all(|(key, old)| contains(&actual[key], old))
+            }
+            (Value::Array(new), Value::Array(old)) => {
+                old.iter().all(|old| new.iter().any(|new| contains(new, old)))
+            }
+            _ => actual == expected,
+        }
+    }
+    assert!(!expected.is_null(), "{what} was not recorded");
+    match expected.as_object() {
+        Some(parts) => {
+            parts.iter().for_each(|(key, old)| assert_contains(&actual[key], old, &format!("{what}.{key}")))
+        }
+        None => assert!(contains(actual, expected), "{what}:\nfound    {actual}\nexpected {expected}"),
+    }
+}
+
+/// Written again for each run to keep the archive small. Each chunk is a tenth random, so the partial file is small, too.
+fn write_large_source() {
+    let chunk = |number| {
+        let mut bytes = random_bytes(&format!("chunk {number}"), CHUNK_BYTES as usize / 10);
+        bytes.resize(CHUNK_BYTES as usize, b'.');
+        bytes
+    };
+    write("large", (0..16).flat_map(chunk).collect::<Vec<u8>>());
+    let file = File::options().write(true).open(path("large")).unwrap();
+    file.set_modified(UNIX_EPOCH + Duration::new(1_750_000_000, 250)).unwrap();
+}
+
+fn random_bytes(seed: &str, length: usize) -> Vec<u8> {
+    let mut bytes = vec![0; length];
+    blake3::Hasher::new().update(seed.as_bytes()).finalize_xof().fill(&mut bytes);
+    bytes
+}
+
+/// Small files that share their keys and differ in their values, as a dictionary needs them.
+fn document(number: u64) -> String {
+    let key = |index: u64| blake3::hash(&index.to_le_bytes()).to_hex()[..24].to_owned();
+    (0..150).map(|index| format!("\"{}\": {},\n", key(index), (index + 1) * number % 97)).collect()
+}
+
+fn tar(arguments: &[&str]) {
+    let status = Command::new("tar").args(["--warning=no-timestamp", "-C", ROOT]).args(arguments).status();
+    assert!(status.unwrap().success());
+}
+
+const CHUNK_BYTES: u64 = 512 << 10;
+const IMAGE_BYTES: usize = 300_000;

@@ -1,0 +1,129 @@
+//! The release's commands, flags, configuration keys, routes, JSON fields, metrics and exit codes still exist.
+//!
+//! `release/surface.txt` lists them, one per line. This build may offer more.
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+use serde_json::Value;
+
+use crate::node::{Node, dwcp, path, sandboxed, write};
+use crate::{current_binaries, fixture, release_binaries};
+
+type Surface = BTreeSet<String>;
+
+#[test]
+fn everything_the_release_offered_is_still_there() {
+    if let Some(binaries) = release_binaries() {
+        sandboxed(|| {
+            let lines: String = surface(&binaries).into_iter().map(|line| line + "\n").collect();
+            fs::write(fixture("surface.txt"), lines).unwrap();
+        });
+    }
+    sandboxed(|| {
+        let binaries = current_binaries();
+        let (released, current) = (fs::read_to_string(fixture("surface.txt")).unwrap(), surface(&binaries));
+        let is_kept = |line: &str| current.contains(line) || is_hidden_alias(&binaries, line);
+        assert!(!is_kept("command send --no-such-flag") && !is_kept("key no.such.key"), "the check can fail");
+        let lost: Vec<_> = released.lines().filter(|line| !is_kept(line)).collect();
+        assert!(lost.is_empty(), "no longer offered:\n{}", lost.join("\n"));
+    });
+}
+
+/// A renamed command, flag or key may be absent from the listings as long as it is still accepted.
+fn is_hidden_alias(binaries: &Path, line: &str) -> bool {
+    match line.split_once(' ') {
+        Some(("command", words)) => {
+            let output = dwcp(binaries).args(words.split(' ')).arg("--help").output().unwrap();
+            let error = String::from_utf8_lossy(&output.stderr);
+            output.status.success() || error.contains("a value is required")
+        }
+        Some(("key", key)) => {
+            dwcp(binaries).args(["config", "explain", key]).output().unwrap().status.success()
+        }
+        _ => false,
+    }
+}
+
+fn surface(binaries: &Path) -> Surface {
+    let mut surface = Surface::new();
+    add_commands(binaries, &[], &BTreeSet::new(), &mut surface);
+    let [a, _b] = Node::pair(binaries);
+    write("file", "content");
+    write("invalid.yaml", "transport: {max_streams: many}");
+    fs::create_dir(path("with-fifo")).unwrap();
+    nix::unistd::mkfifo(path("with-fifo/fifo").as_str(), nix::sys::stat::Mode::S_IRWXU).unwrap();
+    for arguments in [
+        "send file b:data/",
+        "send file b:not-exported/",
+        "send with-fifo b:data/",
+        "send --no-such-flag",
+        "config validate invalid.yaml",
+        "wait drained --timeout 100ms",
+    ] {
+        surface.insert(format!("exit {} {arguments}", a.output(arguments).status.code().unwrap()));
+    }
+    let keys = a.json("config show");
+    surface.extend(keys["config"].as_object().unwrap().keys().map(|key| format!("key {key}")));
+    add_routes(&serde_json::from_str(&a.get("/openapi.json")).unwrap(), &mut surface);
+    add_metrics(&a.get("/metrics"), &mut surface);
+    surface
+}
+
+/// Adds the command `words`, its flags except the `global` ones, and its subcommands.
+fn add_commands(binaries: &Path, words: &[&str], global: &BTreeSet<String>, surface: &mut Surface) {
+    let help = dwcp(binaries).args(words).arg("--help").output().unwrap().stdout;
+    let help = String::from_utf8(help).unwrap();
+    // Entries are indented by two or six spaces, and their descriptions by more.
+    let entries = help.lines().filter(|line| line.starts_with("  -") || line.starts_with("      --"));
+    let flags: BTreeSet<String> = entries
+        .flat_map(|line| line.split_whitespace().take_while(|word| word.starts_with('-')).take(2))
+        .map(|flag| flag.split([',', '.', '[', '=']).next().unwrap().to_owned())
+        .collect();
+    for flag in flags.difference(global) {
+        surface.insert([&["command"], words, &[flag]].concat().join(" "));
+    }
+    let global = if words.is_empty() { &flags } else { global };
+    let listed =
+        help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+    for name in listed.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()) {
+        if !name.is_empty() && name != "help" {
+            let words = [words, &[name]].concat();
+            surface.insert(format!("command {}", words.join(" ")));
+            add_commands(binaries, &words, global, surface);
+        }
+    }
+}
+
+fn add_routes(openapi: &Value, surface: &mut Surface) {
+    let members = |value: &Value| value.as_object().cloned().unwrap_or_default();
+    let items = |value: &Value| value.as_array().cloned().unwrap_or_default();
+    for (route, methods) in members(&openapi["paths"]) {
+        for (method, operation) in members(&methods) {
+            surface.insert(format!("route {method} {route}"));
+            for parameter in items(&operation["parameters"]) {
+                surface.insert(format!("route {method} {route} {}", parameter["name"].as_str().unwrap()));
+            }
+        }
+    }
+    for (name, schema) in members(&openapi["components"]["schemas"]) {
+        for (field, kind) in members(&schema["properties"]) {
+            let kind = [&kind["type"], &kind["$ref"]].into_iter().find(|kind| !kind.is_null());
+            let kind = kind.map_or("any".to_owned(), |kind| kind.to_string().replace('"', ""));
+            surface
+                .insert(format!("field {name}.{field} {}", kind.trim_start_matches("#/components/schemas/")));
+        }
+        surface.extend(items(&schema["enum"]).iter().map(|value| format!("value {name} {value}")));
+    }
+}
+
+fn add_metrics(exposition: &str, surface: &mut Surface) {
+    for line in exposition.lines() {
+        if let Some(name_and_type) = line.strip_prefix("# TYPE ") {
+            surface.insert(format!("metric {name_and_type}"));
+        } else if let Some((name, labels)) = line.split_once('{').filter(|_| !line.starts_with('#')) {
+            let labels = labels.split("\",").filter_map(|pair| Some(pair.split_once("=\"")?.0));
+            surface.extend(labels.map(|label| format!("label {name} {label}")));
+        }
+    }
+}
