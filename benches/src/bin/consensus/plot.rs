@@ -1,4 +1,4 @@
-//! The picture in `docs/agreement.svg`: how many transactions a second of CPU time agrees on, by size of a batch, a line for each
+//! The picture in `docs/benchmarks/agreement.svg`: how many transactions a second of CPU time agrees on, by size of a batch, a line for each
 //! number of replicas. CPU time and not wall time, so that neighbours on the machine do not show in it.
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -22,7 +22,7 @@ pub(super) fn write(measured: &[(Row, Figures)]) -> Result<PathBuf> {
         let rate = figures.transactions as f64 / figures.cpu_s;
         lines.entry(row.replicas).or_default().insert(row.batch_bytes, rate);
     }
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/agreement.svg");
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/benchmarks/agreement.svg");
     std::fs::write(&file, draw(&lines)).with_context(|| file.display().to_string())?;
     Ok(file.canonicalize()?)
 }

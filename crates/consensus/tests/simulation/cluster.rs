@@ -14,7 +14,7 @@ use dwcp_consensus::{
 use crate::keys::{Signings, SimulatedKeys};
 use crate::queue::Queue;
 
-/// What work costs, in nanoseconds of one core; measured on the machine that docs/benchmarks.md speaks of, by
+/// What work costs, in nanoseconds of one core; measured on the machine that docs/benchmarks/consensus.md speaks of, by
 /// `cargo xtask bench consensus costs`, which prints them by these names.
 pub(crate) mod costs {
     use dwcp_consensus::Time;

@@ -1,4 +1,4 @@
-//! The figures that docs/benchmarks.md promises and that take more machines, or more time, than there are: committees
+//! The figures that docs/benchmarks/consensus.md promises and that take more machines, or more time, than there are: committees
 //! against everybody, long paths, dead and lying leaders, an hour of a graph. In virtual time, so that they are the
 //! same in each run.
 use dwcp_consensus::{
