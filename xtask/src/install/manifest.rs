@@ -108,7 +108,7 @@ pub(super) fn pieces(layout: &Layout) -> Vec<Piece> {
     for name in FORMER_NAMES {
         pieces.push(piece(Content::Link("dwcp"), layout.prefix.join("bin").join(name), 0o777));
     }
-    for source in DOCUMENTS {
+    for &source in DOCUMENTS {
         pieces.push(piece(Content::Template(source), share.join("doc/dwcp").join(source), 0o644));
     }
     for (source, name) in UNITS {
@@ -120,14 +120,62 @@ pub(super) fn pieces(layout: &Layout) -> Vec<Piece> {
 /// Runbooks and scripts call them; `cli/src/multicall.rs` knows what each stands for.
 const FORMER_NAMES: [&str; 3] = ["dwcp-manager", "dwcp-api-server", "dwcp-config-validator"];
 
-/// Messages, alerts and the configuration name them by these paths.
-const DOCUMENTS: [&str; 6] = [
-    "docs/agreement.svg",
-    "docs/benchmarks.md",
-    "docs/configuration.md",
-    "docs/runbook.md",
+/// Installed below `share/doc/dwcp` under these same paths, so that links between pages, and references from alerts and
+/// the configuration, still resolve.
+const DOCUMENTS: &[&str] = &[
+    "ARCHITECTURE.md",
+    "CHANGELOG.md",
+    "CONTRIBUTING.md",
+    "LICENSE",
+    "README.md",
     "configs/grafana/dwcp-node.json",
     "configs/prometheus/dwcp.rules.yml",
+    "docs/benchmarks.md",
+    "docs/benchmarks/agreement.svg",
+    "docs/benchmarks/consensus.md",
+    "docs/benchmarks/control.md",
+    "docs/benchmarks/delta.md",
+    "docs/benchmarks/ebpf.md",
+    "docs/benchmarks/local.md",
+    "docs/benchmarks/rdma.md",
+    "docs/benchmarks/tunnels.md",
+    "docs/benchmarks/wan.md",
+    "docs/compatibility.md",
+    "docs/configuration.md",
+    "docs/design/baselines.md",
+    "docs/design/cluster.md",
+    "docs/design/consensus.md",
+    "docs/design/control.md",
+    "docs/design/delta.md",
+    "docs/design/ebpf.md",
+    "docs/design/rate-control.md",
+    "docs/design/rdma.md",
+    "docs/design/resume.md",
+    "docs/design/security.md",
+    "docs/design/streams.md",
+    "docs/design/trees.md",
+    "docs/design/tunnels.md",
+    "docs/design/wire-protocol.md",
+    "docs/design/worker.md",
+    "docs/glossary.md",
+    "docs/guide/api.md",
+    "docs/guide/backup.md",
+    "docs/guide/bandwidth.md",
+    "docs/guide/cluster.md",
+    "docs/guide/compression.md",
+    "docs/guide/install.md",
+    "docs/guide/migration.md",
+    "docs/guide/operations.md",
+    "docs/guide/rdma.md",
+    "docs/guide/security.md",
+    "docs/guide/streams.md",
+    "docs/guide/transfers.md",
+    "docs/guide/tuning.md",
+    "docs/guide/tunnels.md",
+    "docs/limits.md",
+    "docs/openapi.json",
+    "docs/runbook.md",
+    "docs/testing.md",
 ];
 
 const UNITS: [(&str, &str); 4] = [
@@ -136,3 +184,28 @@ const UNITS: [(&str, &str); 4] = [
     ("systemd/dwcp-dataplane.service", "dwcp-dataplane.service"),
     ("systemd/dwcp.slice", "dwcp.slice"),
 ];
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::shell;
+
+    #[test]
+    fn the_whole_manual_is_installed() {
+        let root = shell::root();
+        let mut pending = vec![root.join("docs")];
+        while let Some(path) = pending.pop() {
+            if path.is_dir() {
+                pending.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
+            } else if path.extension().is_some_and(|end| end == "md" || end == "svg" || end == "json") {
+                let is_listed = DOCUMENTS.iter().any(|document| root.join(document) == path);
+                assert!(is_listed, "add {} to DOCUMENTS", path.display());
+            }
+        }
+        for document in DOCUMENTS {
+            assert!(root.join(document).is_file(), "{document} does not exist");
+        }
+    }
+}
