@@ -1,5 +1,4 @@
 //! The plan: what control allows and wants. Built from the messages of the set-up socket, replaced as a whole.
-use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -14,7 +13,7 @@ use crate::door::PeerName;
 use crate::identity::Fingerprint;
 use crate::jobs::Refusal;
 use crate::paths::Terms;
-use crate::tree::{Base, Root, Source, open_inside, refusal};
+use crate::tree::{Base, ExportDirectory, Root, Source, open_inside, refusal};
 
 /// Peers, exports and settings.
 #[derive(Debug, Clone)]
@@ -275,7 +274,7 @@ impl Plan {
         peer: &PeerName,
         path: &'a [u8],
         access: Access,
-    ) -> Result<(&Export, OwnedFd, &'a [u8]), Refusal> {
+    ) -> Result<(&Export, ExportDirectory, &'a [u8]), Refusal> {
         let (export, below) = self.covering(peer, path, access)?;
         let (outer, inside) = self.outermost(export);
         let directory = Path::new(std::ffi::OsStr::new(
@@ -288,7 +287,7 @@ impl Plan {
             let action = "open the export's directory at the peer without links, in one that peers write to";
             refusal(errno, action, path)
         })?;
-        Ok((export, directory, below))
+        Ok((export, ExportDirectory::new(directory, &export.path), below))
     }
 
     /// As far as the way to an export's directory is the operator's, and the rest of it. What lies in an export that

@@ -21,7 +21,7 @@ use super::{ArrivedPack, Destination, ReceiveOrder, Refusal, TreeReply, nothing_
 use crate::baselines::{FileBaseline, Signing};
 use crate::node::{Inbox, Node};
 use crate::streams::Gone;
-use crate::tree::{Proof, Zeros, refusal};
+use crate::tree::{Changes, Notes, Proof, Zeros, refusal};
 use crate::worker::part_of;
 
 /// Starts the thread of a job that receives a stream, and makes it known. A peer chose its destination; where this node
@@ -385,7 +385,7 @@ impl Joining {
                 }
                 self.committed(part);
             }
-            Gone::End => self.finished(Ok(())),
+            Gone::End => self.finished(Ok(Notes::default())),
             Gone::Broken(text) => {
                 self.abort((Code::Io, format!("the stream was not taken to its end: {text}")));
             }
@@ -406,8 +406,8 @@ impl Joining {
             (Ok(_), Some(Sink::Program { outlet, .. })) => outlet.end(),
             (Ok(end), sink) => {
                 let result = match sink.take() {
-                    Some(Sink::File(joined, _)) => joined.finish(&end).map(|()| self.note(&end)),
-                    Some(Sink::Program { .. }) | None => Ok(()),
+                    Some(Sink::File(joined, _)) => joined.finish(&end).inspect(|_| self.note(&end)),
+                    Some(Sink::Program { .. }) | None => Ok(Notes::default()),
                 };
                 self.finished(result.map_err(|error| (error.code(), error.to_string())));
             }
@@ -423,8 +423,15 @@ impl Joining {
         }
     }
 
-    fn finished(&self, result: Result<(), Refusal>) {
-        let (job, text, changes) = (self.job, String::new(), Vec::new());
+    fn finished(&self, result: Result<Notes, Refusal>) {
+        let (job, text, mut changes) = (self.job, String::new(), Vec::new());
+        let result = result.map(|notes| {
+            if !notes.as_str().is_empty() {
+                let mut noted = Changes::default();
+                noted.notes = notes;
+                changes = noted.to_bytes();
+            }
+        });
         self.reply(self.worker, TreeReply::Finished { job, result, failures: 0, text, changes });
     }
 }

@@ -12,7 +12,7 @@ use super::{Destination, Refusal};
 use crate::baselines::FileBaseline;
 use crate::node::Node;
 use crate::streams::{Outlet, Spool};
-use crate::tree::Joined;
+use crate::tree::{Joined, StreamOptions};
 
 /// The end of one stream.
 pub(super) enum Sink {
@@ -30,13 +30,21 @@ impl Sink {
         match destination {
             Destination::Exported(path) => {
                 let (plan, peer) = (node.plan(), node.peer_name(job.peer));
-                let place = plan.destination(&peer, &path)?;
-                let tag = (node.job_tag(job), attempt);
-                let joined = Joined::open(place, tag, &path, node.clock.abandoned_before());
+                let (root, is_privileged) = plan.destination(&peer, &path)?;
+                let may_read = plan.source(&peer, &path).is_ok();
+                let options = StreamOptions {
+                    tag: node.job_tag(job),
+                    attempt,
+                    is_privileged,
+                    write_only: !may_read,
+                    abandoned_before: node.clock.abandoned_before(),
+                    state: node.streams.state(),
+                };
+                let joined = Joined::open(root, &path, options);
                 let joined = joined.map_err(|error| (error.code(), error.to_string()))?;
                 let settling = Settling::start(job.id, joined.file())
                     .map_err(|error| (Code::Busy, format!("no thread for the stream: {error}")))?;
-                let here = Here::new(job, plan.source(&peer, &path).is_ok());
+                let here = Here::new(job, may_read);
                 let former = joined.former().and_then(|former| here.replaced_by_stream(node, former));
                 Ok((Self::File(joined, settling), former.map(Arc::new)))
             }

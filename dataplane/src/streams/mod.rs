@@ -47,6 +47,12 @@ impl Streams {
         }
     }
 
+    /// The node's state directory.
+    #[must_use]
+    pub fn state(&self) -> &Path {
+        &self.state
+    }
+
     /// Takes programs' connections from now on, on a thread that lives as long as the process.
     ///
     /// # Errors

@@ -1,8 +1,9 @@
 //! Opens directories one component at a time. Scanner and receiver go through here for every path that came
 //! from outside.
 use nix::errno::Errno;
-use nix::fcntl::{AT_FDCWD, OFlag, openat};
+use nix::fcntl::{AT_FDCWD, AtFlags, OFlag, openat};
 use nix::sys::stat::Mode;
+use nix::unistd::{AccessFlags, faccessat};
 use std::os::fd::{AsFd, OwnedFd};
 
 /// What a symbolic link in a path means.
@@ -26,6 +27,13 @@ impl Links {
 /// Opens a directory of one component for reading its names.
 pub(super) fn open_directory(parent: impl AsFd, name: &[u8], links: Links) -> Result<OwnedFd, Errno> {
     openat(parent, name, DIRECTORY.union(OFlag::O_RDONLY).union(links.flag()), Mode::empty())
+}
+
+/// Opens a directory that the process may write to and search, but not read. A symlink is not followed.
+pub(super) fn open_drop_box(parent: impl AsFd, name: &[u8]) -> Result<OwnedFd, Errno> {
+    let directory = openat(parent, name, DIRECTORY | OFlag::O_PATH | OFlag::O_NOFOLLOW, Mode::empty())?;
+    faccessat(&directory, c".", AccessFlags::W_OK | AccessFlags::X_OK, AtFlags::AT_EACCESS)?;
+    Ok(directory)
 }
 
 /// Opens the directory at the end of `components` for opening what is inside; needs no right to list the ones on

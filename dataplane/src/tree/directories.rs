@@ -1,23 +1,29 @@
 //! Directories that a receiver has open: found by path, the least recently used closed first.
-use super::beneath::{Links, open_directory};
+use super::beneath::{Links, open_directory, open_drop_box};
 use super::failure::Problem;
 use super::metadata::{mode, open_up};
+use super::probe::Capabilities;
 use super::sweep::unlink;
 use super::volumes::{VolumeIndex, Volumes};
 use dwcp_abi::wire::Code;
 use dwcp_sys::attributes::folds_case;
 use nix::errno::Errno;
 use nix::sys::stat::{FchmodatFlags, Mode, fchmodat, fstat, mkdirat};
-use nix::unistd::UnlinkatFlags;
+use nix::unistd::{UnlinkatFlags, geteuid};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 
 /// An open directory of the destination.
 #[derive(Debug)]
 pub(super) struct Directory {
+    /// Opened with `O_PATH` if the process may not read the directory.
     pub(super) descriptor: OwnedFd,
     /// The file system that it lies on.
     pub(super) volume: VolumeIndex,
+    /// Distinguishes the directories that one receiver has opened.
+    pub(super) serial: u64,
+    /// Shared by all directories on the same file system.
+    pub(super) capabilities: Arc<Capabilities>,
 }
 
 impl AsFd for Directory {
@@ -60,9 +66,7 @@ impl Directories {
 
     /// Takes an opened directory in, with the file system that it lies on.
     pub(super) fn adopt(&mut self, descriptor: OwnedFd) -> Result<Arc<Directory>, Errno> {
-        let device = fstat(&descriptor)?.st_dev;
-        let volume = self.volumes.index(device, &descriptor)?;
-        Ok(Arc::new(Directory { descriptor, volume }))
+        self.volumes.adopt(descriptor)
     }
 
     /// The directory at `path` below `root`; the empty path is the root.
@@ -97,7 +101,7 @@ impl Directories {
                 last => last,
             };
             let name = &path[start..end];
-            let opened = match open_child(&directory, name, making) {
+            let opened = match open_child(&directory, name, making, &mut self.volumes) {
                 // Where names are one that differ in case, it may be what the job has brought in another spelling.
                 Err(Errno::ENOTDIR | Errno::ELOOP)
                     if !self.volumes.folds(directory.volume)
@@ -105,7 +109,7 @@ impl Directories {
                         && may_go(&path[..end]) =>
                 {
                     unlink(&directory, name, UnlinkatFlags::NoRemoveDir)
-                        .and_then(|()| open_child(&directory, name, making))
+                        .and_then(|()| open_child(&directory, name, making, &mut self.volumes))
                 }
                 other => other,
             };
@@ -155,8 +159,17 @@ impl Directories {
     }
 }
 
-fn open_child(parent: &Directory, name: &[u8], making: Making) -> Result<OwnedFd, Errno> {
+fn open_child(
+    parent: &Directory,
+    name: &[u8],
+    making: Making,
+    volumes: &mut Volumes,
+) -> Result<OwnedFd, Errno> {
     let open = || open_directory(parent, name, Links::Refuse);
+    let other_users_drop_box = || {
+        let directory = open_drop_box(parent, name)?;
+        if fstat(&directory)?.st_uid == geteuid().as_raw() { Err(Errno::EACCES) } else { Ok(directory) }
+    };
     match (open(), making) {
         (Err(Errno::ENOENT), Making::Create(mode)) => {
             match mkdirat(parent, name, mode) {
@@ -168,14 +181,20 @@ fn open_child(parent: &Directory, name: &[u8], making: Making) -> Result<OwnedFd
                 Ok(()) | Err(Errno::EEXIST) => {}
                 Err(errno) => return Err(errno),
             }
+            volumes.mark(parent);
             open()
         }
         (Err(Errno::EACCES), Making::Create(_)) => {
-            // Perhaps a directory of ours from a former run, with its final mode.
-            let changed = fchmodat(parent, name, mode(0o700), FchmodatFlags::NoFollowSymlink);
-            changed.map_err(|_| Errno::EACCES)?;
-            open()
+            // An earlier run may have left a directory of ours with its final mode. Another user's directory keeps its
+            // mode, even if this process has CAP_FOWNER.
+            other_users_drop_box().or_else(|_| {
+                match fchmodat(parent, name, mode(0o700), FchmodatFlags::NoFollowSymlink) {
+                    Ok(()) => open(),
+                    Err(_) => open_drop_box(parent, name),
+                }
+            })
         }
+        (Err(Errno::EACCES), Making::Refuse) => other_users_drop_box(),
         (opened, Making::Create(_) | Making::Refuse) => opened,
     }
 }

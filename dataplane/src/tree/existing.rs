@@ -1,6 +1,7 @@
 //! What stands under a name already, and whether it is what an entry says.
 use super::attributes::Attributes;
 use super::digest::Proof;
+use super::directories::Directory;
 use super::found::read_from_start;
 use super::metadata::{self, Policy};
 use super::name::Shown;
@@ -14,16 +15,23 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Whether a regular file is there that shall stay, because it is the entry's by size and time or by content.
-pub(super) fn is_there(options: &Options, parent: impl AsFd, leaf: &[u8], entry: &Entry<'_>) -> Option<Same> {
+pub(super) fn is_there(
+    options: &Options,
+    parent: &Directory,
+    leaf: &[u8],
+    entry: &Entry<'_>,
+) -> Option<Same> {
     if !options.skip_unchanged && !options.checksum && options.placed_since.is_none() {
         return None;
     }
-    let stat = fstatat(&parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok().filter(is_regular)?;
+    let stat = fstatat(parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok().filter(is_regular)?;
     // Nobody can set the time of change back, and a rename sets it.
     // Whoever wants contents compared trusts no time, at a later attempt either.
     let placed = !options.checksum
         && options.placed_since.is_some_and(|since| (stat.st_ctime, stat.st_ctime_nsec) >= since);
-    if (options.skip_unchanged || placed) && metadata::is_unchanged(&stat, &entry.header) {
+    if (options.skip_unchanged || placed)
+        && metadata::is_unchanged(&stat, &parent.as_stored(&entry.header, &stat))
+    {
         return Some(Same::SizeAndTime(stat));
     }
     let same_size = u64::try_from(stat.st_size) == Ok(entry.header.size);

@@ -130,6 +130,19 @@ impl Problem {
         Self { code: code(errno), text, stops_job: false, left_out: false }
     }
 
+    /// As [`Problem::system`], for a source or destination path. `EXDEV` means that a symlink leaves the export.
+    pub(super) fn resolving(errno: Errno, action: &str, path: &[u8]) -> Self {
+        let (code, cause) = match errno {
+            Errno::EXDEV => (Code::Forbidden, LEAVES_EXPORT),
+            Errno::ELOOP => (Code::Io, "too many levels of symbolic links; check the links in the path"),
+            Errno::ENOTDIR => {
+                (Code::Io, "Not a directory; a file is in the way: remove it or choose another path")
+            }
+            _ => return Self::system(errno, action, path),
+        };
+        Self::new(code, path, &format!("cannot {action}: {cause}"))
+    }
+
     /// As [`Problem::system`], for a call on the file system of this index: what is full or read-only there will
     /// be so for the next entry, and the destination's own file system ends the job.
     pub(super) fn storage(errno: Errno, action: &str, path: &[u8], volume: VolumeIndex) -> Self {
@@ -148,6 +161,9 @@ pub(crate) fn refusal(errno: Errno, action: &str, path: &[u8]) -> (Code, String)
     let Problem { code, text, .. } = Problem::system(errno, action, path);
     (code, text)
 }
+
+const LEAVES_EXPORT: &str = "a symbolic link in the path leads out of the export; export its target, or choose \
+    another path";
 
 fn code(errno: Errno) -> Code {
     match errno {
@@ -196,6 +212,7 @@ fn way_out(errno: Errno) -> &'static str {
         Errno::EMFILE | Errno::ENFILE => "; raise the limit of open files (LimitNOFILE)",
         Errno::EFBIG => "; choose a file system that allows files of this size",
         Errno::ENOENT => "; check the path, or choose another one",
+        Errno::EOPNOTSUPP | Errno::ENOSYS => "; its file system does not support this: choose another one",
         Errno::EIO => "; its disk may be failing: see what the kernel says there (`dmesg`)",
         Errno::ENOMEM => "; free memory there, or raise the limit (MemoryMax=)",
         _ => "",

@@ -54,6 +54,7 @@ impl Receiver {
             failures.push(Problem::new(Code::Busy, b"tree", &text).of(b"", None));
             self.totals.failed += self.finals.dropped;
         }
+        self.note_refused_metadata();
         let flushed = self.directories.volumes.flush();
         flushed.map_err(|errno| {
             error(stop(Problem::system(errno, "flush to disk", b"destination")), b"", None)
@@ -131,7 +132,9 @@ impl Receiver {
                 if options.dry_run {
                     let now = fstat(&directory.descriptor);
                     // Who may not read there does not learn by this what is there, either.
-                    if !options.write_only && now.is_ok_and(|now| policy.would_change(&header, &now)) {
+                    if !options.write_only
+                        && now.is_ok_and(|now| policy.would_change(&directory.as_stored(&header, &now), &now))
+                    {
                         let name = if path.is_empty() { b"." } else { path };
                         totals.changes.note(Change::Metadata, name, 0);
                     }
@@ -160,7 +163,7 @@ impl Receiver {
             Sweep { sent, filters, names, leftovers, sweeping, only_empty, changes, failures }
                 .directory(root, b"");
             if sweeping == Sweeping::Delete {
-                directories.volumes.mark(root.volume);
+                directories.volumes.mark(root);
             }
         }
         totals.failed += failures.count - before;
@@ -218,6 +221,8 @@ fn finish_directory(
 ) -> Result<(), Problem> {
     let failed = |errno| Problem::system(errno, "set the directory's mode and time", path);
     let now = fstat(&directory.descriptor).map_err(failed)?;
-    directories.volumes.mark(directory.volume);
-    policy.finish_directory(&directory.descriptor, header, &now).map_err(failed)
+    directories.volumes.mark(directory);
+    let unset = policy.finish_directory(&directory.descriptor, header, &now).map_err(failed)?;
+    directories.volumes.refused.add(unset, path);
+    Ok(())
 }

@@ -1,24 +1,45 @@
 //! The file that a stream becomes: under a temporary name until all of its parts have come, like every object. An attempt
 //! that is interrupted leaves it for the next one. Which parts are in it the sender knows, who has heard of each; of a
 //! stream that breaks off nothing remains.
+use super::assembly::{SpoolDirectory, Upload};
 use super::directories::{Directories, Directory, Making};
+use super::durable::sync_shared;
 use super::existing::{is_regular, open_regular};
 use super::failure::{Problem, TreeError};
 use super::leftovers::{Leftovers, hold, let_go};
 use super::metadata::{Policy, is_unchanged, mode};
 use super::name::{NameSpace, TemporaryNames, split};
+use super::notes::Notes;
 use super::objects::{Access, create_exclusive, regular_file};
 use super::place::{Place, Root, Sole};
 use super::receiver::{error, stop};
 use super::staged::remove;
 use dwcp_abi::wire::{Code, EntryHeader, EntryKind};
 use nix::errno::Errno;
-use nix::fcntl::{AtFlags, OFlag, openat, renameat};
+use nix::fcntl::{AtFlags, OFlag, PosixFadviseAdvice, openat, posix_fadvise, renameat};
 use nix::sys::stat::{Mode, fstat};
-use nix::unistd::{AccessFlags, Gid, Uid, faccessat, fchown, fsync, ftruncate, geteuid};
+use nix::unistd::{AccessFlags, Gid, Uid, faccessat, fchown, ftruncate, geteuid};
 use std::os::fd::OwnedFd;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
+
+/// How a stream is received.
+#[derive(Debug, Clone, Copy)]
+pub struct StreamOptions<'a> {
+    /// The job's tag, as for [`super::Receiver::open`].
+    pub tag: [u8; 8],
+    /// The number of the attempt, from 1.
+    pub attempt: u32,
+    /// The file may be given to any user.
+    pub is_privileged: bool,
+    /// The peer may not read the export.
+    pub write_only: bool,
+    /// Partial files of other jobs that were last changed before this time are removed.
+    pub abandoned_before: Option<SystemTime>,
+    /// The node's state directory, for a destination that accepts only sequential writes.
+    pub state: &'a Path,
+}
 
 /// A stream on its way into a file.
 #[derive(Debug)]
@@ -26,6 +47,10 @@ pub struct Joined {
     file: Arc<OwnedFd>,
     directories: Directories,
     directory: Arc<Directory>,
+    /// Holds `file` if `directory` accepts only sequential writes.
+    spool: Option<Arc<Directory>>,
+    /// Restores the mode of a read-only `directory` when it is dropped.
+    _place: Box<Place>,
     names: TemporaryNames,
     leaf: Vec<u8>,
     destination: Vec<u8>,
@@ -37,20 +62,18 @@ pub struct Joined {
 }
 
 impl Joined {
-    /// Makes the file, and the directories on the way to it, or finds what an attempt before this one has left. Where
-    /// `is_privileged`, it may become anybody's. `tag` as for [`super::Receiver::open`], `destination` as the sender wrote
-    /// it. What others have left beside it and last changed before `abandoned_before` goes.
+    /// Creates the file and its parent directories, or opens the file that an earlier attempt left. `destination` is
+    /// the path as the sender wrote it, for messages.
     ///
     /// # Errors
     /// [`TreeError::Destination`].
-    pub fn open(
-        (root, is_privileged): (Root, bool),
-        (tag, attempt): ([u8; 8], u32),
-        destination: &[u8],
-        abandoned_before: Option<SystemTime>,
-    ) -> Result<Self, TreeError> {
+    pub fn open(root: Root, destination: &[u8], options: StreamOptions<'_>) -> Result<Self, TreeError> {
+        let StreamOptions { tag, attempt, is_privileged, write_only, abandoned_before, state } = options;
         let mut directories = Directories::new(1);
-        let mut place = Place::find(root, &mut directories)?;
+        let mut place = Box::new(Place::find(root, &mut directories)?);
+        if !write_only {
+            place.inspect_outside_link();
+        }
         let refuse = |problem| error(stop(problem), destination, None);
         if place.is_directory() {
             let text = "is a directory: add the name of the file that the stream is to become";
@@ -65,16 +88,33 @@ impl Joined {
         let names = TemporaryNames::new(tag);
         let mut space = NameSpace::new();
         let (name, private) = (names.object(0, &mut space), Mode::S_IRUSR | Mode::S_IWUSR);
-        let left = if attempt > 1 { find(&directory, name) } else { None };
+        let spool = SpoolDirectory::below(state).for_destination(&directory, &mut directories.volumes);
+        let spool =
+            spool.map_err(|errno| refuse(Problem::system(errno, "open the spool directory", destination)))?;
+        let holder = spool.as_ref().unwrap_or(&directory);
+        let left = if attempt > 1 { find(holder, name) } else { None };
         let (is_left, volume) = (left.is_some(), directory.volume);
-        let file = left.map_or_else(|| create_exclusive(&directory, name, private, Access::ReadWrite), Ok);
+        let file = left.map_or_else(|| create_exclusive(holder, name, private, Access::ReadWrite), Ok);
         let file =
             file.map_err(|errno| refuse(Problem::storage(errno, "make room for it", destination, volume)))?;
-        // Before others are looked for: this one may be as old.
+        // Lock the file first: it may be old enough to be taken for a leftover.
         hold(&file);
-        Leftovers::new(abandoned_before).visit(&directory, &names);
-        let (file, destination, stays) = (Arc::new(file), destination.to_vec(), false);
-        Ok(Self { file, directories, directory, names, leaf, destination, is_privileged, is_left, stays })
+        let mut leftovers = Leftovers::new(abandoned_before);
+        leftovers.visit(&directory, &names);
+        leftovers.visit(holder, &names);
+        Ok(Self {
+            file: Arc::new(file),
+            directories,
+            directory,
+            spool,
+            _place: place,
+            names,
+            leaf,
+            destination: destination.to_vec(),
+            is_privileged,
+            is_left,
+            stays: false,
+        })
     }
 
     /// Where its bytes go.
@@ -94,9 +134,9 @@ impl Joined {
     #[must_use]
     pub fn placed(&mut self, end: &EntryHeader) -> Option<OwnedFd> {
         let found = open_regular(&*self.directory, &self.leaf);
-        let (file, _) = found.filter(|(_, stat)| is_unchanged(stat, end))?;
+        let (file, _) = found.filter(|(_, stat)| is_unchanged(stat, &self.directory.as_stored(end, stat)))?;
         // That attempt may have ended before its name was on the disk.
-        self.directories.volumes.mark(self.directory.volume);
+        self.directories.volumes.mark(&self.directory);
         self.directories.volumes.flush().ok()?;
         Some(file)
     }
@@ -117,7 +157,7 @@ impl Joined {
     /// Gives it the owner of the file that it replaces, if there is one, and says which mode it gets. Nobody says more
     /// of a stream than its time: where this process could have written to that file, all stays as if it had. Any other
     /// is not the peer's to fill in its owner's name, though files may be given away for the sake of other exports.
-    fn take_over(&self) -> Option<u32> {
+    fn take_over(&self, file: &OwnedFd) -> Option<u32> {
         let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
         let former = openat(&*self.directory, self.leaf.as_slice(), flags, Mode::empty()).ok()?;
         let stat = fstat(&former).ok().filter(is_regular)?;
@@ -126,9 +166,9 @@ impl Joined {
         let may_keep = self.is_privileged
             || owner == geteuid()
             || faccessat(&former, c"", AccessFlags::W_OK, flags).is_ok();
-        let kept = if may_keep && fchown(&self.file, Some(owner), group).is_ok() {
+        let kept = if may_keep && fchown(file, Some(owner), group).is_ok() {
             Kept::All
-        } else if may_keep && fchown(&self.file, None, group).is_ok() {
+        } else if may_keep && fchown(file, None, group).is_ok() {
             Kept::Group
         } else {
             Kept::Nothing
@@ -136,42 +176,65 @@ impl Joined {
         Some(kept.mode(stat.st_mode))
     }
 
-    /// All of its bytes are there: makes it durable and gives it its name. `end` has its size, mode and time.
+    /// Makes the complete file durable and gives it its final name. `end` has its size, mode and time. Returns the note
+    /// about metadata that could not be set, if there is one.
     ///
     /// # Errors
-    /// [`TreeError::Destination`]; nothing of it remains then, unless there was only no room.
-    pub fn finish(mut self, end: &EntryHeader) -> Result<(), TreeError> {
-        let volume = self.directory.volume;
-        let place = |joined: &mut Self| -> Result<(), Errno> {
-            let size = i64::try_from(end.size).map_err(|_| Errno::EFBIG)?;
-            ftruncate(&joined.file, size)?;
-            let header = EntryHeader { mode: joined.take_over().unwrap_or(end.mode), ..*end };
-            Policy::new(false, false, false).finish_private(&joined.file, &header)?;
-            if joined.directories.volumes.keeps(volume) {
-                fsync(&joined.file)?;
-            }
-            let_go(&joined.file);
-            let mut space = NameSpace::new();
-            let (directory, temporary) = (&*joined.directory, joined.names.object(0, &mut space));
-            renameat(directory, temporary, directory, joined.leaf.as_slice())?;
-            joined.stays = true;
-            joined.directories.volumes.mark(volume);
-            joined.directories.volumes.flush()
-        };
-        place(&mut self).map_err(|errno| {
+    /// [`TreeError::Destination`]. The temporary file is removed, unless the error is a lack of space.
+    pub fn finish(mut self, end: &EntryHeader) -> Result<Notes, TreeError> {
+        if let Err(errno) = self.put_in_place(end) {
             self.stays |= matches!(errno, Errno::ENOSPC | Errno::EDQUOT);
-            let problem = Problem::storage(errno, "put it in place", &self.destination, volume);
-            error(stop(problem), &self.destination, None)
-        })
+            let problem =
+                Problem::storage(errno, "put it in place", &self.destination, self.directory.volume);
+            return Err(error(stop(problem), &self.destination, None));
+        }
+        let mut notes = Notes::default();
+        // The mode is that of the replaced file, of which a write-only peer must learn nothing.
+        self.directories.volumes.refused.report_without_details(&mut notes);
+        Ok(notes)
+    }
+
+    fn put_in_place(&mut self, end: &EntryHeader) -> Result<(), Errno> {
+        ftruncate(&self.file, i64::try_from(end.size).map_err(|_| Errno::EFBIG)?)?;
+        let mut space = NameSpace::new();
+        let (directory, temporary) = (&*self.directory, self.names.object(0, &mut space));
+        let set_metadata = |file: &OwnedFd| {
+            let header = EntryHeader { mode: self.take_over(file).unwrap_or(end.mode), ..*end };
+            Policy::new(false, false, false).finish_private(file, &header)
+        };
+        let rename = || renameat(directory, temporary, directory, self.leaf.as_slice());
+        let unset = if let Some(spool) = &self.spool {
+            let upload = Upload { directory, name: temporary, mode: mode(0o600), size: end.size };
+            let unset = upload.run(&self.file, set_metadata)?;
+            rename().inspect_err(|_| remove(directory, temporary))?;
+            remove(spool, temporary);
+            unset
+        } else {
+            let unset = set_metadata(&self.file)?;
+            if self.directories.volumes.keeps(directory.volume) {
+                sync_shared(&self.file)?;
+            }
+            let_go(&self.file);
+            rename()?;
+            unset
+        };
+        self.stays = true;
+        self.directories.volumes.refused.add(unset, &self.destination);
+        self.directories.volumes.mark(directory);
+        self.directories.volumes.flush()
     }
 }
 
-/// What a former attempt has left. A file of another user, or with another name, is not ours to write to.
+/// Opens the file that an earlier attempt left, unless it belongs to another user or has a second name.
 fn find(directory: &Directory, name: &[u8]) -> Option<OwnedFd> {
     let flags = OFlag::O_RDWR | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
     let file = openat(directory, name, flags, Mode::empty()).ok()?;
-    let stat = fstat(&file).ok().filter(is_regular)?;
-    (stat.st_nlink == 1 && stat.st_uid == geteuid().as_raw()).then_some(file)
+    fstat(&file).ok().filter(|stat| is_regular(stat) && stat.st_nlink == 1 && directory.is_own(stat))?;
+    // The file is verified by reading it, and the page cache may still hold data that failed to be written.
+    if let Err(errno) = posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED) {
+        tracing::debug!(%errno, "cannot drop the cached pages of a partial stream");
+    }
+    Some(file)
 }
 
 /// What a file has of the one that it replaces.
@@ -197,7 +260,8 @@ impl Kept {
 impl Drop for Joined {
     fn drop(&mut self) {
         if !self.stays {
-            remove(&self.directory, self.names.object(0, &mut NameSpace::new()));
+            let holder = self.spool.as_ref().unwrap_or(&self.directory);
+            remove(holder, self.names.object(0, &mut NameSpace::new()));
         }
     }
 }
@@ -209,13 +273,18 @@ mod tests {
 
     use super::*;
 
+    fn options(attempt: u32) -> StreamOptions<'static> {
+        let (tag, state) = ([1; 8], Path::new("/nonexistent"));
+        StreamOptions { tag, attempt, is_privileged: false, write_only: false, abandoned_before: None, state }
+    }
+
     #[test]
     fn a_stream_that_rests_for_hours_keeps_its_file() {
         let space = tempfile::tempdir().unwrap();
         let path = space.path().join("stream");
         let destination = path.clone().into_os_string().into_encoded_bytes();
         let root = Root::Local { destination: destination.clone() };
-        let joined = Joined::open((root, false), ([1; 8], 1), &destination, None).unwrap();
+        let joined = Joined::open(root, &destination, options(1)).unwrap();
         let file = Arc::clone(joined.file());
         Leftovers::half_a_day_later().visit(&joined.directory, &TemporaryNames::new([2; 8]));
         joined.finish(&EntryHeader { mode: 0o644, ..EntryHeader::bare(EntryKind::StreamEnd) }).unwrap();
@@ -230,7 +299,7 @@ mod tests {
         let destination = path.clone().into_os_string().into_encoded_bytes();
         let open = |attempt| {
             let root = Root::Local { destination: destination.clone() };
-            Joined::open((root, false), ([1; 8], attempt), &destination, None).unwrap()
+            Joined::open(root, &destination, options(attempt)).unwrap()
         };
         open(1).leave();
         assert!(!open(2).is_left(), "nothing is in it");
@@ -258,7 +327,7 @@ mod tests {
         let destination = path.clone().into_os_string().into_encoded_bytes();
         let send = || {
             let root = Root::Local { destination: destination.clone() };
-            let joined = Joined::open((root, false), ([1; 8], 1), &destination, None).unwrap();
+            let joined = Joined::open(root, &destination, options(1)).unwrap();
             joined.finish(&EntryHeader { mode: 0o644, ..EntryHeader::bare(EntryKind::StreamEnd) }).unwrap();
             let found = fs::metadata(&path).unwrap();
             (found.mode() & 0o7777, found.uid())
@@ -295,12 +364,12 @@ mod tests {
         fs::set_permissions(&path, Permissions::from_mode(0o750)).unwrap();
         chown(&path, Some(2), Some(2)).unwrap();
         chown(space.path(), Some(1), Some(1)).unwrap();
-        let directory = OwnedFd::from(File::open(space.path()).unwrap());
+        let directory = File::open(space.path()).unwrap().into();
         let root = Root::Export { directory, destination: b"tool".to_vec() };
         // It takes root's rights from this thread alone.
         let receiving = std::thread::spawn(move || {
             nix::unistd::setfsuid(Uid::from_raw(1));
-            let joined = Joined::open((root, false), ([1; 8], 1), b"tool", None).unwrap();
+            let joined = Joined::open(root, b"tool", options(1)).unwrap();
             joined.finish(&EntryHeader { mode: 0o755, ..EntryHeader::bare(EntryKind::StreamEnd) }).unwrap();
         });
         receiving.join().unwrap();

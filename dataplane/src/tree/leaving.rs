@@ -12,6 +12,9 @@ impl Receiver {
     /// The same, and with it what former attempts have left where this one did not come to.
     pub fn abandon_all(mut self) {
         self.discard_all();
+        if let Ok(spool) = self.objects.spool.open(&mut self.directories.volumes) {
+            former::remove(&spool, &self.names, false);
+        }
         let is_destination = self.place.opened().is_some();
         if let Ok(Some(target)) = self.place.look(&mut self.directories, b"", Sole::Yes) {
             former::remove(&target.root, &self.names, is_destination);

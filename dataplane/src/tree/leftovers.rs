@@ -168,8 +168,7 @@ mod tests {
 
     fn open(path: &Path) -> Arc<Directory> {
         let descriptor = OwnedFd::from(File::open(path).unwrap());
-        let volume = Volumes::default().index(0, &descriptor).unwrap();
-        Arc::new(Directory { descriptor, volume })
+        Volumes::default().adopt(descriptor).unwrap()
     }
 
     #[test]

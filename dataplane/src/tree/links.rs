@@ -221,7 +221,7 @@ impl Receiver {
         let is_it = |name: &&[u8]| {
             let (parent, leaf) = split(name);
             let Ok(parent) = directories.open(to, parent, Making::Refuse) else { return false };
-            is_there(options, &*parent, leaf, entry)
+            is_there(options, &parent, leaf, entry)
                 .is_some_and(|same| same.finish((policy, attributes), (&*parent, leaf), entry))
         };
         let Some(found) = links.names_of(entry.name).find(is_it) else { return false };
@@ -265,11 +265,12 @@ impl Linking<'_> {
                 remove(&at, temporary);
                 link()
             }
+            Err(Errno::EACCES) => super::metadata::open_up(&*at).and_then(|()| link()),
             other => other,
         }
         .map_err(failed)?;
         self.replacing.rename(&at, (temporary, leaf), name).inspect_err(|_| remove(&at, temporary))?;
-        self.replacing.directories.volumes.mark(at.volume);
+        self.replacing.directories.volumes.mark(&at);
         Ok(())
     }
 }

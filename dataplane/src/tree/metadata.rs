@@ -1,13 +1,15 @@
 //! Kinds, modes, owners and times: from a file to an entry's header, and from a header to a file.
+use super::refused::Unset;
 use dwcp_abi::wire::{EntryHeader, EntryKind};
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
 use nix::sys::stat::{
-    FchmodatFlags, FileStat, Mode, SFlag, UtimensatFlags, fchmod, fchmodat, futimens, utimensat,
+    FchmodatFlags, FileStat, Mode, SFlag, UtimensatFlags, fchmod, fchmodat, fstat, fstatat, futimens,
+    utimensat,
 };
 use nix::sys::time::TimeSpec;
-use nix::unistd::{Gid, Uid, fchown, fchownat, getegid, getgroups};
+use nix::unistd::{Gid, Uid, fchownat, getegid, getgroups};
 use std::os::fd::{AsFd, OwnedFd};
 
 /// What a receiver takes over of a sender's metadata.
@@ -48,13 +50,13 @@ impl Policy {
     }
 
     /// Brings a file that was created with [`Policy::creation_mode`] to what the header says.
-    pub(super) fn finish_created(self, file: &OwnedFd, header: &EntryHeader) -> Result<(), Errno> {
+    pub(super) fn finish_created(self, file: &OwnedFd, header: &EntryHeader) -> Result<Unset, Errno> {
         let wanted = self.wanted(header);
         self.finish(file, header, wanted & 0o777 & !self.umask, wanted)
     }
 
     /// Brings a file that has another mode to what the header says.
-    pub(super) fn finish_private(self, file: &OwnedFd, header: &EntryHeader) -> Result<(), Errno> {
+    pub(super) fn finish_private(self, file: &OwnedFd, header: &EntryHeader) -> Result<Unset, Errno> {
         self.finish(file, header, u32::MAX, self.wanted(header))
     }
 
@@ -65,26 +67,54 @@ impl Policy {
         directory: &OwnedFd,
         header: &EntryHeader,
         now: &FileStat,
-    ) -> Result<(), Errno> {
+    ) -> Result<Unset, Errno> {
         let current = now.st_mode & 0o7777;
         let wanted = self.wanted(header) | current & 0o2000 & !self.mode_mask;
         self.finish(directory, header, current, wanted)
     }
 
-    fn finish(self, file: &OwnedFd, header: &EntryHeader, current: u32, wanted: u32) -> Result<(), Errno> {
-        let mut wanted = wanted;
-        let mut current = current;
-        if self.owner || self.group {
-            // Not permitted: it stays ours, and must then not run with our rights.
-            if !self.own(header, |owner, group| fchown(file, owner, group))? {
+    /// Sets owner, mode and time. A call that the file system refuses is not an error; the result says what differs.
+    fn finish(self, file: &OwnedFd, header: &EntryHeader, current: u32, wanted: u32) -> Result<Unset, Errno> {
+        let (mut wanted, mut current, mut refused) = (wanted, current, Unset::default());
+        if self.owns() {
+            let chown = |owner, group| fchownat(file, c"", owner, group, AtFlags::AT_EMPTY_PATH);
+            refused.owner = !self.own(header, chown)?;
+            if refused.owner {
+                // The file stays ours, so it must not run with our privileges.
                 wanted &= 0o1777;
             }
             current = u32::MAX;
         }
-        if current != wanted {
-            change_mode(file, wanted)?;
+        refused.mode = current != wanted && was_refused(change_mode(file, wanted))?;
+        refused.time = was_refused(set_mtime(file, &mtime(header)))?;
+        self.differences(refused, &EntryHeader { mode: wanted, ..*header }, || fstat(file))
+    }
+
+    /// Reduces the refused calls to those after which the file differs from `wanted`.
+    fn differences(
+        self,
+        refused: Unset,
+        wanted: &EntryHeader,
+        stat: impl FnOnce() -> Result<FileStat, Errno>,
+    ) -> Result<Unset, Errno> {
+        if refused == Unset::default() {
+            return Ok(refused);
         }
-        futimens(file, &TimeSpec::UTIME_OMIT, &mtime(header))
+        let now = stat()?;
+        let has_other_owner = self.owner && now.st_uid != wanted.uid
+            || self.group && now.st_gid != wanted.gid && self.may_give(wanted.gid);
+        Ok(Unset {
+            is_refused: refused.mode || refused.time || has_other_owner,
+            owner: refused.owner && has_other_owner,
+            mode: refused.mode && now.st_mode & 0o7777 != wanted.mode,
+            time: refused.time && TimeSpec::new(now.st_mtime, now.st_mtime_nsec) != mtime(wanted),
+        })
+    }
+
+    /// Whether this process may give a file to this group.
+    fn may_give(self, group: u32) -> bool {
+        let group = Gid::from_raw(group);
+        self.any_group || group == getegid() || getgroups().is_ok_and(|own| own.contains(&group))
     }
 }
 
@@ -99,37 +129,33 @@ impl Policy {
         let current = now.st_mode & 0o7777;
         let inherited = if header.kind == EntryKind::DirectoryFinal { current & 0o2000 } else { 0 };
         let wanted = self.wanted(header) | inherited & !self.mode_mask;
-        let may_give = |group| {
-            let group = Gid::from_raw(group);
-            self.any_group || group == getegid() || getgroups().is_ok_and(|own| own.contains(&group))
-        };
         header.kind != EntryKind::Symlink && current != wanted
             || (now.st_mtime, now.st_mtime_nsec) != (header.mtime_s, i64::from(header.mtime_ns))
             || self.owner && now.st_uid != header.uid
-            || self.group && now.st_gid != header.gid && may_give(header.gid)
+            || self.group && now.st_gid != header.gid && self.may_give(header.gid)
     }
 
-    /// Gives what has a name, and is no regular file or directory, its metadata. The mode of a link has no meaning.
+    /// Sets the metadata of a symlink or special file by its name. A symlink has no mode.
     pub(super) fn finish_named(
         self,
         directory: impl AsFd,
         name: &[u8],
         header: &EntryHeader,
-    ) -> Result<(), Errno> {
-        if self.owner || self.group {
-            self.own(header, |owner, group| {
-                fchownat(&directory, name, owner, group, AtFlags::AT_SYMLINK_NOFOLLOW)
-            })?;
-        }
-        if header.kind != EntryKind::Symlink {
-            let wanted = mode(self.wanted(header) & 0o1777);
-            fchmodat(&directory, name, wanted, FchmodatFlags::NoFollowSymlink)?;
-        }
+    ) -> Result<Unset, Errno> {
+        let no_follow = AtFlags::AT_SYMLINK_NOFOLLOW;
+        let wanted = EntryHeader { mode: self.wanted(header) & 0o1777, ..*header };
+        let chown = |owner, group| fchownat(&directory, name, owner, group, no_follow);
+        let owner = self.owns() && !self.own(header, chown)?;
+        let mode = header.kind != EntryKind::Symlink
+            && was_refused(fchmodat(&directory, name, mode(wanted.mode), FchmodatFlags::NoFollowSymlink))?;
         let omit = TimeSpec::UTIME_OMIT;
-        utimensat(&directory, name, &omit, &mtime(header), UtimensatFlags::NoFollowSymlink)
+        let time =
+            was_refused(utimensat(&directory, name, &omit, &mtime(header), UtimensatFlags::NoFollowSymlink))?;
+        let refused = Unset { owner, mode, time, ..Unset::default() };
+        self.differences(refused, &wanted, || fstatat(&directory, name, no_follow))
     }
 
-    /// Gives a file away as far as that is wanted; whether all of it was permitted.
+    /// Sets the owner and group that the job preserves. Returns whether all of that was permitted.
     fn own(
         self,
         header: &EntryHeader,
@@ -137,18 +163,30 @@ impl Policy {
     ) -> Result<bool, Errno> {
         let owner = self.owner.then(|| Uid::from_raw(header.uid));
         let group = self.group.then(|| Gid::from_raw(header.gid));
-        match change(owner, group) {
-            Ok(()) => Ok(true),
-            Err(Errno::EPERM | Errno::EINVAL) if owner.is_some() && group.is_some() => {
-                // Groups that this user is in may be given without privilege.
-                match change(None, group) {
-                    Ok(()) | Err(Errno::EPERM | Errno::EINVAL) => Ok(false),
-                    Err(errno) => Err(errno),
-                }
-            }
-            Err(Errno::EPERM | Errno::EINVAL) => Ok(false),
-            Err(errno) => Err(errno),
+        // EINVAL: the ID has no mapping in the user namespace or at the NFS server.
+        let is_denied = |result| Ok::<_, Errno>(result == Err(Errno::EINVAL) || was_refused(result)?);
+        if !is_denied(change(owner, group))? {
+            return Ok(true);
         }
+        if owner.is_some() && group.is_some() {
+            // A user may give a file to one of its own groups without privilege.
+            is_denied(change(None, group))?;
+        }
+        Ok(false)
+    }
+}
+
+/// Whether an error from `chown`, `chmod` or `utimensat` means that the change is not permitted or not supported, as
+/// opposed to a failure of the storage.
+pub(super) fn is_refusal(errno: Errno) -> bool {
+    matches!(errno, Errno::EPERM | Errno::EACCES | Errno::EOPNOTSUPP | Errno::ENOSYS)
+}
+
+fn was_refused(result: Result<(), Errno>) -> Result<bool, Errno> {
+    match result {
+        Ok(()) => Ok(false),
+        Err(errno) if is_refusal(errno) => Ok(true),
+        Err(errno) => Err(errno),
     }
 }
 
@@ -188,10 +226,24 @@ pub(super) fn mode(bits: u32) -> Mode {
     Mode::from_bits_truncate(bits)
 }
 
-/// Sets mode bits; without set-ID bits where this process may not set those, as under systemd's `RestrictSUIDSGID=`.
+/// Sets mode bits. Leaves out the set-ID bits if the process may not set them, as under systemd's `RestrictSUIDSGID=`.
 pub(super) fn change_mode(file: impl AsFd, bits: u32) -> Result<(), Errno> {
-    match fchmod(&file, mode(bits)) {
-        Err(Errno::EPERM) if bits & 0o6000 != 0 => fchmod(&file, mode(bits & 0o1777)),
+    let chmod = |bits| match fchmod(&file, mode(bits)) {
+        // A directory that was opened with O_PATH.
+        Err(Errno::EBADF) => fchmodat(&file, c".", mode(bits), FchmodatFlags::FollowSymlink),
+        other => other,
+    };
+    match chmod(bits) {
+        Err(Errno::EPERM) if bits & 0o6000 != 0 => chmod(bits & 0o1777),
+        other => other,
+    }
+}
+
+fn set_mtime(file: &OwnedFd, time: &TimeSpec) -> Result<(), Errno> {
+    let omit = TimeSpec::UTIME_OMIT;
+    match futimens(file, &omit, time) {
+        // A directory that was opened with O_PATH.
+        Err(Errno::EBADF) => utimensat(file, c".", &omit, time, UtimensatFlags::FollowSymlink),
         other => other,
     }
 }
@@ -203,22 +255,21 @@ pub(super) fn is_unchanged(stat: &FileStat, header: &EntryHeader) -> bool {
         && stat.st_mtime_nsec == i64::from(header.mtime_ns)
 }
 
-/// Gives the owner of a directory all rights to it. For directories that a former, interrupted run left with
-/// their final mode.
+/// Gives the owner of a directory full access after a call in it failed with `EACCES`. Returns that error again if the
+/// owner's permissions were not the cause or cannot be changed.
 pub(super) fn open_up(directory: impl AsFd) -> Result<(), Errno> {
-    let stat = nix::sys::stat::fstat(directory.as_fd())?;
-    if stat.st_mode & 0o700 == 0o700 {
+    let stat = fstat(directory.as_fd())?;
+    if stat.st_mode & 0o700 == 0o700 || was_refused(change_mode(directory, stat.st_mode & 0o7777 | 0o700))? {
         return Err(Errno::EACCES);
     }
-    change_mode(directory, stat.st_mode & 0o7777 | 0o700)
+    Ok(())
 }
 
 /// Whether this process may set a directory's mode and time. It is given the time that it has: a mode that is set again
 /// can lose its set-group-ID bit.
 pub(super) fn may_finish(directory: &OwnedFd) -> bool {
-    let tried = nix::sys::stat::fstat(directory).and_then(|now| {
-        futimens(directory, &TimeSpec::UTIME_OMIT, &TimeSpec::new(now.st_mtime, now.st_mtime_nsec))
-    });
+    let tried = fstat(directory)
+        .and_then(|now| set_mtime(directory, &TimeSpec::new(now.st_mtime, now.st_mtime_nsec)));
     !matches!(tried, Err(Errno::EPERM | Errno::EACCES))
 }
 

@@ -2,19 +2,23 @@
 //!
 //! Helper threads call both; every call may block on the file system, none on the network. Content of objects
 //! (files too large for a pack) is read and written elsewhere, through the descriptors handed out here. Every
-//! path is opened one component at a time relative to a directory that is open already, and links are never
-//! followed: no name from a peer can leave its root, whatever a pack or another process plants there.
+//! path is opened one component at a time relative to an open directory, so no name from a peer can leave its root,
+//! whatever a pack or another process creates there. Symlinks inside a transferred tree are never followed; those in
+//! the path to the tree are followed if they stay inside the export.
 mod answers;
 mod asked;
+mod assembly;
 mod attributes;
 mod beneath;
 mod changes;
 mod destination;
 mod digest;
 mod directories;
+mod durable;
 mod earlier;
 mod elsewhere;
 mod existing;
+mod export;
 mod extents;
 mod extra;
 mod failure;
@@ -39,7 +43,9 @@ mod owners;
 mod partial;
 mod pattern;
 mod place;
+mod probe;
 mod receiver;
+mod refused;
 mod rehearsal;
 mod replacing;
 mod room;
@@ -63,13 +69,14 @@ pub use asked::AskedNames;
 pub(crate) use beneath::open_inside;
 pub use changes::Changes;
 pub use digest::Proof;
+pub use export::ExportDirectory;
 pub use extents::{Extent, Extents, Zeros, holes};
 pub use failure::{Failure, TreeError};
 pub(crate) use failure::{failure_line, line_of, refusal};
 pub use filters::Filters;
 pub use flusher::Flusher;
 pub use found::{Fingerprint, FoundObject, check_source, has_only_grown, verify_unchanged};
-pub use joined::Joined;
+pub use joined::{Joined, StreamOptions};
 pub use moved::{find_moved, open_placed};
 pub use notes::Notes;
 pub use objects::{OpenedObject, Opening, Partly};

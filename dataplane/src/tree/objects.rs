@@ -1,6 +1,8 @@
 //! Large files at the receiver: open under temporary names until all their bytes have come.
+use super::assembly::{SpoolDirectory, Upload};
 use super::attributes::Attributes;
 use super::directories::Directory;
+use super::durable::sync_shared;
 use super::existing::open_regular;
 use super::extents::{Zeros, clear_outside};
 use super::failure::Problem;
@@ -12,11 +14,11 @@ use super::replacing::Replacing;
 use super::room::Room;
 use super::staged::remove;
 use crate::baselines::Coming;
-use dwcp_abi::wire::{Code, EntryHeader};
+use dwcp_abi::wire::{Code, Entry, EntryHeader};
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
-use nix::sys::stat::Mode;
-use nix::unistd::{UnlinkatFlags, fsync, ftruncate, unlinkat};
+use nix::sys::stat::{Mode, fstat};
+use nix::unistd::{UnlinkatFlags, ftruncate};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
@@ -70,14 +72,34 @@ pub(super) struct Objects {
     leftovers: Leftovers,
     settled: Settled,
     pub(super) room: Room,
+    pub(super) spool: SpoolDirectory,
     /// Of how many a former attempt has left parts that are of another source.
     pub(super) changed: u64,
+}
+
+/// An object to open.
+pub(super) struct Announced<'a> {
+    pub(super) entry: &'a Entry<'a>,
+    /// The directory at the destination.
+    pub(super) directory: Arc<Directory>,
+    /// The object's final name in `directory`.
+    pub(super) leaf: &'a [u8],
+    /// Holds the partial file if `directory` accepts only sequential writes.
+    pub(super) spool: Option<Arc<Directory>>,
+    /// The mode with which the temporary file in `directory` is created.
+    pub(super) mode: Mode,
+    /// The partial file's file system survives a loss of power.
+    pub(super) keeps: bool,
+    /// The file that the object replaces should be opened as a baseline.
+    pub(super) wants_baseline: bool,
 }
 
 /// An object that is being written.
 #[derive(Debug)]
 pub(super) struct OpenObject {
     directory: Arc<Directory>,
+    spool: Option<Arc<Directory>>,
+    mode: Mode,
     partly: Partly,
     temporary: Temporary,
     header: EntryHeader,
@@ -128,24 +150,24 @@ impl Objects {
         Ok(Some(Opening::Write(open.partly.clone())))
     }
 
-    /// Makes the temporary file of an object, or finds the one of a former attempt.
+    /// Creates the partial file of an object, or opens the one that an earlier attempt left.
     pub(super) fn create(
         &mut self,
         names: &TemporaryNames,
-        directory: Arc<Directory>,
-        header: EntryHeader,
-        (path, leaf, extra): (&[u8], &[u8], &[u8]),
-        (keeps, baselines): (bool, bool),
+        announced: Announced<'_>,
     ) -> Result<Opening, Errno> {
+        let Announced { entry, directory, leaf, spool, mode, keeps, wants_baseline } = announced;
+        let Entry { header, name: path, extra, .. } = *entry;
         self.leftovers.visit(&directory, names);
+        let holder = spool.as_ref().unwrap_or(&directory);
+        self.leftovers.visit(holder, names);
         let hash = *blake3::Hasher::new().update(path).update(b"\0").update(leaf).finalize().as_bytes();
         let key = hash.first_chunk().map_or(0, |key| u128::from_be_bytes(*key));
         let keyed = !self.keys.contains(&key);
         let temporary = if keyed { Temporary::Keyed(key) } else { Temporary::Numbered(header.object) };
         let mut space = NameSpace::new();
         let name = temporary.name(names, &mut space);
-        let former =
-            if keyed { find(&directory, name, &header, (path, hash), &mut self.changed)? } else { None };
+        let former = if keyed { find(holder, name, &header, (path, hash), &mut self.changed)? } else { None };
         // Where nothing is held, a new file costs nothing and has no old bytes in it.
         let former = former.filter(|found| !found.held.is_empty());
         let zeros = Zeros::of(header.size, extra);
@@ -157,10 +179,10 @@ impl Objects {
                 let zeros = if is_clear { zeros } else { Zeros::Written };
                 Partly { file, held, partial: Some(Arc::new(partial)), keeps, former: None, zeros }
             }
-            None => Partly { zeros, ..make(&directory, name, &header, hash)? },
+            None => Partly { zeros, ..make(holder, name, mode, &header, hash)? },
         };
         partly.keeps = keeps;
-        partly.former = if baselines { regular_file(&*directory, leaf).map(Arc::new) } else { None };
+        partly.former = if wants_baseline { regular_file(&*directory, leaf).map(Arc::new) } else { None };
         if keyed {
             self.keys.insert(key);
         } else {
@@ -168,7 +190,7 @@ impl Objects {
         }
         let opening = Opening::Write(partly.clone());
         let (path, leaf, extra) = (path.to_vec(), leaf.to_vec(), extra.to_vec());
-        let open = OpenObject { directory, partly, temporary, header, path, leaf, extra };
+        let open = OpenObject { directory, spool, mode, partly, temporary, header, path, leaf, extra };
         self.open.insert(open.header.object, open);
         Ok(opening)
     }
@@ -239,7 +261,11 @@ fn find(
     // Not to be waited for where it is no file at all.
     let flags = OFlag::O_RDWR | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
     let Ok(file) = openat(directory, name, flags, Mode::empty()) else { return Ok(None) };
-    match Partial::find(file, header, hash, partial::boot()) {
+    // Another user could change a file of its own after it has been verified.
+    let is_own = fstat(&file).is_ok_and(|stat| directory.is_own(&stat));
+    let found =
+        if is_own { Partial::find(file, header, hash, partial::boot()) } else { Err(Useless::Unreadable) };
+    match found {
         Ok(found) => {
             let held: u64 = found.held.iter().map(|(start, end)| end - start).sum();
             tracing::info!(path = %Shown(path), held, size = header.size, "goes on from what a former attempt left");
@@ -264,8 +290,14 @@ pub(super) fn regular_file(directory: impl AsFd, leaf: &[u8]) -> Option<OwnedFd>
 }
 
 /// A new file of the object's size, with a map where there is room for one.
-fn make(directory: &Directory, name: &[u8], header: &EntryHeader, hash: [u8; 32]) -> Result<Partly, Errno> {
-    let file = create_exclusive(directory, name, Mode::S_IRUSR | Mode::S_IWUSR, Access::ReadWrite)?;
+fn make(
+    directory: &Directory,
+    name: &[u8],
+    mode: Mode,
+    header: &EntryHeader,
+    hash: [u8; 32],
+) -> Result<Partly, Errno> {
+    let file = create_exclusive(directory, name, mode, Access::ReadWrite)?;
     let file = Arc::new(file);
     let partial = match Partial::create(&file, header, hash, partial::boot()) {
         Ok(partial) => partial,
@@ -283,7 +315,7 @@ fn make(directory: &Directory, name: &[u8], header: &EntryHeader, hash: [u8; 32]
 }
 
 impl OpenObject {
-    /// Gives the file its metadata, makes it durable and puts it in place; its size.
+    /// Sets the file's metadata, makes it durable and gives it its final name. Returns its size.
     pub(super) fn commit(
         &self,
         (policy, attributes): (Policy, &Attributes),
@@ -291,24 +323,40 @@ impl OpenObject {
     ) -> Result<u64, Problem> {
         let mut space = NameSpace::new();
         let temporary = self.temporary.name(replacing.names, &mut space);
-        let file = &self.partly.file;
-        let volume = self.directory.volume;
+        let (file, size, volume) = (&self.partly.file, self.header.size, self.directory.volume);
         let failed = |action: &'static str| move |errno| Problem::storage(errno, action, &self.path, volume);
         if let Some(partial) = &self.partly.partial {
-            partial.cut(self.header.size).map_err(failed("make it complete"))?;
+            partial.cut(size).map_err(failed("make it complete"))?;
         }
-        attributes.apply(file, &self.extra, &self.path);
-        policy.finish_private(file, &self.header).map_err(failed("set its mode and time"))?;
-        if replacing.directories.volumes.keeps(volume) {
-            // What could not be written may still be read: another attempt must not find it.
-            fsync(file).inspect_err(|_| self.discard(replacing.names)).map_err(failed("flush it to disk"))?;
+        let set_metadata = |file: &OwnedFd| {
+            attributes.apply(file, &self.extra, &self.path);
+            policy.finish_private(file, &self.header)
+        };
+        let unset = if self.spool.is_some() {
+            let upload = Upload { directory: &self.directory, name: temporary, mode: self.mode, size };
+            upload.run(file, set_metadata).map_err(failed("copy it from the spool"))?
+        } else {
+            let unset = set_metadata(file).map_err(failed("set its mode and time"))?;
+            if replacing.directories.volumes.keeps(volume) {
+                // The page cache may still serve data that failed to be written, so no later attempt may find the file.
+                let synced = sync_shared(file).inspect_err(|_| self.discard(replacing.names));
+                synced.map_err(failed("flush it to disk"))?;
+            }
+            if let Temporary::Numbered(_) = self.temporary {
+                let_go(file);
+            }
+            unset
+        };
+        let renamed = replacing.rename(&self.directory, (temporary, &self.leaf), &self.path);
+        match (&self.spool, &renamed) {
+            (Some(spool), Ok(())) => remove(spool, temporary),
+            (Some(_), Err(_)) => remove(&self.directory, temporary),
+            (None, _) => {}
         }
-        if let Temporary::Numbered(_) = self.temporary {
-            let_go(file);
-        }
-        replacing.rename(&self.directory, (temporary, &self.leaf), &self.path)?;
-        replacing.directories.volumes.mark(volume);
-        Ok(self.header.size)
+        renamed?;
+        replacing.directories.volumes.refused.add(unset, &self.path);
+        replacing.directories.volumes.mark(&self.directory);
+        Ok(size)
     }
 
     /// Lets go of the temporary file. It stays where the next attempt can use it, once nobody writes to it any more.
@@ -329,7 +377,8 @@ impl OpenObject {
 
     /// Removes the temporary file.
     pub(super) fn discard(&self, names: &TemporaryNames) {
-        remove(&self.directory, self.temporary.name(names, &mut NameSpace::new()));
+        let holder = self.spool.as_ref().unwrap_or(&self.directory);
+        remove(holder, self.temporary.name(names, &mut NameSpace::new()));
     }
 }
 
@@ -353,7 +402,7 @@ pub(super) fn create_exclusive(
     };
     let flags = access | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     match openat(directory, name, flags, mode) {
-        Err(Errno::EEXIST) => unlinkat(directory, name, UnlinkatFlags::NoRemoveDir)?,
+        Err(Errno::EEXIST) => super::sweep::unlink(directory, name, UnlinkatFlags::NoRemoveDir)?,
         Err(Errno::EACCES) => super::metadata::open_up(directory)?,
         other => return other,
     }

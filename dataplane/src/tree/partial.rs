@@ -15,7 +15,7 @@ use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::sys::stat::{SFlag, fstat, futimens};
 use nix::sys::time::TimeSpec;
 use nix::sys::uio::{pread, pwrite};
-use nix::unistd::{fdatasync, ftruncate, geteuid};
+use nix::unistd::{fdatasync, ftruncate};
 
 use super::metadata;
 
@@ -107,7 +107,7 @@ impl Partial {
         let layout = PartialLayout::of(header.size).ok_or(Useless::Unreadable)?;
         let stat = fstat(&file).map_err(|_| Useless::Unreadable)?;
         let is_file = stat.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFREG.bits();
-        if !is_file || stat.st_nlink != 1 || stat.st_uid != geteuid().as_raw() {
+        if !is_file || stat.st_nlink != 1 {
             return Err(Useless::Unreadable);
         }
         // What the disk did not take still reads from memory as if it had, and the kernel says so once, perhaps to a

@@ -1,29 +1,28 @@
 //! Where a job's entries land: inside the destination, or under its very name.
 use super::beneath::{self, Links};
 use super::directories::{Directories, Directory};
+use super::export::{Cursor, ExportDirectory};
 use super::failure::{Problem, TreeError, shortened};
-use super::metadata::{change_mode, kind_of, mode};
+use super::metadata::{change_mode, kind_of, mode, open_up};
 use super::name::is_temporary;
 use dwcp_abi::wire::{Code, EntryKind};
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, readlinkat};
 use nix::sys::stat::{FileStat, Mode, fstat, fstatat, mkdirat};
-use nix::unistd::geteuid;
 use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 use std::time::SystemTime;
 
 /// What a destination is relative to.
 #[derive(Debug)]
 pub enum Root {
-    /// An export; nothing outside of its directory is ever touched, and links are refused.
+    /// An export; nothing outside of its directory is ever touched, and symlinks are followed only inside it.
     Export {
         /// The export's directory.
-        directory: OwnedFd,
+        directory: ExportDirectory,
         /// Path below it, as the peer wrote it.
         destination: Vec<u8>,
     },
@@ -48,20 +47,22 @@ impl Root {
 /// inside; any other does so from the first entry that is not the only one of its job.
 #[derive(Debug)]
 pub(super) struct Place {
-    from: OwnedFd,
-    links: Links,
+    /// None for a path of the local operator.
+    export: Option<ExportDirectory>,
     destination: Vec<u8>,
     is_directory: bool,
     standing: Standing,
     inside: Option<Arc<Directory>>,
     /// This job has made it.
     is_made: bool,
-    /// It is a link that this job has put there.
-    is_own_link: bool,
+    /// It is a symlink that a job consisting of one symlink replaces instead of following it.
+    is_replaceable_link: bool,
     /// The mode of one that was there and that its owner may not write to: the job may for a while.
     mode_before: Option<u32>,
     /// The directory that holds the destination.
     parent: Option<Arc<Directory>>,
+    /// As `mode_before`, for `parent`.
+    parent_mode_before: Option<u32>,
 }
 
 /// What one entry's path starts from.
@@ -72,14 +73,14 @@ pub(super) struct Target<'a> {
 }
 
 impl Place {
-    /// Looks at the destination; makes nothing yet.
+    /// Inspects the destination without creating anything.
     pub(super) fn find(root: Root, directories: &mut Directories) -> Result<Self, TreeError> {
-        let (from, links, destination) = match root {
-            Root::Export { directory, destination } => (Ok(directory), Links::Refuse, destination),
-            Root::Local { destination } => (beneath::slash(), Links::Follow, destination),
+        let (export, destination) = match root {
+            Root::Export { directory, destination } => (Some(directory), destination),
+            Root::Local { destination } => (None, destination),
         };
-        let refuse = |errno| unusable(Problem::system(errno, "use it as destination", &destination));
-        let from = from.map_err(refuse)?;
+        let refuse = |errno| unusable(Problem::resolving(errno, "use it as destination", &destination));
+        let links = if export.is_some() { Links::Refuse } else { Links::Follow };
         let Some(components) = beneath::components(&destination, links) else {
             let text = "a destination below an export may not contain `..`";
             return Err(unusable(Problem::new(Code::Forbidden, &destination, text)));
@@ -88,64 +89,72 @@ impl Place {
             let text = "this name is reserved for files that are not complete yet";
             return Err(unusable(Problem::new(Code::Forbidden, &destination, text)));
         }
-        let mut is_directory = components.is_empty() || beneath::names_directory(&destination);
+        let names_directory = components.is_empty() || beneath::names_directory(&destination);
+        let cursor = || Cursor::new(export.as_ref());
+        let last = || {
+            let (leaf, parents) = components.split_last().ok_or(Errno::ENOTDIR)?;
+            Ok((cursor()?.walk(parents)?, *leaf))
+        };
         let (mut inside, mut standing) = (None, Standing::Nothing);
-        match open_existing(&from, &components, links) {
-            Ok(descriptor) => {
-                is_directory = true;
-                inside = Some(directories.adopt(descriptor).map_err(refuse)?);
-            }
+        match cursor().and_then(|cursor| cursor.walk(&components)).and_then(|found| open_for_job(&found)) {
+            Ok(descriptor) => inside = Some(directories.adopt(descriptor).map_err(refuse)?),
             Err(Errno::ENOENT) => {}
-            // A file or link of that name can be replaced by another, if only the last component is one.
-            Err(Errno::ENOTDIR | Errno::ELOOP) if !is_directory => {
-                let Some((leaf, parents)) = components.split_last() else {
-                    return Err(refuse(Errno::ENOTDIR));
-                };
-                let parent = beneath::walk(&from, parents, links).map_err(refuse)?;
-                standing = Standing::of(&parent, leaf);
+            // A file or symlink can be replaced if it is the last component.
+            Err(errno @ (Errno::ENOTDIR | Errno::ELOOP | Errno::EXDEV)) if !names_directory => {
+                let (parent, leaf) = last().map_err(refuse)?;
+                let is_outside = errno == Errno::EXDEV;
+                standing = if is_outside { Standing::LinkOutOfExport } else { Standing::of(&parent, leaf) };
             }
             Err(errno) => return Err(refuse(errno)),
         }
-        let mode_before = inside.as_deref().and_then(closed_mode);
+        let is_replaceable_link = export.is_some()
+            && !names_directory
+            && last().is_ok_and(|(parent, leaf)| readlinkat(&parent, leaf).is_ok());
         Ok(Self {
-            from,
-            links,
+            export,
             destination,
-            is_directory,
+            is_directory: names_directory || inside.is_some(),
             standing,
+            mode_before: inside.as_deref().and_then(closed_mode),
             inside,
             is_made: false,
-            is_own_link: false,
-            mode_before,
+            is_replaceable_link,
             parent: None,
+            parent_mode_before: None,
         })
     }
 
-    /// Refuses an entry that would take the place of what was meant: whoever names a pipe, a socket or a device wants
-    /// the bytes written to it, and whoever names a link to one, or to a directory, means what it leads to. Only a link
-    /// takes the place of such a link, or none could come twice.
+    /// Lets a file replace a symlink that leads out of the export, unless the link's target is a directory or a special
+    /// file. The outcome reveals the type of that target, so this must not be called for a write-only peer.
+    pub(super) fn inspect_outside_link(&mut self) {
+        if self.standing == Standing::LinkOutOfExport
+            && let Ok((parent, leaf)) = self.last_component()
+        {
+            self.standing = Standing::of(&parent, leaf);
+        }
+    }
+
+    /// Refuses an entry that would replace something that the user meant to write to: a pipe, a socket, a device, or
+    /// a symlink to one of these or to a directory. A symlink may replace such a symlink, so that it can be sent twice.
     pub(super) fn admit(&mut self, kind: EntryKind, sole: Sole) -> Result<(), TreeError> {
         let is_link = sole == Sole::Yes && kind == EntryKind::Symlink;
         let is_file = sole == Sole::Yes && !matches!(kind, EntryKind::Symlink | EntryKind::Special);
-        if is_link && self.is_own_link {
+        if is_link && self.is_replaceable_link {
             (self.inside, self.is_directory) = (None, false);
         }
         let is_refused = match self.standing {
             Standing::Nothing => false,
             Standing::Node => is_file || is_link,
             Standing::LinkToNode => is_file,
-            Standing::LinkToDirectory if is_link => false,
-            Standing::LinkToDirectory => {
-                return Err(unusable(Problem::new(Code::Forbidden, &self.destination, LINK_AT_PEER)));
+            Standing::LinkOutOfExport if is_link => false,
+            Standing::LinkOutOfExport => {
+                return Err(unusable(Problem::new(Code::Forbidden, &self.destination, LINK_OUT_OF_EXPORT)));
             }
         };
         if !is_refused {
             return Ok(());
         }
-        let text = match self.links {
-            Links::Follow => NODE_HERE,
-            Links::Refuse => NODE_AT_PEER,
-        };
+        let text = if self.export.is_some() { NODE_AT_PEER } else { NODE_HERE };
         Err(unusable(Problem::new(Code::Forbidden, &self.destination, text)))
     }
 
@@ -166,6 +175,7 @@ impl Place {
                 let components = self.components();
                 let parents = components.split_last().map_or(&[][..], |(_, parents)| parents);
                 let (parent, _) = self.make(directories, parents, mode(0o777))?;
+                self.parent_mode_before = closed_mode(&parent);
                 Arc::clone(self.parent.insert(parent))
             }
         };
@@ -194,12 +204,12 @@ impl Place {
         if sole == Sole::No || self.is_directory {
             return Ok(None);
         }
-        let components = self.components();
-        let Some((leaf, parents)) = components.split_last() else { return Ok(None) };
-        match beneath::walk(&self.from, parents, self.links).and_then(|parent| directories.adopt(parent)) {
-            Ok(root) => Ok(Some(Target { root, path: leaf })),
+        match self.last_component().and_then(|(parent, leaf)| Ok((directories.adopt(parent)?, leaf))) {
+            Ok((root, path)) => Ok(Some(Target { root, path })),
             Err(Errno::ENOENT) => Ok(None),
-            Err(errno) => Err(unusable(Problem::system(errno, "use it as destination", &self.destination))),
+            Err(errno) => {
+                Err(unusable(Problem::resolving(errno, "use it as destination", &self.destination)))
+            }
         }
     }
 
@@ -214,24 +224,24 @@ impl Place {
         is_gone
     }
 
-    /// A destination of this user's that was born since the job began, in seconds and nanoseconds, is what a former
-    /// attempt has made; and a link that has its name since then is what that has brought.
+    /// Attributes the destination to an earlier attempt of this job if it is a directory of this user, or a symlink,
+    /// that was created at or after `since` (seconds and nanoseconds).
     pub(super) fn claim_since(&mut self, since: (i64, i64)) {
-        self.is_own_link = self.is_link_since(since);
+        self.is_replaceable_link |= self.is_link_since(since);
         let Some(inside) = self.inside.as_ref().filter(|_| self.has_name()) else { return };
         let Ok(found) = inside.descriptor.try_clone().and_then(|file| File::from(file).metadata()) else {
             return;
         };
         let born = found.created().ok().and_then(|born| born.duration_since(SystemTime::UNIX_EPOCH).ok());
         let born = born.map(|born| (born.as_secs() as i64, i64::from(born.subsec_nanos())));
-        self.is_made = found.uid() == geteuid().as_raw() && born.is_some_and(|born| born >= since);
+        self.is_made =
+            born.is_some_and(|born| born >= since) && fstat(&**inside).is_ok_and(|stat| inside.is_own(&stat));
     }
 
     fn is_link_since(&self, since: (i64, i64)) -> bool {
-        let components = self.components();
-        let Some((leaf, parents)) = components.split_last() else { return false };
-        let found = beneath::walk(&self.from, parents, self.links)
-            .and_then(|parent| fstatat(&parent, *leaf, AtFlags::AT_SYMLINK_NOFOLLOW));
+        let found = self
+            .last_component()
+            .and_then(|(parent, leaf)| fstatat(&parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW));
         let is_link = |stat: &FileStat| kind_of(stat) == Some(Type::Symlink);
         !beneath::names_directory(&self.destination)
             && found.is_ok_and(|stat| is_link(&stat) && (stat.st_ctime, stat.st_ctime_nsec) >= since)
@@ -269,9 +279,12 @@ impl Place {
         self.is_made
     }
 
-    /// Whether it has a name of its own: the directory of an export is its operator's.
+    /// Whether the destination is something other than the export's own directory, whose metadata belongs to the
+    /// operator. A symlink can lead to that directory, too.
     pub(super) fn has_name(&self) -> bool {
+        let is_export = |(export, inside): (&ExportDirectory, &Arc<Directory>)| export.is(&inside.descriptor);
         !self.components().is_empty()
+            && !self.export.as_ref().zip(self.inside.as_ref()).is_some_and(is_export)
     }
 
     /// It is about to get another mode than it had: that is not given back.
@@ -280,19 +293,27 @@ impl Place {
     }
 
     fn components(&self) -> Vec<&[u8]> {
-        beneath::components(&self.destination, self.links).unwrap_or_default()
+        // `find` has rejected `..` in the path of a peer.
+        beneath::components(&self.destination, Links::Follow).unwrap_or_default()
     }
 
-    /// Opens a directory, and makes it with this mode if need be; whether it did.
+    /// Opens the directory that holds the destination, and returns it with the destination's name.
+    fn last_component(&self) -> Result<(OwnedFd, &[u8]), Errno> {
+        let components = self.components();
+        let (leaf, parents) = components.split_last().ok_or(Errno::ENOENT)?;
+        Ok((Cursor::new(self.export.as_ref())?.walk(parents)?, leaf))
+    }
+
+    /// Opens a directory and creates it with this mode if it is missing. Also returns whether it was created.
     fn make(
         &self,
         directories: &mut Directories,
         components: &[&[u8]],
         made_with: Mode,
     ) -> Result<(Arc<Directory>, bool), TreeError> {
-        make_all(&self.from, components, self.links, made_with)
-            .and_then(|(descriptor, is_made)| Ok((directories.adopt(descriptor)?, is_made)))
-            .map_err(|errno| unusable(Problem::system(errno, "make the destination", &self.destination)))
+        Cursor::new(self.export.as_ref())
+            .and_then(|cursor| make_all(cursor, directories, components, made_with))
+            .map_err(|errno| unusable(Problem::resolving(errno, "make the destination", &self.destination)))
     }
 }
 
@@ -304,15 +325,15 @@ enum Standing {
     Node,
     /// A link to one, or, as /dev/stdout, to what some process has open.
     LinkToNode,
-    /// A link that is not followed.
-    LinkToDirectory,
+    /// A symlink that leads out of the export, to a directory or to a target that has not been inspected.
+    LinkOutOfExport,
 }
 
 impl Standing {
     fn of(parent: &OwnedFd, leaf: &[u8]) -> Self {
         let target = readlinkat(parent, leaf);
         match fstatat(parent, leaf, AtFlags::empty()).ok().as_ref().and_then(kind_of) {
-            Some(Type::Directory) => Self::LinkToDirectory,
+            Some(Type::Directory) => Self::LinkOutOfExport,
             _ if target.as_ref().is_ok_and(|target| target.as_bytes().starts_with(b"/proc/")) => {
                 Self::LinkToNode
             }
@@ -330,38 +351,52 @@ pub(super) enum Sole {
     No,
 }
 
-fn open_existing(from: &OwnedFd, components: &[&[u8]], links: Links) -> Result<OwnedFd, Errno> {
-    let directory = beneath::walk(from, components, links)?;
-    beneath::open_directory(directory, b".", Links::Refuse)
+/// Reopens an `O_PATH` descriptor of a directory for reading. A drop box stays `O_PATH`.
+fn open_for_job(directory: &OwnedFd) -> Result<OwnedFd, Errno> {
+    match beneath::open_directory(directory, b".", Links::Refuse) {
+        Err(Errno::EACCES) => beneath::open_drop_box(directory, b"."),
+        other => other,
+    }
 }
 
-/// Opens a directory, making it and those on the way as `mkdir -p` would, itself with the mode `last`; whether it did.
+/// Opens a directory and creates missing ones as `mkdir -p` does, the last with the mode `last`. Also returns whether
+/// the last one was created.
 fn make_all(
-    from: &OwnedFd,
+    mut cursor: Cursor<'_>,
+    directories: &mut Directories,
     components: &[&[u8]],
-    links: Links,
     last: Mode,
-) -> Result<(OwnedFd, bool), Errno> {
-    let mut directory = beneath::walk(from, &[], links)?;
+) -> Result<(Arc<Directory>, bool), Errno> {
     let mut is_made = false;
-    for (place, component) in components.iter().enumerate() {
+    for (index, component) in components.iter().enumerate() {
         is_made = false;
-        let next = match beneath::walk(&directory, &[*component], links) {
+        match cursor.enter(component) {
             Err(Errno::ENOENT) => {
-                let made_with = if place + 1 == components.len() { last } else { mode(0o777) };
-                match mkdirat(&directory, *component, made_with) {
-                    Ok(()) => is_made = true,
-                    // Somebody else was first.
-                    Err(Errno::EEXIST) => {}
-                    Err(errno) => return Err(errno),
-                }
-                beneath::walk(&directory, &[*component], links)
+                let parent = directories.adopt(open_for_job(cursor.directory())?)?;
+                let made_with = if index + 1 == components.len() { last } else { mode(0o777) };
+                is_made = make_directory(&parent, component, made_with)?;
+                directories.volumes.mark(&parent);
+                cursor.enter(component)?;
             }
-            other => other,
-        };
-        directory = next?;
+            other => other?,
+        }
     }
-    Ok((beneath::open_directory(directory, b".", Links::Refuse)?, is_made))
+    Ok((directories.adopt(open_for_job(cursor.directory())?)?, is_made))
+}
+
+/// Creates a directory, also in a read-only directory of this user. Returns false if the name exists already.
+fn make_directory(parent: &Directory, name: &[u8], made_with: Mode) -> Result<bool, Errno> {
+    let mut made = mkdirat(parent, name, made_with);
+    if made == Err(Errno::EACCES) {
+        let before = closed_mode(parent);
+        made = open_up(parent).and_then(|()| mkdirat(parent, name, made_with));
+        restore_mode(parent, before);
+    }
+    match made {
+        Ok(()) => Ok(true),
+        Err(Errno::EEXIST) => Ok(false),
+        Err(errno) => Err(errno),
+    }
 }
 
 /// Whether a directory that is open has no name any more.
@@ -371,12 +406,22 @@ fn is_removed(directory: &Directory) -> bool {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        if let (Some(before), Some(inside)) = (self.mode_before, &self.inside)
-            && fstat(&**inside).is_ok_and(|now| now.st_mode & 0o7777 == before | 0o700)
-            && let Err(errno) = change_mode(&**inside, before)
+        for (directory, before) in [(&self.inside, self.mode_before), (&self.parent, self.parent_mode_before)]
         {
-            tracing::debug!(%errno, "a destination does not get back the mode that it had");
+            if let Some(directory) = directory {
+                restore_mode(directory, before);
+            }
         }
+    }
+}
+
+/// Undoes [`open_up`] on a directory for which [`closed_mode`] returned `before`.
+fn restore_mode(directory: &Directory, before: Option<u32>) {
+    if let Some(before) = before
+        && fstat(directory).is_ok_and(|now| now.st_mode & 0o7777 == before | 0o700)
+        && let Err(errno) = change_mode(directory, before)
+    {
+        tracing::debug!(%errno, "cannot restore the mode of a read-only directory");
     }
 }
 
@@ -390,8 +435,8 @@ fn unusable(problem: Problem) -> TreeError {
     TreeError::Destination(problem.of(b"", None))
 }
 
-const LINK_AT_PEER: &str = "cannot be the destination: it is a symbolic link, and links are not followed there: \
-    name the directory that it leads to, or remove it";
+const LINK_OUT_OF_EXPORT: &str = "cannot be the destination: it is a symbolic link that leads out of the export; \
+    export its target, or remove the link";
 const NODE_HERE: &str = "is a pipe, a socket or a device, which a file would replace: to write to it, use \
     `dwcp fetch PEER:SRC - > DEST`";
 const NODE_AT_PEER: &str = "is a pipe, a socket or a device, which a file would replace: choose another name";

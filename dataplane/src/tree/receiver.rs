@@ -4,6 +4,7 @@ mod entries;
 
 use super::answers::Offered;
 use super::asked::AskedNames;
+use super::assembly::SpoolDirectory;
 use super::attributes::{Attributes, Kinds};
 use super::changes::Changes;
 use super::directories::Directories;
@@ -117,9 +118,13 @@ impl Receiver {
     /// [`TreeError::Destination`].
     pub fn open(root: Root, tag: [u8; 8], options: Options) -> Result<Self, TreeError> {
         let mut directories = Directories::new(options.directories_max);
+        directories.volumes.is_dry_run = options.dry_run;
         let is_blind = options.dry_run && options.write_only;
         let elsewhere = Elsewhere::new(!options.write_only && matches!(root, Root::Export { .. }));
         let mut place = Place::find(if is_blind { root.whole() } else { root }, &mut directories)?;
+        if !options.write_only {
+            place.inspect_outside_link();
+        }
         if let Some(since) = options.placed_since.filter(|_| !options.dry_run) {
             place.claim_since(since);
         }
@@ -179,11 +184,13 @@ impl Receiver {
         self
     }
 
-    /// What waits for the job's end, and finds no room in memory, goes to a file in the state directory.
+    /// Uses the state directory for records that exceed their memory limit, and to assemble large files for a
+    /// destination that accepts only sequential writes.
     #[must_use]
     pub fn spilling_to(mut self, streams: &Arc<Streams>) -> Self {
         self.finals.records.go_on_in(streams);
         self.links.records.go_on_in(streams);
+        self.objects.spool = SpoolDirectory::below(streams.state());
         self
     }
 
@@ -305,6 +312,12 @@ impl Receiver {
         let open = self.objects.take(object)?;
         open.discard(&self.names);
         Some(open.path)
+    }
+
+    /// Adds the note about metadata that the destination refused to set.
+    pub(super) fn note_refused_metadata(&mut self) {
+        let (refused, notes) = (&self.directories.volumes.refused, &mut self.totals.changes.notes);
+        if self.options.write_only { refused.report_without_details(notes) } else { refused.report(notes) }
     }
 
     fn note_lack(&mut self, failures: &[Failure]) {

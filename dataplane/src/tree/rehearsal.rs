@@ -57,14 +57,15 @@ pub(super) fn rehearse(
                 && is_linked(replacing.directories, target, &stat, entry.content)
         }
         EntryKind::InlineFile | EntryKind::Patched | EntryKind::Object | EntryKind::Offered => {
-            is_there(replacing.options, &*parent, leaf, entry).is_some()
+            is_there(replacing.options, &parent, leaf, entry).is_some()
         }
     };
     // What a directory becomes its closing entry tells, and of a further name the first one's does.
     let tells_all = !matches!(entry.header.kind, EntryKind::Directory | EntryKind::HardLink);
     Ok(match is_same {
         false => Some(Change::Replaced),
-        true => (tells_all && policy.would_change(&entry.header, &stat)).then_some(Change::Metadata),
+        true => (tells_all && policy.would_change(&parent.as_stored(&entry.header, &stat), &stat))
+            .then_some(Change::Metadata),
     })
 }
 

@@ -87,7 +87,7 @@ impl Replacing<'_> {
         if placed.is_err() {
             remove(&directory, temporary);
         }
-        self.directories.volumes.mark(directory.volume);
+        self.directories.volumes.mark(&directory);
         placed
     }
 

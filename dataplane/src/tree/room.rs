@@ -62,7 +62,7 @@ impl Room {
 }
 
 /// Bytes that the file will take. None where nobody can say: it has room at the sender for holes that take none here.
-fn needed(size: u64, extra: &[u8]) -> Option<u64> {
+pub(super) fn needed(size: u64, extra: &[u8]) -> Option<u64> {
     let allocated = extras(extra).map_while(Result::ok).find_map(|extra| match extra {
         Extra::Allocated(bytes) => Some(bytes),
         _ => None,

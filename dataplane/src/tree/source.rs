@@ -1,5 +1,6 @@
 //! Where a scan begins: the names that the operator or a peer gave.
 use super::beneath::{self, Links};
+use super::export::{Cursor, ExportDirectory};
 use super::failure::Problem;
 use super::found::{self, Fingerprint, Quiet, SIZELESS};
 use super::metadata::{header, kind_of};
@@ -18,8 +19,8 @@ use std::sync::Arc;
 pub enum Base {
     /// The local file system's root: the path is the operator's, and links on the way to it are followed.
     Local,
-    /// An export's directory: the path is a peer's, and a link in it is refused.
-    Export(Arc<OwnedFd>),
+    /// An export's directory: the path is a peer's, and symlinks on the way are followed only inside the export.
+    Export(Arc<ExportDirectory>),
 }
 
 /// One path to send. `/a/b` arrives as `b`, `/a/b/` as the contents of `b`.
@@ -52,8 +53,8 @@ impl Source {
     /// Opens the directory that holds the source, or the source itself where its contents are meant.
     pub(super) fn open(&self) -> Result<OpenedSource, Problem> {
         let (from, links) = match &self.base {
-            Base::Local => (beneath::slash(), Links::Follow),
-            Base::Export(export) => (export.try_clone().map_err(|_| Errno::EMFILE), Links::Refuse),
+            Base::Local => (Cursor::new(None), Links::Follow),
+            Base::Export(export) => (Cursor::new(Some(export)), Links::Refuse),
         };
         let from = from.map_err(|errno| self.problem(errno))?;
         let Some(components) = beneath::components(&self.path, links) else {
@@ -65,10 +66,11 @@ impl Source {
         };
         match components.split_last() {
             Some((leaf, parents)) if !beneath::names_directory(&self.path) => {
-                let parent = beneath::walk(from, parents, links).map_err(|errno| self.problem(errno))?;
+                let parent = from.walk(parents).map_err(|errno| self.problem(errno))?;
                 Ok(OpenedSource::Entry(parent, leaf.to_vec()))
             }
-            _ => beneath::walk(from, &components, links)
+            _ => from
+                .walk(&components)
                 .and_then(|directory| beneath::open_directory(directory, b".", Links::Refuse))
                 .map(OpenedSource::Contents)
                 .map_err(|errno| self.problem(errno)),
@@ -130,7 +132,7 @@ impl Source {
 
     /// A system call that failed while it tried to `action` the source.
     pub(super) fn refused(&self, errno: Errno, action: &str) -> Problem {
-        let mut problem = Problem::system(errno, action, self.shown());
+        let mut problem = Problem::resolving(errno, action, self.shown());
         if errno == Errno::ENOENT && self.path.iter().any(|byte| b"*?[".contains(byte)) {
             problem.text.push_str(NO_PATTERN);
         }
@@ -155,7 +157,7 @@ mod tests {
     fn an_export_that_is_wanted_as_one_file_has_a_name_in_the_answer() {
         let export = tempfile::tempdir().unwrap();
         let directory = OwnedFd::from(std::fs::File::open(export.path()).unwrap());
-        let source = Source { base: Base::Export(Arc::new(directory)), path: Vec::new() };
+        let source = Source { base: Base::Export(Arc::new(directory.into())), path: Vec::new() };
         let (code, text) = source.open_file().unwrap_err();
         assert_eq!(code, Code::Forbidden);
         assert!(text.starts_with("the export: is not a regular file"), "{text}");

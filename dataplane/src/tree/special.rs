@@ -1,6 +1,7 @@
 //! Named pipes, sockets and devices at the receiver: made as nodes, never opened.
 use super::directories::Directory;
 use super::metadata::{self, Policy};
+use super::refused::Unset;
 use dwcp_abi::wire::{EntryHeader, Extra, Node, NodeKind, extras};
 use nix::errno::Errno;
 use nix::sys::stat::{FileStat, SFlag, makedev, mknodat};
@@ -39,7 +40,7 @@ pub(super) fn make(
     name: &[u8],
     node: Node,
     (policy, header): (Policy, &EntryHeader),
-) -> Result<(), Errno> {
+) -> Result<Unset, Errno> {
     let make = || mknodat(directory, name, kind(node), metadata::mode(0o600), number(node));
     match make() {
         Err(Errno::EEXIST) => {

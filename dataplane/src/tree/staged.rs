@@ -1,11 +1,12 @@
 //! Small files and links that are complete under temporary names: made durable together, then put in place.
 use super::directories::Directory;
-use super::failure::Failure;
+use super::durable::{concurrently, sync_and_close};
+use super::failure::{Failure, Problem};
 use super::name::{NameSpace, TemporaryNames};
 use super::replacing::Replacing;
 use super::volumes::Volumes;
 use nix::errno::Errno;
-use nix::unistd::{UnlinkatFlags, fdatasync, unlinkat};
+use nix::unistd::{UnlinkatFlags, close, unlinkat};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
@@ -19,6 +20,22 @@ pub(super) struct Staged {
     directories: usize,
     /// What is in the files.
     bytes: u64,
+    /// Files that are still open because they need their own `fsync`.
+    unsynced: usize,
+}
+
+/// A complete file, link or special file under its temporary name.
+pub(super) struct Written<'a> {
+    pub(super) directory: Arc<Directory>,
+    /// The number in its temporary name.
+    pub(super) number: u64,
+    pub(super) bytes: u64,
+    /// The path of its entry.
+    pub(super) path: &'a [u8],
+    /// Its final name in `directory`.
+    pub(super) leaf: &'a [u8],
+    /// The descriptor through which a regular file was written.
+    pub(super) file: Option<OwnedFd>,
 }
 
 #[derive(Debug)]
@@ -27,19 +44,16 @@ struct StagedFile {
     number: u64,
     path: (u32, u32),
     leaf_end: u32,
-    /// Kept for the first few regular files only.
+    /// Stays open if the file may need its own `fsync`.
     file: Option<OwnedFd>,
+    /// The error from `fsync` or `close`. Such a file never gets its final name.
+    error: Option<Errno>,
 }
 
 impl Staged {
-    /// Takes a complete file of so many bytes in. `path` is the entry's, `leaf` its name in `directory`.
-    pub(super) fn push(
-        &mut self,
-        directory: Arc<Directory>,
-        (number, bytes): (u64, u64),
-        (path, leaf): (&[u8], &[u8]),
-        file: Option<OwnedFd>,
-    ) {
+    /// Adds a file to the batch.
+    pub(super) fn push(&mut self, written: Written<'_>, volumes: &Volumes) {
+        let Written { directory, number, bytes, path, leaf, file } = written;
         if !self.files.last().is_some_and(|last| Arc::ptr_eq(&last.directory, &directory)) {
             self.directories += 1;
         }
@@ -49,19 +63,31 @@ impl Staged {
         let end = self.names.len() as u32;
         self.names.extend_from_slice(leaf);
         let leaf_end = self.names.len() as u32;
-        let file = file.filter(|_| self.files.len() < FLUSHED_ONE_BY_ONE_MAX);
-        self.files.push(StagedFile { directory, number, path: (start, end), leaf_end, file });
+        let needs_fsync = file.is_some() && volumes.syncs_per_file(directory.volume);
+        self.unsynced += usize::from(needs_fsync);
+        let (file, error) = match file {
+            Some(file) if !needs_fsync && self.files.len() >= FLUSHED_ONE_BY_ONE_MAX => {
+                (None, close(file).err())
+            }
+            file => (file, None),
+        };
+        self.files.push(StagedFile { directory, number, path: (start, end), leaf_end, file, error });
     }
 
-    /// Whether it is time to publish: every directory here is a descriptor that stays open, and a pack of differences
-    /// makes many times its own bytes.
+    /// Whether the batch should be published. Each directory and each unsynced file holds a descriptor, and a pack of
+    /// patches can produce many times its own size.
     pub(super) fn is_full(&self) -> bool {
         self.directories >= DIRECTORIES_MAX
             || self.files.len() >= FILES_MAX
+            || self.unsynced >= UNSYNCED_MAX
             || self.bytes >= BYTES_PER_FLUSH_MAX
     }
 
-    /// Makes every file durable, then renames it. An error of the flush concerns them all; nothing was renamed.
+    /// Makes every file durable, then renames it. A file whose `fsync` or `close` failed is removed and added to
+    /// `failures`.
+    ///
+    /// An error means that the job must stop: either `syncfs` failed and nothing was renamed, or a file's late error
+    /// shows that the destination is full or read-only.
     pub(super) fn publish(
         &mut self,
         replacing: &mut Replacing<'_>,
@@ -72,48 +98,70 @@ impl Staged {
         }
         self.flush(&mut replacing.directories.volumes)?;
         let mut space = NameSpace::new();
+        let mut result = Ok(());
         for file in &self.files {
             let temporary = replacing.names.inline(file.number, &mut space);
             let leaf = &self.names[file.path.1 as usize..file.leaf_end as usize];
             let path = &self.names[file.path.0 as usize..file.path.1 as usize];
-            if let Err(problem) = replacing.rename(&file.directory, (temporary, leaf), path) {
+            let placed = match file.error {
+                None => replacing.rename(&file.directory, (temporary, leaf), path),
+                Some(errno) => {
+                    let problem = Problem::storage(errno, "flush it to disk", path, file.directory.volume);
+                    if problem.stops_job {
+                        result = Err(errno);
+                    }
+                    Err(problem)
+                }
+            };
+            if let Err(problem) = placed {
                 remove(&file.directory, temporary);
                 failures.push(problem.of(path, None));
             }
-            replacing.directories.volumes.mark(file.directory.volume);
+            replacing.directories.volumes.mark(&file.directory);
         }
         self.clear();
-        Ok(())
+        result
     }
 
     /// Removes every file.
     pub(super) fn discard(&mut self, names: &TemporaryNames) {
         let mut space = NameSpace::new();
-        for file in &self.files {
+        for file in &mut self.files {
+            // Some file systems refuse to remove an open file, or keep it under another name.
+            file.file = None;
             remove(&file.directory, names.inline(file.number, &mut space));
         }
         self.clear();
     }
 
-    fn flush(&self, volumes: &mut Volumes) -> Result<(), Errno> {
+    /// Syncs and closes all files, and records the error of each.
+    fn flush(&mut self, volumes: &mut Volumes) -> Result<(), Errno> {
         let few = self.files.len() <= FLUSHED_ONE_BY_ONE_MAX;
-        for file in &self.files {
-            if !volumes.keeps(file.directory.volume) {
-                continue;
-            }
-            match &file.file {
-                Some(file) if few => fdatasync(file)?,
-                // Links have no data, and more files are cheaper to flush at once.
-                _ => volumes.mark(file.directory.volume),
+        let (mut one_by_one, mut needs_syncfs) = (Vec::new(), false);
+        for (index, staged) in self.files.iter_mut().enumerate() {
+            let volume = staged.directory.volume;
+            let (keeps, per_file) = (volumes.keeps(volume), volumes.syncs_per_file(volume));
+            match staged.file.take() {
+                Some(file) if per_file || few && keeps => one_by_one.push((index, file)),
+                file => {
+                    staged.error = staged.error.or(file.and_then(|file| close(file).err()));
+                    if keeps && !per_file && !few {
+                        volumes.mark(&staged.directory);
+                        needs_syncfs = true;
+                    }
+                }
             }
         }
-        if few { Ok(()) } else { volumes.flush() }
+        for (index, result) in concurrently(one_by_one, |(index, file)| (index, sync_and_close(file))) {
+            self.files[index].error = result.err();
+        }
+        if needs_syncfs { volumes.flush() } else { Ok(()) }
     }
 
     fn clear(&mut self) {
         self.files.clear();
         self.names.clear();
-        (self.directories, self.bytes) = (0, 0);
+        (self.directories, self.bytes, self.unsynced) = (0, 0, 0);
     }
 }
 
@@ -129,5 +177,6 @@ pub(super) fn remove(directory: &Directory, temporary: &[u8]) {
 const FLUSHED_ONE_BY_ONE_MAX: usize = 2;
 const DIRECTORIES_MAX: usize = 128;
 const FILES_MAX: usize = 8192;
+const UNSYNCED_MAX: usize = 64;
 /// Bytes of files that wait for a flush.
 pub const BYTES_PER_FLUSH_MAX: u64 = 16 << 20;

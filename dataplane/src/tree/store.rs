@@ -1,4 +1,5 @@
 //! Puts one file, link or object of a pack on disk, under a temporary name where it has to wait.
+use super::assembly::{SPOOL_FULL, spool_has_room};
 use super::attributes::Attributes;
 use super::directories::Directory;
 use super::elsewhere::{Elsewhere, Found};
@@ -7,18 +8,19 @@ use super::extents::Zeros;
 use super::failure::{Failure, Problem};
 use super::metadata::{self, Policy};
 use super::name::{NameSpace, TemporaryNames};
-use super::objects::{Access, Objects, OpenedObject, Opening, create_exclusive};
+use super::objects::{Access, Announced, Objects, OpenedObject, Opening, create_exclusive};
 use super::options::Options;
-use super::room::ASKED_BYTES_MIN;
+use super::refused::Unset;
+use super::room::{self, ASKED_BYTES_MIN};
 use super::special;
-use super::staged::{Staged, remove};
+use super::staged::{Staged, Written, remove};
 use super::volumes::Volumes;
 use super::zeros::next_data;
 use dwcp_abi::wire::{Code, Entry, EntryHeader, EntryKind, FLAG_SOLE};
 use dwcp_hde::apply_patch;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat};
-use nix::sys::stat::fstatat;
+use nix::sys::stat::{Mode, fstatat};
 use nix::unistd::{Whence, ftruncate, linkat, lseek, symlinkat, write};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -93,11 +95,16 @@ impl Store<'_> {
         if !self.volumes.takes_nameless(volume) {
             let mode = self.policy.creation_mode(&entry.header);
             let created = create_exclusive(&parent, temporary, mode, Access::Write).map_err(failed)?;
-            let written = self.fill(&created, entry).inspect_err(|_| remove(&parent, temporary));
-            written.map_err(failed)?;
+            if let Err(errno) = self.fill(&parent, &created, entry) {
+                // Some file systems refuse to remove an open file.
+                drop(created);
+                remove(&parent, temporary);
+                return Err(failed(errno));
+            }
             file = Some(created);
         }
-        self.staged.push(parent, (number, entry.header.size), (entry.name, leaf), file);
+        let (bytes, path) = (entry.header.size, entry.name);
+        self.staged.push(Written { directory: parent, number, bytes, path, leaf, file }, self.volumes);
         Ok(Done::Stored(entry.header.size))
     }
 
@@ -162,7 +169,7 @@ impl Store<'_> {
 
     /// Makes the file without a name, so that nothing of it can stay behind, and names it when it is complete.
     fn nameless(
-        &self,
+        &mut self,
         parent: &Directory,
         (leaf, temporary): (&[u8], &[u8]),
         entry: &Entry<'_>,
@@ -171,7 +178,7 @@ impl Store<'_> {
         let Ok(file) = openat(parent, c".", flags, self.policy.creation_mode(&entry.header)) else {
             return Ok(Named::NotAtAll);
         };
-        self.fill(&file, entry)?;
+        self.fill(parent, &file, entry)?;
         let name = |name: &[u8]| linkat(&file, c"", parent, name, AtFlags::AT_EMPTY_PATH);
         match name(leaf) {
             Ok(()) => return Ok(Named::Finally),
@@ -191,17 +198,21 @@ impl Store<'_> {
         Ok(Named::Temporarily)
     }
 
-    fn fill(&self, file: &OwnedFd, entry: &Entry<'_>) -> Result<(), Errno> {
+    /// Writes the content and the metadata of a new small file.
+    fn fill(&mut self, parent: &Directory, file: &OwnedFd, entry: &Entry<'_>) -> Result<(), Errno> {
         match Zeros::of(entry.content.len() as u64, entry.extra) {
-            Zeros::Written => write_all(file, entry.content)?,
-            Zeros::LeftOut => write_data(file, entry.content)?,
+            Zeros::LeftOut if parent.writes().random => write_data(file, entry.content)?,
+            Zeros::LeftOut | Zeros::Written => write_all(file, entry.content)?,
         }
-        if self.attributes.any() {
-            // It may have inherited an access list, and have another mode than it was made with.
+        let unset = if self.attributes.any() {
+            // An inherited ACL may have given the file another mode than the one it was created with.
             self.attributes.apply(file, entry.extra, entry.name);
-            return self.policy.finish_private(file, &entry.header);
-        }
-        self.policy.finish_created(file, &entry.header)
+            self.policy.finish_private(file, &entry.header)?
+        } else {
+            self.policy.finish_created(file, &entry.header)?
+        };
+        self.volumes.refused.add(unset, entry.name);
+        Ok(())
     }
 
     fn link(&mut self, parent: Arc<Directory>, leaf: &[u8], entry: &Entry<'_>) -> Result<Done, Problem> {
@@ -220,9 +231,16 @@ impl Store<'_> {
         }
         .map_err(failed)?;
         let finished = self.policy.finish_named(&*parent, temporary, &entry.header);
-        finished.inspect_err(|_| remove(&parent, temporary)).map_err(failed)?;
-        self.staged.push(parent, (number, 0), (entry.name, leaf), None);
-        Ok(Done::Stored(0))
+        let unset = finished.inspect_err(|_| remove(&parent, temporary)).map_err(failed)?;
+        let written = Written { directory: parent, number, bytes: 0, path: entry.name, leaf, file: None };
+        Ok(self.stage_node(written, unset))
+    }
+
+    /// Adds a symlink or special file to the batch.
+    fn stage_node(&mut self, written: Written<'_>, unset: Unset) -> Done {
+        self.volumes.refused.add(unset, written.path);
+        self.staged.push(written, self.volumes);
+        Done::Stored(0)
     }
 
     fn special(&mut self, parent: Arc<Directory>, leaf: &[u8], entry: &Entry<'_>) -> Result<Done, Problem> {
@@ -237,12 +255,12 @@ impl Store<'_> {
         let mut space = NameSpace::new();
         let temporary = self.names.inline(number, &mut space);
         let made = special::make(&parent, temporary, node, (self.policy, &entry.header));
-        made.map_err(|errno| {
+        let unset = made.map_err(|errno| {
             remove(&parent, temporary);
             Problem::storage(errno, "make the special file", entry.name, parent.volume)
         })?;
-        self.staged.push(parent, (number, 0), (entry.name, leaf), None);
-        Ok(Done::Stored(0))
+        let written = Written { directory: parent, number, bytes: 0, path: entry.name, leaf, file: None };
+        Ok(self.stage_node(written, unset))
     }
 
     fn object(&mut self, parent: Arc<Directory>, leaf: &[u8], entry: &Entry<'_>) -> Result<Done, Problem> {
@@ -259,14 +277,22 @@ impl Store<'_> {
             return Err(Problem::new(Code::Busy, entry.name, "too many objects are open at once"));
         }
         let volume = parent.volume;
-        let keeps = self.volumes.keeps(volume);
-        let created = self.objects.create(
-            self.names,
-            parent,
-            entry.header,
-            (entry.name, leaf, entry.extra),
-            (keeps, self.options.baselines),
-        );
+        let spool = self.objects.spool.for_destination(&parent, self.volumes);
+        let spool = spool.map_err(|errno| Problem::system(errno, "open the spool directory", entry.name))?;
+        let is_spooled = spool.is_some();
+        // Without chmod, the file keeps the mode that it is created with.
+        let final_mode =
+            if parent.writes().chmod { Mode::empty() } else { self.policy.creation_mode(&entry.header) };
+        let announced = Announced {
+            entry,
+            leaf,
+            keeps: self.volumes.keeps(spool.as_ref().unwrap_or(&parent).volume),
+            directory: parent,
+            spool,
+            mode: final_mode | Mode::S_IRUSR | Mode::S_IWUSR,
+            wants_baseline: self.options.baselines,
+        };
+        let created = self.objects.create(self.names, announced);
         let opening =
             created.map_err(|errno| Problem::storage(errno, "make room for it", entry.name, volume))?;
         if let Opening::Write(partly) = &opening {
@@ -274,7 +300,13 @@ impl Store<'_> {
             // A write that finds no room ends the attempt for all, also for those that go to another disk.
             let asked_min = if volume.is_root() { ASKED_BYTES_MIN } else { 1 };
             let needs = (size, held, asked_min);
-            if let Some(lack) = self.objects.room.lacking(&partly.file, needs, entry.extra) {
+            let lack = if is_spooled {
+                let missing = room::needed(size, entry.extra).unwrap_or(size).saturating_sub(held);
+                (!spool_has_room(&partly.file, missing)).then(|| SPOOL_FULL.to_owned())
+            } else {
+                self.objects.room.lacking(&partly.file, needs, entry.extra)
+            };
+            if let Some(lack) = lack {
                 if let Some(open) = self.objects.take(object) {
                     open.leave(self.names);
                 }
@@ -292,7 +324,7 @@ impl Store<'_> {
         let Some(same) = is_there(self.options, parent, leaf, entry) else { return false };
         if same.is_young() {
             // Whoever has put it there may have been killed before its name was on the disk.
-            self.volumes.mark(parent.volume);
+            self.volumes.mark(parent);
         }
         same.finish((self.policy, self.attributes), (parent, leaf), entry)
     }
@@ -325,7 +357,8 @@ fn write_data(file: &OwnedFd, content: &[u8]) -> Result<(), Errno> {
     Ok(())
 }
 
-fn write_all(file: &OwnedFd, mut bytes: &[u8]) -> Result<(), Errno> {
+/// Writes at the file offset.
+pub(super) fn write_all(file: &OwnedFd, mut bytes: &[u8]) -> Result<(), Errno> {
     while !bytes.is_empty() {
         match write(file, bytes) {
             Ok(0) => return Err(Errno::EIO),

@@ -1,9 +1,18 @@
-//! The file systems that a receiver writes to: which of them keep anything over a power cut, and their flushing.
+//! The file systems that a receiver writes to, and how each of them makes writes durable.
+use super::directories::Directory;
+use super::durable::{concurrently, sync_directory};
+use super::probe::Capabilities;
+use super::refused::RefusedMetadata;
 use dwcp_sys::attributes::folds_case;
 use nix::errno::Errno;
-use nix::sys::statfs::{TMPFS_MAGIC, fstatfs};
+use nix::fcntl::{FcntlArg, OFlag, fcntl, openat};
+use nix::sys::stat::{Mode, fstat};
+use nix::sys::statfs::{
+    BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, F2FS_SUPER_MAGIC, FsType, TMPFS_MAGIC, XFS_SUPER_MAGIC, fstatfs,
+};
 use nix::unistd::{sync, syncfs};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::OwnedFd;
+use std::sync::{Arc, LazyLock};
 
 /// Index into [`Volumes`]; the root's is 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,51 +25,123 @@ impl VolumeIndex {
     }
 }
 
+/// How writes to a file system become durable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Durability {
+    /// The file system is in memory: there is nothing to flush.
+    Volatile,
+    /// One `syncfs` writes everything and reports every failed write.
+    Syncfs,
+    /// Each file and each directory needs its own `fsync`. FUSE and SMB, for example, return success from `syncfs`
+    /// without contacting their server.
+    PerFile,
+}
+
+impl Durability {
+    fn of(kind: FsType) -> Self {
+        if kind == TMPFS_MAGIC {
+            Self::Volatile
+        } else if SYNCFS_TYPES.contains(&kind) && *SYNCFS_REPORTS_ERRORS {
+            Self::Syncfs
+        } else {
+            Self::PerFile
+        }
+    }
+}
+
 #[derive(Debug)]
 struct Volume {
     device: u64,
-    keeps: bool,
-    /// Written to since it was flushed.
+    durability: Durability,
+    /// The next flush must call `syncfs`.
     dirty: bool,
     /// Whether a file without a name can be made here and be named later.
     nameless: bool,
     /// Whether names that differ in the case of their letters alone are one here.
     folds: bool,
+    /// A directory on this file system, for `syncfs`.
     directory: OwnedFd,
+    /// `directory` is open for reading. `syncfs` rejects an `O_PATH` descriptor.
+    is_readable: bool,
+    capabilities: Arc<Capabilities>,
 }
 
-/// Every file system that a directory of this job was opened on, at most [`VOLUMES_MAX`]; further ones share an
-/// index behind the last and are flushed together with everything on the machine.
+/// Every file system on which this job has opened a directory, up to [`VOLUMES_MAX`]. Further ones share the index
+/// after the last and are flushed file by file.
 #[derive(Debug, Default)]
 pub(super) struct Volumes {
     known: Vec<Volume>,
-    others_dirty: bool,
+    /// Changed directories that need their own `fsync`, by serial number.
+    dirty_directories: Vec<(u64, OwnedFd)>,
+    /// The first error from syncing directories ahead of [`Volumes::flush`], which returns it.
+    failure: Option<Errno>,
+    serial_last: u64,
+    /// Probes must not create named files.
+    pub(super) is_dry_run: bool,
+    /// Metadata that could not be set.
+    pub(super) refused: RefusedMetadata,
 }
 
 impl Volumes {
-    /// The index of the file system with this device number, of which `directory` is a part.
-    pub(super) fn index(&mut self, device: u64, directory: impl AsFd) -> Result<VolumeIndex, Errno> {
+    /// Wraps an open directory and registers its file system.
+    pub(super) fn adopt(&mut self, descriptor: OwnedFd) -> Result<Arc<Directory>, Errno> {
+        let volume = self.index(&descriptor)?;
+        let capabilities = match self.get(volume) {
+            Some(known) => Arc::clone(&known.capabilities),
+            None => Arc::new(Capabilities::new(fstatfs(&descriptor)?.filesystem_type(), self.is_dry_run)),
+        };
+        self.serial_last += 1;
+        Ok(Arc::new(Directory { descriptor, volume, serial: self.serial_last, capabilities }))
+    }
+
+    fn index(&mut self, directory: &OwnedFd) -> Result<VolumeIndex, Errno> {
+        let device = fstat(directory)?.st_dev;
         if let Some(at) = self.known.iter().position(|volume| volume.device == device) {
+            let volume = &mut self.known[at];
+            if !volume.is_readable && is_readable(directory)? {
+                (volume.directory, volume.is_readable) = (dup_directory(directory)?, true);
+            }
             return Ok(VolumeIndex(at as u8));
         }
-        if self.known.len() < VOLUMES_MAX {
-            let keeps = fstatfs(&directory)?.filesystem_type() != TMPFS_MAGIC;
-            let folds = folds_case(&directory);
-            let directory = directory.as_fd().try_clone_to_owned().map_err(|_| Errno::EMFILE)?;
-            self.known.push(Volume { device, keeps, dirty: false, nameless: !keeps, folds, directory });
-            return Ok(VolumeIndex(self.known.len() as u8 - 1));
+        if self.known.len() == VOLUMES_MAX {
+            return Ok(VolumeIndex(VOLUMES_MAX as u8));
         }
-        Ok(VolumeIndex(VOLUMES_MAX as u8))
+        let kind = fstatfs(directory)?.filesystem_type();
+        let durability = Durability::of(kind);
+        self.known.push(Volume {
+            device,
+            durability,
+            dirty: false,
+            nameless: durability == Durability::Volatile,
+            folds: folds_case(directory),
+            directory: dup_directory(directory)?,
+            is_readable: is_readable(directory)?,
+            capabilities: Arc::new(Capabilities::new(kind, self.is_dry_run)),
+        });
+        Ok(VolumeIndex(self.known.len() as u8 - 1))
+    }
+
+    fn get(&self, index: VolumeIndex) -> Option<&Volume> {
+        self.known.get(usize::from(index.0))
     }
 
     /// Whether files on it survive a power cut at all: tmpfs needs no flushing.
     pub(super) fn keeps(&self, index: VolumeIndex) -> bool {
-        self.known.get(usize::from(index.0)).is_none_or(|volume| volume.keeps)
+        self.get(index).is_none_or(|volume| volume.durability != Durability::Volatile)
+    }
+
+    /// Whether each file needs its own `fsync`, because [`Volumes::flush`] would not report its write errors.
+    pub(super) fn syncs_per_file(&self, index: VolumeIndex) -> bool {
+        self.get(index).is_none_or(|volume| match volume.durability {
+            Durability::Volatile => false,
+            Durability::Syncfs => !volume.is_readable,
+            Durability::PerFile => true,
+        })
     }
 
     /// Whether names that differ in the case of their letters alone are one there.
     pub(super) fn folds(&self, index: VolumeIndex) -> bool {
-        self.known.get(usize::from(index.0)).is_some_and(|volume| volume.folds)
+        self.get(index).is_some_and(|volume| volume.folds)
     }
 
     /// As if it were another file system, which tests cannot have.
@@ -72,19 +153,19 @@ impl Volumes {
     /// As if none were in memory, as those of tests may be.
     #[cfg(test)]
     pub(super) fn keep_all(&mut self) {
-        self.known.iter_mut().for_each(|volume| volume.keeps = true);
+        self.known.iter_mut().for_each(|volume| volume.durability = Durability::Syncfs);
     }
 
     /// Whether all is durable that was put there.
     #[cfg(test)]
     pub(super) fn is_flushed(&self) -> bool {
-        !self.others_dirty && self.known.iter().all(|volume| !volume.dirty)
+        self.dirty_directories.is_empty() && self.known.iter().all(|volume| !volume.dirty)
     }
 
     /// Whether it pays to make files without a name and to name them when they are complete: a tenth cheaper than
     /// a rename on tmpfs, but no help where files are flushed in batches, which would have to stay open.
     pub(super) fn takes_nameless(&self, index: VolumeIndex) -> bool {
-        self.known.get(usize::from(index.0)).is_some_and(|volume| volume.nameless)
+        self.get(index).is_some_and(|volume| volume.nameless)
     }
 
     /// Files without a name do not work there: an old kernel, or a missing right.
@@ -94,25 +175,96 @@ impl Volumes {
         }
     }
 
-    /// Something was written there that [`Volumes::flush`] must make durable.
-    pub(super) fn mark(&mut self, index: VolumeIndex) {
-        match self.known.get_mut(usize::from(index.0)) {
-            Some(volume) => volume.dirty |= volume.keeps,
-            None => self.others_dirty = true,
+    /// Records that the entries or the metadata of a directory have changed. [`Volumes::flush`] makes that durable.
+    pub(super) fn mark(&mut self, directory: &Directory) {
+        match self.known.get_mut(usize::from(directory.volume.0)) {
+            Some(Volume { durability: Durability::Volatile, .. }) => {}
+            Some(volume @ Volume { durability: Durability::Syncfs, .. }) => volume.dirty = true,
+            Some(Volume { durability: Durability::PerFile, .. }) | None => self.mark_directory(directory),
         }
     }
 
-    /// Makes everything durable that was written to marked file systems.
+    fn mark_directory(&mut self, directory: &Directory) {
+        if self.dirty_directories.iter().rev().any(|(serial, _)| *serial == directory.serial) {
+            return;
+        }
+        if self.dirty_directories.len() >= DIRTY_DIRECTORIES_MAX {
+            self.sync_directories();
+        }
+        match dup_directory(&directory.descriptor) {
+            Ok(descriptor) => self.dirty_directories.push((directory.serial, descriptor)),
+            Err(_) => self.failure = self.failure.or(sync_directory(&directory.descriptor).err()),
+        }
+    }
+
+    fn sync_directories(&mut self) {
+        let directories = std::mem::take(&mut self.dirty_directories);
+        let results = concurrently(directories, |(_, directory)| sync_directory(&directory));
+        self.failure = self.failure.or(results.into_iter().find_map(Result::err));
+    }
+
+    /// Makes all marked directories durable, and with them the files that do not need their own `fsync`.
     pub(super) fn flush(&mut self) -> Result<(), Errno> {
         for volume in self.known.iter_mut().filter(|volume| volume.dirty) {
-            syncfs(&volume.directory)?;
+            volume.sync()?;
             volume.dirty = false;
         }
-        if std::mem::take(&mut self.others_dirty) {
-            sync();
-        }
-        Ok(())
+        self.sync_directories();
+        self.failure.take().map_or(Ok(()), Err)
     }
 }
 
+impl Volume {
+    fn sync(&self) -> Result<(), Errno> {
+        if self.is_readable {
+            return syncfs(&self.directory);
+        }
+        // In a drop box, an unnamed file provides a descriptor that `syncfs` accepts.
+        let flags = OFlag::O_TMPFILE | OFlag::O_WRONLY | OFlag::O_CLOEXEC;
+        let Ok(file) = openat(&self.directory, c".", flags, Mode::empty()) else {
+            sync();
+            return Ok(());
+        };
+        syncfs(file)
+    }
+}
+
+fn is_readable(directory: &OwnedFd) -> Result<bool, Errno> {
+    Ok(fcntl(directory, FcntlArg::F_GETFL)? & OFlag::O_PATH.bits() == 0)
+}
+
+fn dup_directory(directory: &OwnedFd) -> Result<OwnedFd, Errno> {
+    directory.try_clone().map_err(|_| Errno::EMFILE)
+}
+
+/// Whether a kernel release, as uname(2) reports it, is 5.8 or later.
+fn is_at_least_5_8(release: &str) -> bool {
+    let mut numbers = release.split(|character: char| !character.is_ascii_digit()).map(str::parse::<u32>);
+    matches!((numbers.next(), numbers.next()), (Some(Ok(major)), Some(Ok(minor))) if (major, minor) >= (5, 8))
+}
+
+/// Local file systems that implement `syncfs` in full. ext2 and ext3 have the number of ext4.
+pub(super) const SYNCFS_TYPES: [FsType; 4] =
+    [EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, BTRFS_SUPER_MAGIC, F2FS_SUPER_MAGIC];
+/// `syncfs` reports failed writes since Linux 5.8 (syncfs(2)).
+static SYNCFS_REPORTS_ERRORS: LazyLock<bool> = LazyLock::new(|| {
+    nix::sys::utsname::uname().is_ok_and(|system| is_at_least_5_8(&system.release().to_string_lossy()))
+});
 const VOLUMES_MAX: usize = 16;
+/// Each directory that waits for its `fsync` holds a descriptor.
+const DIRTY_DIRECTORIES_MAX: usize = 64;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use nix::sys::statfs::{FUSE_SUPER_MAGIC, NFS_SUPER_MAGIC, OVERLAYFS_SUPER_MAGIC};
+
+    #[test]
+    fn syncfs_is_trusted_only_on_listed_file_systems_and_recent_kernels() {
+        for kind in [FUSE_SUPER_MAGIC, NFS_SUPER_MAGIC, OVERLAYFS_SUPER_MAGIC, FsType(0x7e53_4d42)] {
+            assert_eq!(Durability::of(kind), Durability::PerFile, "{kind:?}");
+        }
+        let releases = ["4.18.0-553.el8", "5.7.19", "", "5.8.0", "5.10-rc1", "6.1.0-28-amd64"];
+        assert_eq!(releases.map(is_at_least_5_8), [false, false, false, true, true, true]);
+    }
+}

@@ -303,9 +303,9 @@ fn a_full_directory_in_the_way_is_reported() {
 }
 
 #[test]
-fn only_a_link_takes_the_place_of_a_link_to_a_directory() {
+fn only_a_link_replaces_a_link_to_a_directory_outside_the_export() {
     let arena = Arena::new();
-    symlink("in", arena.export.join("current")).unwrap();
+    symlink("../canary", arena.export.join("current")).unwrap();
     symlink("nowhere", arena.export.join("loose")).unwrap();
     let sole = |(header, name, content): (EntryHeader, &'static [u8], &'static [u8])| {
         pack(&[(EntryHeader { flags: FLAG_SOLE, ..header }, name, content)])
@@ -316,7 +316,7 @@ fn only_a_link_takes_the_place_of_a_link_to_a_directory() {
         assert!(matches!(error, TreeError::Destination(_)), "{error}");
         assert!(error.to_string().contains("it is a symbolic link"), "{error}");
     }
-    assert_eq!(fs::read_link(arena.export.join("current")).unwrap(), Path::new("in"));
+    assert_eq!(fs::read_link(arena.export.join("current")).unwrap(), Path::new("../canary"));
     // What leads nowhere is replaced, as any other link is.
     for (destination, pack) in [("loose", &file), ("current", &pointer)] {
         let mut receiver = exported(&arena.export, destination.as_bytes()).unwrap();

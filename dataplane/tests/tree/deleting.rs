@@ -203,7 +203,7 @@ fn a_hostile_sender_deletes_nothing_outside_of_the_export() {
     fill(&export, &["in/old"]);
     symlink(&canary, export.join("in/planted")).unwrap();
     symlink(&canary, export.join("planted")).unwrap();
-    let directory = std::os::fd::OwnedFd::from(File::open(&export).unwrap());
+    let directory = File::open(&export).unwrap().into();
     let root = Root::Export { directory, destination: b"in".to_vec() };
     let mut receiver = Receiver::open(root, TAG, Options::of(DELETE)).unwrap();
     let directory = |name: &'static [u8]| (header(EntryKind::Directory), name, &b""[..]);

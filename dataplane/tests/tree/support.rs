@@ -37,7 +37,7 @@ pub(crate) fn receiver_with(destination: impl AsRef<Path>, options: Options) -> 
 
 /// A receiver below an export.
 pub(crate) fn exported(export: &Path, destination: &[u8]) -> Result<Receiver, TreeError> {
-    let directory = OwnedFd::from(File::open(export).unwrap());
+    let directory = File::open(export).unwrap().into();
     let root = Root::Export { directory, destination: destination.to_vec() };
     Receiver::open(root, TAG, Options::default())
 }

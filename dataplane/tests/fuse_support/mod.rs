@@ -1,0 +1,294 @@
+//! An in-memory FUSE file system with the restrictions and faults of network and object-store mounts. It speaks the few
+//! requests that a receiver causes (include/uapi/linux/fuse.h, protocol 7.31) and answers all others with `ENOSYS`.
+use nix::errno::Errno;
+use nix::libc::{S_IFDIR, S_IFREG};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{Read as _, Write as _};
+use std::os::fd::AsRawFd as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+/// How the file system differs from a local one.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct Quirks {
+    /// A write that starts with `!` is accepted and dropped, and `close` returns this error.
+    pub(crate) close_error: Option<Errno>,
+    /// The same, but `fsync` returns the error.
+    pub(crate) fsync_error: Option<Errno>,
+    /// Files can only be appended to, until their first `fsync`, and cannot be resized.
+    pub(crate) sequential: bool,
+    /// `chmod`, `chown` and `utimensat` return this error.
+    pub(crate) metadata_error: Option<Errno>,
+    /// `rename` returns this error.
+    pub(crate) rename_error: Option<Errno>,
+    /// The owner of all files.
+    pub(crate) owner: u32,
+    /// Times are truncated to a multiple of this; 0 keeps nanoseconds.
+    pub(crate) granularity_ns: u64,
+}
+
+/// A mounted file system. It is unmounted when this is dropped.
+pub(crate) struct Mock {
+    path: PathBuf,
+    state: Arc<Mutex<State>>,
+}
+
+impl Mock {
+    /// Creates the directory `path` and mounts an empty file system on it. None if this process is not root.
+    pub(crate) fn mount(path: &Path, quirks: Quirks) -> Option<Self> {
+        if !nix::unistd::geteuid().is_root() {
+            println!("skipped: only root can mount file systems");
+            return None;
+        }
+        fs::create_dir(path).unwrap();
+        let device = File::options().read(true).write(true).open("/dev/fuse").unwrap();
+        let options = format!("fd={},rootmode=40000,user_id=0,group_id=0,allow_other", device.as_raw_fd());
+        mount(Some("mock"), path, Some("fuse"), MsFlags::empty(), Some(options.as_str())).unwrap();
+        let nodes = vec![Node::default(), Node::new(S_IFDIR | 0o755)];
+        let state = Arc::new(Mutex::new(State { quirks, nodes, renamed_unsynced: 0 }));
+        let shared = Arc::clone(&state);
+        std::thread::spawn(move || serve(&device, &shared));
+        Some(Self { path: path.to_owned(), state })
+    }
+
+    /// Asserts that every file was synced before it was renamed, and every directory after its last change.
+    pub(crate) fn assert_durable(&self) {
+        let state = self.state.lock().unwrap();
+        let unsynced = state.nodes.iter().filter(|node| node.mode & S_IFDIR != 0 && node.is_dirty).count();
+        let renamed = state.renamed_unsynced;
+        drop(state);
+        assert_eq!((renamed, unsynced), (0, 0), "files renamed without fsync, directories without fsync");
+    }
+}
+
+impl Drop for Mock {
+    fn drop(&mut self) {
+        // MNT_FORCE aborts the connection, which ends the serving thread.
+        if let Err(errno) = umount2(&self.path, MntFlags::MNT_FORCE | MntFlags::MNT_DETACH) {
+            eprintln!("cannot unmount {}: {errno}", self.path.display());
+        }
+    }
+}
+
+fn serve(mut device: &File, state: &Mutex<State>) {
+    let mut buffer = vec![0; 2 * WRITE_BYTES_MAX as usize];
+    loop {
+        let request = match device.read(&mut buffer) {
+            Ok(length) => &buffer[..length],
+            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
+            Err(_) => return,
+        };
+        let (opcode, unique, node) = (u32_at(request, 4), &request[8..16], u64_at(request, 16) as usize);
+        if matches!(opcode, FORGET | BATCH_FORGET | INTERRUPT) {
+            continue;
+        }
+        let result = state.lock().unwrap().handle(opcode, node, &request[40..]);
+        let (error, body) = result.map_or_else(|errno| (-(errno as i32), Vec::new()), |body| (0, body));
+        let reply = [&u32s(&[16 + body.len() as u32, error as u32]), unique, &body].concat();
+        if device.write(&reply).is_err() {
+            return;
+        }
+    }
+}
+
+struct State {
+    quirks: Quirks,
+    /// By inode number; the root is 1.
+    nodes: Vec<Node>,
+    renamed_unsynced: usize,
+}
+
+#[derive(Default)]
+struct Node {
+    mode: u32,
+    modified_ns: u64,
+    content: Vec<u8>,
+    children: BTreeMap<Vec<u8>, usize>,
+    /// Changed since its last `fsync`.
+    is_dirty: bool,
+    was_synced: bool,
+    has_lost_a_write: bool,
+}
+
+impl Node {
+    fn new(mode: u32) -> Self {
+        Self { mode, modified_ns: now_ns(), ..Self::default() }
+    }
+}
+
+impl State {
+    fn handle(&mut self, opcode: u32, node: usize, body: &[u8]) -> Result<Vec<u8>, Errno> {
+        let opened = vec![0; 16];
+        let late =
+            |error: Option<Errno>, node: &Node| error.filter(|_| node.has_lost_a_write).map_or(Ok(()), Err);
+        match opcode {
+            INIT => return Ok([u32s(&[7, 31, 0, BIG_WRITES, 0, WRITE_BYTES_MAX, 1]), vec![0; 36]].concat()),
+            LOOKUP => return Ok(self.entry(*self.nodes[node].children.get(name(body)).ok_or(Errno::ENOENT)?)),
+            GETATTR => return Ok([vec![0; 16], self.attributes(node)].concat()),
+            SETATTR => return self.set_attributes(node, body).and_then(|()| self.handle(GETATTR, node, b"")),
+            MKDIR => return Ok(self.create(node, name(&body[8..]), S_IFDIR | u32_at(body, 0))),
+            CREATE => {
+                return Ok([self.create(node, name(&body[16..]), S_IFREG | u32_at(body, 4)), opened].concat());
+            }
+            OPEN | OPENDIR => return Ok(opened),
+            READ => {
+                let (content, offset) = (&self.nodes[node].content, u64_at(body, 8) as usize);
+                let rest = content.get(offset..).unwrap_or_default();
+                return Ok(rest[..rest.len().min(u32_at(body, 16) as usize)].to_vec());
+            }
+            WRITE => return self.write(node, u64_at(body, 8) as usize, &body[40..]),
+            READDIR => return Ok(self.list(node, u64_at(body, 8) as usize, u32_at(body, 16) as usize)),
+            STATFS => return Ok(vec![0; 80]),
+            UNLINK => drop(self.nodes[node].children.remove(name(body)).ok_or(Errno::ENOENT)?),
+            RENAME => self.rename(node, body)?,
+            FLUSH => late(self.quirks.close_error, &self.nodes[node])?,
+            FSYNC | FSYNCDIR => {
+                late(self.quirks.fsync_error, &self.nodes[node])?;
+                (self.nodes[node].is_dirty, self.nodes[node].was_synced) = (false, true);
+            }
+            RELEASE | RELEASEDIR => {}
+            _ => return Err(Errno::ENOSYS),
+        }
+        Ok(Vec::new())
+    }
+
+    fn create(&mut self, parent: usize, name: &[u8], mode: u32) -> Vec<u8> {
+        let node = self.nodes.len();
+        self.nodes.push(Node::new(mode));
+        self.nodes[parent].children.insert(name.to_vec(), node);
+        self.nodes[parent].is_dirty |= mode & S_IFDIR != 0;
+        self.entry(node)
+    }
+
+    fn write(&mut self, node: usize, offset: usize, bytes: &[u8]) -> Result<Vec<u8>, Errno> {
+        let (quirks, node) = (self.quirks, &mut self.nodes[node]);
+        if quirks.sequential && (node.was_synced || offset != node.content.len()) {
+            return Err(Errno::EINVAL);
+        }
+        let end = offset + bytes.len();
+        node.content.resize(node.content.len().max(end), 0);
+        if bytes.starts_with(b"!") && quirks.close_error.or(quirks.fsync_error).is_some() {
+            node.has_lost_a_write = true;
+        } else {
+            node.content[offset..end].copy_from_slice(bytes);
+        }
+        (node.is_dirty, node.modified_ns) = (true, now_ns());
+        Ok(u32s(&[bytes.len() as u32, 0]))
+    }
+
+    fn rename(&mut self, parent: usize, body: &[u8]) -> Result<(), Errno> {
+        self.quirks.rename_error.map_or(Ok(()), Err)?;
+        let (new_parent, from) = (u64_at(body, 0) as usize, name(&body[8..]));
+        let node = self.nodes[parent].children.remove(from).ok_or(Errno::ENOENT)?;
+        self.renamed_unsynced += usize::from(self.nodes[node].is_dirty);
+        self.nodes[new_parent].children.insert(name(&body[9 + from.len()..]).to_vec(), node);
+        self.nodes[new_parent].is_dirty = true;
+        Ok(())
+    }
+
+    fn set_attributes(&mut self, node: usize, body: &[u8]) -> Result<(), Errno> {
+        let (valid, node) = (u32_at(body, 0), &mut self.nodes[node]);
+        if valid & SET_SIZE != 0 {
+            if self.quirks.sequential {
+                return Err(Errno::EPERM);
+            }
+            node.content.resize(u64_at(body, 16) as usize, 0);
+            (node.is_dirty, node.modified_ns) = (true, now_ns());
+            return Ok(());
+        }
+        self.quirks.metadata_error.map_or(Ok(()), Err)?;
+        if valid & SET_MODE != 0 {
+            node.mode = u32_at(body, 68);
+        }
+        if valid & SET_MTIME != 0 {
+            node.modified_ns = u64_at(body, 40) * SECOND_NS + u64::from(u32_at(body, 60));
+        }
+        Ok(())
+    }
+
+    fn list(&self, node: usize, offset: usize, bytes_max: usize) -> Vec<u8> {
+        let mut listing = Vec::new();
+        for (index, (name, child)) in self.nodes[node].children.iter().enumerate().skip(offset) {
+            let head = [u64s(&[*child as u64, index as u64 + 1]), u32s(&[name.len() as u32, 0])].concat();
+            let mut entry = [&head[..], name].concat();
+            entry.resize(entry.len().next_multiple_of(8), 0);
+            if listing.len() + entry.len() > bytes_max {
+                break;
+            }
+            listing.extend(entry);
+        }
+        listing
+    }
+
+    /// `fuse_entry_out`, with no caching.
+    fn entry(&self, node: usize) -> Vec<u8> {
+        [u64s(&[node as u64, 0, 0, 0, 0]), self.attributes(node)].concat()
+    }
+
+    /// `fuse_attr`.
+    fn attributes(&self, number: usize) -> Vec<u8> {
+        let node = &self.nodes[number];
+        let time = node.modified_ns - node.modified_ns % self.quirks.granularity_ns.max(1);
+        let (size, seconds, ns) = (node.content.len() as u64, time / SECOND_NS, (time % SECOND_NS) as u32);
+        let owner = self.quirks.owner;
+        let wide = u64s(&[number as u64, size, size.div_ceil(512), seconds, seconds, now_ns() / SECOND_NS]);
+        [wide, u32s(&[ns, ns, 0, node.mode, 1, owner, owner, 0, 4096, 0])].concat()
+    }
+}
+
+fn now_ns() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_nanos() as u64
+}
+
+fn name(bytes: &[u8]) -> &[u8] {
+    bytes.split(|byte| *byte == 0).next().unwrap()
+}
+
+fn u32_at(bytes: &[u8], at: usize) -> u32 {
+    u32::from_ne_bytes(*bytes[at..].first_chunk().unwrap())
+}
+
+fn u64_at(bytes: &[u8], at: usize) -> u64 {
+    u64::from_ne_bytes(*bytes[at..].first_chunk().unwrap())
+}
+
+fn u32s(values: &[u32]) -> Vec<u8> {
+    values.iter().flat_map(|value| value.to_ne_bytes()).collect()
+}
+
+fn u64s(values: &[u64]) -> Vec<u8> {
+    values.iter().flat_map(|value| value.to_ne_bytes()).collect()
+}
+
+const SECOND_NS: u64 = 1_000_000_000;
+const WRITE_BYTES_MAX: u32 = 128 << 10;
+const BIG_WRITES: u32 = 1 << 5;
+const SET_MODE: u32 = 1;
+const SET_SIZE: u32 = 1 << 3;
+const SET_MTIME: u32 = 1 << 5;
+
+const LOOKUP: u32 = 1;
+const FORGET: u32 = 2;
+const GETATTR: u32 = 3;
+const SETATTR: u32 = 4;
+const MKDIR: u32 = 9;
+const UNLINK: u32 = 10;
+const RENAME: u32 = 12;
+const OPEN: u32 = 14;
+const READ: u32 = 15;
+const WRITE: u32 = 16;
+const STATFS: u32 = 17;
+const RELEASE: u32 = 18;
+const FSYNC: u32 = 20;
+const FLUSH: u32 = 25;
+const INIT: u32 = 26;
+const OPENDIR: u32 = 27;
+const READDIR: u32 = 28;
+const RELEASEDIR: u32 = 29;
+const FSYNCDIR: u32 = 30;
+const CREATE: u32 = 35;
+const INTERRUPT: u32 = 36;
+const BATCH_FORGET: u32 = 42;
