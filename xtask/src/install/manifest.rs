@@ -168,6 +168,7 @@ const DOCUMENTS: &[&str] = &[
     "docs/guide/operations.md",
     "docs/guide/rdma.md",
     "docs/guide/security.md",
+    "docs/guide/storage.md",
     "docs/guide/streams.md",
     "docs/guide/transfers.md",
     "docs/guide/tuning.md",
