@@ -79,9 +79,12 @@ impl Server {
     }
 }
 
+fn parse(line: &str) -> serde_json::Value {
+    serde_json::from_str(line).expect(line)
+}
+
 fn pid_of(line: &str) -> Pid {
-    let (_, pid) = line.rsplit_once("(pid ").unwrap();
-    Pid::from_raw(pid.trim_end_matches(')').parse().unwrap())
+    Pid::from_raw(i32::try_from(parse(line)["pid"].as_i64().unwrap()).unwrap())
 }
 
 const LIVES: &str = "exec sleep 1000";
@@ -113,6 +116,7 @@ fn a_half_that_dies_is_started_again() {
     kill(control, Signal::SIGKILL).unwrap();
     let line = server.until("dwcp-control was ended by signal 9");
     assert!(line.contains("if nobody sent it, memory ran out"), "{line}");
+    assert_eq!(parse(&line)["level"], "error");
     server.until("starting dwcp-control again in 1 s");
     assert_ne!(pid_of(&server.until("started dwcp-control")), control);
     server.signal(Signal::SIGTERM);
@@ -126,7 +130,7 @@ fn the_halves_get_their_arguments() {
     let mut server = installation.start();
     let path = installation.path().display();
     let line = server.until("export DWCP_RUNTIME_DIR=");
-    assert!(line.ends_with(&format!("={path}/run")), "{line}");
+    assert!(parse(&line)["message"].as_str().unwrap().ends_with(&format!("={path}/run")), "{line}");
     let line = server.until("--state-dir");
     assert!(line.contains(&format!("--state-dir {path}/state --runtime-dir {path}/run")), "{line}");
     server.signal(Signal::SIGTERM);
@@ -175,7 +179,9 @@ fn a_missing_half_is_named() {
     std::fs::remove_file(installation.path().join("dwcp-control")).unwrap();
     let (code, said) = installation.start().end();
     assert_eq!(code, Some(1));
-    assert!(said.iter().any(|line| line.contains("cannot find dwcp-control")), "{said:?}");
+    let last = parse(said.last().unwrap());
+    assert!(last["message"].as_str().unwrap().contains("cannot find dwcp-control"), "{said:?}");
+    assert!(last["level"] == "error" && last["component"] == "supervisor", "{last}");
 }
 
 #[test]

@@ -1,18 +1,19 @@
-//! The log on standard error: JSON lines where a program reads them. How much is said is `monitoring.log_level`, which
-//! comes with each plan; where `DWCP_LOG_LEVEL` is set it counts instead, as the environment does for control.
-use std::io::IsTerminal;
+//! The dataplane's log, on standard error and in the format that all three processes share. The level is
+//! `monitoring.log_level`, which control sends with each plan, unless `DWCP_LOG_LEVEL` is set.
 use std::sync::OnceLock;
 
 use dwcp_abi::link::LogLevel;
+use dwcp_log::Stream;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
-use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
+use tracing_subscriber::{EnvFilter, Registry, reload};
 
 /// Of the process, once it logs; none where the environment decides.
 static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 
-/// Begins to log. Called once, before anything else is started.
+/// Starts logging. Called once, before any other thread is started.
 pub fn start() {
+    dwcp_log::report_panics(COMPONENT);
     let wanted = std::env::var("DWCP_LOG_LEVEL").ok().and_then(|level| EnvFilter::try_new(level).ok());
     let is_given = wanted.is_some();
     let (filter, handle) = reload::Layer::new(wanted.unwrap_or_else(|| EnvFilter::new(name(LogLevel::Info))));
@@ -20,14 +21,10 @@ pub fn start() {
         // This is the only place that sets it.
         drop(FILTER.set(handle));
     }
-    let log = fmt::layer().with_writer(std::io::stderr);
-    let registry = tracing_subscriber::registry().with(filter);
-    if std::io::stderr().is_terminal() {
-        registry.with(log).init();
-    } else {
-        registry.with(log.json().flatten_event(true)).init();
-    }
+    tracing_subscriber::registry().with(filter).with(dwcp_log::layer(COMPONENT, Stream::Stderr)).init();
 }
+
+const COMPONENT: &str = "dataplane";
 
 /// Control wants this much from now on.
 pub(crate) fn follow(level: LogLevel) {

@@ -10,6 +10,7 @@ use dwcp_dataplane::logging;
 use dwcp_sys::identity::STATE_DIRECTORY;
 use dwcp_sys::process::return_allocations_from;
 use dwcp_sys::service::{Notifier, inherited};
+use nix::sys::signal::{SigSet, Signal};
 
 const USAGE: &str = "\
 usage: dwcp-dataplane [--state-dir DIR] [--runtime-dir DIR]
@@ -81,18 +82,19 @@ fn parse(arguments: impl Iterator<Item = std::ffi::OsString>) -> Result<Option<P
     Ok(Some(paths))
 }
 
-/// SIGTERM and SIGINT end the loop at its next turn.
+/// SIGTERM and SIGINT stop the main loop. SIGHUP is ignored, because control reloads the configuration and sends it here.
 fn catch_signals(stop: &Arc<AtomicBool>) -> std::io::Result<()> {
-    use nix::sys::signal::{SigSet, Signal};
-    let mut signals = SigSet::empty();
-    signals.add(Signal::SIGTERM);
-    signals.add(Signal::SIGINT);
-    // Before any other thread exists, so that all of them inherit it.
+    let signals = SigSet::from_iter([Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP]);
+    // No other thread exists yet, so all of them inherit the mask.
     signals.thread_block()?;
     let stop = Arc::clone(stop);
     std::thread::Builder::new().name("signals".to_owned()).spawn(move || {
-        if signals.wait().is_ok() {
-            stop.store(true, Ordering::Relaxed);
+        while let Ok(signal) = signals.wait() {
+            if signal == Signal::SIGHUP {
+                tracing::info!("SIGHUP ignored; send it to control to reload the configuration");
+            } else {
+                stop.store(true, Ordering::Relaxed);
+            }
         }
     })?;
     Ok(())

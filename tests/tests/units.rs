@@ -33,6 +33,7 @@ fn installed(folder: &Path) -> Vec<PathBuf> {
         let text = fs::read_to_string(&source).unwrap();
         let lines = text.lines().map(|line| match line.split_once("=@") {
             Some(("ExecStart", _)) => "ExecStart=/bin/true",
+            Some(("ExecReload", _)) => "ExecReload=/bin/true",
             Some(("ExecStop", _)) => "ExecStop=/bin/true",
             _ => line,
         });

@@ -94,6 +94,6 @@ pub(crate) async fn run(cli: Cli) -> Result<Code, Failure> {
         Command::Version => version::run(&context).await,
         Command::Completion { shell } => generate::completion(shell),
         Command::Man { directory } => generate::man(&directory),
-        Command::Half(arguments) => server::become_half(&arguments),
+        Command::Half(arguments) => server::become_half(&context, &arguments),
     }
 }

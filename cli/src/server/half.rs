@@ -9,10 +9,15 @@ use nix::sys::signal::Signal;
 use nix::unistd::getppid;
 
 use crate::arguments::Half;
+use crate::context::Context;
 use crate::exit::{Code, Failure};
 
-/// Only returns when it failed.
-pub(crate) fn become_half(arguments: &Half) -> Result<Code, Failure> {
+/// Returns only if it failed. Standard error is the node's log, so the failure is written as a log line.
+pub(crate) fn become_half(context: &Context, arguments: &Half) -> Result<Code, Failure> {
+    execute(arguments).map_err(|failure| super::log::report(context, failure))
+}
+
+fn execute(arguments: &Half) -> Result<Code, Failure> {
     // SIGKILL: a half that outlives its supervisor would hold the ports against the next one. Both halves are made to
     // survive it.
     set_pdeathsig(Signal::SIGKILL)

@@ -34,6 +34,8 @@ pub(crate) enum Input {
     Ended(Half, Option<i32>),
     /// Somebody wants the node to stop; said twice, at once.
     Stop,
+    /// The operator wants the configuration reloaded.
+    Reload,
     /// The time of [`Supervisor::poll_timeout`] has come.
     Elapsed,
 }
@@ -45,6 +47,8 @@ pub(crate) enum Output {
     Start(Half),
     /// Say that the half will be started again after the pause.
     Announce(Half, Duration),
+    /// Ask the half to reload the configuration.
+    Reload(Half),
     /// Ask the half to end.
     Terminate(Half),
     /// End the half.
@@ -147,6 +151,7 @@ impl Supervisor {
             Input::Ended(half, code) => self.handle_ended(now, half, code),
             Input::Stop if self.stopping.is_some() => self.kill_all(),
             Input::Stop => self.stop(Reason::Stopped),
+            Input::Reload => self.handle_reload(),
             Input::Elapsed => self.handle_elapsed(now),
         }
         self.advance_stop(now);
@@ -164,6 +169,18 @@ impl Supervisor {
             Phase::Down | Phase::Starting | Phase::Running { .. } | Phase::Killed => None,
         };
         due(&self.dataplane).into_iter().chain(due(&self.control)).min()
+    }
+
+    /// Whether the node is shutting down, so that its processes are expected to exit.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stopping.is_some()
+    }
+
+    /// Only control reads the configuration. If it is not running, it does so when it starts.
+    fn handle_reload(&mut self) {
+        if let Phase::Running { .. } = self.control.phase {
+            self.outputs.push_back(Output::Reload(Half::Control));
+        }
     }
 
     fn handle_ended(&mut self, now: Duration, half: Half, code: Option<i32>) {
@@ -384,5 +401,19 @@ mod tests {
         assert_eq!(outputs, []);
         let outputs = step(&mut supervisor, seconds(1), Input::Ended(Half::Control, Some(0)));
         assert_eq!(outputs, [Output::Leave(Reason::Stopped)]);
+    }
+
+    #[test]
+    fn a_reload_reaches_only_a_running_control() {
+        let mut supervisor = supervisor();
+        let mut outputs = |input| {
+            supervisor.handle(seconds(1), input);
+            std::iter::from_fn(|| supervisor.poll_output()).collect::<Vec<_>>()
+        };
+        outputs(Input::Started(Half::Dataplane));
+        outputs(Input::Started(Half::Control));
+        assert_eq!(outputs(Input::Reload), [Output::Reload(Half::Control)]);
+        outputs(Input::Ended(Half::Control, Some(1)));
+        assert_eq!(outputs(Input::Reload), []);
     }
 }

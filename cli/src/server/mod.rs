@@ -3,6 +3,7 @@
 //! started anew, [`store`] keeps.
 mod half;
 pub(crate) mod locate;
+mod log;
 mod machine;
 mod store;
 
@@ -19,7 +20,7 @@ use dwcp_sys::directory::{self, RUNTIME_MODE, STATE_MODE};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::process::{Child, Command};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{self, SignalKind, signal};
 use tokio::time::Instant;
 
 use crate::arguments::Server;
@@ -33,16 +34,23 @@ pub(crate) use half::become_half;
 use machine::{Half, Input, Output, Pauses, Reason, Supervisor};
 use store::DataplaneStore;
 
-/// Runs until it is told to stop.
+/// Runs until SIGTERM or SIGINT.
 pub(crate) async fn run(context: &Context, arguments: &Server) -> Result<Code, Failure> {
     if arguments.validate {
         return config::validate(context, node(arguments).load(None));
     }
-    // What it says is its log, and belongs to no result: whoever wants JSON wants to read it all the same.
-    let context = &mut context.clone();
-    context.json = false;
-    let driver = Driver::new(context, arguments, pauses(&config(arguments)?))?;
-    driver.run().await
+    log::start(context);
+    supervise(arguments).await.map_err(|failure| log::report(context, failure))
+}
+
+async fn supervise(arguments: &Server) -> Result<Code, Failure> {
+    // Handled from the start, because the default action ends the process.
+    let hangup = signal(SignalKind::hangup()).map_err(no_signals)?;
+    Driver::new(arguments, pauses(&config(arguments)?))?.run(hangup).await
+}
+
+fn no_signals(error: std::io::Error) -> Failure {
+    Failure::general(format!("cannot wait for signals: {error}"))
 }
 
 /// What says how halves are started anew. Where the files have mistakes, control goes on with what it used last, if it
@@ -67,8 +75,7 @@ fn pauses(config: &Config) -> Pauses {
     }
 }
 
-struct Driver<'a> {
-    context: &'a Context,
+struct Driver {
     ourselves: PathBuf,
     dataplane: Process,
     control: Process,
@@ -83,16 +90,16 @@ struct Process {
     child: Option<Child>,
 }
 
-impl<'a> Driver<'a> {
-    fn new(context: &'a Context, arguments: &Server, pauses: Pauses) -> Result<Self, Failure> {
+impl Driver {
+    fn new(arguments: &Server, pauses: Pauses) -> Result<Self, Failure> {
         let ourselves = std::env::current_exe()
             .map_err(|error| Failure::general(format!("cannot find the program itself: {error}")))?;
-        let directories = directories(context, arguments)?;
+        let directories = directories(arguments)?;
         // Whoever started it: the dataplane there would stay, and control speaks to it.
         if let Ok(None) = Claim::take(&directories.runtime, FORMER_ENDS) {
             return Err(taken(&directories.runtime));
         }
-        tell_place(context, &directories.runtime);
+        tell_place(&directories.runtime);
         let process = |half: Half| -> Result<Process, Failure> {
             let program = locate::program(half.program(), &ourselves)?;
             Ok(Process { command: command_line(program, arguments, &directories), child: None })
@@ -101,15 +108,13 @@ impl<'a> Driver<'a> {
             dataplane: process(Half::Dataplane)?,
             control: process(Half::Control)?,
             ourselves,
-            context,
             supervisor: Supervisor::new(pauses),
-            store: DataplaneStore::new(context, &directories.runtime)?,
+            store: DataplaneStore::new(&directories.runtime)?,
             started: Instant::now(),
         })
     }
 
-    async fn run(mut self) -> Result<Code, Failure> {
-        let no_signals = |error| Failure::general(format!("cannot wait for signals: {error}"));
+    async fn run(mut self, mut hangup: unix::Signal) -> Result<Code, Failure> {
         let mut terminate = signal(SignalKind::terminate()).map_err(no_signals)?;
         let mut interrupt = signal(SignalKind::interrupt()).map_err(no_signals)?;
         loop {
@@ -122,11 +127,12 @@ impl<'a> Driver<'a> {
                 status = ended(&mut self.control) => self.bury(Half::Control, status),
                 _ = terminate.recv() => Input::Stop,
                 _ = interrupt.recv() => Input::Stop,
+                _ = hangup.recv() => Input::Reload,
                 () = elapsed(self.started, due) => Input::Elapsed,
                 () = self.store.keep() => continue,
             };
             if input == Input::Stop {
-                self.context.note("dwcp server: stopping");
+                tracing::info!("stopping");
             }
             self.supervisor.handle(self.started.elapsed(), input);
         }
@@ -142,12 +148,15 @@ impl<'a> Driver<'a> {
                 }
                 Output::Announce(half, pause) => {
                     let seconds = pause.as_secs();
-                    self.context
-                        .note(&format!("dwcp server: starting {} again in {seconds} s", half.program()));
+                    tracing::info!("starting {} again in {seconds} s", half.program());
+                }
+                Output::Reload(half) => {
+                    tracing::info!("passing SIGHUP to {}", half.program());
+                    self.send(half, Signal::SIGHUP);
                 }
                 Output::Terminate(half) => self.send(half, Signal::SIGTERM),
                 Output::Kill(half) => {
-                    self.context.note(&format!("dwcp server: killing {}", half.program()));
+                    tracing::warn!("killing {}", half.program());
                     self.send(half, Signal::SIGKILL);
                 }
                 Output::Leave(reason) => return Some(reason),
@@ -173,11 +182,11 @@ impl<'a> Driver<'a> {
             Ok(child) => {
                 let pid = child.id().unwrap_or_default();
                 process.child = Some(child);
-                self.context.note(&format!("dwcp server: started {} (pid {pid})", half.program()));
+                tracing::info!(pid, "started {}", half.program());
                 Input::Started(half)
             }
             Err(error) => {
-                self.context.note(&format!("dwcp server: cannot start {}: {error}", half.program()));
+                tracing::error!(%error, "cannot start {}", half.program());
                 Input::Ended(half, None)
             }
         }
@@ -189,7 +198,11 @@ impl<'a> Driver<'a> {
             Ok(status) => (describe(*status), status.code()),
             Err(error) => (format!("could not be waited for: {error}"), None),
         };
-        self.context.note(&format!("dwcp server: {} {text}", half.program()));
+        if self.supervisor.is_stopping() {
+            tracing::info!("{} {text}", half.program());
+        } else {
+            tracing::error!("{} {text}", half.program());
+        }
         Input::Ended(half, code)
     }
 
@@ -199,7 +212,7 @@ impl<'a> Driver<'a> {
             self.process(half).child.as_ref().and_then(Child::id).and_then(|pid| i32::try_from(pid).ok());
         let Some(pid) = pid else { return };
         if let Err(error) = kill(Pid::from_raw(pid), signal) {
-            self.context.note(&format!("dwcp server: cannot signal {}: {error}", half.program()));
+            tracing::error!(%error, "cannot signal {}", half.program());
         }
     }
 
@@ -252,10 +265,10 @@ fn finish(reason: Reason) -> Result<Code, Failure> {
 }
 
 /// Other commands look into the usual places by themselves.
-fn tell_place(context: &Context, runtime: &Path) {
+fn tell_place(runtime: &Path) {
     if !RUNTIME_DIRECTORIES.iter().any(|usual| runtime == Path::new(usual)) {
         let place = output::quoted(&runtime.to_string_lossy());
-        context.note(&format!("dwcp server: other commands need: export DWCP_RUNTIME_DIR={place}"));
+        tracing::info!("other commands need: export DWCP_RUNTIME_DIR={place}");
     }
 }
 
@@ -272,8 +285,7 @@ struct Directories {
     runtime: PathBuf,
 }
 
-fn directories(context: &Context, arguments: &Server) -> Result<Directories, Failure> {
-    let make = |directory: &Path, mode| make(context, directory, mode);
+fn directories(arguments: &Server) -> Result<Directories, Failure> {
     let state = make(&arguments.state.path, STATE_MODE)?;
     // The dataplane takes no other user's key, and that user could not read what control writes here.
     if let Ok(key) = std::fs::metadata(state.join("identity.pem"))
@@ -303,10 +315,10 @@ fn service_runtime_directory() -> Option<PathBuf> {
 }
 
 /// The directory as an absolute path, made where it is missing.
-fn make(context: &Context, directory: &Path, mode: u32) -> Result<PathBuf, Failure> {
+fn make(directory: &Path, mode: u32) -> Result<PathBuf, Failure> {
     let made = directory::make(directory, mode).and_then(|trouble| {
         if let Some(trouble) = trouble {
-            context.note(&format!("dwcp server: {}: {trouble}", directory.display()));
+            tracing::warn!("{}: {trouble}", directory.display());
         }
         let path = std::path::absolute(directory)?;
         nix::unistd::access(&path, nix::unistd::AccessFlags::W_OK)?;

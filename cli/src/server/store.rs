@@ -7,7 +7,6 @@ use dwcp_sys::service::{Store, Told};
 use tokio::io::Interest;
 use tokio::net::UnixDatagram;
 
-use crate::context::Context;
 use crate::exit::Failure;
 
 pub(super) struct DataplaneStore {
@@ -17,7 +16,7 @@ pub(super) struct DataplaneStore {
 
 impl DataplaneStore {
     /// Fails where another supervisor has its own there.
-    pub(super) fn new(context: &Context, runtime: &Path) -> Result<Self, Failure> {
+    pub(super) fn new(runtime: &Path) -> Result<Self, Failure> {
         let path = runtime.join("notify.sock");
         let store =
             Store::bind(&path).and_then(|store| Ok((UnixDatagram::from_std(store.socket()?)?, store)));
@@ -25,10 +24,8 @@ impl DataplaneStore {
             if error.kind() == std::io::ErrorKind::AddrInUse {
                 return Err(super::taken(runtime));
             }
-            context.note(&format!(
-                "dwcp server: listening sockets will not outlive the dataplane: {}: {error}",
-                path.display()
-            ));
+            let path = path.display();
+            tracing::warn!(%path, %error, "listening sockets will not survive a restart of the dataplane");
         }
         Ok(Self { store: store.ok() })
     }

@@ -10,6 +10,7 @@ use std::{
     net::TcpStream,
     os::unix::fs::{MetadataExt, PermissionsExt},
     path::Path,
+    process::Command,
 };
 
 use far::Far;
@@ -43,6 +44,8 @@ fn the_package_is_installed_run_upgraded_and_purged() {
     run("systemctl", &["start", "dwcp.service"]);
     assert_ready();
     assert_rights();
+    step("reload");
+    reloads();
     step("kill control");
     survives(CONTROL, DATAPLANE);
     step("kill the dataplane");
@@ -125,6 +128,28 @@ fn assert_rights() {
     let said = dwcp(&["debug", "ebpf"]);
     println!("{said}");
     assert!(!said.to_lowercase().contains("permission"), "{said}");
+}
+
+/// Reloading any of the units applies the file and restarts nothing. With an invalid file it fails, and the node runs on.
+fn reloads() {
+    let pids = HALVES.map(main_pid);
+    for (index, unit) in ["dwcp.service", CONTROL, DATAPLANE].into_iter().enumerate() {
+        let name = format!("reloaded-{index}");
+        let export = format!("exports: [{{name: {name}, path: /srv, access: read}}]\n");
+        fs::write("/etc/dwcp/config.yaml", format!("{CONFIGURATION}{export}")).unwrap();
+        run("systemctl", &["reload", unit]);
+        assert!(dwcp(&["exports"]).contains(&name), "{unit}");
+    }
+    fs::write("/etc/dwcp/config.yaml", "no_such_key: 1\n").unwrap();
+    assert!(!Command::new("systemctl").args(["reload", "dwcp.service"]).status().unwrap().success());
+    fs::write("/etc/dwcp/config.yaml", CONFIGURATION).unwrap();
+    signal(main_pid(DATAPLANE), "HUP");
+    until("the dataplane has ignored SIGHUP", || {
+        system::journal(&["--unit", DATAPLANE]).contains("SIGHUP ignored")
+    });
+    run("systemctl", &["reload", "dwcp.service"]);
+    assert_eq!(HALVES.map(main_pid), pids);
+    assert_eq!(show("dwcp.service", "ActiveState"), "active");
 }
 
 /// One half is killed: it comes back, and the other one goes on as if nothing were.

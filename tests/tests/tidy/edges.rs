@@ -3,9 +3,9 @@ use crate::{File, holds};
 
 /// Each crate's folder and whom it may use. `tests` and `benches` see every library and the dataplane's own.
 const MAP: &[(&str, &[&str])] = &[
-    ("cli", &["api", "config", "hde", "sys"]),
-    ("control", &["abi", "api", "config", "consensus", "crdt", "policy", "sys"]),
-    ("dataplane", &["abi", "engine", "hde", "sys"]),
+    ("cli", &["api", "config", "hde", "log", "sys"]),
+    ("control", &["abi", "api", "config", "consensus", "crdt", "log", "policy", "sys"]),
+    ("dataplane", &["abi", "engine", "hde", "log", "sys"]),
     ("ebpf", &["abi"]),
     ("xtask", &[]),
     ("tests", ALL),
@@ -21,6 +21,7 @@ const MAP: &[(&str, &[&str])] = &[
     ("crates/crdt", &["abi", "crdt"]),
     ("crates/engine", &["abi"]),
     ("crates/hde", &["abi"]),
+    ("crates/log", &[]),
     ("crates/policy", &[]),
     ("crates/sys", &["abi"]),
     ("crates/wan", &["sys"]),
