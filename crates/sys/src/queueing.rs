@@ -1,5 +1,7 @@
 //! Queueing disciplines of this network namespace, asked over rtnetlink (rtnetlink(7), RTM_GETQDISC). The dataplane
 //! wants to know which interfaces keep departure times.
+pub mod filters;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::fd::AsRawFd;
@@ -26,14 +28,19 @@ pub struct Discipline {
 /// # Errors
 /// What the system says; [`io::ErrorKind::InvalidData`] for an answer that contradicts itself.
 pub fn disciplines() -> io::Result<Vec<Discipline>> {
+    dump(&request(), RTM_NEWQDISC, discipline)
+}
+
+/// Sends a dump request, and parses each message of type `wanted` in the answer.
+fn dump<T>(request: &[u8], wanted: u16, parse: fn(&[u8]) -> Option<T>) -> io::Result<Vec<T>> {
     let socket =
         socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::NetlinkRoute)?;
-    send(socket.as_raw_fd(), &request(), MsgFlags::empty())?;
+    send(socket.as_raw_fd(), request, MsgFlags::empty())?;
     let mut found = Vec::new();
     let mut buffer = vec![0; ANSWER_BYTES_MAX];
     for _ in 0..ANSWERS_MAX {
         let length = recv(socket.as_raw_fd(), &mut buffer, MsgFlags::empty())?;
-        if take(&buffer[..length], &mut found)? {
+        if take(&buffer[..length], wanted, parse, &mut found)? {
             break;
         }
     }
@@ -58,7 +65,12 @@ fn request() -> [u8; HEADER_BYTES + TCMSG_BYTES] {
 }
 
 /// Takes the messages of one answer; whether it was the last.
-fn take(mut bytes: &[u8], found: &mut Vec<Discipline>) -> io::Result<bool> {
+fn take<T>(
+    mut bytes: &[u8],
+    wanted: u16,
+    parse: fn(&[u8]) -> Option<T>,
+    found: &mut Vec<T>,
+) -> io::Result<bool> {
     while !bytes.is_empty() {
         let length = word(bytes, 0).ok_or_else(short)? as usize;
         let kind = half(bytes, 4).ok_or_else(short)?;
@@ -76,7 +88,7 @@ fn take(mut bytes: &[u8], found: &mut Vec<Discipline>) -> io::Result<bool> {
                     Err(io::Error::from_raw_os_error(code.wrapping_neg()))
                 };
             }
-            RTM_NEWQDISC => found.extend(discipline(body)),
+            _ if kind == wanted => found.extend(parse(body)),
             _ => {}
         }
         bytes = &bytes[length.next_multiple_of(4).min(bytes.len())..];
@@ -86,14 +98,22 @@ fn take(mut bytes: &[u8], found: &mut Vec<Discipline>) -> io::Result<bool> {
 
 fn discipline(body: &[u8]) -> Option<Discipline> {
     let (interface, handle, parent) = (word(body, 4)?, word(body, 8)?, word(body, 12)?);
+    Some(Discipline { interface, handle, parent, kind: text(attribute(body, TCA_KIND)?) })
+}
+
+/// Decodes a NUL-terminated attribute.
+fn text(value: &[u8]) -> String {
+    String::from_utf8_lossy(value.split(|&byte| byte == 0).next().unwrap_or_default()).into_owned()
+}
+
+/// Returns the value of an attribute that follows a `struct tcmsg`.
+fn attribute(body: &[u8], wanted: u16) -> Option<&[u8]> {
     let mut attributes = body.get(TCMSG_BYTES..)?;
     while attributes.len() >= ATTRIBUTE_BYTES {
         let (length, kind) = (usize::from(half(attributes, 0)?), half(attributes, 2)?);
         let value = attributes.get(ATTRIBUTE_BYTES..length)?;
-        if kind == TCA_KIND {
-            let text = value.split(|&byte| byte == 0).next().unwrap_or_default();
-            let kind = String::from_utf8_lossy(text).into_owned();
-            return Some(Discipline { interface, handle, parent, kind });
+        if kind == wanted {
+            return Some(value);
         }
         attributes = &attributes[length.next_multiple_of(4).min(attributes.len())..];
     }
@@ -152,7 +172,7 @@ mod tests {
     #[test]
     fn damaged_answers_are_refused() {
         for bytes in [&[1_u8][..], &[255, 0, 0, 0, 36, 0, 0, 0], &[0; 16]] {
-            assert!(take(bytes, &mut Vec::new()).is_err(), "{bytes:?}");
+            assert!(take(bytes, RTM_NEWQDISC, discipline, &mut Vec::new()).is_err(), "{bytes:?}");
         }
         let mut message = vec![0; HEADER_BYTES + TCMSG_BYTES + 4];
         let length = message.len() as u32;
@@ -161,6 +181,6 @@ mod tests {
         // An attribute that claims more than there is.
         message[HEADER_BYTES + TCMSG_BYTES..].copy_from_slice(&[0xff, 0, 1, 0]);
         let mut found = Vec::new();
-        assert!(!take(&message, &mut found).unwrap() && found.is_empty());
+        assert!(!take(&message, RTM_NEWQDISC, discipline, &mut found).unwrap() && found.is_empty());
     }
 }

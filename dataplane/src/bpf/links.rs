@@ -13,7 +13,9 @@ use aya::{
     util::KernelVersion,
 };
 use dwcp_abi::bpf::{Direction, GUARD_PROGRAM};
+use dwcp_sys::queueing::filters::Side;
 
+use super::order;
 use super::pins::{Held, Pins};
 
 /// A program that is attached to interfaces.
@@ -28,6 +30,7 @@ pub(super) enum Hook {
 }
 
 impl Hook {
+    /// In the order of attaching. Each is attached first, so the guard ends up ahead of the classifier.
     pub(super) const ALL: [Self; 3] = [Self::Ingress, Self::Egress, Self::Guard];
 
     pub(super) fn program(self) -> &'static str {
@@ -38,19 +41,15 @@ impl Hook {
         }
     }
 
-    fn side(self) -> TcAttachType {
+    fn side(self) -> Side {
         match self {
-            Self::Ingress | Self::Guard => TcAttachType::Ingress,
-            Self::Egress => TcAttachType::Egress,
+            Self::Ingress | Self::Guard => Side::Ingress,
+            Self::Egress => Side::Egress,
         }
     }
 
-    /// The guard comes first: what it drops costs nobody else anything.
-    fn options(self) -> TcAttachOptions {
-        TcAttachOptions::TcxOrder(match self {
-            Self::Guard => LinkOrder::first(),
-            Self::Ingress | Self::Egress => LinkOrder::default(),
-        })
+    fn attach_type(self) -> TcAttachType {
+        order::attach_type(self.side())
     }
 
     /// The priority among an interface's filters, by which the next life finds it. Low ones come first.
@@ -79,6 +78,8 @@ pub(super) struct Interfaces {
     refused: BTreeSet<u32>,
     /// By filters of clsact, and not by links.
     by_filters: bool,
+    /// The result of the last [`Self::check_order`].
+    order_warnings: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -197,6 +198,39 @@ impl Interfaces {
         }
     }
 
+    /// Looks for other programs and filters that run before the classifier, and logs each new finding.
+    pub(super) fn check_order(&mut self, ebpf: &mut Ebpf) {
+        let [ingress, egress, guard] = Hook::ALL
+            .map(|hook| program(ebpf, hook).and_then(|program| program.info()).ok().map(|info| info.id()));
+        let mut warnings = Vec::new();
+        for (&index, Attached { name, .. }) in &self.attached {
+            for (hook, id) in [(Hook::Ingress, ingress), (Hook::Egress, egress)] {
+                let (Some(id), side) = (id, hook.side()) else { continue };
+                let (earlier, remedy) = if self.by_filters {
+                    let own = [Hook::Guard.priority()];
+                    (order::filters_before(index, side, hook.priority(), &own), FILTER_REMEDY)
+                } else {
+                    let ids = order::programs_before(index, side, id, guard.as_slice());
+                    (ids.map(|ids| order::describe_programs(name, side, &ids)), TCX_REMEDY)
+                };
+                match earlier {
+                    Ok(earlier) if earlier.is_empty() => {}
+                    Ok(earlier) => warnings.push(order::warning(name, side, &earlier, remedy)),
+                    Err(error) => tracing::debug!(interface = name, %error, "cannot list tc filters"),
+                }
+            }
+        }
+        for warning in warnings.iter().filter(|warning| !self.order_warnings.contains(warning)) {
+            tracing::warn!("{warning}");
+        }
+        self.order_warnings = warnings;
+    }
+
+    /// One line for each hook on which something runs before the classifier.
+    pub(super) fn order_warnings(&self) -> &[String] {
+        &self.order_warnings
+    }
+
     /// Pins what is attached, or takes the pins away.
     pub(super) fn set_pins(&mut self, pins: Option<&Pins>) {
         for (&index, attached) in &mut self.attached {
@@ -258,7 +292,7 @@ pub(super) fn forget_filters() {
 }
 
 fn forget_filter(interface: &str, hook: Hook) {
-    if tc::qdisc_detach_program(interface, hook.side(), hook.program()).is_ok() {
+    if tc::qdisc_detach_program(interface, hook.attach_type(), hook.program()).is_ok() {
         tracing::debug!(interface, program = hook.program(), "an earlier filter was removed");
     }
 }
@@ -279,8 +313,10 @@ fn attach(ebpf: &mut Ebpf, hook: Hook, place: Place<'_>, pins: Option<&Pins>) ->
         return Ok(Link::Filter(Filter { link, is_lasting: pins.is_some() }));
     }
     let pin = pins.map(|pins| pins.link(&hook.pin_name(index)));
-    let earlier = pin.as_ref().and_then(|pin| PinnedLink::from_pin(pin).ok());
-    // The program behind an earlier link is replaced: not one packet goes uncounted or unpaced.
+    let earlier = pin.as_ref().and_then(|pin| PinnedLink::from_pin(pin).ok()).map(FdLink::from);
+    // A link cannot be moved. One that runs after other programs is replaced by a new one, which then takes its pin.
+    let earlier = earlier.filter(|earlier| !is_preceded(earlier, hook, index, pins));
+    // Replacing the program of an earlier link leaves no packet uncounted or unpaced.
     let taken = earlier.and_then(|earlier| match take_over(program, earlier) {
         Ok(id) => Some(id),
         Err(error) => {
@@ -290,7 +326,12 @@ fn attach(ebpf: &mut Ebpf, hook: Hook, place: Place<'_>, pins: Option<&Pins>) ->
     });
     let id = match taken {
         Some(id) => id,
-        None => program.attach_with_options(name, hook.side(), hook.options())?,
+        // Running first is safe for other programs, because ours pass packets on with TC_ACT_UNSPEC.
+        None => program.attach_with_options(
+            name,
+            hook.attach_type(),
+            TcAttachOptions::TcxOrder(LinkOrder::first()),
+        )?,
     };
     let held = Held::Open(FdLink::try_from(program.take_link(id)?)?);
     match &pin {
@@ -308,7 +349,7 @@ fn attach_filter(
     if let Err(error) = tc::qdisc_add_clsact(name) {
         tracing::debug!(interface = name, %error, "clsact was not added, or is there already");
     }
-    let (side, priority, handle) = (hook.side(), hook.priority(), TcHandle::new(0, 1));
+    let (side, priority, handle) = (hook.attach_type(), hook.priority(), TcHandle::new(0, 1));
     // An earlier life's filter gets the new program: not one packet goes uncounted, unpaced or counted twice.
     let earlier = SchedClassifierLink::attached(name, side, priority, handle, None)?;
     let id = match program.attach_to_link(earlier) {
@@ -323,10 +364,23 @@ fn attach_filter(
     Ok(program.take_link(id)?)
 }
 
-fn take_over(program: &mut SchedClassifier, earlier: PinnedLink) -> Result<SchedClassifierLinkId, Refused> {
-    let link = SchedClassifierLink::try_from(FdLink::from(earlier))?;
+/// Whether anything but the previous process's guard runs before one of its pinned links.
+fn is_preceded(link: &FdLink, hook: Hook, index: u32, pins: Option<&Pins>) -> bool {
+    let program_of = |link: &FdLink| link.info().ok().map(|info| info.program_id());
+    let guard = pins.and_then(|pins| PinnedLink::from_pin(pins.link(&Hook::Guard.pin_name(index))).ok());
+    let guard = guard.and_then(|guard| program_of(&guard.into()));
+    program_of(link)
+        .and_then(|program| order::programs_before(index, hook.side(), program, guard.as_slice()).ok())
+        .is_some_and(|earlier| !earlier.is_empty())
+}
+
+fn take_over(program: &mut SchedClassifier, earlier: FdLink) -> Result<SchedClassifierLinkId, Refused> {
+    let link = SchedClassifierLink::try_from(earlier)?;
     Ok(program.attach_to_link(link)?)
 }
+
+const TCX_REMEDY: &str = "restart the dataplane to attach it first again";
+const FILTER_REMEDY: &str = "give the other filters a priority above 49000, or use Linux 6.6 or later";
 
 type Refused = Box<dyn std::error::Error>;
 

@@ -9,6 +9,7 @@ mod interfaces;
 mod links;
 mod loading;
 mod log;
+mod order;
 mod pins;
 mod policy;
 mod programs;

@@ -41,6 +41,8 @@ pub struct Programs {
     wants_lasting: bool,
     guard: Result<bool, String>,
     policy: Policy,
+    /// Until the first policy has been applied, the previous process's guard may still be attached.
+    has_policy: bool,
     /// Ids of the control groups that it names.
     groups: Vec<Option<u64>>,
     known: BTreeSet<IpAddr>,
@@ -92,6 +94,7 @@ impl Programs {
             wants_lasting: is_lasting,
             guard: Ok(false),
             policy: Policy::default(),
+            has_policy: false,
             groups: Vec::new(),
             known: BTreeSet::new(),
             rules: GuardRules::default(),
@@ -138,6 +141,7 @@ impl Programs {
             Err(_) => {}
         }
         self.interfaces.sweep_filters();
+        self.has_policy = true;
         Ok(())
     }
 
@@ -183,6 +187,9 @@ impl Programs {
         let hooks = Hook::ALL.into_iter().filter(|hook| *hook != Hook::Guard || is_guarding);
         let pins = self.pins.as_ref().ok().filter(|_| self.is_lasting);
         self.interfaces.follow(&mut self.ebpf, eligible, &hooks.collect::<Vec<_>>(), pins);
+        if self.has_policy {
+            self.interfaces.check_order(&mut self.ebpf);
+        }
         if self.socket.is_stale() {
             self.attach_socket();
         }

@@ -107,6 +107,9 @@ impl Report {
             let kept = kept.map(|kept| format!(", {kept}")).unwrap_or_default();
             self.line("attached", hook.program(), &format!("interface {interface}{kept}"));
         }
+        for warning in state.interfaces.order_warnings() {
+            self.line("trouble", "order", warning);
+        }
         match state.socket {
             Attachment::On { cgroup, link, .. } => {
                 let kept = if matches!(link, Held::Pinned(_)) { ", pinned" } else { "" };

@@ -5,6 +5,7 @@ mod departure;
 mod frames;
 mod guard;
 mod lasting;
+mod order;
 mod pacing;
 mod packets;
 mod rights;
