@@ -1,5 +1,5 @@
-//! rustls, set up for lanes: TLS 1.3 only, both ends with certificates, AES-GCM, one ALPN name, no tickets, no
-//! resumption, no early data, secrets that can be taken out. Used by [`super::handshake`].
+//! rustls, set up for lanes: TLS 1.3 only, certificates on both sides, one ALPN name, no tickets, no resumption, no early
+//! data, and extractable secrets. Used by [`super::handshake`].
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -24,17 +24,28 @@ pub(super) const ALPN: &[u8] = b"dwcp/1";
 pub(crate) struct Tls {
     provider: Arc<CryptoProvider>,
     shown: Arc<SingleCertAndKey>,
+    aes: Aes,
 }
 
 impl Tls {
-    /// Shows `identity` to every peer.
+    /// Presents `identity` to every peer.
     pub(crate) fn new(identity: &Identity) -> Self {
-        let mut provider = default_provider();
-        // AES-128 first: it seals 1.34 times the bytes per core, and its strength is not what a lane would fail by.
-        provider.cipher_suites =
-            vec![cipher_suite::TLS13_AES_128_GCM_SHA256, cipher_suite::TLS13_AES_256_GCM_SHA384];
+        Self::with_aes(identity, Aes::detect())
+    }
+
+    fn with_aes(identity: &Identity, aes: Aes) -> Self {
+        use cipher_suite::{
+            TLS13_AES_128_GCM_SHA256 as AES_128, TLS13_AES_256_GCM_SHA384 as AES_256,
+            TLS13_CHACHA20_POLY1305_SHA256 as CHACHA20,
+        };
+        // AES-128 seals 1.34 times as many bytes per core as AES-256, and its strength is ample for a lane.
+        let cipher_suites = match aes {
+            Aes::Hardware => vec![AES_128, AES_256, CHACHA20],
+            Aes::Software => vec![CHACHA20, AES_128, AES_256],
+        };
+        let provider = Arc::new(CryptoProvider { cipher_suites, ..default_provider() });
         let shown = Arc::new(SingleCertAndKey::from(Arc::clone(identity.certified())));
-        Self { provider: Arc::new(provider), shown }
+        Self { provider, shown, aes }
     }
 
     /// The dialler's end of a connection to the one peer with fingerprint `expected`.
@@ -66,6 +77,8 @@ impl Tls {
             .with_client_cert_verifier(Arc::clone(&verifier) as _)
             .with_cert_resolver(Arc::clone(&self.shown) as _);
         config.alpn_protocols = vec![ALPN.to_vec()];
+        // The dialler's order decides unless this CPU lacks AES, so ChaCha20 is chosen if either side lacks it.
+        config.ignore_client_order = self.aes == Aes::Software;
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         config.max_early_data_size = 0;
@@ -78,6 +91,30 @@ impl Tls {
     }
 }
 
+/// How this CPU computes AES-GCM. In software, ChaCha20-Poly1305 is faster (RFC 8439, section 1).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Aes {
+    /// With instructions for AES and carry-less multiplication.
+    Hardware,
+    /// Without them.
+    Software,
+}
+
+impl Aes {
+    fn detect() -> Self {
+        #[cfg(target_arch = "x86_64")]
+        if is_x86_feature_detected!("aes") && is_x86_feature_detected!("pclmulqdq") {
+            return Self::Hardware;
+        }
+        // This feature includes PMULL.
+        #[cfg(target_arch = "aarch64")]
+        if std::arch::is_aarch64_feature_detected!("aes") {
+            return Self::Hardware;
+        }
+        Self::Software
+    }
+}
+
 /// Connections in memory, for tests of what comes after them.
 #[cfg(test)]
 pub(crate) mod testing {
@@ -85,23 +122,30 @@ pub(crate) mod testing {
     use rustls::{CipherSuite, Connection};
 
     use super::*;
-    use crate::door::{PeerName, PlanPeer};
+    use crate::door::PlanPeer;
 
     /// A dialler and an acceptor whose handshake is complete, with the given suite.
     pub(crate) fn connected(suite: CipherSuite) -> (Connection, Connection) {
+        connect(|identity| offering(identity, &[suite]), Tls::new)
+    }
+
+    /// A side that only has these suites.
+    pub(super) fn offering(identity: &Identity, suites: &[CipherSuite]) -> Tls {
+        let mut tls = Tls::with_aes(identity, Aes::Hardware);
+        Arc::make_mut(&mut tls.provider).cipher_suites.retain(|known| suites.contains(&known.suite()));
+        tls
+    }
+
+    /// Completes a handshake between a dialler and an acceptor.
+    pub(super) fn connect(
+        dialler: impl Fn(&Identity) -> Tls,
+        acceptor: impl Fn(&Identity) -> Tls,
+    ) -> (Connection, Connection) {
         let (near, far) = (Identity::generate().expect("identity"), Identity::generate().expect("identity"));
-        let peer = |identity: &Identity| PlanPeer {
-            name: PeerName::from("peer"),
-            fingerprint: identity.fingerprint(),
-            address: String::new(),
-        };
-        let plan = Arc::new(Plan { peers: vec![peer(&near)], ..Plan::default() });
-        let mut tls = Tls::new(&near);
-        let mut provider = (*tls.provider).clone();
-        provider.cipher_suites.retain(|known| known.suite() == suite);
-        tls.provider = Arc::new(provider);
-        let (dialler, _) = tls.dial(far.fingerprint(), [127, 0, 0, 1].into()).expect("dialler");
-        let (acceptor, _) = Tls::new(&far).accept(plan).expect("acceptor");
+        let peer = PlanPeer { name: "peer".into(), fingerprint: near.fingerprint(), address: String::new() };
+        let plan = Arc::new(Plan { peers: vec![peer], ..Plan::default() });
+        let (dialler, _) = dialler(&near).dial(far.fingerprint(), [127, 0, 0, 1].into()).expect("dialler");
+        let (acceptor, _) = acceptor(&far).accept(plan).expect("acceptor");
         let (mut dialler, mut acceptor) = (Connection::from(dialler), Connection::from(acceptor));
         while dialler.is_handshaking() || acceptor.is_handshaking() {
             carry(&mut dialler, &mut acceptor);
@@ -132,6 +176,35 @@ pub(crate) mod testing {
         while !bytes.is_empty() {
             to.read_tls(&mut bytes).expect("memory");
             to.process_new_packets().expect("fine records");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::CipherSuite::{
+        TLS13_AES_128_GCM_SHA256 as AES_128, TLS13_AES_256_GCM_SHA384 as AES_256,
+        TLS13_CHACHA20_POLY1305_SHA256 as CHACHA20,
+    };
+
+    use super::testing::{connect, offering};
+    use super::*;
+
+    #[test]
+    fn chacha20_is_chosen_if_one_side_lacks_aes_instructions_and_both_offer_it() {
+        let hardware: fn(&Identity) -> Tls = |identity| Tls::with_aes(identity, Aes::Hardware);
+        let software: fn(&Identity) -> Tls = |identity| Tls::with_aes(identity, Aes::Software);
+        let aes_only: fn(&Identity) -> Tls = |identity| offering(identity, &[AES_128, AES_256]);
+        for (one, other, expected) in [
+            (hardware, hardware, AES_128),
+            (hardware, software, CHACHA20),
+            (software, software, CHACHA20),
+            (aes_only, hardware, AES_128),
+            (aes_only, software, AES_128),
+        ] {
+            for (dialler, _) in [connect(one, other), connect(other, one)] {
+                assert_eq!(dialler.negotiated_cipher_suite().unwrap().suite(), expected);
+            }
         }
     }
 }

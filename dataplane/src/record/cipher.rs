@@ -1,5 +1,5 @@
-//! AES-GCM for one record, by the library that is faster on this processor. Both make the same bytes, so the ends of a lane
-//! need not agree.
+//! Seals and opens one record with the library that is faster on this CPU. Both produce the same bytes, so the two sides
+//! of a lane need not use the same one.
 use aws_lc_rs::aead as aws_lc;
 use ring::aead as ring;
 
@@ -43,6 +43,7 @@ impl Key {
         let (of_ring, of_aws_lc) = match suite {
             Suite::Aes128Gcm => (&ring::AES_128_GCM, &aws_lc::AES_128_GCM),
             Suite::Aes256Gcm => (&ring::AES_256_GCM, &aws_lc::AES_256_GCM),
+            Suite::ChaCha20Poly1305 => (&ring::CHACHA20_POLY1305, &aws_lc::CHACHA20_POLY1305),
         };
         Ok(match library {
             Library::Ring => {

@@ -12,6 +12,8 @@ pub enum Suite {
     Aes128Gcm,
     /// `TLS_AES_256_GCM_SHA384`.
     Aes256Gcm,
+    /// `TLS_CHACHA20_POLY1305_SHA256`.
+    ChaCha20Poly1305,
 }
 
 /// Key, IV and next sequence number of one direction. The key is wiped when this is dropped.
@@ -54,6 +56,7 @@ impl DirectionSecrets {
         let suite = match &secrets {
             ConnectionTrafficSecrets::Aes128Gcm { .. } => Suite::Aes128Gcm,
             ConnectionTrafficSecrets::Aes256Gcm { .. } => Suite::Aes256Gcm,
+            ConnectionTrafficSecrets::Chacha20Poly1305 { .. } => Suite::ChaCha20Poly1305,
             _ => return Err(RecordError::Library),
         };
         Ok(Self { suite, secrets, sequence })
@@ -62,7 +65,8 @@ impl DirectionSecrets {
     pub(super) fn key(&self) -> Result<(Key, Sequence), RecordError> {
         let (key, iv) = match &self.secrets {
             ConnectionTrafficSecrets::Aes128Gcm { key, iv }
-            | ConnectionTrafficSecrets::Aes256Gcm { key, iv } => (key.as_ref(), iv.as_ref()),
+            | ConnectionTrafficSecrets::Aes256Gcm { key, iv }
+            | ConnectionTrafficSecrets::Chacha20Poly1305 { key, iv } => (key.as_ref(), iv.as_ref()),
             _ => return Err(RecordError::Library),
         };
         let iv = iv.try_into().map_err(|_| RecordError::Library)?;
