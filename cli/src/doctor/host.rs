@@ -22,7 +22,13 @@ pub(super) fn checks(host: &Host, dataplane_pid: Option<u32>, config: &Config) -
         hugepages(host),
         memlock(host, &process, whose),
     ];
-    checks.extend(["rmem_max", "wmem_max"].map(|name| socket_memory(host, name)));
+    let (receive, send) = (config.transport.recv_buffer_size.0, config.transport.send_buffer_size.0);
+    checks.extend([
+        autotuning_limit(host, "tcp_rmem", receive),
+        autotuning_limit(host, "tcp_wmem", send),
+        fixed_buffer_limit(host, &process, "rmem_max", receive),
+        fixed_buffer_limit(host, &process, "wmem_max", send),
+    ]);
     checks.push(congestion(host, config));
     checks.push(clock(host, SystemTime::now()));
     checks
@@ -176,19 +182,46 @@ fn memlock(host: &Host, process: &str, whose: &str) -> Check {
     }
 }
 
-fn socket_memory(host: &Host, name: &str) -> Check {
-    let Some(value) =
-        host.text(&format!("proc/sys/net/core/{name}")).and_then(|text| text.parse::<u64>().ok())
-    else {
+/// Checks the maximum of `tcp_rmem` or `tcp_wmem`, which bounds a lane's window unless its buffer size is fixed (tcp(7)).
+fn autotuning_limit(host: &Host, name: &str, fixed_bytes: u64) -> Check {
+    let text = host.text(&format!("proc/sys/net/ipv4/{name}")).unwrap_or_default();
+    let values: Result<Vec<u64>, _> = text.split_whitespace().map(str::parse).collect();
+    let Ok(&[min, default, max]) = values.as_deref() else {
         return Check::skipped(name, "cannot be read");
     };
-    if value >= WINDOW_BYTES {
-        return Check::ok(name, units::bytes(value));
+    if fixed_bytes > 0 {
+        return Check::ok(name, format!("{}; not used, because the buffer size is fixed", units::bytes(max)));
+    }
+    if max >= WINDOW_BYTES {
+        return Check::ok(name, units::bytes(max));
     }
     Check::warn(
         name,
-        format!("{}: a long, fast link needs several lanes to fill its window", units::bytes(value)),
-        format!("sysctl -w net.core.{name}={WINDOW_BYTES}"),
+        format!("{}: a long, fast link needs several lanes to fill its window", units::bytes(max)),
+        format!("sysctl -w net.ipv4.{name}='{min} {default} {WINDOW_BYTES}'"),
+    )
+}
+
+/// Checks `rmem_max` or `wmem_max`, which cap a fixed buffer size for a process without CAP_NET_ADMIN (socket(7)).
+fn fixed_buffer_limit(host: &Host, process: &str, name: &str, fixed_bytes: u64) -> Check {
+    let Some(max) = host.text(&format!("proc/sys/net/core/{name}")).and_then(|text| text.parse::<u64>().ok())
+    else {
+        return Check::skipped(name, "cannot be read");
+    };
+    let shown = units::bytes(max);
+    if fixed_bytes == 0 {
+        return Check::ok(name, format!("{shown}; not used, because the kernel sizes the buffers"));
+    }
+    if fixed_bytes <= max {
+        return Check::ok(name, shown);
+    }
+    if effective(host, process).is_some_and(|bits| bits & (1 << CAP_NET_ADMIN) != 0) {
+        return Check::ok(name, format!("{shown}; CAP_NET_ADMIN permits more"));
+    }
+    Check::warn(
+        name,
+        format!("{shown}: the kernel caps the configured buffer size of {}", units::bytes(fixed_bytes)),
+        format!("sysctl -w net.core.{name}={fixed_bytes}"),
     )
 }
 
@@ -237,7 +270,8 @@ fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
 const KERNEL_MIN: (u32, u32) = (6, 1);
 /// Bits of linux/capability.h.
 const CAPABILITIES: [(u32, &str); 3] =
-    [(12, "CAP_NET_ADMIN"), (CAP_IPC_LOCK, "CAP_IPC_LOCK"), (39, "CAP_BPF")];
+    [(CAP_NET_ADMIN, "CAP_NET_ADMIN"), (CAP_IPC_LOCK, "CAP_IPC_LOCK"), (39, "CAP_BPF")];
+const CAP_NET_ADMIN: u32 = 12;
 const CAP_IPC_LOCK: u32 = 14;
 /// The default buffer pool of a dataplane.
 const MEMLOCK_MIN: u64 = 64 << 20;
@@ -279,13 +313,15 @@ mod tests {
                 "Limit  Soft Limit  Hard Limit  Units\nMax locked memory         unlimited  unlimited bytes\n",
             ),
             ("proc/meminfo", "MemTotal: 1 kB\nHugePages_Total:      64\nHugePages_Free:       60\n"),
-            ("proc/sys/net/core/rmem_max", "33554432\n"),
-            ("proc/sys/net/core/wmem_max", "33554432\n"),
+            ("proc/sys/net/ipv4/tcp_rmem", "4096\t131072\t33554432\n"),
+            ("proc/sys/net/ipv4/tcp_wmem", "4096\t65536\t33554432\n"),
+            ("proc/sys/net/core/rmem_max", "212992\n"),
+            ("proc/sys/net/core/wmem_max", "212992\n"),
             ("proc/sys/net/ipv4/tcp_available_congestion_control", "reno cubic bbr\n"),
             ("proc/self/mounts", "proc /proc proc rw 0 0\ncgroup2 /sys/fs/cgroup cgroup2 rw,nosuid 0 0\n"),
         ]);
         let found = checks(&host, Some(7), &Config::default());
-        assert_eq!(found.len(), 10);
+        assert_eq!(found.len(), 12);
         for check in found {
             assert_eq!(check.verdict, Verdict::Ok, "{check:?}");
             assert_eq!(check.next, None);
@@ -303,13 +339,13 @@ mod tests {
                 "Max locked memory         8388608              8388608              bytes\n",
             ),
             ("proc/meminfo", "HugePages_Total:       0\nHugePages_Free:        0\n"),
-            ("proc/sys/net/core/rmem_max", "212992\n"),
-            ("proc/sys/net/core/wmem_max", "212992\n"),
+            ("proc/sys/net/ipv4/tcp_rmem", "4096\t131072\t6291456\n"),
+            ("proc/sys/net/ipv4/tcp_wmem", "4096\t16384\t4194304\n"),
             ("proc/sys/net/ipv4/tcp_available_congestion_control", "reno cubic\n"),
             ("proc/self/mounts", "cgroup2 /cgroup2 cgroup rw 0 0\n"),
         ]);
         for check in checks(&host, None, &Config::default()) {
-            if check.id == "clock" {
+            if ["clock", "rmem_max", "wmem_max"].contains(&check.id.as_str()) {
                 continue;
             }
             assert_eq!(check.verdict, Verdict::Warn, "{check:?}");
@@ -346,10 +382,23 @@ mod tests {
 
     #[test]
     fn windows_are_as_wide_as_the_package_makes_them() {
-        let (_directory, host) = host(&[("proc/sys/net/core/rmem_max", "212992\n")]);
-        let next = socket_memory(&host, "rmem_max").next.unwrap();
+        let (_directory, host) = host(&[("proc/sys/net/ipv4/tcp_rmem", "4096\t131072\t6291456\n")]);
+        let next = autotuning_limit(&host, "tcp_rmem", 0).next.unwrap().replace('\'', "");
         let packaged = include_str!("../../../systemd/dwcp.sysctl");
         assert!(packaged.replace(" = ", "=").contains(next.strip_prefix("sysctl -w ").unwrap()), "{next}");
+        assert_eq!(autotuning_limit(&host, "tcp_rmem", 1 << 20).verdict, Verdict::Ok);
+    }
+
+    #[test]
+    fn rmem_max_matters_only_for_a_fixed_buffer_without_cap_net_admin() {
+        let (_directory, host) = host(&[
+            ("proc/sys/net/core/rmem_max", "212992\n"),
+            ("proc/7/status", "CapEff:\t0000000000001000\n"),
+            ("proc/8/status", "CapEff:\t0000000000000000\n"),
+        ]);
+        let next = |process, fixed_bytes| fixed_buffer_limit(&host, process, "rmem_max", fixed_bytes).next;
+        assert_eq!([next("8", 0), next("8", 212_992), next("7", 1 << 20)], [None, None, None]);
+        assert_eq!(next("8", 1 << 20).unwrap(), "sysctl -w net.core.rmem_max=1048576");
     }
 
     #[test]
@@ -367,7 +416,16 @@ mod tests {
     fn an_unreadable_host_is_skipped_not_judged() {
         let (_directory, host) =
             host(&[("proc/sys/kernel/osrelease", "latest"), ("proc/self/status", "CapEff: zz")]);
-        for id in ["kernel", "cgroup2", "capabilities", "hugepages", "memlock", "rmem_max", "congestion"] {
+        for id in [
+            "kernel",
+            "cgroup2",
+            "capabilities",
+            "hugepages",
+            "memlock",
+            "tcp_rmem",
+            "rmem_max",
+            "congestion",
+        ] {
             let checks = checks(&host, None, &Config::default());
             let check = checks.iter().find(|check| check.id == id).unwrap();
             assert_eq!(check.verdict, Verdict::Skipped, "{check:?}");
