@@ -8,6 +8,7 @@ use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use dwcp_sys::service::Notifier;
+use dwcp_sys::socket::listen::{bind_dual_stack, refuses_ipv4, with_ipv4_fallback};
 use nix::sys::socket::{Shutdown, getsockopt, shutdown, sockopt};
 
 /// What was kept, and the way to the manager. The default keeps nothing.
@@ -24,35 +25,61 @@ impl Listeners {
         Self { notifier, former: Mutex::new(former.into_iter().collect()) }
     }
 
-    /// The listener of a former life with all that waits in its queue, or a fresh one; it does not block. The manager
-    /// keeps it from now on.
+    /// Returns the previous process's listener for `address`, with its queued connections, or a new one. The listener is
+    /// non-blocking, and the service manager keeps a copy. `net.ipv6.bindv6only` decides whether `[::]` accepts IPv4.
     ///
     /// # Errors
-    /// The system's, where the address cannot be listened at.
+    /// The system's error.
     pub fn listen(&self, address: SocketAddr) -> io::Result<TcpListener> {
+        self.adopt_or_bind(address, |_| true, TcpListener::bind)
+    }
+
+    /// Like [`Self::listen`], but `[::]` always accepts IPv4 too, and falls back to `0.0.0.0` if IPv6 is unavailable.
+    ///
+    /// # Errors
+    /// The system's error.
+    pub fn listen_dual_stack(&self, address: SocketAddr) -> io::Result<TcpListener> {
+        with_ipv4_fallback(address, |address| {
+            self.adopt_or_bind(address, |listener| !refuses_ipv4(listener), bind_dual_stack)
+        })
+    }
+
+    fn adopt_or_bind(
+        &self,
+        address: SocketAddr,
+        is_suitable: fn(&TcpListener) -> bool,
+        bind: fn(SocketAddr) -> io::Result<TcpListener>,
+    ) -> io::Result<TcpListener> {
         let name = name(address);
         let former = self.lock().remove(&name).and_then(|descriptor| usable(descriptor, address));
         let listener = match former {
-            Some(listener) => {
+            Some(listener) if is_suitable(&listener) => {
                 tracing::info!(%address, "listening socket taken over from the former life");
                 listener
             }
-            None => self.bind(address)?,
+            Some(listener) => {
+                self.forget(&listener);
+                self.bind(address, bind)?
+            }
+            None => self.bind(address, bind)?,
         };
         listener.set_nonblocking(true)?;
-        // Nobody can come back to a port that is another one each time.
+        // A listener on port 0 gets another port each time, so keeping it is pointless.
         if address.port() != 0 {
             self.notifier.keep(&name, listener.as_fd());
         }
         Ok(listener)
     }
 
-    /// A socket of the former life at `0.0.0.0` holds the port at every address of the host, and the other way round: it
-    /// goes.
-    fn bind(&self, address: SocketAddr) -> io::Result<TcpListener> {
-        let bound = TcpListener::bind(address);
+    /// An inherited listener with another address can hold the port, for example `0.0.0.0` against `[::]`. It is closed.
+    fn bind(
+        &self,
+        address: SocketAddr,
+        bind: fn(SocketAddr) -> io::Result<TcpListener>,
+    ) -> io::Result<TcpListener> {
+        let bound = bind(address);
         let is_taken = bound.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
-        if is_taken && self.release_port(address.port()) { TcpListener::bind(address) } else { bound }
+        if is_taken && self.release_port(address.port()) { bind(address) } else { bound }
     }
 
     /// Closes what the former life had at a port. Says whether there was anything.
@@ -171,6 +198,43 @@ mod tests {
         let address = SocketAddr::from(([127, 0, 9, 4], every.port()));
         assert_eq!(listeners.listen(address).unwrap().local_addr().unwrap(), address);
         drop(copy);
+    }
+
+    fn ipv6_only_wildcard() -> TcpListener {
+        use nix::sys::socket::{self, AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage};
+        let socket =
+            socket::socket(AddressFamily::Inet6, SockType::Stream, SockFlag::SOCK_CLOEXEC, None).unwrap();
+        socket::setsockopt(&socket, sockopt::Ipv6V6Only, &true).unwrap();
+        socket::setsockopt(&socket, sockopt::ReuseAddr, &true).unwrap();
+        // The port is free in both families.
+        let address = bind_dual_stack("[::]:0".parse().unwrap()).unwrap().local_addr().unwrap();
+        socket::bind(socket.as_raw_fd(), &SockaddrStorage::from(address)).unwrap();
+        socket::listen(&socket, Backlog::MAXCONN).unwrap();
+        socket.into()
+    }
+
+    #[test]
+    fn an_inherited_listener_of_one_family_is_replaced_by_a_dual_stack_one() {
+        if let Err(error) = TcpListener::bind("[::1]:0") {
+            return println!("skipped: no IPv6: {error}");
+        }
+        for before in [TcpListener::bind("0.0.0.0:0").unwrap(), ipv6_only_wildcard()] {
+            let (managers_copy, old) = (before.try_clone().unwrap(), before.local_addr().unwrap());
+            let wildcard = SocketAddr::from((std::net::Ipv6Addr::UNSPECIFIED, old.port()));
+            let listeners = Listeners::new(Arc::default(), vec![(name(old), before.into())]);
+            let listener = listeners.listen_dual_stack(wildcard).unwrap();
+            assert_eq!(listener.local_addr().unwrap(), wildcard);
+            let waiting = ["127.0.0.1", "::1"].map(|host| TcpStream::connect((host, old.port())).unwrap());
+            drop(managers_copy);
+            // The next process keeps this one, with its queue.
+            let listeners = Listeners::new(Arc::default(), vec![(name(wildcard), listener.into())]);
+            let listener = listeners.listen_dual_stack(wildcard).unwrap();
+            listener.set_nonblocking(false).unwrap();
+            let mut accepted =
+                [(); 2].map(|()| dwcp_sys::socket::listen::canonical(listener.accept().unwrap().1));
+            accepted.sort();
+            assert_eq!(accepted, waiting.map(|stream| stream.local_addr().unwrap()));
+        }
     }
 
     #[test]

@@ -1,5 +1,14 @@
 //! The rate of strangers: the generic cell rate algorithm (ITU-T I.371, virtual scheduling), a bucket that holds one
 //! second's worth and is one number. Called per packet of an unknown source.
+use dwcp_abi::bpf::{mapped, source_slot};
+
+/// Returns the slot of the bucket that limits `source`. All addresses of an IPv6 /64 share one, because a single host can
+/// use any of them.
+#[inline(always)]
+pub fn slot(source: &[u32; 4]) -> u32 {
+    let is_ipv4 = source[0] | source[1] == 0 && source[2] == mapped(0)[2];
+    source_slot(&if is_ipv4 { mapped(source[3]) } else { [source[0], source[1], 0, 0] })
+}
 
 /// Takes a packet out of a rate at which packets are `gap_ns` apart; says whether there was one. `spent_ns` is up to when the
 /// rate has been used; 0 = it never was.
@@ -57,5 +66,15 @@ mod tests {
         assert!(!take(&mut spent_ns, START_NS - 5, 1000));
         assert_eq!(spent_ns, START_NS);
         assert!(take(&mut spent_ns, START_NS + 1000, 1000));
+    }
+
+    #[test]
+    fn a_source_is_an_ipv4_address_or_an_ipv6_prefix() {
+        let slot = |text: &str| {
+            slot(&dwcp_abi::bpf::address_words(text.parse::<std::net::Ipv6Addr>().unwrap().octets()))
+        };
+        assert_eq!(slot("2001:db8::1"), slot("2001:db8::1:2:3:4"));
+        assert_ne!(slot("2001:db8::1"), slot("2001:db8:0:1::1"));
+        assert_ne!(slot("::ffff:192.0.2.1"), slot("::ffff:192.0.2.2"));
     }
 }

@@ -8,7 +8,7 @@ use aya_ebpf::{
     macros::classifier,
     programs::TcContext,
 };
-use dwcp_abi::bpf::{GuardRules, Guarded, source_slot};
+use dwcp_abi::bpf::{GuardRules, Guarded};
 use dwcp_ebpf::{
     bucket,
     parse::{Kind, PROTOCOL_TCP, Reading},
@@ -45,7 +45,7 @@ fn judge(source: &[u32; 4], rules: &GuardRules) -> Guarded {
     // The tick: the verifier makes one read of memory out of it, where any clock is a call.
     // SAFETY: reads a counter.
     let now_ns = unsafe { bpf_jiffies64() } * rules.tick_ns;
-    let Some(spent) = maps::DWCP_SOURCES.get_ptr_mut(source_slot(source)) else { return Guarded::Stranger };
+    let Some(spent) = maps::DWCP_SOURCES.get_ptr_mut(bucket::slot(source)) else { return Guarded::Stranger };
     // SAFETY: a slot of an array is valid for the whole run. Two cores that take from the same rate at once may both
     // get its last packet.
     if !bucket::take(unsafe { &mut *spent }, now_ns, rules.source_gap_ns) {

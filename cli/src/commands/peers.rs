@@ -49,6 +49,12 @@ async fn at_the_peer(context: &Context, peer: &NewPeer) -> Option<(String, Strin
         Some(there) => own_address(there).await,
         None => known,
     };
+    if listen.is_ipv4() && ip.is_some_and(|ip| ip.is_ipv6()) && !peer.stay_connected {
+        let port = listen.port();
+        context.note(&format!(
+            "this node listens on IPv4 only; to accept IPv6: dwcp config set 'peer.listen=[::]:{port}'"
+        ));
+    }
     let address = match ip {
         // Whom nobody can dial is listed without one.
         _ if peer.stay_connected => String::new(),

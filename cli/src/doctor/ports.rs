@@ -1,4 +1,5 @@
 //! Who holds the ports that the node listens on: /proc/net/tcp names the socket, /proc/PID/fd its owner.
+use std::net::{Ipv6Addr, SocketAddr};
 use std::path::Path;
 
 use dwcp_config::Config;
@@ -8,20 +9,26 @@ use super::host::Host;
 
 /// One check for each port of the configuration.
 pub(super) fn checks(host: &Host, config: &Config, daemon_is_reachable: bool) -> Vec<Check> {
-    let mut wanted = vec![("api", config.api.listen.port()), ("peer", config.peer_listen.port())];
+    let mut wanted = vec![("api", config.api.listen), ("peer", config.peer_listen)];
     if config.monitoring.prometheus_enabled {
-        wanted.push((METRICS, config.monitoring.metrics_port));
+        wanted.push((METRICS, SocketAddr::new(config.api.listen.ip(), config.monitoring.metrics_port)));
     }
     let listeners = listeners(host);
     wanted
         .into_iter()
-        .filter(|&(_, port)| port != 0)
-        .map(|(name, port)| check(host, name, port, &listeners, daemon_is_reachable))
+        .filter(|(_, address)| address.port() != 0)
+        .map(|(name, address)| check(host, name, address, &listeners, daemon_is_reachable))
         .collect()
 }
 
-fn check(host: &Host, name: &str, port: u16, listeners: &[Listener], daemon_is_reachable: bool) -> Check {
-    let id = format!("port.{name}");
+fn check(
+    host: &Host,
+    name: &str,
+    address: SocketAddr,
+    listeners: &[Listener],
+    daemon_is_reachable: bool,
+) -> Check {
+    let (id, port) = (format!("port.{name}"), address.port());
     let Some(listener) = listeners.iter().find(|listener| listener.port == port) else {
         if daemon_is_reachable {
             let next = format!("see the daemon's log for port {port}");
@@ -29,9 +36,18 @@ fn check(host: &Host, name: &str, port: u16, listeners: &[Listener], daemon_is_r
         }
         return Check::ok(id, format!("{port}: free"));
     };
+    // The node wants both families, but has a socket for IPv4 alone while there is another one for IPv6.
+    let lacks_ipv6 = address.ip() == Ipv6Addr::UNSPECIFIED
+        && !listener.is_ipv6
+        && listeners.iter().any(|other| other.port == port && other.is_ipv6);
     let look = format!("ss -ltnp 'sport = :{port}'");
     match owner(host, listener.inode) {
-        Some(owner) if owner.name.starts_with("dwcp") => {
+        Some(owner) if owner.is_dwcp() && lacks_ipv6 => Check::warn(
+            id,
+            format!("{port}: IPv4 only, because another program holds the port for IPv6"),
+            look,
+        ),
+        Some(owner) if owner.is_dwcp() => {
             Check::ok(id, format!("{port}: {} (pid {})", owner.name, owner.pid))
         }
         Some(owner) => {
@@ -51,6 +67,7 @@ fn check(host: &Host, name: &str, port: u16, listeners: &[Listener], daemon_is_r
 struct Listener {
     port: u16,
     inode: u64,
+    is_ipv6: bool,
 }
 
 fn listeners(host: &Host) -> Vec<Listener> {
@@ -65,8 +82,12 @@ fn listener(line: &str) -> Option<Listener> {
     if *state != STATE_LISTEN {
         return None;
     }
-    let port = u16::from_str_radix(local.rsplit_once(':')?.1, 16).ok()?;
-    Some(Listener { port, inode: inode.parse().ok()? })
+    let (ip, port) = local.rsplit_once(':')?;
+    Some(Listener {
+        port: u16::from_str_radix(port, 16).ok()?,
+        inode: inode.parse().ok()?,
+        is_ipv6: ip.len() > 8,
+    })
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -75,8 +96,16 @@ struct Owner {
     name: String,
 }
 
-/// The first process that has the socket open, as far as this user may look.
+impl Owner {
+    fn is_dwcp(&self) -> bool {
+        self.name.starts_with("dwcp")
+    }
+}
+
+/// A process that has the socket open, among those that this user may inspect. Ours is preferred, because systemd holds a
+/// copy of the dataplane's listeners.
 fn owner(host: &Host, inode: u64) -> Option<Owner> {
+    let mut owners = Vec::new();
     let wanted = format!("socket:[{inode}]");
     for entry in std::fs::read_dir(host.path("proc")).ok()?.flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else {
@@ -84,10 +113,10 @@ fn owner(host: &Host, inode: u64) -> Option<Owner> {
         };
         if has_open(&entry.path().join("fd"), &wanted) {
             let name = host.text(&format!("proc/{pid}/comm")).unwrap_or_else(|| "unknown".to_owned());
-            return Some(Owner { pid, name });
+            owners.push(Owner { pid, name });
         }
     }
-    None
+    owners.into_iter().min_by_key(|owner| (!owner.is_dwcp(), owner.pid))
 }
 
 fn has_open(descriptors: &Path, wanted: &str) -> bool {
@@ -114,7 +143,12 @@ mod tests {
                      0: 00000000:1F90 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 111 1 0 100\n   \
                      1: 00000000:2382 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 222 1 0 100\n   \
                      2: 0100007F:2328 0100007F:0000 01 00000000:00000000 00:00000000 00000000     0        0 333 1 0 100\n";
-        for (pid, name, inode) in [(10, "dwcp-control", 111), (20, "prometheus", 222)] {
+        for (pid, name, inode) in [
+            (1, "systemd", 444),
+            (10, "dwcp-control", 111),
+            (20, "prometheus", 222),
+            (30, "dwcp-dataplane", 444),
+        ] {
             let process = root.join(format!("proc/{pid}"));
             std::fs::create_dir_all(process.join("fd")).unwrap();
             std::fs::write(process.join("comm"), name).unwrap();
@@ -154,5 +188,20 @@ mod tests {
         let (_directory, host) = host();
         let peer = checks(&host, &Config::default(), true).remove(1);
         assert_eq!((peer.id.as_str(), peer.verdict), ("port.peer", Verdict::Warn));
+    }
+
+    #[test]
+    fn dual_stack_listeners_are_found_and_a_fallback_to_ipv4_is_reported() {
+        let (_directory, host) = host();
+        let zero = "0".repeat(32);
+        let line =
+            |port: u16, inode| format!("0: {zero}:{port:04X} {zero}:0000 0A 0:0 00:0 0 0 0 {inode} 1\n");
+        std::fs::write(host.path("proc/net/tcp6"), line(9000, 444) + &line(8080, 555)).unwrap();
+        let found = checks(&host, &Config::default(), true);
+        assert_eq!(
+            (found[1].verdict, found[1].evidence.as_str()),
+            (Verdict::Ok, "9000: dwcp-dataplane (pid 30)")
+        );
+        assert!(found[0].verdict == Verdict::Warn && found[0].evidence.contains("IPv4 only"), "{found:?}");
     }
 }

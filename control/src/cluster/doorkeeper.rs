@@ -53,9 +53,10 @@ impl Tokens {
     }
 }
 
-/// Listens for other members.
+/// Listens for other members; `[::]` includes IPv4.
 pub(super) async fn bind(address: SocketAddr) -> Result<TcpListener, ClusterError> {
-    TcpListener::bind(address).await.map_err(|error| ClusterError::Listen { address, error })
+    let listener = dwcp_sys::socket::listen::bind(address).and_then(TcpListener::from_std);
+    listener.map_err(|error| ClusterError::Listen { address, error })
 }
 
 /// Serves until the task is ended.

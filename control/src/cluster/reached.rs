@@ -15,9 +15,32 @@ pub(crate) async fn reached_at(listen: SocketAddr, others: &[&str]) -> Option<So
     if !listen.ip().is_unspecified() {
         return Some(listen);
     }
-    let own = only(addresses(), listen.is_ipv4())?;
+    let addresses = addresses();
+    let is_ipv4 = listen.is_ipv4() || prefers_ipv4(&addresses, others).await;
+    let own = only(addresses, is_ipv4)?;
     let is_reached = is_public(own.0) || are_beside(own, others).await;
     is_reached.then(|| SocketAddr::new(own.0, listen.port()))
+}
+
+/// Chooses the family for a listener on `[::]`, which accepts both. IPv4 is preferred, unless this host has no IPv4 address
+/// or the other members only have IPv6 addresses.
+async fn prefers_ipv4(addresses: &[Own], others: &[&str]) -> bool {
+    if !addresses.iter().any(|(ip, _)| ip.is_ipv4() && is_global(ip)) {
+        return false;
+    }
+    for other in others {
+        if !tokio::net::lookup_host(*other).await.is_ok_and(|mut found| found.all(|other| other.is_ipv6())) {
+            return true;
+        }
+    }
+    others.is_empty()
+}
+
+fn is_global(ip: &IpAddr) -> bool {
+    match ip {
+        IpAddr::V4(ip) => !ip.is_loopback() && !ip.is_link_local(),
+        IpAddr::V6(ip) => !ip.is_loopback() && !ip.is_unicast_link_local(),
+    }
 }
 
 fn addresses() -> Vec<Own> {
@@ -27,10 +50,6 @@ fn addresses() -> Vec<Own> {
 
 /// The one of this family that means something beyond its host and its link.
 fn only(addresses: Vec<Own>, is_ipv4: bool) -> Option<Own> {
-    let is_global = |ip: &IpAddr| match ip {
-        IpAddr::V4(ip) => !ip.is_loopback() && !ip.is_link_local(),
-        IpAddr::V6(ip) => !ip.is_loopback() && !ip.is_unicast_link_local(),
-    };
     let global = addresses.into_iter().filter(|(ip, _)| ip.is_ipv4() == is_ipv4 && is_global(ip));
     let mut global: BTreeMap<IpAddr, IpAddr> = global.collect();
     if global.len() == 1 { global.pop_first() } else { None }
@@ -113,6 +132,19 @@ mod tests {
             (four, &["10.0.0.1:6000", ""], false),
         ] {
             assert_eq!(are_beside(own, others).await, expected, "{own:?} {others:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_dual_stack_listener_is_announced_by_ipv4_unless_that_cannot_work() {
+        let (four, six) = (own("192.0.2.7", "255.255.255.0"), own("2001:db8::7", "ffff:ffff::"));
+        for (addresses, others, expected) in [
+            ([four, six], &[][..], true),
+            ([four, six], &["[2001:db8::1]:6000", "192.0.2.1:6000"], true),
+            ([four, six], &["[2001:db8::1]:6000"], false),
+            ([own("127.0.0.1", "255.0.0.0"), six], &[], false),
+        ] {
+            assert_eq!(prefers_ipv4(&addresses, others).await, expected, "{addresses:?} {others:?}");
         }
     }
 }

@@ -20,7 +20,7 @@ pub(super) struct Place {
 impl Place {
     /// One try; what stands in the way is said.
     pub(super) async fn bind(self, app: &App) -> Option<TcpListener> {
-        match TcpListener::bind(self.address).await {
+        match bind_tcp(self.address) {
             Ok(listener) => Some(listener),
             Err(error) => {
                 let Self { address, what, key } = self;
@@ -41,13 +41,18 @@ impl Place {
         }
         loop {
             tokio::time::sleep(RETRY).await;
-            if let Ok(listener) = TcpListener::bind(self.address).await {
+            if let Ok(listener) = bind_tcp(self.address) {
                 let (address, what) = (self.address.to_string(), self.what);
                 tracing::info!(component = "http", address, "{what} listens at last");
                 return listener;
             }
         }
     }
+}
+
+/// Listens on `address`; `[::]` includes IPv4.
+pub(super) fn bind_tcp(address: SocketAddr) -> std::io::Result<TcpListener> {
+    TcpListener::from_std(dwcp_sys::socket::listen::bind(address)?)
 }
 
 /// Where it listens; empty where it does not yet.

@@ -1,6 +1,8 @@
 //! Options and figures of TCP sockets. Lanes are tuned with these by the dataplane's door and workers; which values
 //! are right is the plan's business.
 #![expect(unsafe_code, reason = "socket options that nix does not know")]
+pub mod listen;
+
 use std::ffi::OsString;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener};

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
+use dwcp_sys::socket::listen::canonical;
 use nix::errno::Errno;
 
 use super::plan::SocketOptions;
@@ -38,7 +39,7 @@ pub(super) enum Arrival {
 
 impl Gate {
     pub(super) fn open(address: SocketAddr, listeners: &Listeners) -> io::Result<Self> {
-        Ok(Self { listener: listeners.listen(address)?, pause: None })
+        Ok(Self { listener: listeners.listen_dual_stack(address)?, pause: None })
     }
 
     pub(super) fn address(&self) -> io::Result<SocketAddr> {
@@ -59,7 +60,7 @@ impl Gate {
             Ok((stream, remote)) => {
                 self.pause = None;
                 match socket::prepare_accepted(&stream, options) {
-                    Ok(()) => Arrival::Connection(stream, remote),
+                    Ok(()) => Arrival::Connection(stream, canonical(remote)),
                     Err(error) => Arrival::Lost(error),
                 }
             }
@@ -110,5 +111,15 @@ mod tests {
         assert_ne!(source("192.0.2.1:1"), source("192.0.2.2:1"));
         assert_eq!(source("[2001:db8::1]:1"), source("[2001:db8::ffff:0:0:1]:1"));
         assert_ne!(source("[2001:db8::1]:1"), source("[2001:db8:0:1::1]:1"));
+    }
+
+    #[test]
+    fn an_ipv4_client_of_a_dual_stack_listener_has_an_ipv4_address() {
+        let mut gate = Gate::open("[::]:0".parse().unwrap(), &Listeners::default()).unwrap();
+        let client = TcpStream::connect(("127.0.0.1", gate.address().unwrap().port())).unwrap();
+        gate.listener.set_nonblocking(false).unwrap();
+        let arrival = gate.accept(Instant::now(), &SocketOptions::default());
+        let Arrival::Connection(_, remote) = arrival else { panic!("{arrival:?}") };
+        assert_eq!(remote, client.local_addr().unwrap());
     }
 }
