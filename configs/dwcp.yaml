@@ -28,8 +28,11 @@ transport:
   pacing_rate: 0 # bits/s of all lanes together, 10Gbps, 125MB/s; 0: no ceiling
   bandwidth_limit: "" # the same by the local time: mon-fri@08:00,10Mbps mon-fri@18:00,off; peers have one too
   enable_rdma: false # true: over RDMA where both ends have it, over TCP elsewhere
-  rdma_device: "" # as `rdma link` says; empty: one with an active port, near the workers
+  rdma_device: "" # as `rdma link` says; empty: chosen for each peer
   rdma_port: 0 # 0: one that is active
+  rdma_traffic_class: 0 # RoCE v2: 4 times the DSCP, plus the ECN bits
+  rdma_service_level: 0
+  rdma_pkey_index: 0
 
 compression:
   algorithm: zstd # none, lz4, snappy, zstd
@@ -79,8 +82,8 @@ recovery:
   backoff: [1s, 2s, 4s]
 
 api:
-  listen: 0.0.0.0:8080
-  tls_listen: 0.0.0.0:8443
+  listen: "[::]:8080"
+  tls_listen: "[::]:8443"
   socket: "" # empty: control.sock in the run-time directory
 
 state: # transfers, API keys, audit log, tunnels
@@ -93,7 +96,7 @@ state: # transfers, API keys, audit log, tunnels
   keep_allocations: 720h # 30 days
 
 peer:
-  listen: 0.0.0.0:9000
+  listen: "[::]:9000" # IPv6 and IPv4; 0.0.0.0:9000 is IPv4 only
 
 tunnels:
   listen: [] # such as "127.0.0.1:15432 paris:127.0.0.1:5432"; `dwcp tunnel add` makes more of them
@@ -101,7 +104,7 @@ tunnels:
   listen_beyond_loopback: false
 
 consensus: # only while this node is a member of a cluster (dwcp cluster init, join)
-  listen: 0.0.0.0:6000
+  listen: "[::]:6000"
   address: "" # host:port for the other members; empty: that of listen, or the only one of this host, if they reach it
   algorithm: pbft # raft, pbft, bullshark, tpbft, probft
   adaptive_mode: false

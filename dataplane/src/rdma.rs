@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::rdma::PairEnd;
 use dwcp_sys::identity::Fingerprint;
-use dwcp_sys::rdma::{Device, Prepared, RdmaError, SharedReceives};
+use dwcp_sys::rdma::{Device, PathOptions, PortRequest, Prepared, RdmaError, SharedReceives};
 
 use crate::door::PeerName;
 
@@ -16,10 +16,12 @@ use crate::door::PeerName;
 pub struct Wanted {
     /// Whether it may be used; or why not.
     pub refusal: Option<&'static str>,
-    /// Name of the device; empty = one with an active port, at the workers' memory if there is one.
+    /// Name of the device; empty = chosen for each lane.
     pub device: String,
     /// Number of the port; 0 = one that is active.
     pub port: u8,
+    /// Traffic class, service level and partition.
+    pub path: PathOptions,
 }
 
 /// Of a plan that does not ask for it.
@@ -31,7 +33,8 @@ impl Wanted {
     pub fn from_message(message: &dwcp_abi::link::Rdma<'_>) -> Self {
         let device = String::from_utf8_lossy(message.device).into_owned();
         let refusal = (!message.wanted).then_some(NOT_WANTED);
-        Self { refusal, device, port: message.port }
+        let dwcp_abi::link::Rdma { port, traffic_class, service_level, pkey_index, .. } = *message;
+        Self { refusal, device, port, path: PathOptions { traffic_class, service_level, pkey_index } }
     }
 
     /// It is not wanted, and why.
@@ -48,9 +51,8 @@ pub struct Rdma(Mutex<State>);
 #[derive(Debug)]
 struct State {
     wanted: Wanted,
-    device: Option<Arc<Device>>,
-    /// Why there is no device.
-    why: String,
+    /// The ports that are open.
+    devices: Vec<Arc<Device>>,
     /// Memory nodes of the workers.
     near: Vec<usize>,
     /// What the lanes of each peer share, while there are any.
@@ -63,8 +65,7 @@ impl Default for Rdma {
         let wanted = Wanted::not(crate::features::NO_PLAN);
         Self(Mutex::new(State {
             wanted,
-            device: None,
-            why: String::new(),
+            devices: Vec::new(),
             near: Vec::new(),
             receives: HashMap::new(),
             trust: Trust::default(),
@@ -78,24 +79,23 @@ impl Rdma {
         self.state().near = nodes;
     }
 
-    /// A new plan. Looks for the device at once, so that the probe can say what it found.
+    /// Applies a new plan. Existing lanes keep their queue pairs.
     pub fn want(&self, wanted: Wanted) {
         let mut state = self.state();
         if state.wanted != wanted {
-            state.device = None;
+            state.devices.drain(..).for_each(|device| device.retire());
             state.wanted = wanted;
         }
-        state.find_device();
     }
 
     /// Whether a lane to or from this peer may try RDMA now.
     #[must_use]
     pub fn offers(&self, peer: &PeerName, now: Instant) -> bool {
         let mut state = self.state();
-        state.wanted.refusal.is_none() && state.trust.allows(peer, now) && state.find_device().is_some()
+        state.wanted.refusal.is_none() && state.trust.allows(peer, now) && state.any_device().is_ok()
     }
 
-    /// Makes a queue pair towards `peer`; see [`Device::prepare`].
+    /// Creates a queue pair on the port that best fits the TCP connection, whose local address is `near`; see [`Device::prepare`].
     ///
     /// # Errors
     /// [`RdmaError`].
@@ -105,17 +105,10 @@ impl Rdma {
         theirs: Option<&PairEnd>,
         peer: Option<Fingerprint>,
     ) -> Result<Prepared, RdmaError> {
-        let device = self.state().find_device();
-        let Some(device) = device else { return Err(RdmaError::Unavailable(self.state().why.clone())) };
+        let device = self.state().device_for(Some(near), theirs)?;
         let receives = peer.and_then(|peer| self.state().receives(peer, &device));
-        let prepared = device.prepare(near, theirs, receives);
-        if let Err(RdmaError::Unavailable(why)) = &prepared {
-            // Another device, or the same one anew, may be there at the next lane.
-            let mut state = self.state();
-            state.device = None;
-            state.why.clone_from(why);
-        }
-        prepared
+        // The context may be dead, so the next lane opens the device again.
+        device.prepare(near, theirs, receives).inspect_err(|_| device.retire())
     }
 
     /// A queue pair to this peer broke: its next lanes are TCP connections for a while.
@@ -145,12 +138,12 @@ impl Rdma {
         if let Some(refusal) = state.wanted.refusal {
             return format!("rdma\toff\t{refusal}\n");
         }
-        match state.find_device() {
-            Some(device) => {
+        match state.any_device() {
+            Ok(device) => {
                 let port = device.port();
                 format!("rdma\ton\t{} port {}, packets of {} bytes\n", port.device, port.port, device.mtu())
             }
-            None => format!("rdma\tunavailable\t{}\n", state.why),
+            Err(error) => format!("rdma\tunavailable\t{error}\n"),
         }
     }
 
@@ -171,20 +164,37 @@ impl State {
         Some(shared)
     }
 
-    fn find_device(&mut self) -> Option<Arc<Device>> {
-        if self.wanted.refusal.is_some() {
-            return None;
+    /// Returns a port that is open and usable, or opens the best one.
+    fn any_device(&mut self) -> Result<Arc<Device>, RdmaError> {
+        self.close_unusable();
+        match self.devices.first() {
+            Some(device) => Ok(Arc::clone(device)),
+            None => self.device_for(None, None),
         }
-        if self.device.as_ref().is_some_and(|device| !device.is_usable()) {
-            self.device = None;
+    }
+
+    /// Returns the best port for a lane, and opens it if necessary.
+    fn device_for(
+        &mut self,
+        local: Option<IpAddr>,
+        theirs: Option<&PairEnd>,
+    ) -> Result<Arc<Device>, RdmaError> {
+        if let Some(refusal) = self.wanted.refusal {
+            return Err(RdmaError::Unavailable(refusal.to_owned()));
         }
-        if self.device.is_none() {
-            match Device::open(&self.wanted.device, self.wanted.port, &self.near) {
-                Ok(device) => self.device = Some(device),
-                Err(error) => self.why = error.to_string(),
-            }
+        self.close_unusable();
+        let Wanted { device, port, path, .. } = &self.wanted;
+        let facts = PortRequest { device, port: *port, memory_nodes: &self.near, local, theirs }.choose()?;
+        if let Some(open) = self.devices.iter().find(|device| device.is(&facts)) {
+            return Ok(Arc::clone(open));
         }
-        self.device.clone()
+        let device = Device::open_port(facts, *path)?;
+        self.devices.push(Arc::clone(&device));
+        Ok(device)
+    }
+
+    fn close_unusable(&mut self) {
+        self.devices.extract_if(.., |device| !device.is_usable()).for_each(|device| device.retire());
     }
 }
 
@@ -259,7 +269,7 @@ mod tests {
     fn the_probe_says_why_there_is_none() {
         let rdma = Rdma::default();
         assert_eq!(rdma.line(), "rdma\toff\tno plan came yet\n");
-        rdma.want(Wanted { refusal: None, device: "no-such-device".into(), port: 1 });
+        rdma.want(Wanted { refusal: None, device: "no-such-device".into(), port: 1, ..Wanted::default() });
         assert!(rdma.line().starts_with("rdma\tunavailable\t"), "{}", rdma.line());
         assert!(!rdma.offers(&PeerName::from("b"), Instant::now()));
         assert!(rdma.prepare(IpAddr::from([127, 0, 0, 1]), None, None).is_err());

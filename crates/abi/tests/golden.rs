@@ -305,7 +305,14 @@ fn setup() {
             value: 0x5152_5354,
             path: b"a/b",
         }),
-        Setup::Rdma(Rdma { wanted: true, device: b"mlx5_0", port: 2 }),
+        Setup::Rdma(Rdma {
+            wanted: true,
+            device: b"mlx5_0",
+            port: 2,
+            traffic_class: 106,
+            service_level: 3,
+            pkey_index: 258,
+        }),
         Setup::Admission(Admission { open: true }),
     ];
     let mut text = format!("version {LINK_VERSION}\nenvelope at most {ENVELOPE_MAX}\n");

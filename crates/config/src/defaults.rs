@@ -1,5 +1,5 @@
 //! What holds where a configuration says nothing.
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ use crate::units::{ByteSize, Rate};
 
 impl Default for Config {
     fn default() -> Self {
-        let any = |port| SocketAddr::from(([0, 0, 0, 0], port));
+        // `[::]` includes IPv4, and falls back to it on hosts without IPv6.
+        let any = |port| SocketAddr::from((Ipv6Addr::UNSPECIFIED, port));
         Self {
             enabled: true,
             version: "1.0.0".into(),
@@ -142,6 +143,9 @@ impl Default for Transport {
             enable_rdma: false,
             rdma_device: String::new(),
             rdma_port: 0,
+            rdma_traffic_class: 0,
+            rdma_service_level: 0,
+            rdma_pkey_index: 0,
         }
     }
 }

@@ -84,6 +84,9 @@ pub struct Transport {
     pub enable_rdma: bool,
     pub rdma_device: String,
     pub rdma_port: u16,
+    pub rdma_traffic_class: u16,
+    pub rdma_service_level: u16,
+    pub rdma_pkey_index: u16,
 }
 
 /// `compression.*`

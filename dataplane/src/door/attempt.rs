@@ -74,6 +74,11 @@ impl Attempt {
         self.others().iter().map(|(_, stream)| stream).chain([&self.stream])
     }
 
+    /// Whether it waits for another thread instead of its socket.
+    pub(super) fn awaits_task(&self) -> bool {
+        matches!(self.phase, Phase::Greeting { wanted: Progress::Task, .. })
+    }
+
     /// Where they lead to.
     pub(super) fn remotes(&self) -> Vec<String> {
         let remotes = self.others().iter().map(|(remote, _)| remote).chain([&self.remote]);
@@ -95,6 +100,7 @@ impl Attempt {
             Phase::Greeting { wanted: Progress::Readable | Progress::Complete, .. } | Phase::Parting(_) => {
                 PollFlags::POLLIN
             }
+            Phase::Greeting { wanted: Progress::Task, .. } => PollFlags::empty(),
         }
     }
 }

@@ -26,19 +26,18 @@ use dwcp_abi::wire::hello::{
     FEATURE_RDMA, GREETING_MAX, Greeting, Hello, REFUSE_COPY, REFUSE_FORMER, REFUSE_VERSION, Refuse,
     VersionRange, Welcome,
 };
-use dwcp_sys::rdma::QueuePair;
+use dwcp_sys::rdma::{Prepared, QueuePair};
 use rustls::Connection;
 
 use super::Purpose;
 use super::exact::{ExactError, ExactReader, Step};
 use super::failure::HandshakeError;
 use super::lives::{Former, Lives, Process};
-use super::pairing::{Dialler, Pairing};
-use super::plan::{Payload, Plan};
+use super::pairing::{Connected, Connecting, Pairing, log_unpaired};
+use super::plan::{Payload, Plan, PlanPeer};
 use super::tls::{ALPN, Tls};
 use super::verify::{Verifier, presented};
 use crate::identity::Fingerprint;
-use crate::rdma::Rdma;
 use crate::record::LaneSecrets;
 
 /// Who may have a lane. The latest counts: whoever has left the plan meanwhile gets no `Welcome`.
@@ -93,6 +92,8 @@ pub(super) struct Greeted {
 pub(super) enum Progress {
     Readable,
     Writable,
+    /// Nothing: another thread is connecting the queue pair, and wakes the loop when it has finished.
+    Task,
     Complete,
 }
 
@@ -105,6 +106,8 @@ pub(super) struct Handshake {
     received: Vec<u8>,
     terms: Terms,
     pairing: Pairing,
+    /// This node's address of the connection.
+    local: IpAddr,
     pair: Option<QueuePair>,
     state: State,
 }
@@ -120,7 +123,9 @@ enum State {
     /// The acceptor, waiting for the dialler's queue pair.
     AwaitingPair(Agreement),
     /// The dialler, waiting for the acceptor's.
-    Paired(Agreement, Dialler),
+    Paired(Agreement, Prepared),
+    /// Either side, while its queue pair is being connected.
+    Connecting(Agreement, Connecting),
     /// All is agreed; what is written must still go out.
     Agreed(Agreement),
     /// The refusal must still go out.
@@ -146,12 +151,11 @@ impl Handshake {
         stream: &TcpStream,
         terms: Terms,
         order: (u64, Purpose),
-        rdma: &Arc<Rdma>,
+        pairing: Pairing,
     ) -> Result<Self, HandshakeError> {
         let (token, purpose) = order;
         let (connection, verifier) = tls.dial(expected, stream.peer_addr()?.ip())?;
-        let pairing = Pairing::new(rdma, near(stream)?);
-        Ok(Self::new(connection.into(), verifier, terms, pairing, State::Dialling { token, purpose }))
+        Self::new(connection.into(), verifier, terms, pairing, stream, State::Dialling { token, purpose })
     }
 
     /// The acceptor's side.
@@ -160,11 +164,10 @@ impl Handshake {
         stream: &TcpStream,
         plan: Arc<Plan>,
         terms: Terms,
-        rdma: &Arc<Rdma>,
+        pairing: Pairing,
     ) -> Result<Self, HandshakeError> {
         let (connection, verifier) = tls.accept(plan)?;
-        let pairing = Pairing::new(rdma, near(stream)?);
-        Ok(Self::new(connection.into(), verifier, terms, pairing, State::Accepting))
+        Self::new(connection.into(), verifier, terms, pairing, stream, State::Accepting)
     }
 
     fn new(
@@ -172,10 +175,12 @@ impl Handshake {
         verifier: Arc<Verifier>,
         terms: Terms,
         pairing: Pairing,
+        stream: &TcpStream,
         state: State,
-    ) -> Self {
+    ) -> Result<Self, HandshakeError> {
+        let local = stream.local_addr()?.ip().to_canonical();
         let (incoming, received) = (ExactReader::default(), Vec::new());
-        Self { connection, verifier, incoming, received, terms, pairing, pair: None, state }
+        Ok(Self { connection, verifier, incoming, received, terms, pairing, local, pair: None, state })
     }
 
     /// Goes on as far as the socket allows.
@@ -186,11 +191,13 @@ impl Handshake {
     ) -> Result<Progress, HandshakeError> {
         loop {
             self.greet()?;
+            self.poll_queue_pair()?;
             if !self.flush(stream)? {
                 return Ok(Progress::Writable);
             }
             match &mut self.state {
                 State::Agreed(_) => return Ok(Progress::Complete),
+                State::Connecting(..) => return Ok(Progress::Task),
                 State::Refusing(why) => {
                     return Err(why.take().unwrap_or(HandshakeError::Order("it was refused")));
                 }
@@ -261,6 +268,14 @@ impl Handshake {
         Ok(())
     }
 
+    /// Takes the queue pair once it is connected, and sends the acceptor's answer.
+    fn poll_queue_pair(&mut self) -> Result<(), HandshakeError> {
+        let State::Connecting(agreement, task) = &self.state else { return Ok(()) };
+        let Some(Connected { answer, pair }) = task.poll()?.transpose()? else { return Ok(()) };
+        (self.state, self.pair) = (State::Agreed(*agreement), pair);
+        answer.map_or(Ok(()), |answer| self.say(&answer.greeting()))
+    }
+
     fn check_alpn(&self) -> Result<(), HandshakeError> {
         if self.connection.alpn_protocol() == Some(ALPN) { Ok(()) } else { Err(HandshakeError::Alpn) }
     }
@@ -315,23 +330,20 @@ impl Handshake {
                 known.judge(presented(&self.verifier), agreement.instance)?;
                 self.agree_as_dialler(agreement)
             }
-            (State::AwaitingPair(agreement), Greeting::Pair(_) | Greeting::Unpaired(_)) => {
-                let agreement = *agreement;
-                let (answer, pair) = self.pairing.accept(greeting, presented(&self.verifier));
-                if let Some(answer) = answer {
-                    self.say(&answer.greeting())?;
-                }
-                self.pair = pair;
-                self.state = State::Agreed(agreement);
+            (State::AwaitingPair(agreement), Greeting::Pair(theirs)) => {
+                let task = self.pairing.accept(self.local, theirs, self.peer(known.plan)?)?;
+                self.state = State::Connecting(*agreement, task);
                 Ok(())
             }
-            (State::Paired(agreement, _), Greeting::Pair(_) | Greeting::Unpaired(_)) => {
-                let agreement = *agreement;
-                let State::Paired(_, dialler) = std::mem::replace(&mut self.state, State::Agreed(agreement))
-                else {
-                    return Ok(());
-                };
-                self.pair = dialler.connect(greeting)?;
+            (&State::Paired(agreement, _), Greeting::Pair(theirs)) => {
+                if let State::Paired(_, ours) = std::mem::replace(&mut self.state, State::Refusing(None)) {
+                    self.state = State::Connecting(agreement, self.pairing.connect(ours, theirs)?);
+                }
+                Ok(())
+            }
+            (State::AwaitingPair(agreement) | State::Paired(agreement, _), Greeting::Unpaired(unpaired)) => {
+                log_unpaired(&unpaired);
+                self.state = State::Agreed(*agreement);
                 Ok(())
             }
             (State::Asked { .. }, Greeting::Refuse(refuse)) => Err(HandshakeError::Refused {
@@ -344,6 +356,7 @@ impl Handshake {
                 | State::Accepting
                 | State::AwaitingPair(_)
                 | State::Paired(..)
+                | State::Connecting(..)
                 | State::Agreed(_)
                 | State::Refusing(_),
                 _,
@@ -351,13 +364,16 @@ impl Handshake {
         }
     }
 
+    /// The authenticated peer, which may have been removed from the plan since the TLS handshake.
+    fn peer<'a>(&self, plan: &'a Plan) -> Result<&'a PlanPeer, HandshakeError> {
+        let presented = presented(&self.verifier).ok_or(HandshakeError::Order("nobody was authenticated"))?;
+        plan.by_fingerprint(&presented).ok_or(HandshakeError::Identity { presented })
+    }
+
     /// The acceptor's `Welcome` or `Refuse`.
     fn answer(&mut self, hello: Hello, known: Known<'_>) -> Result<(), HandshakeError> {
         self.check_alpn()?;
-        let presented = presented(&self.verifier).ok_or(HandshakeError::Order("nobody was authenticated"))?;
-        let Some(peer) = known.plan.by_fingerprint(&presented) else {
-            return Err(HandshakeError::Identity { presented });
-        };
+        let peer = self.peer(known.plan)?;
         if Purpose::of(hello.features) == Purpose::Jobs && self.pairing.offers(&peer.name) {
             self.terms.features |= FEATURE_RDMA;
         }
@@ -368,7 +384,7 @@ impl Handshake {
             );
             return self.refuse(REFUSE_VERSION, &text, HandshakeError::Version { ours, theirs });
         };
-        if let Err(former) = known.judge(Some(presented), hello.instance) {
+        if let Err(former) = known.judge(Some(peer.fingerprint), hello.instance) {
             let text = format!("another process uses this node's identity, from {}", former.other);
             let code = if former.is_copy() { REFUSE_COPY } else { REFUSE_FORMER };
             return self.refuse(code, &text, former.into());
@@ -399,10 +415,10 @@ impl Handshake {
     fn agree_as_dialler(&mut self, agreement: Agreement) -> Result<(), HandshakeError> {
         self.state = State::Agreed(agreement);
         if agreement.features & FEATURE_RDMA != 0 {
-            let (said, dialler) = self.pairing.offer(presented(&self.verifier));
+            let (said, prepared) = self.pairing.offer(self.local, presented(&self.verifier));
             self.say(&said.greeting())?;
-            if let Some(dialler) = dialler {
-                self.state = State::Paired(agreement, dialler);
+            if let Some(prepared) = prepared {
+                self.state = State::Paired(agreement, prepared);
             }
         }
         Ok(())
@@ -448,11 +464,6 @@ impl Handshake {
             chunk_length_max: welcome.chunk_length_max.min(self.terms.chunk_length_max),
         })
     }
-}
-
-/// This node's address of a connection.
-fn near(stream: &TcpStream) -> io::Result<IpAddr> {
-    Ok(stream.local_addr()?.ip())
 }
 
 /// Gives rustls one record, and lets it work on it.

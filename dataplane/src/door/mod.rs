@@ -21,6 +21,7 @@ mod plan;
 mod report;
 pub(crate) mod resolve;
 pub(crate) mod socket;
+mod task;
 pub(crate) mod tls;
 mod turn;
 mod verify;

@@ -1,8 +1,11 @@
-//! A lane's queue pair, between greeting and lane: what each end says of its own, and what becomes of it. Used by
-//! [`super::handshake`]; whether RDMA is tried at all is decided in [`crate::rdma`].
+//! Sets up a lane's RDMA queue pair after the greeting. Used by [`super::handshake`]; [`crate::rdma`] decides whether
+//! RDMA is tried at all.
 //!
-//! The acceptor's pair is connected before the dialler hears of it. So nothing that the dialler writes is too early; and
-//! a dialler that cannot connect has no lane, because the acceptor is no more at the socket.
+//! The acceptor connects its queue pair before it answers, so nothing that the dialler writes arrives too early. If the
+//! dialler then cannot connect there is no lane, because the acceptor no longer reads the socket.
+//!
+//! Connecting runs in a [`Task`]: on RoCE the kernel waits up to a second for neighbour resolution.
+use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
@@ -11,95 +14,89 @@ use dwcp_abi::wire::hello::Greeting;
 use dwcp_abi::wire::rdma::{PairEnd, UNPAIRED_TEXT_MAX, Unpaired};
 use dwcp_sys::identity::Fingerprint;
 use dwcp_sys::rdma::{Prepared, QueuePair, RdmaError};
+use nix::sys::eventfd::EventFd;
 
-use super::plan::PeerName;
+use super::plan::{PeerName, PlanPeer};
+use super::task::Task;
 use crate::rdma::Rdma;
 
-/// What one end needs for it.
-#[derive(Debug)]
+/// What one side needs to set up a queue pair.
+#[derive(Debug, Clone)]
 pub(super) struct Pairing {
     rdma: Arc<Rdma>,
-    /// This node's address of the TCP connection.
-    near: IpAddr,
+    /// Wakes the handshake loop when a task has finished.
+    wake: Arc<EventFd>,
 }
 
-/// What an end says.
+/// The message that one side sends about its queue pair.
 #[derive(Debug)]
 pub(super) enum Said {
     Pair(PairEnd),
     None(String),
 }
 
-/// A dialler that has said its queue pair.
+/// The result of connecting a queue pair.
 #[derive(Debug)]
-pub(super) struct Dialler(Prepared);
+pub(super) struct Connected {
+    /// The acceptor's answer; the dialler sends none.
+    pub(super) answer: Option<Said>,
+    /// `None` if the lane uses the TCP connection.
+    pub(super) pair: Option<QueuePair>,
+}
+
+/// A queue pair that is being connected. An error means that there is no lane.
+pub(super) type Connecting = Task<Result<Connected, RdmaError>>;
 
 impl Pairing {
-    pub(super) fn new(rdma: &Arc<Rdma>, near: IpAddr) -> Self {
-        Self { rdma: Arc::clone(rdma), near }
+    pub(super) fn new(rdma: &Arc<Rdma>, wake: &Arc<EventFd>) -> Self {
+        Self { rdma: Arc::clone(rdma), wake: Arc::clone(wake) }
     }
 
-    /// Whether this end tries RDMA with that peer.
+    /// Whether this side tries RDMA with that peer.
     pub(super) fn offers(&self, peer: &PeerName) -> bool {
         self.rdma.offers(peer, Instant::now())
     }
 
-    /// The dialler begins, towards whoever has shown this. Without a pair of its own the lane is the socket, and no answer comes.
-    pub(super) fn offer(&self, peer: Option<Fingerprint>) -> (Said, Option<Dialler>) {
-        match self.rdma.prepare(self.near, None, peer) {
-            Ok(prepared) => (Said::Pair(*prepared.end()), Some(Dialler(prepared))),
-            Err(error) => (Said::none(&error), None),
+    /// Creates the dialler's queue pair; `local` is this node's address of the TCP connection. If that fails, the lane
+    /// uses TCP and the acceptor sends no answer.
+    pub(super) fn offer(&self, local: IpAddr, peer: Option<Fingerprint>) -> (Said, Option<Prepared>) {
+        match self.rdma.prepare(local, None, peer) {
+            Ok(prepared) => (Said::Pair(*prepared.end()), Some(prepared)),
+            Err(error) => {
+                tracing::warn!(%error, "cannot create a queue pair; the lane uses TCP");
+                (Said::None(error.to_string()), None)
+            }
         }
     }
 
-    /// The acceptor's answer, if one is due, and its pair, if there is one.
-    pub(super) fn accept(
-        &self,
-        greeting: Greeting<'_>,
-        peer: Option<Fingerprint>,
-    ) -> (Option<Said>, Option<QueuePair>) {
-        let theirs = match greeting {
-            Greeting::Pair(theirs) => theirs,
-            other => {
-                hear_none(&other);
-                return (None, None);
-            }
-        };
-        let connected = theirs.check().map_err(|error| RdmaError::End(error.to_string())).and_then(|()| {
-            let prepared = self.rdma.prepare(self.near, Some(&theirs), peer)?;
-            let own = *prepared.end();
-            Ok((own, prepared.connect(&theirs)?))
-        });
-        match connected {
-            Ok((own, pair)) => (Some(Said::Pair(own)), Some(pair)),
-            Err(error) => (Some(Said::none(&error)), None),
-        }
+    /// Creates and connects the acceptor's queue pair. If that fails, the lane uses TCP, and the failure is recorded so
+    /// that the peer's next lanes do not wait for the same timeout.
+    pub(super) fn accept(&self, local: IpAddr, theirs: PairEnd, peer: &PlanPeer) -> io::Result<Connecting> {
+        let (rdma, name, fingerprint) = (Arc::clone(&self.rdma), peer.name.clone(), peer.fingerprint);
+        Task::start(THREAD_NAME, &self.wake, move || {
+            let checked = theirs.check().map_err(|error| RdmaError::End(error.to_string()));
+            let connected = checked.and_then(|()| {
+                let prepared = rdma.prepare(local, Some(&theirs), Some(fingerprint))?;
+                let answer = Some(Said::Pair(*prepared.end()));
+                Ok(Connected { answer, pair: Some(prepared.connect(&theirs)?) })
+            });
+            Ok(connected.unwrap_or_else(|error| {
+                let reason = error.to_string();
+                rdma.broke(&name, &reason, Instant::now());
+                Connected { answer: Some(Said::None(reason)), pair: None }
+            }))
+        })
     }
-}
 
-impl Dialler {
-    /// Hears the acceptor's answer; none where the lane is the socket.
-    ///
-    /// # Errors
-    /// The pairs cannot be connected: then there is no lane.
-    pub(super) fn connect(self, greeting: Greeting<'_>) -> Result<Option<QueuePair>, RdmaError> {
-        match greeting {
-            Greeting::Pair(theirs) => self.0.connect(&theirs).map(Some),
-            other => {
-                hear_none(&other);
-                Ok(None)
-            }
-        }
+    /// Connects the dialler's queue pair to the one in the acceptor's answer.
+    pub(super) fn connect(&self, ours: Prepared, theirs: PairEnd) -> io::Result<Connecting> {
+        let connect = move || Ok(Connected { answer: None, pair: Some(ours.connect(&theirs)?) });
+        Task::start(THREAD_NAME, &self.wake, connect)
     }
 }
 
 impl Said {
-    fn none(error: &RdmaError) -> Self {
-        tracing::warn!(%error, "no queue pair: a lane is a TCP connection");
-        Self::None(error.to_string())
-    }
-
-    /// As it travels.
+    /// The wire message.
     pub(super) fn greeting(&self) -> Greeting<'_> {
         match self {
             Self::Pair(end) => Greeting::Pair(*end),
@@ -111,9 +108,10 @@ impl Said {
     }
 }
 
-fn hear_none(greeting: &Greeting<'_>) {
-    if let Greeting::Unpaired(unpaired) = greeting {
-        let why = String::from_utf8_lossy(unpaired.text);
-        tracing::info!(%why, "the peer has no queue pair: a lane is a TCP connection");
-    }
+/// Logs why the peer has no queue pair.
+pub(super) fn log_unpaired(unpaired: &Unpaired<'_>) {
+    let why = String::from_utf8_lossy(unpaired.text);
+    tracing::info!(%why, "the peer has no queue pair; the lane uses TCP");
 }
+
+const THREAD_NAME: &str = "dwcp-rdma";

@@ -8,7 +8,7 @@ use dwcp_sys::socket::{
 };
 use nix::errno::Errno;
 use nix::sys::socket::{
-    AddressFamily, SockFlag, SockType, SockaddrStorage, connect, setsockopt, socket, sockopt,
+    AddressFamily, SockFlag, SockType, SockaddrStorage, connect, getsockopt, setsockopt, socket, sockopt,
 };
 
 use super::plan::SocketOptions;
@@ -66,6 +66,45 @@ pub(super) fn set_buffers(socket: &impl AsFd, options: &SocketOptions) {
     }
 }
 
+/// Warns about configured buffer sizes that the kernel does not grant. Without CAP_NET_ADMIN it silently caps them and
+/// still turns autotuning off, so a large value can make lanes slower than the default.
+pub(super) fn warn_of_capped_buffers(options: &SocketOptions) {
+    let capped = socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, None).map(|probe| {
+        set_buffers(&probe, options);
+        capped_buffers(&probe, options)
+    });
+    for CappedBuffer { key, sysctl, wanted_bytes, granted_bytes } in capped.unwrap_or_default() {
+        tracing::warn!(
+            wanted_bytes,
+            granted_bytes,
+            "the kernel capped {key} at {sysctl} and autotuning is off; raise that limit, grant CAP_NET_ADMIN, or set the key to 0"
+        );
+    }
+}
+
+/// A socket buffer that is smaller than configured.
+#[derive(Debug, PartialEq, Eq)]
+struct CappedBuffer {
+    key: &'static str,
+    sysctl: &'static str,
+    wanted_bytes: usize,
+    granted_bytes: usize,
+}
+
+fn capped_buffers(socket: &impl AsFd, options: &SocketOptions) -> Vec<CappedBuffer> {
+    let (send, receive) = (getsockopt(socket, sockopt::SndBuf), getsockopt(socket, sockopt::RcvBuf));
+    let buffers = [
+        ("transport.send_buffer_size", "net.core.wmem_max", options.send_buffer_bytes, send),
+        ("transport.recv_buffer_size", "net.core.rmem_max", options.receive_buffer_bytes, receive),
+    ];
+    let capped = buffers.into_iter().filter_map(|(key, sysctl, wanted, reported)| {
+        // The kernel reports twice the size that it accepted (socket(7)).
+        let (wanted_bytes, granted_bytes) = (wanted as usize, reported.ok()? / 2);
+        (granted_bytes < wanted_bytes).then_some(CappedBuffer { key, sysctl, wanted_bytes, granted_bytes })
+    });
+    capped.collect()
+}
+
 fn set_lane_options(socket: &impl AsFd, options: &SocketOptions) {
     report("TCP_NODELAY", set_no_delay(socket));
     if let Some(congestion) = options.congestion {
@@ -92,3 +131,31 @@ fn report(option: &'static str, result: io::Result<()>) {
 
 /// The kernel takes an `int` and doubles it.
 const BUFFER_BYTES_MAX: u32 = i32::MAX as u32 / 2;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_buffer_that_the_kernel_capped_is_found() {
+        let probe = socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, None).unwrap();
+        assert_eq!(capped_buffers(&probe, &SocketOptions::default()), []);
+        let limit = std::fs::read_to_string("/proc/sys/net/core/wmem_max").unwrap();
+        let limit = limit.trim().parse::<u32>().unwrap().min(BUFFER_BYTES_MAX);
+        let options = SocketOptions {
+            send_buffer_bytes: limit + 4096,
+            receive_buffer_bytes: 1 << 16,
+            ..Default::default()
+        };
+        // The calls that a process without CAP_NET_ADMIN falls back to.
+        set_send_buffer(&probe, options.send_buffer_bytes as usize).unwrap();
+        set_receive_buffer(&probe, options.receive_buffer_bytes as usize).unwrap();
+        let expected = CappedBuffer {
+            key: "transport.send_buffer_size",
+            sysctl: "net.core.wmem_max",
+            wanted_bytes: limit as usize + 4096,
+            granted_bytes: limit as usize,
+        };
+        assert_eq!(capped_buffers(&probe, &options), [expected]);
+    }
+}

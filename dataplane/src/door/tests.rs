@@ -54,9 +54,14 @@ struct Node {
 impl Node {
     /// Knows `peer`, at `address`.
     fn that_knows(peer: &Identity, address: &str) -> Self {
+        Self::configured(peer, address, |_| ())
+    }
+
+    fn configured(peer: &Identity, address: &str, adjust: impl FnOnce(&mut DoorConfig)) -> Self {
         let identity = Identity::generate().expect("identity");
         let (sender, events) = unbounded();
-        let config = DoorConfig::new(vec![SocketAddr::from(([127, 0, 0, 1], 0))], 1, 1 << 20);
+        let mut config = DoorConfig::new(vec![SocketAddr::from(([127, 0, 0, 1], 0))], 1, 1 << 20);
+        adjust(&mut config);
         let door = Door::open(config, &identity, Box::new(Forward(sender))).expect("open");
         let (name, address) = (PeerName::from("peer"), address.to_owned());
         let peers = vec![PlanPeer { name, fingerprint: peer.fingerprint(), address }];
@@ -186,6 +191,36 @@ fn a_copy_of_a_peer_hears_why_it_has_no_lane() {
     assert!(matches!(&said, Ok(Event::Copied(text)) if text.contains("`peer`")), "{said:?}");
     assert!(node.events.is_empty(), "it is said once");
     drop(lanes);
+}
+
+#[test]
+fn an_acceptor_that_cannot_connect_a_queue_pair_uses_tcp_and_records_the_failure() {
+    use dwcp_abi::wire::{hello::FEATURE_RDMA, rdma::PairEnd};
+    let (known, rdma) = (Identity::generate().expect("identity"), Arc::new(Rdma::default()));
+    // RDMA is negotiated, but there is no device.
+    let node = Node::configured(&known, "", |config| {
+        config.features |= FEATURE_RDMA;
+        config.rdma = Arc::clone(&rdma);
+    });
+    let mut client = node.dialled_by(&Tls::new(&known));
+    client.say(&framed(&Greeting::Hello(Hello { features: FEATURE_RDMA, ..hello() })));
+    assert!(matches!(Greeting::decode_framed(&client.hear(1)), Ok(Some((Greeting::Welcome(_), _)))));
+    let (peer, much_later) = (PeerName::from("peer"), Instant::now() + Duration::from_secs(3600));
+    assert!(!rdma.is_due(&peer, much_later));
+    client.say(&framed(&Greeting::Pair(PairEnd {
+        queue_pair: 1,
+        packet_sequence: 0,
+        gid: [0; 16],
+        lid: 0,
+        mtu: 1024,
+        memory_address: 4096,
+        memory_key: 1,
+        slots: 32,
+        slot_bytes: 1 << 16,
+    })));
+    assert!(matches!(Greeting::decode_framed(&client.hear(1)), Ok(Some((Greeting::Unpaired(_), _)))));
+    assert!(matches!(node.events.recv_timeout(PATIENCE), Ok(Event::Lane(lane)) if lane.pair.is_none()));
+    assert!(rdma.is_due(&peer, much_later), "RDMA is retried after a pause");
 }
 
 #[test]

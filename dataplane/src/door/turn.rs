@@ -19,6 +19,7 @@ use super::counters::{Counters, Verdict};
 use super::dial::{Dial, DialQueue};
 use super::handshake::{Handshake, Known, Progress, Terms};
 use super::lives::Lives;
+use super::pairing::Pairing;
 use super::plan::{PeerName, Plan, SocketOptions};
 use super::report;
 use super::resolve::Resolver;
@@ -101,6 +102,7 @@ impl Turn {
                     Ready::Attempt(id) => self.advance(id),
                 }
             }
+            self.poll_tasks();
             self.expire();
         }
     }
@@ -121,7 +123,18 @@ impl Turn {
         Flow::GoOn
     }
 
+    /// Advances the handshakes that wait for another thread. The eventfd was read before, so no wake-up is lost.
+    fn poll_tasks(&mut self) {
+        let waiting = self.attempts.iter().filter(|(_, attempt)| attempt.awaits_task());
+        for id in waiting.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.advance(id);
+        }
+    }
+
     fn set_plan(&mut self, plan: Arc<Plan>) {
+        if plan.socket != self.plan.socket {
+            socket::warn_of_capped_buffers(&plan.socket);
+        }
         for gate in &self.parts.gates {
             gate.set_options(&plan.socket);
         }
@@ -246,7 +259,7 @@ impl Turn {
         }
         let terms = self.terms(Purpose::Tunnels);
         let handshake =
-            match Handshake::accept(&self.tls, &stream, Arc::clone(&self.plan), terms, &self.config.rdma) {
+            match Handshake::accept(&self.tls, &stream, Arc::clone(&self.plan), terms, self.pairing()) {
                 Ok(handshake) => Box::new(handshake),
                 Err(error) => {
                     self.parts.counters.count(Verdict::Failed);
@@ -322,7 +335,8 @@ impl Turn {
         if purpose == Purpose::Jobs && rdma.offers(&dial.peer.name, Instant::now()) {
             terms.features |= FEATURE_RDMA;
         }
-        let handshake = Handshake::dial(&self.tls, expected, &stream, terms, (token, purpose), rdma);
+        let handshake =
+            Handshake::dial(&self.tls, expected, &stream, terms, (token, purpose), self.pairing());
         let attempt =
             |phase| Attempt { stream, remote, started, deadline, origin: Origin::Dialled(dial), phase };
         match handshake {
@@ -352,7 +366,8 @@ impl Turn {
                 polled.push(PollFd::new(gate.as_fd(), PollFlags::POLLIN));
             }
         }
-        for (id, attempt) in &self.attempts {
+        // poll(2) reports a closed socket whatever the interest, so the loop would spin until the task has finished.
+        for (id, attempt) in self.attempts.iter().filter(|(_, attempt)| !attempt.awaits_task()) {
             for stream in attempt.streams() {
                 sources.push(Ready::Attempt(*id));
                 polled.push(PollFd::new(stream.as_fd(), attempt.interest()));
@@ -390,6 +405,10 @@ impl Turn {
 
     pub(super) fn rdma(&self) -> &Rdma {
         &self.config.rdma
+    }
+
+    fn pairing(&self) -> Pairing {
+        Pairing::new(&self.config.rdma, &self.parts.wake)
     }
 
     fn count(&self, direction: Direction) -> usize {

@@ -314,7 +314,14 @@ impl Node {
             }));
         }
         if let Some(device) = self.rdma {
-            messages.push(Setup::Rdma(Rdma { wanted: true, device: device.as_bytes(), port: 1 }));
+            messages.push(Setup::Rdma(Rdma {
+                wanted: true,
+                device: device.as_bytes(),
+                port: 1,
+                traffic_class: 106,
+                service_level: 0,
+                pkey_index: 0,
+            }));
         }
         messages.push(Setup::Admission(Admission { open: !self.draining }));
         self.generation += 1;

@@ -325,6 +325,12 @@ records! {
         pub device: &'a [u8],
         /// Number of its port.
         pub port: u8,
+        /// Traffic class of new queue pairs.
+        pub traffic_class: u8,
+        /// Their service level, 0 to 15.
+        pub service_level: u8,
+        /// Index of their partition key.
+        pub pkey_index: u16,
     }
 
     /// Jobs of peers.

@@ -1,4 +1,4 @@
-//! An RDMA device: found by name, opened once for the node, and the maker of queue pairs. Called by the door.
+//! An open RDMA device with one of its ports, which creates queue pairs. The dataplane opens each port once.
 #![expect(unsafe_code, reason = "calls of libibverbs")]
 
 use std::ffi::{CStr, c_void};
@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::os::fd::BorrowedFd;
 use std::ptr::NonNull;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use dwcp_abi::wire::rdma::PairEnd;
 use nix::errno::Errno;
@@ -13,8 +14,11 @@ use nix::fcntl::{FcntlArg, OFlag, fcntl};
 
 use super::library::{Library, library};
 use super::pair::Connected;
+use super::path::Source;
 use super::raw::Raw;
-use super::{PortFacts, QueuePair, RdmaError, SharedReceives, ffi, mtu_bytes, sysfs};
+use super::{
+    PathOptions, PortFacts, PortRequest, QueuePair, RdmaError, SharedReceives, ffi, mtu_bytes, sysfs,
+};
 
 /// An open device and one of its ports; shared by all its queue pairs.
 pub struct Device {
@@ -23,10 +27,15 @@ pub struct Device {
     domain: NonNull<c_void>,
     port: PortFacts,
     mtu: u16,
+    requires_grh: bool,
+    options: PathOptions,
+    /// It reported `IBV_EVENT_DEVICE_FATAL`. Both flags publish no other data, so their accesses are relaxed.
+    has_failed: AtomicBool,
+    is_retired: AtomicBool,
 }
 
 // SAFETY: libibverbs may be called from several threads at once, also on one context (ibv_create_cq(3) and the others
-// serialise inside); what is not its own here is immutable.
+// serialise inside); the other fields are immutable or atomic.
 unsafe impl Send for Device {}
 // SAFETY: as above.
 unsafe impl Sync for Device {}
@@ -45,14 +54,22 @@ pub struct Prepared {
 }
 
 impl Device {
-    /// Opens the device of this name and its port of this number. An empty name and 0 leave the choice: an active port, at
-    /// one of the memory nodes `near` if there is one.
+    /// Opens the device of this name and its port of this number, with default options. An empty name or port 0 selects an
+    /// active port, on one of the NUMA nodes in `near` if possible.
     ///
     /// # Errors
-    /// [`RdmaError::Unavailable`] says what is missing.
+    /// [`RdmaError::Unavailable`] describes what is missing.
     pub fn open(name: &str, port: u8, near: &[usize]) -> Result<Arc<Self>, RdmaError> {
+        let request = PortRequest { device: name, port, memory_nodes: near, ..PortRequest::default() };
+        Self::open_port(request.choose()?, PathOptions::default())
+    }
+
+    /// Opens the device of a port that [`PortRequest::choose`] returned.
+    ///
+    /// # Errors
+    /// [`RdmaError`].
+    pub fn open_port(facts: PortFacts, options: PathOptions) -> Result<Arc<Self>, RdmaError> {
         let library = library().map_err(|why| RdmaError::Unavailable(why.to_owned()))?;
-        let facts = sysfs::choose_port(&sysfs::ports(), name, port, near).map_err(RdmaError::Unavailable)?;
         let context = open(library, &facts.device)?;
         // SAFETY: the context is open.
         let domain = unsafe { (library.allocate_domain)(context.as_ptr()) };
@@ -62,8 +79,21 @@ impl Device {
             unsafe { (library.close)(context.as_ptr()) };
             return Err(RdmaError::Call { call: "cannot have a protection domain", errno });
         };
-        let mut device = Self { library, context, domain, port: facts, mtu: 0 };
-        device.mtu = device.query_mtu()?;
+        let mut device = Self {
+            library,
+            context,
+            domain,
+            requires_grh: facts.is_ethernet(),
+            port: facts,
+            mtu: 0,
+            options,
+            has_failed: AtomicBool::new(false),
+            is_retired: AtomicBool::new(false),
+        };
+        let attributes = device.query_port()?;
+        device.requires_grh |= attributes.flags & ffi::GRH_REQUIRED != 0;
+        device.mtu = mtu_bytes(attributes.mtu)
+            .ok_or_else(|| RdmaError::Unavailable(format!("{} reports no MTU", device.port.device)))?;
         set_nonblocking(device.alarms())
             .map_err(|errno| RdmaError::Call { call: "cannot hear the device's events", errno })?;
         Ok(Arc::new(device))
@@ -81,10 +111,28 @@ impl Device {
         self.mtu
     }
 
-    /// Whether its port is there and active.
+    /// Whether new queue pairs should use it. The port is queried through this context: after a driver reload, sysfs shows
+    /// an active port of the same name, but the old context is dead.
     #[must_use]
     pub fn is_usable(&self) -> bool {
-        sysfs::is_active(&self.port.device, self.port.port)
+        !self.is_retired() && sysfs::is_active(&self.port.device, self.port.port) && self.query_port().is_ok()
+    }
+
+    /// Marks it as no longer used for new queue pairs. Existing ones keep working.
+    pub fn retire(&self) {
+        self.is_retired.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_retired(&self) -> bool {
+        self.is_retired.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn options(&self) -> PathOptions {
+        self.options
+    }
+
+    pub(super) fn source(&self, gid_index: u8) -> Source {
+        Source { port: self.port.port, gid_index, requires_grh: self.requires_grh, options: self.options }
     }
 
     /// Makes a queue pair. `near` is this node's address of the TCP connection that the ends meet on, `theirs` the other
@@ -117,15 +165,22 @@ impl Device {
         unsafe { BorrowedFd::borrow_raw(fd) }
     }
 
-    /// Takes events off, and says whether the port is of no use any more. What the events say is not looked at: another
-    /// pair may have taken the one that mattered, so that the port itself is.
+    /// Reads the pending asynchronous events, and returns why the port is unusable, if it is. Another queue pair may have
+    /// read the event that mattered, so a fatal one is remembered and the port's state is checked too.
     pub(super) fn alarmed(&self) -> Option<String> {
         let mut event = ffi::AsyncEvent { element: std::ptr::null_mut(), kind: 0 };
         // SAFETY: the context is open, its events do not block, and the event is written during the call.
         while unsafe { (self.library.async_event)(self.context.as_ptr(), &raw mut event) } == 0 {
             tracing::debug!(device = self.port.device, kind = event.kind, "event of an RDMA device");
+            if event.kind == ffi::DEVICE_FATAL {
+                self.has_failed.store(true, Ordering::Relaxed);
+                self.retire();
+            }
             // SAFETY: the event was just got, and is acknowledged once.
             unsafe { (self.library.acknowledge_async)(&raw mut event) };
+        }
+        if self.has_failed.load(Ordering::Relaxed) {
+            return Some(format!("the device {} reported a fatal error", self.port.device));
         }
         match sysfs::ports().iter().find(|port| self.is(port)) {
             Some(port) if port.is_active() => None,
@@ -134,11 +189,13 @@ impl Device {
         }
     }
 
-    fn is(&self, port: &PortFacts) -> bool {
+    /// Whether it was opened for this port.
+    #[must_use]
+    pub fn is(&self, port: &PortFacts) -> bool {
         (&port.device, port.port) == (&self.port.device, self.port.port)
     }
 
-    fn query_mtu(&self) -> Result<u16, RdmaError> {
+    fn query_port(&self) -> Result<ffi::PortAttributes, RdmaError> {
         let mut attributes = ffi::PortAttributes::default();
         // SAFETY: the context is open, and the attributes have room for every version of theirs.
         let failed =
@@ -149,8 +206,7 @@ impl Device {
         if attributes.state != ffi::PORT_ACTIVE {
             return Err(RdmaError::Unavailable(format!("{} is down", self.port.device)));
         }
-        mtu_bytes(attributes.mtu)
-            .ok_or_else(|| RdmaError::Unavailable(format!("{} says no packet size", self.port.device)))
+        Ok(attributes)
     }
 
     pub(super) fn context(&self) -> *mut ffi::Context {
@@ -181,7 +237,7 @@ impl Prepared {
         &self.end
     }
 
-    /// Connects it to the other end's.
+    /// Connects it to the peer's queue pair. On RoCE this can block for a second.
     ///
     /// # Errors
     /// [`RdmaError`]: the other end's description is impossible or not reachable from this port.

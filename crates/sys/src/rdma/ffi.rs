@@ -212,7 +212,10 @@ pub(super) struct PortAttributes {
     pub(super) state: c_int,
     pub(super) mtu_max: c_int,
     pub(super) mtu: c_int,
-    pub(super) rest: [u32; 29],
+    pub(super) between: [u32; 8],
+    pub(super) speed_to_link_layer: [u8; 3],
+    pub(super) flags: u8,
+    pub(super) rest: [u32; 20],
 }
 
 /// `struct ibv_async_event`.
@@ -267,6 +270,10 @@ pub(super) const READY_TO_RECEIVE: c_int = 2;
 pub(super) const READY_TO_SEND: c_int = 3;
 /// `IBV_PORT_ACTIVE`.
 pub(super) const PORT_ACTIVE: c_int = 4;
+/// `IBV_QPF_GRH_REQUIRED`, in [`PortAttributes::flags`].
+pub(super) const GRH_REQUIRED: u8 = 1;
+/// `IBV_EVENT_DEVICE_FATAL`.
+pub(super) const DEVICE_FATAL: c_int = 8;
 
 /// `enum ibv_qp_attr_mask`: which attributes a call changes.
 pub(super) mod mask {
@@ -309,4 +316,6 @@ const _: () = {
         offset_of!(PairAttributes, rate_limit) == 136 && offset_of!(PairAttributes, not_ready_retries) == 132
     );
     assert!(size_of::<PortAttributes>() == 128 && offset_of!(PortAttributes, mtu) == 8);
+    assert!(offset_of!(PortAttributes, flags) == 47 && offset_of!(AsyncEvent, kind) == 8);
+    assert!(offset_of!(Address, traffic_class) == 22 && offset_of!(Address, service_level) == 26);
 };

@@ -12,8 +12,10 @@ mod device;
 mod ffi;
 mod library;
 mod pair;
+mod path;
 mod raw;
 mod receives;
+mod selection;
 pub(crate) mod slots;
 mod sysfs;
 
@@ -25,7 +27,9 @@ use dwcp_abi::wire::rdma::PairEnd;
 use nix::errno::Errno;
 
 pub use device::{Device, Prepared};
+pub use path::PathOptions;
 pub use receives::SharedReceives;
+pub use selection::PortRequest;
 pub use sysfs::{Gid, PortFacts, ports};
 
 use crate::buffers::Mapping;

@@ -42,6 +42,8 @@ impl Verbs for Connected {
     }
 
     fn lend(&mut self, memory: &Mapping, lent: &mut Vec<Lent>) -> Result<(), Errno> {
+        // A registration keeps its device open. Queue pairs that still use a retired one have their own reference.
+        lent.retain(|lent| !lent.0.device.is_retired());
         let is_ours = |lent: &&Lent| Arc::ptr_eq(&lent.0.device, &self.raw.device);
         let registration = match lent.iter().find(is_ours) {
             Some(lent) => Arc::clone(&lent.0),

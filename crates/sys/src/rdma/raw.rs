@@ -14,7 +14,7 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 
 use super::device::set_nonblocking;
 use super::ffi::{self, mask};
-use super::{Device, RdmaError, SharedReceives, mtu_code};
+use super::{Device, RdmaError, SharedReceives, mtu_code, path};
 use crate::buffers::{Mapping, Wish};
 
 /// Memory that a device may use.
@@ -132,6 +132,7 @@ impl Raw {
         let mut attributes = ffi::PairAttributes {
             state: ffi::INITIALISED,
             port: self.device.port().port,
+            key_index: self.device.options().pkey_index,
             access: ffi::WRITABLE_FROM_AFAR as u32,
             ..ffi::PairAttributes::default()
         };
@@ -158,11 +159,9 @@ impl Raw {
         })
     }
 
-    /// Ready to receive, then ready to send.
+    /// Moves the pair to ready-to-receive and then ready-to-send. On RoCE this blocks while the kernel resolves the
+    /// neighbour, for up to a second.
     pub(super) fn connect(&mut self, ours: &PairEnd, theirs: &PairEnd) -> Result<(), RdmaError> {
-        let is_global = self.device.port().is_ethernet() || theirs.lid == 0;
-        let (first, second) = theirs.gid.split_at(8);
-        let half = |bytes: &[u8]| bytes.try_into().map_or(0, u64::from_ne_bytes);
         let mut receive = ffi::PairAttributes {
             state: ffi::READY_TO_RECEIVE,
             path_mtu: mtu_code(if theirs.mtu < ours.mtu { theirs } else { ours }),
@@ -170,15 +169,7 @@ impl Raw {
             receive_sequence: theirs.packet_sequence,
             remote_reads_max: 1,
             not_ready_timer: NOT_READY_TIMER,
-            address: ffi::Address {
-                gid: [half(first), half(second)],
-                gid_index: self.gid_index,
-                hop_limit: HOPS_MAX,
-                lid: theirs.lid,
-                is_global: is_global.into(),
-                port: self.device.port().port,
-                ..ffi::Address::default()
-            },
+            address: path::address(self.device.source(self.gid_index), theirs),
             ..ffi::PairAttributes::default()
         };
         let receive_mask = mask::STATE
@@ -332,7 +323,6 @@ const RETRIES: u8 = 6;
 /// The other end always has receives posted; where it has not, 5 ms (code 18) between six tries are plenty.
 const NOT_READY_TIMER: u8 = 18;
 const NOT_READY_RETRIES: u8 = 6;
-const HOPS_MAX: u8 = 64;
 /// Ids of requests.
 pub(super) const WRITE: u64 = 1;
 pub(super) const RECEIVE: u64 = 2;

@@ -4,6 +4,10 @@ use std::fs;
 use std::net::{IpAddr, Ipv6Addr};
 use std::path::Path;
 
+use nix::ifaddrs::getifaddrs;
+
+use crate::socket::ip_of;
+
 /// One port of one device.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PortFacts {
@@ -49,6 +53,11 @@ impl PortFacts {
         self.link_layer == "Ethernet"
     }
 
+    /// The addresses that queue pairs can use: on Ethernet, only those of RoCE v2.
+    pub(super) fn usable_gids(&self) -> impl Iterator<Item = &Gid> {
+        self.gids.iter().filter(|gid| !self.is_ethernet() || gid.kind == "RoCE v2")
+    }
+
     /// The address to use towards `theirs`, where it is known already; `near` is this node's address of the connection
     /// that the ends have met on.
     #[must_use]
@@ -57,10 +66,9 @@ impl PortFacts {
             IpAddr::V4(address) => address.to_ipv6_mapped(),
             IpAddr::V6(address) => address,
         };
-        let usable = self.gids.iter().filter(|gid| !self.is_ethernet() || gid.kind == "RoCE v2");
         let family = |bytes: [u8; 16]| Ipv6Addr::from(bytes).to_ipv4_mapped().is_some();
         let wanted = theirs.map(family);
-        usable.max_by_key(|gid| {
+        self.usable_gids().max_by_key(|gid| {
             let address = Ipv6Addr::from(gid.bytes);
             let fits = wanted.is_none_or(|wanted| wanted == family(gid.bytes));
             let local_only = address.is_unicast_link_local();
@@ -78,40 +86,6 @@ impl Gid {
     }
 }
 
-/// The port to use: of the device of this name, if one is given, with this number, if it is not 0, and active. Of
-/// several the first at one of the memory nodes `near`, where the workers run: from there every byte has the shorter way.
-///
-/// # Errors
-/// What there is instead, for a person.
-pub(super) fn choose_port(
-    ports: &[PortFacts],
-    name: &str,
-    number: u8,
-    near: &[usize],
-) -> Result<PortFacts, String> {
-    if ports.is_empty() {
-        return Err("this host has no RDMA device (see `rdma link`)".to_owned());
-    }
-    let of_device: Vec<&PortFacts> =
-        ports.iter().filter(|facts| name.is_empty() || facts.device == name).collect();
-    if of_device.is_empty() {
-        let mut names: Vec<&str> = ports.iter().map(|facts| facts.device.as_str()).collect();
-        names.dedup();
-        return Err(format!("there is no RDMA device {name}; there are: {}", names.join(", ")));
-    }
-    let usable = of_device.iter().filter(|facts| facts.is_active() && (number == 0 || facts.port == number));
-    let is_far = |facts: &&&PortFacts| !facts.memory_node.is_some_and(|node| near.contains(&node));
-    if let Some(found) = usable.min_by_key(is_far) {
-        return Ok((*found).clone());
-    }
-    let states: Vec<String> = of_device
-        .iter()
-        .map(|facts| format!("{} port {} is {}", facts.device, facts.port, facts.state))
-        .collect();
-    let wanted = if number == 0 { String::new() } else { format!(" {number}") };
-    Err(format!("no active port{wanted}: {}", states.join(", ")))
-}
-
 /// All ports of all devices, by name and number.
 #[must_use]
 pub fn ports() -> Vec<PortFacts> {
@@ -121,6 +95,23 @@ pub fn ports() -> Vec<PortFacts> {
 /// Whether the port is there and its link up.
 pub(super) fn is_active(device: &str, port: u8) -> bool {
     text(&Path::new(ROOT).join(format!("{device}/ports/{port}/state"))).contains("ACTIVE")
+}
+
+/// Returns the GUID of the InfiniBand port below the IPoIB interface that has `address`, if there is one.
+pub(super) fn ipoib_guid(address: IpAddr) -> Option<[u8; 8]> {
+    let mut entries = getifaddrs().ok()?;
+    let entry =
+        entries.find(|entry| entry.address.as_ref().and_then(ip_of) == Some(address.to_canonical()))?;
+    // An address label has the form `interface:label`.
+    let interface = entry.interface_name.split(':').next()?;
+    guid_of(&text(&Path::new("/sys/class/net").join(interface).join("address")))
+}
+
+/// An IPoIB link-layer address has 20 bytes and ends with the port's GID (RFC 4391, section 9.1.1).
+fn guid_of(link_address: &str) -> Option<[u8; 8]> {
+    let bytes: Option<Vec<u8>> =
+        link_address.split(':').map(|byte| u8::from_str_radix(byte, 16).ok()).collect();
+    bytes.filter(|bytes| bytes.len() == 20)?.last_chunk().copied()
 }
 
 fn ports_below(root: &Path) -> Vec<PortFacts> {
@@ -221,34 +212,6 @@ mod tests {
     }
 
     #[test]
-    fn of_active_ports_the_one_at_the_workers_memory_is_chosen() {
-        let on = |device: &str, port, state: &str, memory_node| PortFacts {
-            device: device.into(),
-            port,
-            state: state.into(),
-            memory_node,
-            ..self::port()
-        };
-        let ports = [
-            on("a", 1, "1: DOWN", Some(1)),
-            on("a", 2, "4: ACTIVE", None),
-            on("b", 1, "4: ACTIVE", Some(0)),
-            on("c", 1, "4: ACTIVE", Some(1)),
-        ];
-        let choose = |name, number, near: &[usize]| {
-            choose_port(&ports, name, number, near).map(|port| format!("{}{}", port.device, port.port))
-        };
-        assert_eq!(choose("", 0, &[1]).as_deref(), Ok("c1"));
-        assert_eq!(choose("", 0, &[0, 1]).as_deref(), Ok("b1"));
-        assert_eq!(choose("", 0, &[7]).as_deref(), Ok("a2"), "the first where none is near");
-        assert_eq!(choose("", 1, &[]).as_deref(), Ok("b1"));
-        assert_eq!(choose("b", 0, &[1]).as_deref(), Ok("b1"), "who names one gets it");
-        assert!(choose("a", 1, &[1]).unwrap_err().contains("no active port 1: a port 1 is 1: DOWN"));
-        assert!(choose("d", 1, &[1]).unwrap_err().contains("there are: a, b, c"));
-        assert!(choose_port(&[], "", 1, &[]).unwrap_err().contains("rdma link"));
-    }
-
-    #[test]
     fn the_address_of_the_connection_comes_first_then_ipv4_then_what_fits_the_other_end() {
         let port = port();
         let choose = |near: &str, theirs: Option<&str>| {
@@ -265,5 +228,15 @@ mod tests {
         let mut old = port.clone();
         old.gids.iter_mut().for_each(|gid| gid.kind = "IB/RoCE v1".into());
         assert_eq!(old.choose("10.0.0.2".parse().unwrap(), None), None);
+    }
+
+    #[test]
+    fn only_ipoib_interfaces_name_a_port_guid() {
+        let ipoib = "80:00:02:08:fe:80:00:00:00:00:00:00:00:02:c9:03:00:21:f9:31";
+        assert_eq!(guid_of(ipoib), Some([0x00, 0x02, 0xc9, 0x03, 0x00, 0x21, 0xf9, 0x31]));
+        for length in 0..ipoib.len() - 1 {
+            assert_eq!(guid_of(&ipoib[..length]), None);
+        }
+        assert_eq!(ipoib_guid([127, 0, 0, 1].into()), None);
     }
 }
