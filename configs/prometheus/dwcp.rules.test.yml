@@ -64,7 +64,6 @@ tests:
         eval_time: 15m
         exp_samples:
           - {labels: '{alertname="DWCPDown", instance="a"}', value: 1}
-          - {labels: '{alertname="DWCPCircuitBreakerOpen", instance="b"}', value: 1}
           - {labels: '{alertname="DWCPCircuitBreakerHalfOpen", instance="c"}', value: 1}
           - {labels: '{alertname="DWCPPeerHeldBack", instance="b"}', value: 1}
           - {labels: '{alertname="DWCPTransportFailed", instance="b"}', value: 1}
@@ -87,8 +86,6 @@ tests:
         eval_time: 25m
         exp_samples:
           - {labels: '{alertname="DWCPHighErrorRate", instance="a"}', value: 1}
-          - {labels: '{alertname="DWCPErrorRatioCritical", instance="a"}', value: 1}
-          - {labels: '{alertname="DWCPErrorRatioWarning", instance="a"}', value: 1}
           - {labels: '{alertname="DWCPDataCorruption", instance="b"}', value: 1}
           - {labels: '{alertname="DWCPRecoveryStorm", instance="b"}', value: 1}
           - {labels: '{alertname="DWCPDataplaneRestarting", instance="b"}', value: 1}
@@ -118,13 +115,10 @@ tests:
           - {labels: '{alertname="DWCPHighSyncLatency", instance="a"}', value: 1}
           - {labels: '{alertname="DWCPConsensusFailures", instance="a"}', value: 1}
           - {labels: '{alertname="DWCPHighLatency", instance="a"}', value: 1}
-          - {labels: '{alertname="DWCPHighLatency", instance="b"}', value: 1}
           - {labels: '{alertname="DWCPHighLatencyCritical", instance="b"}', value: 1}
           - {labels: '{alertname="DWCPAuthFailures", instance="b"}', value: 1}
           - {labels: '{alertname="DWCPCpuHigh", instance="b"}', value: 1}
           - {labels: '{alertname="DWCPHighErrorRate", instance="b"}', value: 1}
-          - {labels: '{alertname="DWCPErrorRatioCritical", instance="b"}', value: 1}
-          - {labels: '{alertname="DWCPErrorRatioWarning", instance="b"}', value: 1}
           - {labels: '{alertname="DWCPLowSavings", instance="a"}', value: 1}
   - name: a member of a cluster whose port is taken, and one that has just been started
     interval: 30s
@@ -230,5 +224,49 @@ tests:
         eval_time: 20m
         exp_samples:
           - {labels: '{alertname="DWCPCertExpiring", cert="server"}', value: 1}
-          - {labels: '{alertname="DWCPCertExpiring", cert="ca"}', value: 1}
           - {labels: '{alertname="DWCPCertExpired", cert="ca"}', value: 1}
+  - name: one restart of the dataplane raises nothing, two page
+    interval: 15s
+    input_series:
+      - {series: 'dwcp_dataplane_restarts_total{job="dwcp-manager",instance="a"}', values: '0x100 1x100'}
+      - {series: 'dwcp_dataplane_restarts_total{job="dwcp-manager",instance="b"}', values: '0x100 1x10 2x90'}
+    promql_expr_test:
+      - expr: 'max by (alertname, instance) (max_over_time(ALERTS{alertstate="firing"}[1h]))'
+        eval_time: 45m
+        exp_samples:
+          - {labels: '{alertname="DWCPDataplaneRestarting", instance="b"}', value: 1}
+  - name: five typos only warn, five faults page once, and typos hide no faults
+    interval: 30s
+    input_series:
+      - {series: 'dwcp_errors_total{job="dwcp-manager",instance="a"}', values: '0x40 5x40'}
+      - {series: 'dwcp_request_errors_total{job="dwcp-manager",instance="a"}', values: '0x40 5x40'}
+      - {series: 'dwcp_requests_total{job="dwcp-manager",instance="a"}', values: '0x40 5x40'}
+      - {series: 'dwcp_errors_total{job="dwcp-manager",instance="b"}', values: '0x40 5x40'}
+      - {series: 'dwcp_request_errors_total{job="dwcp-manager",instance="b"}', values: '0x80'}
+      - {series: 'dwcp_requests_total{job="dwcp-manager",instance="b"}', values: '0x40 5x40'}
+      - {series: 'dwcp_errors_total{job="dwcp-manager",instance="c"}', values: '0x40 7x40'}
+      - {series: 'dwcp_request_errors_total{job="dwcp-manager",instance="c"}', values: '0x40 5x40'}
+      - {series: 'dwcp_requests_total{job="dwcp-manager",instance="c"}', values: '0x40 7x40'}
+    promql_expr_test:
+      - expr: 'max by (alertname, instance) (max_over_time(ALERTS{alertstate="firing"}[1h]))'
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="DWCPErrorRatioWarning", instance="a"}', value: 1}
+          - {labels: '{alertname="DWCPHighErrorRate", instance="b"}', value: 1}
+          - {labels: '{alertname="DWCPHighErrorRate", instance="c"}', value: 1}
+  - name: a steady 2 % of faults pages once; a ratio that falls from 10 % to 2 % pages once and then warns
+    interval: 30s
+    input_series:
+      - {series: 'dwcp_errors_total{job="dwcp-manager",instance="a"}', values: '0+2x70'}
+      - {series: 'dwcp_request_errors_total{job="dwcp-manager",instance="a"}', values: '0x70'}
+      - {series: 'dwcp_requests_total{job="dwcp-manager",instance="a"}', values: '0+100x70'}
+      - {series: 'dwcp_errors_total{job="dwcp-manager",instance="b"}', values: '0+10x30 302+2x39'}
+      - {series: 'dwcp_request_errors_total{job="dwcp-manager",instance="b"}', values: '0x70'}
+      - {series: 'dwcp_requests_total{job="dwcp-manager",instance="b"}', values: '0+100x70'}
+    promql_expr_test:
+      - expr: 'max by (alertname, instance) (max_over_time(ALERTS{alertstate="firing"}[1h]))'
+        eval_time: 35m
+        exp_samples:
+          - {labels: '{alertname="DWCPErrorRatioCritical", instance="a"}', value: 1}
+          - {labels: '{alertname="DWCPHighErrorRate", instance="b"}', value: 1}
+          - {labels: '{alertname="DWCPErrorRatioWarning", instance="b"}', value: 1}

@@ -7,6 +7,8 @@
 # What `runbook_url` names lies in share/doc/dwcp of every node.
 # Breakers let a probe through again and again: to a peer that is dead they read 2, 2, 1, 1 … for as long as it is. What
 # looks at them looks back further than a probe takes.
+# One cause raises one alert: a rule stays silent while the alert that explains or exceeds it fires. Rules are evaluated
+# in order, so that alert comes first. `increase` extrapolates, so a count is compared with the half between two integers.
 groups:
   - name: dwcp_alerts
     interval: 30s
@@ -18,20 +20,6 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} answers no scrape"
           runbook_url: docs/runbook.md#dwcpdown
-      - alert: DWCPCircuitBreakerOpen
-        expr: max_over_time(dwcp_manager_circuit_breaker_state[2m]) == 2
-        for: 5m
-        labels: {severity: critical, priority: P0}
-        annotations:
-          summary: "The circuit breaker of {{ $labels.instance }} is open: transfers wait, its dataplane keeps failing"
-          runbook_url: docs/runbook.md#dwcpcircuitbreakeropen
-      - alert: DWCPCircuitBreakerHalfOpen
-        expr: dwcp_manager_circuit_breaker_state == 1
-        for: 1m
-        labels: {severity: info, priority: P2}
-        annotations:
-          summary: "The circuit breaker of {{ $labels.instance }} lets probes through"
-          runbook_url: docs/runbook.md#dwcpcircuitbreakeropen
       - alert: DWCPPeerHeldBack
         # Whoever scrapes once a minute may see nothing but probes for half an hour; their failures tell.
         expr: max_over_time(dwcp_peer_circuit_breaker_state[2m]) == 2 or (dwcp_peer_circuit_breaker_state == 1 and increase(dwcp_peer_circuit_breaker_failures_total[3m]) > 0)
@@ -54,41 +42,52 @@ groups:
         annotations:
           summary: "Component {{ $labels.component }} of {{ $labels.instance }} does not work"
           runbook_url: docs/runbook.md#dwcpcomponentunhealthy
+      # Failed transfers, without those that a wrong path or a missing permission explains. Older nodes do not export
+      # dwcp_request_errors_total, so all of their failures count.
+      - record: dwcp:transfer_faults:increase15m
+        expr: increase(dwcp_errors_total[15m]) - increase(dwcp_request_errors_total[15m]) or increase(dwcp_errors_total[15m])
+      - alert: DWCPHighErrorRate
+        # A single fault is only a warning.
+        expr: (dwcp:transfer_faults:increase15m > 1.5) / (increase(dwcp_requests_total[15m]) > 0) > 0.05
+        for: 5m
+        labels: {severity: critical, priority: P0}
+        annotations:
+          summary: "More than 5 % of the transfers of {{ $labels.instance }} fail"
+          runbook_url: docs/runbook.md#dwcperrorratio
       - alert: DWCPErrorRatioCritical
-        # A single transfer that failed is a warning.
-        expr: increase(dwcp_errors_total[15m]) / (increase(dwcp_requests_total[15m]) > 0) > 0.01 and increase(dwcp_errors_total[15m]) > 1.5
+        # It looks back so that a ratio that falls from above 5 % does not page again.
+        expr: >-
+          (dwcp:transfer_faults:increase15m > 1.5) / (increase(dwcp_requests_total[15m]) > 0) > 0.01
+          unless on (instance, job) max_over_time(ALERTS{alertstate="firing", alertname="DWCPHighErrorRate"}[15m])
         for: 5m
         labels: {severity: critical, priority: P0}
         annotations:
           summary: "More than 1 % of the transfers of {{ $labels.instance }} fail"
           runbook_url: docs/runbook.md#dwcperrorratio
       - alert: DWCPErrorRatioWarning
-        expr: increase(dwcp_errors_total[15m]) / (increase(dwcp_requests_total[15m]) > 0) > 0.005
+        expr: >-
+          increase(dwcp_errors_total[15m]) / (increase(dwcp_requests_total[15m]) > 0) > 0.005
+          unless on (instance, job) ALERTS{alertstate="firing", alertname=~"DWCPHighErrorRate|DWCPErrorRatioCritical"}
         for: 5m
         labels: {severity: warning, priority: P1}
         annotations:
           summary: "More than 0.5 % of the transfers of {{ $labels.instance }} fail"
           runbook_url: docs/runbook.md#dwcperrorratio
-      - alert: DWCPHighErrorRate
-        expr: increase(dwcp_errors_total[15m]) / (increase(dwcp_requests_total[15m]) > 0) > 0.05 and increase(dwcp_errors_total[15m]) > 1.5
-        for: 5m
-        labels: {severity: critical, priority: P0}
-        annotations:
-          summary: "More than 5 % of the transfers of {{ $labels.instance }} fail"
-          runbook_url: docs/runbook.md#dwcperrorratio
-      - alert: DWCPHighLatency
-        expr: dwcp_latency_p99_ms > 100
-        for: 10m
-        labels: {severity: warning, priority: P1}
-        annotations:
-          summary: "One of 100 requests to control of {{ $labels.instance }} takes more than 100 ms"
-          runbook_url: docs/runbook.md#dwcphighlatency
       - alert: DWCPHighLatencyCritical
         expr: dwcp_latency_p99_ms > 500
         for: 5m
         labels: {severity: critical, priority: P0}
         annotations:
           summary: "One of 100 requests to control of {{ $labels.instance }} takes more than 500 ms"
+          runbook_url: docs/runbook.md#dwcphighlatency
+      - alert: DWCPHighLatency
+        expr: >-
+          dwcp_latency_p99_ms > 100
+          unless on (instance, job) ALERTS{alertstate="firing", alertname="DWCPHighLatencyCritical"}
+        for: 10m
+        labels: {severity: warning, priority: P1}
+        annotations:
+          summary: "One of 100 requests to control of {{ $labels.instance }} takes more than 100 ms"
           runbook_url: docs/runbook.md#dwcphighlatency
       - alert: DWCPNoActiveStreams
         expr: dwcp_amst_active_streams == 0 and on (instance, job) max_over_time(dwcp_transport_backlogged[2m]) == 1
@@ -119,7 +118,7 @@ groups:
           summary: "Transfers of {{ $labels.instance }} use less than a tenth of its network card: usual where the path is slower"
           runbook_url: docs/runbook.md#dwcplowthroughput
       - alert: DWCPModeFlapping
-        expr: increase(dwcp_amst_mode_transitions_total[10m]) > 5
+        expr: increase(dwcp_amst_mode_transitions_total[10m]) > 5.5
         for: 1m
         labels: {severity: warning, priority: P1}
         annotations:
@@ -147,7 +146,7 @@ groups:
           summary: "Control of {{ $labels.instance }} was started more than once within 15 minutes"
           runbook_url: docs/runbook.md#dwcprestarting
       - alert: DWCPDataplaneRestarting
-        expr: increase(dwcp_dataplane_restarts_total[15m]) > 1
+        expr: increase(dwcp_dataplane_restarts_total[15m]) > 1.5
         labels: {severity: critical, priority: P0}
         annotations:
           summary: "The dataplane of {{ $labels.instance }} was started more than once within 15 minutes"
@@ -159,6 +158,22 @@ groups:
         annotations:
           summary: "A worker of {{ $labels.instance }} does not turn"
           runbook_url: docs/runbook.md#dwcpdataplanestuck
+      - alert: DWCPCircuitBreakerOpen
+        expr: >-
+          max_over_time(dwcp_manager_circuit_breaker_state[2m]) == 2
+          unless on (instance, job) ALERTS{alertstate="firing", alertname=~"DWCPTransportFailed|DWCPDataplaneRestarting|DWCPDataplaneStuck"}
+        for: 5m
+        labels: {severity: critical, priority: P0}
+        annotations:
+          summary: "The circuit breaker of {{ $labels.instance }} is open: transfers wait, its dataplane keeps failing"
+          runbook_url: docs/runbook.md#dwcpcircuitbreakeropen
+      - alert: DWCPCircuitBreakerHalfOpen
+        expr: dwcp_manager_circuit_breaker_state == 1
+        for: 1m
+        labels: {severity: info, priority: P2}
+        annotations:
+          summary: "The circuit breaker of {{ $labels.instance }} lets probes through"
+          runbook_url: docs/runbook.md#dwcpcircuitbreakeropen
       - alert: DWCPConsensusDegraded
         # A member that cannot take its part has no figures of consensus at all.
         expr: dwcp_manager_component_healthy{component="consensus"} == 0
@@ -168,7 +183,7 @@ groups:
           summary: "{{ $labels.instance }} takes no part in its cluster, or nothing is decided there"
           runbook_url: docs/runbook.md#dwcpconsensusdegraded
       - alert: DWCPConsensusFailures
-        expr: increase(dwcp_acp_consensus_failures_total[5m]) > 3
+        expr: increase(dwcp_acp_consensus_failures_total[5m]) > 3.5
         labels: {severity: critical, priority: P0}
         annotations:
           summary: "The cluster of {{ $labels.instance }} decides nothing"
@@ -187,18 +202,20 @@ groups:
         annotations:
           summary: "The configuration of {{ $labels.instance }} could not be loaded again; the former one is in use"
           runbook_url: docs/runbook.md#dwcpconfigreloadfailed
-      - alert: DWCPCertExpiring
-        expr: dwcp_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
-        for: 10m
-        labels: {severity: warning, priority: P1}
-        annotations:
-          summary: "The certificate {{ $labels.cert }} of {{ $labels.instance }} expires within two weeks"
-          runbook_url: docs/runbook.md#dwcpcertexpiring
       - alert: DWCPCertExpired
         expr: dwcp_tls_certificate_expiry_timestamp_seconds - time() <= 0
         labels: {severity: critical, priority: P0}
         annotations:
           summary: "The certificate {{ $labels.cert }} of {{ $labels.instance }} has expired: HTTPS fails"
+          runbook_url: docs/runbook.md#dwcpcertexpiring
+      - alert: DWCPCertExpiring
+        expr: >-
+          dwcp_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+          unless on (instance, job, cert) ALERTS{alertstate="firing", alertname="DWCPCertExpired"}
+        for: 10m
+        labels: {severity: warning, priority: P1}
+        annotations:
+          summary: "The certificate {{ $labels.cert }} of {{ $labels.instance }} expires within two weeks"
           runbook_url: docs/runbook.md#dwcpcertexpiring
       - alert: DWCPAuthFailures
         expr: sum by (instance, job) (increase(dwcp_http_requests_total{code=~"401|403"}[5m])) > 50
