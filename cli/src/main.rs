@@ -10,6 +10,7 @@ mod endpoint;
 mod exit;
 mod filters;
 mod follow;
+mod incoming;
 mod interrupts;
 mod keep;
 mod multicall;

@@ -23,6 +23,13 @@ fn node() -> Daemon {
             "GET /api/v1/dwcp/debug/transport?mode=rdma" => fixture("transport.json"),
             "GET /api/v1/dwcp/debug/latency?peer=berlin" => fixture("latency.json"),
             "GET /api/v1/dwcp/transfers/7" => fixture("transfer.json"),
+            "GET /api/v1/dwcp/incoming/in-3" => fixture("incoming.json"),
+            "GET /api/v1/dwcp/incoming" | "GET /api/v1/dwcp/incoming?limit=50" => {
+                let transfer = fixture("incoming.json");
+                format!(
+                    r#"{{"schema":"dwcp.incoming-transfers/1","transfers":[{transfer}],"next_cursor":null}}"#
+                )
+            }
             "GET /api/v1/dwcp/transfers" | "GET /api/v1/dwcp/transfers?limit=50" => {
                 let transfer = fixture("transfer.json");
                 let schema = "\"schema\":\"dwcp.transfers/1\"";
@@ -73,6 +80,8 @@ fn documents_for_people() {
         ("path-unknown.txt", &["path", "rome"]),
         ("transfers.txt", &["transfers"]),
         ("transfer.txt", &["transfers", "show", "7"]),
+        ("incoming-list.txt", &["transfers", "--incoming"]),
+        ("incoming.txt", &["transfers", "show", "in-3"]),
         ("tunnels.txt", &["tunnel", "list"]),
         ("baselines.txt", &["baseline", "list"]),
         ("identity.txt", &["identity"]),

@@ -11,6 +11,7 @@ mod figures;
 mod health;
 mod history;
 mod http;
+mod incoming;
 mod jobs;
 mod journal;
 mod link;

@@ -66,6 +66,7 @@ pub(crate) fn turn(app: &Arc<App>) {
     app.change(|shared, now| {
         (shared.agreement, shared.news) = (agreement, news);
         shared.jobs.handle_tick(now);
+        shared.incoming.handle_tick();
         if let Some(dataplane) = shared.dataplane.clone() {
             shared.figures = Figures::read(&dataplane, &shared.figures);
             let ends = shared.jobs.ends();

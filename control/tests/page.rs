@@ -51,6 +51,7 @@ fn the_page_fills_itself_and_shows_names_as_text() {
     dataplane.next();
     let rehearsal = ORDER.replace(r#""direction""#, r#""options":{"dry_run":true},"direction""#);
     assert_eq!(control.ask("POST", "/api/v1/dwcp/transfers", &rehearsal).status, 201);
+    dataplane.emit(0, &dwcp_abi::link::Event::Incoming(support::incoming::running(1)));
     dataplane.progress(id, 1, 40);
     control.wait_for_state(id, "running");
     let Some(document) = opened(&control) else { return };
@@ -62,6 +63,8 @@ fn the_page_fills_itself_and_shows_names_as_text() {
     text("/srv/a and 1 more<");
     text("/srv/a and 1 more (dry run)<");
     text(">paris<");
+    text(">in-1<");
+    text("in/&lt;u id=y&gt;");
     text("transfer");
     photograph(&control);
     let rows = document.matches("<i style=\"width:").count();

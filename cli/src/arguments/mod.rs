@@ -33,7 +33,7 @@ pub(crate) use node::{
 pub(crate) use peers::{Exports, NewExport, NewPeer, Peers, Ping, Tunnel};
 use transfers::priority_parser;
 pub(crate) use transfers::{
-    Fetch, Following, Job, Progress, Send, Transfers, TransfersCommand, TransfersList,
+    AnyTransferId, Fetch, Following, Job, Progress, Send, Transfers, TransfersCommand, TransfersList,
 };
 
 /// Moves data between sites, and looks after the node that does it.

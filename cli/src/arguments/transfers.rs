@@ -3,7 +3,7 @@ use std::ffi::OsString;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand, ValueEnum};
-use dwcp_api::{Priority, STREAM_PATH, TransferId, TransferQuery, TransferState};
+use dwcp_api::{IncomingId, Priority, STREAM_PATH, TransferId, TransferQuery, TransferState};
 
 use crate::filters::Filters;
 use crate::keep::Keep;
@@ -151,8 +151,9 @@ pub(crate) enum TransfersCommand {
     List(TransfersList),
     /// Show one transfer
     Show {
-        /// Its number
-        id: TransferId,
+        /// Its number, or in-NUMBER for one that a peer started
+        #[arg(value_parser = AnyTransferId::parse)]
+        id: AnyTransferId,
     },
     /// Cancel a transfer
     Cancel {
@@ -168,9 +169,26 @@ pub(crate) enum TransfersCommand {
     },
 }
 
+/// The id of a transfer that this node or a peer started.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum AnyTransferId {
+    Own(TransferId),
+    Incoming(IncomingId),
+}
+
+impl AnyTransferId {
+    fn parse(text: &str) -> Result<Self, &'static str> {
+        let own = text.parse().map(Self::Own);
+        own.or_else(|_| text.parse().map(Self::Incoming)).map_err(|_| "expected an id such as 7 or in-7")
+    }
+}
+
 /// Which transfers to list.
 #[derive(Debug, Default, PartialEq, Eq, Args)]
 pub(crate) struct TransfersList {
+    /// Only those that peers started on this node
+    #[arg(long)]
+    pub(crate) incoming: bool,
     /// Only those in this state
     #[arg(long, value_name = "STATE", value_parser = state_parser())]
     pub(crate) state: Option<TransferState>,

@@ -110,7 +110,11 @@ fn render(answer: &Answer, colour: Colour) -> String {
     line("Health", &health_text(status, health, colour));
     line("Streams", &status.streams.to_string());
     line("Peers", &peers_text(status.peers, peers.as_ref()));
-    line("Transfers", &format!("{} active", status.transfers_active));
+    let incoming = match status.incoming_active {
+        0 => String::new(),
+        count => format!(", {count} incoming"),
+    };
+    line("Transfers", &format!("{} active{incoming}", status.transfers_active));
     if status.phase != OUTSIDE_CLUSTER {
         line("Rollout", &format!("{} %, {}", status.rollout_percentage, plain(&status.phase)));
     }

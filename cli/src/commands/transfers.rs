@@ -1,23 +1,28 @@
 //! `dwcp transfers`: list, show, cancel, follow; and `dwcp pause`, `resume`, `priority`, `limit`.
 use std::collections::HashSet;
 
-use dwcp_api::{Direction, Filter, Transfer, TransferChange, TransferId, TransferQuery, TransferState};
+use dwcp_api::{
+    Direction, Filter, IncomingId, Transfer, TransferChange, TransferId, TransferQuery, TransferState,
+};
 
-use crate::arguments::{Transfers, TransfersCommand, TransfersList};
+use crate::arguments::{AnyTransferId, Transfers, TransfersCommand, TransfersList};
 use crate::context::Context;
 use crate::exit::{Code, Failure};
 use crate::output::{self, plain};
 use crate::table::{Side, Table};
-use crate::{follow, units};
+use crate::{follow, incoming, units};
 
 pub(super) async fn run(context: &Context, arguments: Transfers) -> Result<Code, Failure> {
     // Not left to the parser: it would refuse the global options before a subcommand too.
     if arguments.command.is_some() && arguments.list != TransfersList::default() {
-        return Err(Failure::usage("--state, --peer, --limit and --cursor belong to `list`: say them there"));
+        return Err(Failure::usage(
+            "--incoming, --state, --peer, --limit and --cursor belong to `list`: say them there",
+        ));
     }
     match arguments.command.unwrap_or(TransfersCommand::List(arguments.list)) {
         TransfersCommand::List(wanted) => list(context, wanted).await,
-        TransfersCommand::Show { id } => show(context, id).await,
+        TransfersCommand::Show { id: AnyTransferId::Own(id) } => show(context, id).await,
+        TransfersCommand::Show { id: AnyTransferId::Incoming(id) } => show_incoming(context, id).await,
         TransfersCommand::Cancel { id } => cancel(context, id).await,
         TransfersCommand::Follow { id, following } => {
             follow::run(context, context.client()?, id, following, follow::Keeper::Daemon).await
@@ -25,22 +30,71 @@ pub(super) async fn run(context: &Context, arguments: Transfers) -> Result<Code,
     }
 }
 
+/// Lists this node's transfers. The first page also has those that peers started, in a table or member of their own.
 async fn list(context: &Context, wanted: TransfersList) -> Result<Code, Failure> {
-    let TransfersList { state, peer, limit, cursor } = wanted;
+    let TransfersList { incoming: is_incoming_only, state, peer, limit, cursor } = wanted;
     let query = TransferQuery { state, peer, limit, cursor };
-    let page = context.client()?.transfers(&query).await?;
+    if is_incoming_only {
+        return list_incoming(context, &query).await;
+    }
+    let client = context.client()?;
+    let page = client.transfers(&query).await?;
+    let of_peers = if query.cursor.is_none() { incoming::first_page(&client, &query).await? } else { None };
     if context.json {
-        output::json(&page)?;
+        #[derive(serde::Serialize)]
+        struct Both {
+            #[serde(flatten)]
+            own: dwcp_api::TransferList,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            incoming: Option<Vec<dwcp_api::IncomingTransfer>>,
+        }
+        output::json(&Both { own: page, incoming: of_peers.map(|list| list.transfers) })?;
         return Ok(Code::Ok);
     }
-    if page.transfers.is_empty() {
+    let of_peers = of_peers.filter(|list| !list.transfers.is_empty());
+    if !page.transfers.is_empty() {
+        output::result(&table(&page.transfers))?;
+        reasons(&page.transfers).iter().for_each(|reason| context.note(reason));
+    } else if of_peers.is_none() {
         context.note("no transfers");
-        return Ok(Code::Ok);
     }
-    output::result(&table(&page.transfers))?;
-    reasons(&page.transfers).iter().for_each(|reason| context.note(reason));
     if let Some(cursor) = &page.next_cursor {
         context.note(&format!("there are older ones: add --cursor={}", plain(cursor)));
+    }
+    if let Some(list) = &of_peers {
+        output::result(if page.transfers.is_empty() { "" } else { "\n" })?;
+        print_incoming(context, list)?;
+    }
+    Ok(Code::Ok)
+}
+
+async fn list_incoming(context: &Context, query: &TransferQuery) -> Result<Code, Failure> {
+    let list = context.client()?.incoming_transfers(query).await?;
+    if context.json {
+        output::json(&list)?;
+    } else if list.transfers.is_empty() {
+        context.note("no incoming transfers");
+    } else {
+        print_incoming(context, &list)?;
+    }
+    Ok(Code::Ok)
+}
+
+fn print_incoming(context: &Context, list: &dwcp_api::IncomingList) -> Result<(), Failure> {
+    output::result(&incoming::table(&list.transfers))?;
+    if let Some(cursor) = &list.next_cursor {
+        context
+            .note(&format!("there are older incoming transfers: use --incoming --cursor={}", plain(cursor)));
+    }
+    Ok(())
+}
+
+async fn show_incoming(context: &Context, id: IncomingId) -> Result<Code, Failure> {
+    let transfer = context.client()?.incoming_transfer(id).await?;
+    if context.json {
+        output::json(&transfer)?;
+    } else {
+        output::result(&incoming::details(&transfer))?;
     }
     Ok(Code::Ok)
 }

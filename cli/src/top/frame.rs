@@ -1,7 +1,9 @@
 //! What `dwcp top` shows: a pure function of what the daemon said, what it said before, and the size of the screen.
 use std::collections::VecDeque;
 
-use dwcp_api::{CoreFigures, Health, HealthStatus, PeerFigures, PeerState, Status, Transfer};
+use dwcp_api::{
+    CoreFigures, Health, HealthStatus, IncomingTransfer, PeerFigures, PeerState, Status, Transfer,
+};
 
 use crate::cores::{self, Column};
 use crate::output::{Colour, Tone, plain};
@@ -22,6 +24,8 @@ pub(super) struct Snapshot {
     pub(super) peers: Vec<PeerFigures>,
     /// What moves first.
     pub(super) transfers: Vec<Transfer>,
+    /// Transfers that peers started, running ones first.
+    pub(super) incoming: Vec<IncomingTransfer>,
 }
 
 /// What is known, and the rates of the last moments.
@@ -75,7 +79,7 @@ impl View {
     }
 
     fn instrument(&self, snapshot: &Snapshot, size: Size, lines: &mut Vec<String>) {
-        let Snapshot { status, health, peers, transfers } = snapshot;
+        let Snapshot { status, health, peers, transfers, incoming } = snapshot;
         let head = format!(
             "{}  {}  up {}  {} lanes  {} of {} peers up  {} transfers active  {}",
             plain(&status.node_id),
@@ -84,7 +88,7 @@ impl View {
             status.streams,
             status.peers.up,
             status.peers.total,
-            status.transfers_active,
+            status.transfers_active + status.incoming_active,
             status.mode.name(),
         );
         lines.push(head);
@@ -94,7 +98,7 @@ impl View {
         let room = size.height.saturating_sub(9) / 2;
         section(lines, &cores::table(&status.cores, &[BUSY]), room.div_ceil(2));
         section(lines, &peer_table(peers), room.div_ceil(2));
-        section(lines, &transfer_table(transfers), usize::MAX);
+        section(lines, &transfer_table(transfers, incoming), usize::MAX);
     }
 }
 
@@ -169,7 +173,8 @@ fn peer_table(peers: &[PeerFigures]) -> String {
     table.render()
 }
 
-fn transfer_table(transfers: &[Transfer]) -> String {
+/// Unfinished transfers come before ended ones, whichever node started them.
+fn transfer_table(transfers: &[Transfer], incoming: &[IncomingTransfer]) -> String {
     let mut table = Table::new(&[
         ("TRANSFER", Side::Right),
         ("STATE", Side::Left),
@@ -179,6 +184,9 @@ fn transfer_table(transfers: &[Transfer]) -> String {
         ("LEFT", Side::Right),
         ("WHAT", Side::Left),
     ]);
+    let (running, ended): (Vec<_>, Vec<_>) =
+        incoming.iter().partition(|transfer| transfer.finished_at.is_none());
+    running.into_iter().for_each(|transfer| table.row(incoming_row(transfer)));
     for transfer in transfers {
         let counts = &transfer.counts;
         let share = counts.bytes_done as f64 / counts.bytes_total.max(1) as f64;
@@ -195,7 +203,22 @@ fn transfer_table(transfers: &[Transfer]) -> String {
             transfer.title().to_string(),
         ]);
     }
+    ended.into_iter().for_each(|transfer| table.row(incoming_row(transfer)));
     table.render()
+}
+
+/// This node does not know the total size of a peer's transfer in advance, so there is no gauge and no time left.
+fn incoming_row(transfer: &IncomingTransfer) -> [String; 7] {
+    let is_running = transfer.finished_at.is_none();
+    [
+        transfer.id.to_string(),
+        transfer.state.name().to_owned(),
+        plain(&transfer.peer),
+        units::bytes(transfer.counts.bytes_done),
+        if is_running { units::rate(transfer.rate_bytes_per_s) } else { "-".to_owned() },
+        "-".to_owned(),
+        format!("{} {}", transfer.direction.name(), crate::incoming::what(transfer)),
+    ]
 }
 
 /// The word for health in its colour; the line was cut before, so that no sequence is.

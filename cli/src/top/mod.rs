@@ -96,7 +96,9 @@ async fn snapshot(client: &Client) -> Result<Snapshot, ClientError> {
     let mut transfers = client.transfers(&query).await?.transfers;
     // What has ended stands below what moves.
     transfers.sort_by_key(|transfer| (transfer.state.is_final(), transfer.state != TransferState::Running));
+    let incoming = crate::incoming::first_page(client, &query).await?;
     Ok(Snapshot {
+        incoming: incoming.map(|list| list.transfers).unwrap_or_default(),
         status: client.status().await?,
         health: client.health().await?,
         peers: client.peers().await?.peers,

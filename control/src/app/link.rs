@@ -74,6 +74,7 @@ impl App {
             shared.attached_ns = crate::figures::monotonic_ns();
             shared.dataplane = Some(Arc::new(attachment));
             shared.jobs.handle_attached(attached.instance, attached.workers, now);
+            shared.incoming.handle_attached(attached.instance);
             let (pid, workers) = (attached.pid, attached.workers);
             tracing::info!(component = "link", pid, workers, is_new, "dataplane attached");
         });
@@ -137,6 +138,12 @@ impl App {
             }
             if let Event::Decision(decision) = event {
                 shared.peers.handle_decision(decision);
+            }
+            if let Event::Incoming(job) = event {
+                shared.incoming.handle_progress(job, now);
+            }
+            if let Event::IncomingEnded(end) = event {
+                shared.incoming.handle_end(worker, end);
             }
             let handled = shared.jobs.handle_event(worker, event, now);
             if let Event::Progress(progress) = event {

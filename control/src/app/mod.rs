@@ -2,6 +2,7 @@
 //! Called by the link's thread, the store's thread and HTTP; holds the lock for short, never across a wait.
 mod baselines;
 mod configuration;
+mod incoming;
 mod link;
 mod pings;
 mod shared;
@@ -91,6 +92,7 @@ impl App {
             certificates: Vec::new(),
             tunnels: Tunnels::default(),
             jobs: Jobs::new(config),
+            incoming: crate::incoming::Incoming::default(),
             peers,
             recoveries: Recoveries::new(config),
             dataplane: None,
@@ -174,6 +176,9 @@ impl App {
         let result = change(&mut shared, now);
         while let Some(effect) = shared.jobs.poll_effect() {
             self.write(effect.record, effect.then);
+        }
+        if let Some(batch) = shared.incoming.poll_batch() {
+            self.write_incoming(batch);
         }
         let has_commands = shared.jobs.has_commands();
         drop(shared);

@@ -21,6 +21,8 @@ use crate::tunnels::Tunnels;
 /// What stands behind the lock.
 pub(crate) struct Shared {
     pub(crate) jobs: Jobs,
+    /// Transfers that peers start on this node.
+    pub(crate) incoming: crate::incoming::Incoming,
     pub(crate) keys: ApiKeys,
     pub(crate) limiter: RateLimiter,
     /// Of callers that are nobody: however many they are, they take no room from those that are known.
@@ -108,6 +110,7 @@ impl Shared {
         self.keys = ApiKeys::new(std::mem::take(&mut recovered.keys));
         self.tunnels = Tunnels::new(std::mem::take(&mut recovered.tunnels));
         self.backup = recovered.backup;
+        self.incoming.handle_recovered(std::mem::take(&mut recovered.incoming));
         self.jobs.handle_recovered(recovered);
     }
 

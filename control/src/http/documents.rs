@@ -58,6 +58,7 @@ pub(super) async fn status(State(app): State<Arc<App>>) -> Response {
         dataplane: dataplane(&shared),
         streams: bounded(usize::try_from(shared.streams()).unwrap_or(usize::MAX)),
         transfers_active: shared.jobs.active() as u64,
+        incoming_active: shared.incoming.running().count() as u64,
         cores: cores(&shared),
     };
     drop(shared);

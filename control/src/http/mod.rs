@@ -17,6 +17,7 @@ mod events;
 mod guard;
 mod history;
 mod hosts;
+mod incoming;
 mod kernel;
 mod latency;
 mod listeners;
@@ -177,6 +178,8 @@ fn documented() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(transfers::pause))
         .routes(routes!(transfers::resume))
         .routes(routes!(events::follow))
+        .routes(routes!(incoming::list))
+        .routes(routes!(incoming::show))
         .routes(routes!(tunnels::list, tunnels::add, tunnels::remove))
         .routes(routes!(breakers::list))
         .routes(routes!(breakers::state))

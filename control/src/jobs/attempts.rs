@@ -1,7 +1,7 @@
 //! Attempts of a job: when the next one begins, what follows when one comes to nothing, and the job's end.
 use std::time::Duration;
 
-use dwcp_api::TransferState;
+use dwcp_api::{Priority, TransferState};
 use dwcp_policy::RetryDecision;
 
 use super::durable::Then;
@@ -9,6 +9,7 @@ use super::gate::Sign;
 use super::live::Phase;
 use super::places::Full;
 use super::record::unmarked;
+use super::request_errors::is_request_error;
 use super::{Jobs, Now};
 
 /// Whether an interrupted job waits before its next attempt.
@@ -96,6 +97,10 @@ impl Jobs {
             }
         }
         let Some(live) = self.live.get(&id) else { return };
+        let slot_pause = match live.record.request.options.priority {
+            Priority::High => place_pause(attempt).min(URGENT_PAUSE),
+            Priority::Normal | Priority::Low => place_pause(attempt),
+        };
         let counted = attempt.saturating_sub(live.excused).max(1);
         match self.retry.decide(counted, now.uptime) {
             RetryDecision::GiveUp => {
@@ -106,9 +111,9 @@ impl Jobs {
                 let until = match first {
                     Pause::None => now.uptime,
                     Pause::Policy => until,
-                    Pause::PolicyAlone => now.uptime.saturating_add(place_pause(attempt)),
+                    Pause::PolicyAlone => now.uptime.saturating_add(slot_pause),
                     // It may only have no place for the moment.
-                    Pause::Peer => now.uptime.saturating_add(place_pause(attempt).min(POSTPONED_PAUSE)),
+                    Pause::Peer => now.uptime.saturating_add(slot_pause.min(POSTPONED_PAUSE)),
                 };
                 self.pause_until(id, until, (first, reason), now);
             }
@@ -171,7 +176,11 @@ impl Jobs {
         let record = &mut live.record;
         record.state = state;
         record.error = error;
-        self.ends.count(state);
+        if !record.request.options.dry_run {
+            self.ends.count(state);
+            let blames_request = record.error.as_deref().is_some_and(is_request_error);
+            self.request_errors += u64::from(has_failed(state) && blames_request);
+        }
         let (peer, bytes) = (record.request.peer.as_str(), record.counts.bytes_done);
         let error = record.error.as_deref().map(unmarked);
         let state = state.name();
@@ -187,7 +196,7 @@ impl Jobs {
 /// Transfers that ended since control started. An interruption is no end, and only control knows which was the last.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Ends {
-    /// Well or not; those that were cancelled do not count.
+    /// Successful or not. Cancelled transfers and dry runs are not counted.
     pub(crate) all: u64,
     /// Wholly or in part.
     pub(crate) failed: u64,
@@ -214,5 +223,7 @@ fn place_pause(attempt: u32) -> Duration {
     Duration::from_secs(1 << attempt.saturating_sub(1).min(4))
 }
 
+/// The longest pause of a high-priority job that was refused a slot.
+const URGENT_PAUSE: Duration = Duration::from_secs(4);
 /// Most until a peer that begins no jobs is asked again.
 const POSTPONED_PAUSE: Duration = Duration::from_secs(15);

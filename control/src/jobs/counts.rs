@@ -13,7 +13,7 @@ impl Live {
         let is_done = counted.bytes_done > 0 || counted.entries_done > 0 || counted.failures > 0;
         let record = &mut self.record;
         if is_done || record.counts.bytes_done == 0 {
-            (record.counts, record.is_scanned) = (counts(counted), is_scanned);
+            (record.counts, record.is_scanned) = (api_counts(counted), is_scanned);
         }
         let (before, moved) = (&self.before, counted.bytes_done.saturating_sub(counted.bytes_resumed));
         record.counts.bytes_moved = before.bytes_moved.saturating_add(moved);
@@ -28,7 +28,8 @@ impl Live {
     }
 }
 
-fn counts(counts: &link::Counts) -> Counts {
+/// The counts of one attempt as the API shows them. The caller sets `bytes_moved`.
+pub(crate) fn api_counts(counts: &link::Counts) -> Counts {
     Counts {
         entries_done: counts.entries_done,
         entries_total: counts.entries_total,

@@ -4,8 +4,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use dwcp_abi::link::{
-    AskBaselines, CancelJob, Command, Event, ForgetJob, JobFinished, JobProgress, JobState, Outcome,
-    PauseJob, Ping, ShareJob, Snapshot,
+    AskBaselines, CancelJob, Command, Event, ForgetIncoming, ForgetJob, JobFinished, JobProgress, JobState,
+    Outcome, PauseJob, Ping, ShareJob, Snapshot,
 };
 use dwcp_abi::wire::{FailedEntry, JobShare};
 use dwcp_api::TransferState;
@@ -372,6 +372,11 @@ impl Jobs {
         self.command(self.home_of(id), &Command::Forget(ForgetJob { job: id }));
     }
 
+    /// Acknowledges the end of a job that a peer started.
+    pub(crate) fn command_forget_incoming(&mut self, worker: usize, serial: u64) {
+        self.command(worker, &Command::ForgetIncoming(ForgetIncoming { serial }));
+    }
+
     /// Lets the dataplane measure a round trip; false where there is none.
     pub(crate) fn command_ping(&mut self, peer: &str, token: u64) -> bool {
         let is_attached = self.workers() > 0;
@@ -403,7 +408,7 @@ impl Jobs {
         tracing::warn!(component = "jobs", worker, "worker takes no commands, one dropped");
     }
 
-    fn workers(&self) -> usize {
+    pub(super) fn workers(&self) -> usize {
         self.home.as_ref().map_or(0, |home| home.workers.len())
     }
 

@@ -164,18 +164,29 @@ impl Jobs {
         !self.is_draining && self.gate.permit(peer, &flying, now) == Permit::Start
     }
 
-    /// The jobs that wait and may start now, oldest first; what must go on waiting says why.
+    /// The waiting jobs that may start now, by priority and then by age. The others record why they wait.
     pub(super) fn take_permitted(&mut self, now: Now) -> Vec<u64> {
         if self.is_draining {
             return Vec::new();
         }
         let mut flying = Flying::count(self.live.values());
         let mut permitted = Vec::new();
-        for (id, live) in self.live.iter_mut().filter(|(_, live)| live.phase == Phase::Waiting) {
+        let queue = self.queue(now);
+        let mut waiting: Vec<_> =
+            self.live.iter_mut().filter(|(_, live)| live.phase == Phase::Waiting).collect();
+        waiting.sort_by_key(|(_, live)| live.queue_position());
+        for (id, live) in waiting {
             let peer = live.record.request.peer.as_str();
             let reason = match self.gate.permit(peer, &flying, now) {
                 Permit::NoPeer => {
                     format!("waits: the peer {peer} is not in the configuration: `dwcp peers add` lists it")
+                }
+                Permit::Start if queue.outranks(&live.record) => {
+                    if live.held_by != OUTRANKED {
+                        OUTRANKED.clone_into(&mut live.held_by);
+                        live.changed.send_replace(());
+                    }
+                    continue;
                 }
                 Permit::Start => {
                     flying.add(peer);
@@ -228,6 +239,7 @@ impl Jobs {
         let Some(breaker) = self.gate.breakers.peer(peer) else { return };
         breaker.handle_replacement();
         self.gate.say_changes(now);
+        self.retry_refused(peer);
         self.submit_waiting(now);
     }
 
@@ -284,6 +296,7 @@ impl Live {
     }
 }
 
+const OUTRANKED: &str = "waits for a place: transfers of higher priority to this peer go first";
 /// Name of the node's breaker among those that were said; no peer can be called so.
 const NODE: &str = "";
 /// A job that waits for its peer, or for a breaker, for so long is given up.

@@ -22,6 +22,7 @@ mod orders;
 mod places;
 mod rate;
 mod record;
+mod request_errors;
 mod room;
 mod share;
 
@@ -34,6 +35,7 @@ use dwcp_policy::RetryPolicy;
 use tokio::sync::{oneshot, watch};
 
 pub(crate) use attempts::Ends;
+pub(crate) use counts::api_counts;
 pub(crate) use dataplane::{Home, clean};
 pub(crate) use durable::{Effect, Then};
 pub(crate) use encode::{fits_the_ring, join_filters, join_paths, transfer_options, tree_options};
@@ -69,6 +71,8 @@ pub(crate) struct Jobs {
     /// Why there is no dataplane.
     absence: Option<String>,
     ends: Ends,
+    /// Failed jobs whose request was at fault.
+    request_errors: u64,
 }
 
 impl Jobs {
@@ -88,6 +92,7 @@ impl Jobs {
             is_draining: false,
             absence: None,
             ends: Ends::default(),
+            request_errors: 0,
         }
     }
 
@@ -135,6 +140,11 @@ impl Jobs {
     /// How jobs have ended.
     pub(crate) fn ends(&self) -> Ends {
         self.ends
+    }
+
+    /// How many of the failed jobs failed only because of what was requested.
+    pub(crate) fn request_errors(&self) -> u64 {
+        self.request_errors
     }
 
     /// Whether no job is started.
@@ -201,7 +211,7 @@ impl Jobs {
         self.next_id += 1;
         let mut record = JobRecord::new(id, request, now.unix_ms);
         record.key = key;
-        let starts = self.would_start(&record.request.peer, now);
+        let starts = self.would_start(&record.request.peer, now) && !self.queue(now).outranks(&record);
         if let Some(home) = self.home.as_ref().filter(|_| starts) {
             // One write makes the job and its first attempt durable.
             (record.attempt, record.instance) = (1, home.instance);

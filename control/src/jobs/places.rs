@@ -1,40 +1,65 @@
-//! Places: a worker runs so many jobs at once, and so does a peer; what is more they refuse before it begins. Who was
-//! refused asks again after a pause, and at once when a job has ended that had a place. Of all that a peer has refused,
-//! one asks for the others. Part of the jobs' state machine.
+//! The queue for slots. A worker runs a limited number of jobs, and so does a peer; both refuse further ones before they
+//! start. A refused job retries after a pause, and immediately when a job that held a slot has ended. Slots go by
+//! priority, then by age. Part of the jobs' state machine.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::live::{Live, Phase};
-use super::{Jobs, Now};
+use dwcp_api::Priority;
 
-/// Who had no place for an attempt.
+use super::live::{Live, Phase};
+use super::{JobRecord, Jobs, Now};
+
+/// Which end had no slot for an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Full {
     /// The worker of our own dataplane.
     Worker,
-    /// The peer, which may also begin no jobs at all.
+    /// The peer, which may also be draining.
     Peer,
 }
 
+/// The best rank among the jobs that wait for a slot, by peer and worker.
+pub(super) struct Queue {
+    workers: u64,
+    best: BTreeMap<String, BTreeMap<u64, u8>>,
+}
+
+impl Queue {
+    /// Whether a job of higher priority waits for the slot that this job would take.
+    pub(super) fn outranks(&self, record: &JobRecord) -> bool {
+        let best = self.best.get(&record.request.peer).and_then(|best| best.get(&(record.id % self.workers)));
+        best.is_some_and(|&best| best < rank(record))
+    }
+}
+
 impl Jobs {
-    /// Jobs whose pause is over. Of those that one peer has refused only that one goes on whose pause was over first, and
-    /// none while another of them asks or pauses: thousands may wait for a peer that drains. One that gets no answer, as
-    /// where the disk hangs that it goes to, holds them up for a while only.
+    pub(super) fn queue(&self, now: Now) -> Queue {
+        let mut queue = Queue { workers: self.workers().max(1) as u64, best: BTreeMap::new() };
+        for live in self.live.values().filter(|live| live.wants_slot(now)) {
+            let of_peer = queue.best.entry(live.record.request.peer.clone()).or_default();
+            let best = of_peer.entry(live.record.id % queue.workers).or_insert(u8::MAX);
+            *best = rank(&live.record).min(*best);
+        }
+        queue
+    }
+
+    /// Jobs whose pause is over. Thousands may wait for a peer that drains, so of the jobs that one peer has refused,
+    /// only one per priority retries at a time: the one whose pause ended first, and none while another retries or
+    /// pauses.
     pub(super) fn due(&self, now: Now) -> Vec<u64> {
         let over = |live: &Live| match live.phase {
             Phase::Pausing(until) if until <= now.uptime => Some(until),
             _ => None,
         };
         let mut due = Vec::new();
-        let mut asking: BTreeMap<&str, (Option<Duration>, u64)> = BTreeMap::new();
+        let mut asking: BTreeMap<(&str, u8), (Option<Duration>, u64)> = BTreeMap::new();
         for (id, live) in &self.live {
-            let has_no_answer =
-                live.phase == Phase::Submitted && now.uptime.saturating_sub(live.begun) > ANSWER_TIMEOUT;
-            if live.lacks_place == Some(Full::Peer) && !has_no_answer {
+            if live.lacks_place == Some(Full::Peer) && !live.is_unanswered(now) {
                 // None is less than any time.
-                let (peer, next) = (live.record.request.peer.as_str(), (over(live), *id));
-                asking.entry(peer).and_modify(|first| *first = next.min(*first)).or_insert(next);
+                let (class, next) =
+                    ((live.record.request.peer.as_str(), rank(&live.record)), (over(live), *id));
+                asking.entry(class).and_modify(|first| *first = next.min(*first)).or_insert(next);
             } else if over(live).is_some() {
                 due.push(*id);
             }
@@ -43,56 +68,108 @@ impl Jobs {
         due
     }
 
-    /// The job has its place. Where its peer had refused it before, there may be more: two others ask at once, and two for
-    /// each of them, so that soon all have asked if the peer takes them.
+    /// The job has its slot, so the jobs that it outranked may try. If its peer had refused it before, there may be more
+    /// slots: two other jobs retry immediately, and two for each of those that is accepted.
     pub(super) fn handle_taken(&mut self, id: u64, now: Now) {
         let Some(live) = self.live.get_mut(&id) else { return };
-        if live.lacks_place.take() != Some(Full::Peer) {
-            return;
-        }
-        let request = Arc::clone(&live.record.request);
-        let waits = |live: &Live| {
-            let is_refused = live.lacks_place == Some(Full::Peer) && live.record.request.peer == request.peer;
-            is_refused && matches!(live.phase, Phase::Pausing(_))
-        };
-        let next = self.live.iter().filter(|(_, live)| waits(live)).map(|(id, _)| *id).take(2);
-        for id in next.collect::<Vec<_>>() {
-            self.set_phase(id, Phase::Waiting);
+        let Some(full) = live.lacks_place.take() else { return };
+        if full == Full::Peer {
+            let request = Arc::clone(&live.record.request);
+            for id in self.refused(&request.peer, Full::Peer).into_iter().take(2) {
+                self.set_phase(id, Phase::Waiting);
+            }
         }
         self.submit_waiting(now);
     }
 
-    /// An attempt is over that had a place: one job that was refused one asks again. What is refused wakes nobody, so
-    /// that who goes on refusing is asked no more often than jobs end.
+    /// A peer has a lane again. The worker admits few jobs for a peer without one, so those that it refused retry.
+    pub(super) fn retry_refused(&mut self, peer: &str) {
+        for id in self.refused(peer, Full::Worker) {
+            self.set_phase(id, Phase::Waiting);
+        }
+    }
+
+    /// The jobs for a peer that pause after a refusal by that end, in the order of the queue.
+    fn refused(&self, peer: &str, by: Full) -> Vec<u64> {
+        let refused = self.live.values().filter(|live| {
+            live.lacks_place == Some(by)
+                && matches!(live.phase, Phase::Pausing(_))
+                && live.record.request.peer == peer
+        });
+        let mut positions: Vec<_> = refused.map(Live::queue_position).collect();
+        positions.sort_unstable();
+        positions.into_iter().map(|(_, id)| id).collect()
+    }
+
+    /// An attempt that held a slot has ended, and the next job retries. A refusal wakes no other job, so a full worker or
+    /// peer is asked no more often than jobs end.
     pub(super) fn pass_place_on(&mut self, id: u64, now: Now) {
         if self.is_draining {
             return;
         }
-        if let Some(next) = self.next_for_place_of(id) {
-            self.set_phase(next, Phase::Waiting);
+        let next = self.next_for_place_of(id);
+        for &id in &next {
+            self.set_phase(id, Phase::Waiting);
+        }
+        if !next.is_empty() {
             self.submit_waiting(now);
         }
     }
 
-    /// The oldest one to the same peer, else the oldest that surely fits: it was not its peer that refused it, and that
-    /// has fewer jobs under way than the other had.
-    fn next_for_place_of(&self, ended: u64) -> Option<u64> {
-        let peer = self.live.get(&ended)?.record.request.peer.as_str();
+    /// The best job that is certain to fit the freed slot: one for the same peer, or one that only our worker refused and
+    /// whose peer has fewer jobs running. Another peer's job of still higher priority may fit too, and is submitted first.
+    fn next_for_place_of(&self, ended: u64) -> Vec<u64> {
+        let Some(peer) = self.live.get(&ended).map(|live| live.record.request.peer.as_str()) else {
+            return Vec::new();
+        };
         let home = self.home_of(ended);
-        let mut under_way: BTreeMap<&str, usize> = BTreeMap::new();
-        let mut refused: Vec<(u64, &str, Full)> = Vec::new();
-        for (id, live) in self.live.iter().filter(|(id, _)| self.home_of(**id) == home) {
+        let mut running: BTreeMap<&str, usize> = BTreeMap::new();
+        // The head of each peer's queue.
+        let mut heads: BTreeMap<&str, (u8, u64)> = BTreeMap::new();
+        for (_, live) in self.live.iter().filter(|(id, _)| self.home_of(**id) == home) {
             let of = live.record.request.peer.as_str();
             match (live.phase, live.lacks_place) {
-                (Phase::Storing | Phase::Submitted, _) => *under_way.entry(of).or_default() += 1,
-                (Phase::Pausing(_), Some(full)) => refused.push((*id, of, full)),
+                (Phase::Storing | Phase::Submitted, _) => *running.entry(of).or_default() += 1,
+                (Phase::Pausing(_), Some(full)) if of == peer || full == Full::Worker => {
+                    let head = heads.entry(of).or_insert((u8::MAX, 0));
+                    *head = live.queue_position().min(*head);
+                }
                 _ => {}
             }
         }
-        let count = |of: &str| under_way.get(of).copied().unwrap_or(0);
-        let fits = |of: &str, full: Full| of == peer || (full == Full::Worker && count(of) <= count(peer));
-        let fitting = refused.into_iter().filter(|&(_, of, full)| fits(of, full));
-        fitting.min_by_key(|&(id, of, _)| (of != peer, id)).map(|(id, _, _)| id)
+        let count = |of: &str| running.get(of).copied().unwrap_or(0);
+        let fitting = heads.iter().filter(|(of, _)| count(of) <= count(peer));
+        let Some((_, &(best, id))) = fitting.min_by_key(|&(of, &(rank, id))| (rank, *of != peer, id)) else {
+            return Vec::new();
+        };
+        heads.values().filter(|&&(rank, _)| rank < best).map(|&(_, id)| id).chain([id]).collect()
+    }
+}
+
+impl Live {
+    /// Sorts jobs by priority, then by age.
+    pub(super) fn queue_position(&self) -> (u8, u64) {
+        (rank(&self.record), self.record.id)
+    }
+
+    fn wants_slot(&self, now: Now) -> bool {
+        let is_trying =
+            matches!(self.phase, Phase::Waiting | Phase::Storing | Phase::Submitted | Phase::Pausing(_));
+        self.lacks_place.is_some() && is_trying && !self.is_unanswered(now)
+    }
+
+    /// The peer does not answer this job, perhaps because its destination hangs. It must not hold up others for ever.
+    fn is_unanswered(&self, now: Now) -> bool {
+        self.phase == Phase::Submitted && now.uptime.saturating_sub(self.begun) > ANSWER_TIMEOUT
+    }
+}
+
+/// Lower ranks go first.
+fn rank(record: &JobRecord) -> u8 {
+    match record.request.options.priority {
+        Priority::High => 0,
+        Priority::Normal => 1,
+        Priority::Low => 2,
     }
 }
 

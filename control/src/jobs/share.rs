@@ -25,6 +25,10 @@ impl Jobs {
         if let Some(limit) = bandwidth_limit {
             options.bandwidth_limit = limit;
         }
+        if priority.is_some() && live.lacks_place.is_some() && matches!(live.phase, Phase::Pausing(_)) {
+            // Its new priority may entitle it to a slot.
+            live.phase = Phase::Waiting;
+        }
         let (done, heard) = oneshot::channel();
         self.store(id, Then::Change(Some(done)));
         Order::Accepted(heard)

@@ -2,6 +2,7 @@
 //! monitor has read last, so that a scrape costs the dataplane nothing.
 mod cluster;
 mod http;
+mod incoming;
 mod process;
 mod render;
 mod sync;

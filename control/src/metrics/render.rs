@@ -27,6 +27,7 @@ pub(crate) fn render(app: &Arc<App>) -> String {
     transport(&mut page, &shared, settings.config.enabled);
     compression(&mut page, &shared);
     work(&mut page, &shared);
+    super::incoming::incoming(&mut page, &shared);
     page.family("dwcp_mode_info");
     for mode in ["datacenter", "internet", "hybrid"] {
         page.sample(&[("mode", mode)], settings.config.mode.as_str() == mode);
@@ -205,6 +206,7 @@ fn work(page: &mut Page, shared: &Shared) {
     let ends = shared.jobs.ends();
     page.one("dwcp_requests_total", ends.all);
     page.one("dwcp_errors_total", ends.failed);
+    page.one("dwcp_request_errors_total", shared.jobs.request_errors());
     page.one("dwcp_error_rate", shared.rates.error_percent());
     page.family("dwcp_errors_by_type_total");
     for (kind, count) in [

@@ -69,13 +69,18 @@ families! {
     "dwcp_hde_delta_chunks_unmade_total" Counter "Chunks of differences that could not be made here and were sent as they are.";
     "dwcp_hde_compression_ratio" Gauge "Original by compressed bytes over 5 minutes; NaN until 1 MiB was compressed.";
     "dwcp_compression_ratio" Gauge "Percent saved by compression over 5 minutes; NaN until 1 MiB was compressed.";
-    "dwcp_requests_total" Counter "Transfers that ended, well or not; those that were cancelled do not count, nor do interruptions.";
+    "dwcp_requests_total" Counter "Transfers started on this node that have ended. Cancelled transfers, dry runs and interruptions are not counted.";
     "dwcp_errors_total" Counter "Those of dwcp_requests_total that failed, wholly or in part.";
+    "dwcp_request_errors_total" Counter "Those of dwcp_errors_total that failed only because of what was requested: a path that is missing, not permitted or of an unsupported type.";
     "dwcp_error_rate" Gauge "Percent of the transfers that ended within 5 minutes and failed.";
     "dwcp_errors_by_type_total" Counter "Errors by component and type.";
     "dwcp_throughput_bytes" Gauge "Plain bytes per second over a minute, both directions; NaN while nothing moves.";
     "dwcp_integrity_failures_total" Counter "Objects or chunks whose digest or checksum did not match.";
-    "dwcp_transfers_active" Gauge "Transfers that have not ended.";
+    "dwcp_transfers_active" Gauge "Transfers started on this node that have not ended.";
+    "dwcp_incoming_transfers_active" Gauge "Running transfers that a peer started; this node receives its sends and serves its fetches.";
+    "dwcp_incoming_transfers_total" Counter "Ended attempts of transfers that a peer started, by outcome. Dry runs are not counted.";
+    "dwcp_incoming_bytes_total" Counter "Plain bytes moved by transfers that a peer started, without those that the receiver already had.";
+    "dwcp_incoming_deleted_entries_total" Counter "Files, links and directories that a peer's transfers deleted on this node.";
     "dwcp_peers" Gauge "Configured peers: lanes stand (up), none is wanted (idle), the last one failed (down).";
     "dwcp_enabled" Gauge "Whether the node takes work, 0 or 1.";
     "dwcp_config_loaded" Gauge "0 after a reload that failed; the former configuration is then in use.";
@@ -222,6 +227,10 @@ pub(super) const MAY_BE_EMPTY: &[&str] = &[
     "dwcp_ebpf_class_packets_total",
     "dwcp_ebpf_class_bytes_total",
     "dwcp_http_requests_total",
+    "dwcp_incoming_transfers_active",
+    "dwcp_incoming_transfers_total",
+    "dwcp_incoming_bytes_total",
+    "dwcp_incoming_deleted_entries_total",
     "dwcp_metrics_listener_up",
     "dwcp_tunnel_up",
     "dwcp_tunnel_connections",

@@ -70,9 +70,25 @@ pub(super) fn delete_key(database: &mut dyn Database, id: &str) -> Result<(), Fa
     Ok(())
 }
 
-/// Adds a line to the audit log, and removes the oldest beyond the bound. Revocations stay: they are what keeps a key
-/// from coming back with an old copy.
+/// Adds a request to the audit log and removes the oldest ones beyond the bound.
 pub(super) fn audit(database: &mut dyn Database, record: &AuditRecord) -> Result<(), Fault> {
+    insert_audit(database, record)?;
+    trim_requests(database, AUDIT_MAX)
+}
+
+/// Keeps the newest `keep` requests. Revocations always stay, because they stop an old backup from reviving a key.
+/// Entries of peers have their own bound and do not count here.
+fn trim_requests(database: &mut dyn Database, keep: u64) -> Result<(), Fault> {
+    let is_request = format!("role <> '{}'", crate::incoming::AUDIT_ROLE);
+    let sql = format!(
+        "DELETE FROM audit WHERE {is_request} AND NOT ({IS_REVOCATION})
+        AND number <= (SELECT number FROM audit WHERE {is_request} ORDER BY number DESC LIMIT 1 OFFSET $1)"
+    );
+    database.execute(&sql, &[keep.into()]).map(drop)
+}
+
+/// Adds an entry to the audit log. The caller bounds the log.
+pub(super) fn insert_audit(database: &mut dyn Database, record: &AuditRecord) -> Result<(), Fault> {
     let sql = "INSERT INTO audit (at_ms, who, role, method, path, status, request_id, detail)
         VALUES ($1, $2, $3, $4, $5, $6, $7, $8)";
     let values = [
@@ -86,10 +102,6 @@ pub(super) fn audit(database: &mut dyn Database, record: &AuditRecord) -> Result
         (&record.detail).into(),
     ];
     database.execute(sql, &values)?;
-    let old = format!(
-        "DELETE FROM audit WHERE number <= (SELECT max(number) FROM audit) - $1 AND NOT ({IS_REVOCATION})"
-    );
-    database.execute(&old, &[AUDIT_MAX.into()])?;
     Ok(())
 }
 
@@ -210,11 +222,13 @@ mod tests {
         let mut database = Sqlite::open(&directory.path().join("control.db")).unwrap();
         audit(&mut database, &line("POST", dwcp_api::paths::DRAIN)).unwrap();
         audit(&mut database, &revocation()).unwrap();
-        database.execute("UPDATE sqlite_sequence SET seq = 200000 WHERE name = 'audit'", &[]).unwrap();
         audit(&mut database, &line("POST", dwcp_api::paths::DRAIN)).unwrap();
+        let of_peer = AuditRecord { role: crate::incoming::AUDIT_ROLE.into(), ..line("RECEIVE", "/") };
+        insert_audit(&mut database, &of_peer).unwrap();
+        trim_requests(&mut database, 1).unwrap();
         let numbers =
             audited(&mut database, None, 10).unwrap().iter().map(|it| it.number).collect::<Vec<_>>();
-        assert_eq!(numbers, [200_001, 2]);
+        assert_eq!(numbers, [4, 3, 2], "an entry of a peer displaces no request");
     }
 
     /// Who goes back to an older version restores a copy that it made.

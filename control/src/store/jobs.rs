@@ -19,6 +19,7 @@ pub(super) fn recover(database: &mut dyn Database) -> Result<Recovered, Fault> {
     Ok(Recovered {
         unfinished,
         next_id: last.unwrap_or(0).cast_unsigned() + 1,
+        incoming: super::incoming::recover(database)?,
         keys: super::access::keys(database)?,
         tunnels: super::tunnels::all(database)?,
         backup: super::access::last_backup(database)?,

@@ -37,9 +37,10 @@ pub(super) fn for_postgres(sql: &str) -> String {
 }
 
 /// Every table, and its columns' order for copies.
-pub(super) const TABLES: [&str; 6] = ["jobs", "api_keys", "audit", "tunnels", "performance", "allocations"];
+pub(super) const TABLES: [&str; 7] =
+    ["jobs", "api_keys", "audit", "tunnels", "performance", "allocations", "incoming"];
 
-const MIGRATIONS: [&str; 15] = [
+const MIGRATIONS: [&str; 16] = [
     JOBS,
     KEYS,
     RESUMED,
@@ -55,6 +56,7 @@ const MIGRATIONS: [&str; 15] = [
     super::access::DETAIL,
     HELD,
     MOVED,
+    super::incoming::TABLE,
 ];
 
 /// Of jobs that were there before, what their last attempt has moved.

@@ -5,6 +5,7 @@ mod allocations;
 mod backup;
 mod database;
 mod doubts;
+mod incoming;
 mod jobs;
 mod layout;
 mod numbers;
@@ -144,6 +145,7 @@ pub(crate) struct Recovered {
     pub(crate) unfinished: Vec<JobRecord>,
     /// Ids below were used.
     pub(crate) next_id: u64,
+    pub(crate) incoming: crate::incoming::RecoveredIncoming,
     pub(crate) keys: Vec<ApiKey>,
     /// Tunnels that operators added.
     pub(crate) tunnels: Vec<dwcp_config::Tunnel>,
@@ -199,6 +201,7 @@ impl Store {
                 if removed > 0 {
                     tracing::info!(component = "store", removed, "old transfers removed");
                 }
+                incoming::prune(database, horizon.transfers_ms)?;
                 performance::prune(database, horizon.performance_ms, horizon.minutes_ms)?;
                 allocations::prune(database, horizon.allocations_ms)
             },

@@ -44,6 +44,25 @@ fn trouble_at_start(site: &Site) -> (Control, String) {
 }
 
 #[test]
+fn incoming_transfers_are_recorded_once() {
+    use dwcp_abi::link::Event;
+    use support::incoming::{ended, running};
+    let Some(server) = Server::new() else { return };
+    let site = site(&server, "incoming");
+    let control = site.start();
+    let mut dataplane = FakeDataplane::start(site.dataplane_socket(), INSTANCE, 1);
+    dataplane.wait_for_snapshots(1);
+    dataplane.emit(0, &Event::Incoming(running(5)));
+    for _ in 0..2 {
+        dataplane.emit(0, &Event::IncomingEnded(ended(5, Outcome::Done)));
+        assert_eq!(dataplane.next(), Said::ForgetIncoming(5));
+    }
+    let list = control.get("/api/v1/dwcp/incoming?peer=paris&state=done").json();
+    assert_eq!(list["transfers"].as_array().map(Vec::len), Some(1), "{list}");
+    assert_eq!(control.get("/api/v1/dwcp/audit").json()["entries"].as_array().map(Vec::len), Some(1));
+}
+
+#[test]
 fn a_server_that_is_away_at_the_start_is_waited_for() {
     let Some(mut server) = Server::new() else { return };
     let site = site(&server, "late");

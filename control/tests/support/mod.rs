@@ -4,6 +4,7 @@
 
 pub(crate) mod dataplane;
 pub(crate) mod https;
+pub(crate) mod incoming;
 pub(crate) mod member;
 pub(crate) mod nodes;
 

@@ -53,6 +53,7 @@ mod cluster;
 mod config;
 mod health;
 mod history;
+mod incoming;
 mod latency;
 mod node;
 mod path_text;
@@ -95,6 +96,7 @@ pub use history::{
     AllocationChange, AllocationHistory, AllocationQuery, PerformanceHistory, PerformancePoint,
     PerformanceQuery,
 };
+pub use incoming::{IncomingDirection, IncomingId, IncomingIdError, IncomingList, IncomingTransfer};
 pub use latency::{ChunkTimes, LatencyBreakdown, LatencyQuery, LatencyReport, StageTimes};
 pub use node::{
     AlgorithmFigures, ComponentFigures, ComponentList, CompressionStats, DrainStatus, EventList, EventQuery,

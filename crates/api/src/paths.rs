@@ -100,6 +100,11 @@ pub const TRANSFER_RESUME_PATTERN: &str = "/api/v1/dwcp/transfers/{id}/resume";
 /// Route pattern of one transfer's server-sent events.
 pub const TRANSFER_EVENTS_PATTERN: &str = "/api/v1/dwcp/transfers/{id}/events";
 
+/// The [`crate::IncomingList`] document.
+pub const INCOMING: &str = "/api/v1/dwcp/incoming";
+/// Route pattern of one [`crate::IncomingTransfer`].
+pub const INCOMING_PATTERN: &str = "/api/v1/dwcp/incoming/{id}";
+
 /// Tunnels: list (GET), add (POST), remove (DELETE).
 pub const TUNNELS: &str = "/api/v1/dwcp/tunnels";
 
@@ -190,6 +195,12 @@ pub fn transfer_resume(id: TransferId) -> String {
 #[must_use]
 pub fn transfer_events(id: TransferId) -> String {
     format!("{TRANSFERS}/{id}/events")
+}
+
+/// Path of one incoming transfer.
+#[must_use]
+pub fn incoming(id: crate::IncomingId) -> String {
+    format!("{INCOMING}/{id}")
 }
 
 /// Path of one replicated value.

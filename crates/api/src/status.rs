@@ -43,8 +43,11 @@ pub struct Status {
     pub dataplane: DataplaneStatus,
     /// Lanes that stand, over all workers and peers.
     pub streams: u32,
-    /// Transfers that have not ended.
+    /// Transfers that this node started and that have not ended.
     pub transfers_active: u64,
+    /// Transfers that peers started on this node and that have not ended.
+    #[serde(default)]
+    pub incoming_active: u64,
     /// Per worker, in order.
     pub cores: Vec<CoreFigures>,
 }

@@ -3,11 +3,13 @@
 //!
 //! The programs are those beside the test in the target directory: `cargo build` comes first.
 mod classes;
+mod incoming;
 mod members;
 mod node;
 mod path;
 mod ports;
 mod programs;
+mod slots;
 mod streams;
 #[path = "../../../dataplane/tests/pair/valve.rs"]
 #[expect(dead_code, reason = "nobody here asks whether it is shut")]

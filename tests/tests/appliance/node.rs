@@ -20,6 +20,7 @@ pub(crate) struct Node {
     home: PathBuf,
     listen: String,
     pause: String,
+    workers: u16,
     supervisor: Child,
 }
 
@@ -36,10 +37,19 @@ impl Node {
 
     /// The same, with halves that are started anew after `pause`, and more of a configuration.
     pub(crate) fn start_with(name: &'static str, home: &Path, listen: &str, pause: &str, more: &str) -> Self {
+        Self::launch(name, home, listen, pause, 1, more)
+    }
+
+    /// The same as [`Self::start`], with several workers.
+    pub(crate) fn start_with_workers(name: &'static str, home: &Path, listen: &str, workers: u16) -> Self {
+        Self::launch(name, home, listen, "100ms", workers, "")
+    }
+
+    fn launch(name: &'static str, home: &Path, listen: &str, pause: &str, workers: u16, more: &str) -> Self {
         for part in ["state", "run", "incoming"] {
             fs::create_dir_all(home.join(part)).unwrap();
         }
-        let configuration = write_configuration(home, name, listen, pause, more);
+        let configuration = write_configuration(home, name, listen, pause, workers, more);
         let log = File::create(home.join("log")).unwrap();
         let supervisor = dwcp()
             .args(["server", "--config"])
@@ -54,7 +64,7 @@ impl Node {
             .spawn()
             .unwrap();
         let (home, listen, pause) = (home.to_owned(), listen.to_owned(), pause.to_owned());
-        let node = Self { name, home, listen, pause, supervisor };
+        let node = Self { name, home, listen, pause, workers, supervisor };
         node.until("it is ready", || node.is_ok("/ready").then_some(()));
         node.until("it has an identity", || node.fingerprint());
         node
@@ -80,7 +90,7 @@ impl Node {
         };
         // A dataplane has none before its first one, which may still be on its way.
         let before = self.until("it has a plan", || generation().filter(|&now| now > 0));
-        write_configuration(&self.home, self.name, &self.listen, &self.pause, &lists);
+        write_configuration(&self.home, self.name, &self.listen, &self.pause, self.workers, &lists);
         kill(Pid::from_raw(self.control()), Signal::SIGHUP).unwrap();
         self.until("the plan is in force", || generation().filter(|&now| now != before));
     }
@@ -217,13 +227,20 @@ pub(crate) fn connections(pid: i32) -> BTreeSet<u64> {
     sockets.filter(|inode| established.contains(inode)).collect()
 }
 
-fn write_configuration(home: &Path, name: &str, listen: &str, pause: &str, lists: &str) -> PathBuf {
+fn write_configuration(
+    home: &Path,
+    name: &str,
+    listen: &str,
+    pause: &str,
+    workers: u16,
+    lists: &str,
+) -> PathBuf {
     let text = format!(
         "node: {{name: {name}}}\n\
          peer: {{listen: \"{listen}\"}}\n\
          api: {{listen: \"127.0.0.1:0\"}}\n\
          monitoring: {{metrics_port: 0}}\n\
-         dataplane: {{workers: 1}}\n\
+         dataplane: {{workers: {workers}}}\n\
          recovery: {{backoff: [{pause}]}}\n\
          {lists}"
     );

@@ -5,6 +5,7 @@ mod durable;
 mod gate;
 mod orders;
 mod places;
+mod priorities;
 mod reconcile;
 mod room;
 

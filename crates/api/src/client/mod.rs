@@ -5,6 +5,7 @@ mod connection;
 mod error;
 mod events;
 mod https;
+mod incoming;
 mod node;
 mod reports;
 mod streams;

@@ -1,0 +1,44 @@
+//! Tells failures that the request caused, such as a mistyped path, from faults of a node or its storage. The shipped
+//! alerts page only for faults.
+//!
+//! Failed entries are reported as text, also by peers, so the text is all there is to go by. An unknown cause counts as
+//! a fault.
+use dwcp_abi::wire::FailedEntry;
+use nix::errno::Errno;
+
+/// Whether every line of a failed job's error blames the request.
+pub(super) fn is_request_error(error: &str) -> bool {
+    !error.is_empty() && error.lines().all(blames_request)
+}
+
+fn blames_request(line: &str) -> bool {
+    let entry = FailedEntry::parse(line);
+    let cause = entry.map_or(line, |entry| entry.why);
+    entry.is_some_and(|entry| entry.is_left_out)
+        || PATH_ERRORS.iter().any(|errno| cause.contains(errno.desc()))
+        || EXPORT_REFUSALS.iter().any(|refusal| cause.contains(refusal))
+}
+
+const PATH_ERRORS: [Errno; 5] =
+    [Errno::ENOENT, Errno::ENOTDIR, Errno::EISDIR, Errno::EACCES, Errno::ENAMETOOLONG];
+/// From `Plan::covering` in the dataplane.
+const EXPORT_REFUSALS: [&str; 3] =
+    ["no export covers it", "may not read the export", "may not write the export"];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_fault_among_request_errors_makes_it_a_fault() {
+        let line = |path, is_left_out, why| FailedEntry { path, is_left_out, why }.to_string();
+        let typo = line("/srv/tpyo", false, "cannot open: No such file or directory; check the path");
+        let pipe = line("/srv/fifo", true, "a named pipe is not sent");
+        let fault = line("/srv/Permission denied", false, "cannot read: I/O error");
+        assert!(is_request_error(&format!("{typo}\n{pipe}")));
+        assert!(is_request_error("bakups/: no export covers it; `dwcp exports add` at the peer makes one"));
+        assert!(!is_request_error(&format!("{typo}\n{fault}")));
+        assert!(!is_request_error("given up after 5 attempts; the last one: connection refused"));
+        assert!(!is_request_error(""));
+    }
+}

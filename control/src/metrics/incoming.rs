@@ -1,0 +1,36 @@
+//! Metrics of the transfers that peers start on this node. Every configured peer has all series, starting at zero.
+use dwcp_api::IncomingDirection;
+
+use super::text::Page;
+use crate::app::Shared;
+use crate::incoming::OUTCOMES;
+
+pub(super) fn incoming(page: &mut Page, shared: &Shared) {
+    let directions = |peer| IncomingDirection::ALL.map(|direction| (peer, direction));
+    let series = shared.peers.names().flat_map(directions);
+    let series: Vec<_> = series.map(|(peer, way)| (peer, way, shared.incoming.totals(peer, way))).collect();
+    page.family("dwcp_incoming_transfers_active");
+    for &(peer, direction, _) in &series {
+        let running = shared.incoming.running();
+        let active =
+            running.filter(|transfer| transfer.direction == direction && transfer.peer == peer).count();
+        page.sample(&[("peer", peer), ("direction", direction.name())], active as u64);
+    }
+    page.family("dwcp_incoming_transfers_total");
+    for &(peer, direction, totals) in &series {
+        for (outcome, count) in OUTCOMES.into_iter().zip(totals.ended) {
+            page.sample(
+                &[("peer", peer), ("direction", direction.name()), ("outcome", outcome.name())],
+                count,
+            );
+        }
+    }
+    page.family("dwcp_incoming_bytes_total");
+    for &(peer, direction, totals) in &series {
+        page.sample(&[("peer", peer), ("direction", direction.name())], totals.bytes);
+    }
+    page.family("dwcp_incoming_deleted_entries_total");
+    for &(peer, _, totals) in series.iter().filter(|(_, way, _)| *way == IncomingDirection::Receive) {
+        page.sample(&[("peer", peer)], totals.deleted);
+    }
+}
