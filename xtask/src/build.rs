@@ -25,7 +25,15 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
 /// # Errors
 /// A build fails. That the kernel programs cannot be built here is printed, not an error.
 pub(crate) fn release() -> Result<PathBuf> {
-    let mut cargo = shell::cargo(["build", "--release"]);
+    programs("release")
+}
+
+/// Builds the three programs and the eBPF object in a Cargo profile, and returns their directory.
+///
+/// # Errors
+/// A build fails. A missing eBPF toolchain is printed and is not an error.
+pub(crate) fn programs(profile: &str) -> Result<PathBuf> {
+    let mut cargo = shell::cargo(["build", "--profile", profile]);
     for package in PACKAGES {
         cargo.args(["--package", package]);
     }
@@ -39,11 +47,11 @@ pub(crate) fn release() -> Result<PathBuf> {
         cargo.envs(answer.map(|answer| (name, answer.trim().to_owned())));
     }
     shell::run(&mut cargo)?;
-    match ebpf::build("release")? {
+    match ebpf::build(profile)? {
         Built::Object(object) => println!("build: kernel programs {}", object.display()),
         Built::Impossible(reason) => println!("build: no kernel programs: {reason}; everything else works"),
     }
-    Ok(shell::target().join("release"))
+    Ok(shell::target().join(profile))
 }
 
 /// Builds the member that lies, for the demo. No package has it, so it lies with the examples.
@@ -51,9 +59,13 @@ pub(crate) fn release() -> Result<PathBuf> {
 /// # Errors
 /// The build fails.
 pub(crate) fn liar() -> Result<()> {
-    let mut cargo = shell::cargo(["build", "--release", "--package", "dwcp-control", "--example", "liar"]);
+    let mut cargo =
+        shell::cargo(["build", "--profile", DEMO_PROFILE, "--package", "dwcp-control", "--example", "liar"]);
     shell::run(cargo.args(hwloc_features()))
 }
+
+/// Optimises only the data path, so that a newcomer does not wait for a release build.
+pub(crate) const DEMO_PROFILE: &str = "demo";
 
 /// Packages and binaries that an operator runs.
 pub(crate) const PACKAGES: [&str; 3] = ["dwcp-cli", "dwcp-control", "dwcp-dataplane"];

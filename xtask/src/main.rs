@@ -87,7 +87,7 @@ struct Command {
 const COMMANDS: &[Command] = &[
     Command {
         name: "setup",
-        arguments: "[--for demo|test|vm|bench]...",
+        arguments: "[--for demo|test|full|vm|bench]...",
         summary: "install what this machine lacks; asks nothing, the second run does nothing",
         run: setup::run,
     },
@@ -111,8 +111,8 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "test",
-        arguments: "[FILTER] [--quick | --checks | --demo | --interface | --links | --machine | --package]",
-        summary: "format, lints, kernel programs, all tests; FILTER runs only the tests whose name holds it, --checks what measures none of this machine's time, --demo the demo, --interface what compares HTTP with its description, --links transfers over long links in virtual time, --machine what runs in the virtual machine, --package of that the package under systemd",
+        arguments: "[FILTER] [--full | --quick | --checks | --demo | --interface | --links | --machine | --package]",
+        summary: "lints and tests; --full adds the demos, the virtual machine, loom and fuzz targets; FILTER selects tests by name; docs/testing.md describes the other options",
         run: test::run,
     },
     Command {

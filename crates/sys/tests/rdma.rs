@@ -1,4 +1,4 @@
-//! Streams over queue pairs of real ports. `cargo xtask test` runs this in the virtual machine, which has two ports of
+//! Streams over queue pairs of real ports. `cargo xtask test --full` runs this in the virtual machine, which has two ports of
 //! soft-RoCE with a wire between them, `rxe0` at `wire0` and `rxe1` at `wire1`; there `DWCP_TEST_DEMANDS=rdma` makes their
 //! absence a failure. Run with one thread: tests cut the wire.
 use std::net::{Ipv4Addr, TcpListener, TcpStream};

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 
-use super::{janitor::Janitor, json::Json, place};
+use super::{janitor::Janitor, json::Fields as _, place};
 use crate::shell;
 
 const NAMES: [&str; 4] = ["berlin", "paris", "oslo", "lima"];
@@ -84,7 +84,7 @@ fn agree(nodes: &mut [Node], road: &Road, janitor: &mut Janitor) -> Result<()> {
 /// Has a node admitted by a member.
 fn join(member: &Node, node: &Node) -> Result<()> {
     let token = member.ask(&["cluster", "token"])?;
-    let (peer, secret) = (token.text("peer").to_owned(), token.text("token").to_owned());
+    let (peer, secret) = (token.text("peer"), token.text("token"));
     println!("\n{}$ dwcp cluster join --peer {peer} --token TOKEN", node.name);
     node.run(&["cluster", "join", "--peer", &peer, "--token", &secret])
 }
@@ -364,8 +364,8 @@ impl Node {
         shell::run_quietly(&mut shell::bounded(&self.dwcp(arguments), PATIENCE)).map(drop)
     }
 
-    fn ask(&self, arguments: &[&str]) -> Result<Json> {
-        Json::parse(&shell::run_quietly(self.dwcp(arguments).arg("--json"))?)
+    fn ask(&self, arguments: &[&str]) -> Result<serde_json::Value> {
+        Ok(serde_json::from_str(&shell::run_quietly(self.dwcp(arguments).arg("--json"))?)?)
     }
 
     fn show(&self, arguments: &[&str]) -> Result<()> {

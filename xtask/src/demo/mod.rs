@@ -20,7 +20,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail};
 
-use self::{janitor::Janitor, node::Node, report::Job, verify::Equal};
+use self::{janitor::Janitor, json::Fields as _, node::Node, report::Job, verify::Equal};
 use crate::{Outcome, build, setup, suggest};
 
 /// Name of the node that sends.
@@ -48,7 +48,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
             if options.subject == Subject::Cluster {
                 build::liar()?;
             }
-            build::release()?
+            build::programs(build::DEMO_PROFILE)?
         }
     };
     let started = Instant::now();

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 
-use super::{janitor::Janitor, json::Json, network::Site, process};
+use super::{janitor::Janitor, json::Fields as _, network::Site, process};
 use crate::shell;
 
 /// A node that runs.
@@ -61,13 +61,11 @@ impl Node {
             }
             let status = node.ask(&["status"]).ok();
             Ok(status.filter(|status| {
-                status.text("dataplane.connected") == "true"
-                    && !status.text("fingerprint").is_empty()
-                    && status.text("fingerprint") != "null"
+                status.text("dataplane.connected") == "true" && !status.text("fingerprint").is_empty()
             }))
         })?;
         node.dataplane = status.text("dataplane.pid").parse().context("the dataplane's process id")?;
-        node.fingerprint = status.text("fingerprint").to_owned();
+        node.fingerprint = status.text("fingerprint");
         Ok(node)
     }
 
@@ -76,7 +74,7 @@ impl Node {
     /// # Errors
     /// The configuration cannot be written, or is not taken over in time.
     pub(super) fn meet(&self, other: &Self) -> Result<()> {
-        let before = self.ask(&["stats"])?.text("node.plan_generation").to_owned();
+        let before = self.ask(&["stats"])?.text("node.plan_generation");
         let (name, address, identity) = (other.name, &other.site.peer_listen, &other.fingerprint);
         let data = self.data();
         let lists = format!(
@@ -109,8 +107,8 @@ impl Node {
     ///
     /// # Errors
     /// It fails, or is no JSON.
-    pub(super) fn ask(&self, arguments: &[&str]) -> Result<Json> {
-        Json::parse(&shell::run_quietly(self.dwcp().args(arguments).arg("--json"))?)
+    pub(super) fn ask(&self, arguments: &[&str]) -> Result<serde_json::Value> {
+        Ok(serde_json::from_str(&shell::run_quietly(self.dwcp().args(arguments).arg("--json"))?)?)
     }
 
     /// Runs `dwcp` for this node in the terminal, at most two minutes; it shows the command first.
@@ -202,8 +200,7 @@ impl Node {
     /// # Errors
     /// It is refused, or not taken over in time.
     pub(super) fn change(&self, command: &str) -> Result<()> {
-        let generation =
-            || Ok::<_, anyhow::Error>(self.ask(&["stats"])?.text("node.plan_generation").to_owned());
+        let generation = || Ok::<_, anyhow::Error>(self.ask(&["stats"])?.text("node.plan_generation"));
         let before = generation()?;
         let words: Vec<&std::ffi::OsStr> = command.split(' ').map(std::ffi::OsStr::new).collect();
         self.show(command, &words)?;

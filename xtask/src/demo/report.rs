@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
 
-use super::json::Json;
+use super::json::Fields as _;
 use super::node::Node;
 
 /// One transfer that the demo made.
@@ -13,7 +13,7 @@ pub(super) struct Job {
     /// What it was, in a few words.
     pub(super) title: String,
     /// The transfer as control shows it after its end.
-    pub(super) transfer: Json,
+    pub(super) transfer: serde_json::Value,
     /// Processor time of both dataplanes meanwhile, in seconds.
     pub(super) cpu_s: [f64; 2],
 }
@@ -44,11 +44,11 @@ fn job_rows(jobs: &[Job]) -> Vec<Vec<String>> {
         let [sender, receiver] = cpu;
         rows.push(vec![
             job.title.clone(),
-            transfer.text("counts.entries_done").to_owned(),
+            transfer.text("counts.entries_done"),
             mib(bytes),
             format!("{seconds:.2} s"),
             format!("{}/s", mib(bytes / seconds.max(0.001))),
-            transfer.text("lanes").to_owned(),
+            transfer.text("lanes"),
             format!("{:.2}", transfer.number("ratio")),
             sender,
             receiver,
@@ -64,7 +64,7 @@ fn core_rows(nodes: [&Node; 2]) -> Result<Vec<Vec<String>>> {
             let counter = |name: &str| core.number(&format!("counters.{name}"));
             rows.push(vec![
                 node.name.to_owned(),
-                core.text("worker").to_owned(),
+                core.text("worker"),
                 counter("lanes").to_string(),
                 mib(counter("bytes_sent")),
                 mib(counter("bytes_received")),
@@ -87,7 +87,7 @@ fn print_features(node: &Node) -> Result<()> {
     }
     let peers = node.ask(&["peers"])?;
     let encrypted = peers.list("peers").iter().map(|peer| peer.text("encrypted")).next().unwrap_or_default();
-    match encrypted {
+    match encrypted.as_str() {
         "true" => println!("  on           TLS 1.3 on every lane, both ends known by fingerprint"),
         "false" => println!("  off          TLS: security.enable_tls is false"),
         _ => println!("  unknown      TLS: no lane stands any more"),
@@ -104,20 +104,14 @@ fn print_classes(nodes: [&Node; 2]) -> Result<()> {
             println!("  none on {}: {}", node.name, stats.text("bpf.reason"));
             continue;
         }
-        let mut sums: BTreeMap<(&str, &str), (f64, f64)> = BTreeMap::new();
+        let mut sums: BTreeMap<(String, String), (f64, f64)> = BTreeMap::new();
         for class in stats.list("bpf.classes") {
             let sum = sums.entry((class.text("class"), class.text("direction"))).or_default();
             sum.0 += class.number("packets");
             sum.1 += class.number("bytes");
         }
         for ((class, direction), (packets, bytes)) in sums {
-            rows.push(vec![
-                node.name.to_owned(),
-                class.into(),
-                direction.into(),
-                packets.to_string(),
-                mib(bytes),
-            ]);
+            rows.push(vec![node.name.to_owned(), class, direction, packets.to_string(), mib(bytes)]);
         }
     }
     if rows.len() > 1 {
@@ -187,7 +181,7 @@ mod tests {
     #[test]
     fn a_job_becomes_a_row() {
         let text = "{\"counts\": {\"bytes_done\": 1073741824, \"entries_done\": 3}, \"elapsed_seconds\": 2.0, \"lanes\": 4, \"ratio\": 1.5}";
-        let job = Job { title: "x".into(), transfer: Json::parse(text).unwrap(), cpu_s: [0.5, 1.0] };
+        let job = Job { title: "x".into(), transfer: serde_json::from_str(text).unwrap(), cpu_s: [0.5, 1.0] };
         let rows = job_rows(&[job]);
         let wanted = ["x", "3", "1024.0 MiB", "2.00 s", "512.0 MiB/s", "4", "1.50", "0.50", "1.00"];
         assert_eq!(rows[1], wanted);

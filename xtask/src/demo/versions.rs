@@ -7,6 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 
+use super::json::Fields as _;
 use super::node::{EXPORT, Node};
 use super::report::Job;
 use super::verify::{self, Equal};

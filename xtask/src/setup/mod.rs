@@ -18,6 +18,8 @@ pub(crate) enum Group {
     Demo,
     /// `cargo xtask test`.
     Test,
+    /// `cargo xtask test --full`: what it needs beyond the tests and the virtual machine.
+    Full,
     /// `cargo xtask ci`: what it has beyond the tests.
     Ci,
     /// `cargo xtask vm`.
@@ -27,9 +29,10 @@ pub(crate) enum Group {
 }
 
 impl Group {
-    const ALL: [(&'static str, Self); 5] = [
+    const ALL: [(&'static str, Self); 6] = [
         ("demo", Self::Demo),
         ("test", Self::Test),
+        ("full", Self::Full),
         ("ci", Self::Ci),
         ("vm", Self::Vm),
         ("bench", Self::Bench),
@@ -58,11 +61,11 @@ impl Group {
                 "bindfs",
                 "fuse3",
                 "attr",
-                // schemathesis lives in an environment of its own.
-                "python3-venv",
                 // Judges the units, and runs the package in the virtual machine. Containers come without it.
                 "systemd",
             ],
+            // schemathesis is installed into a virtual environment.
+            Self::Full => &["python3-venv"],
             Self::Vm => &[
                 "qemu-system-x86",
                 "busybox-static",
@@ -110,7 +113,7 @@ pub(crate) fn prepare(groups: &[Group]) {
     let mut report = Report::default();
     let mut packages = BASE_PACKAGES.to_vec();
     packages.extend(groups.iter().flat_map(|group| group.packages()));
-    if groups.contains(&Group::Test) && !cfg!(target_arch = "aarch64") {
+    if groups.contains(&Group::Full) && !cfg!(target_arch = "aarch64") {
         packages.extend(crate::test::aarch64::CROSS_PACKAGES);
     }
     apt::install(&packages, &mut report);
@@ -120,6 +123,8 @@ pub(crate) fn prepare(groups: &[Group]) {
     }
     if groups.contains(&Group::Test) {
         tools::fetch(&mut report);
+    }
+    if groups.contains(&Group::Full) {
         tools::fetch_schemathesis(&mut report);
     }
     if groups.contains(&Group::Ci) {
@@ -240,7 +245,7 @@ mod tests {
             parse(&words("--for=test,vm --for bench")).unwrap(),
             [Group::Test, Group::Vm, Group::Bench]
         );
-        assert_eq!(parse(&[]).unwrap().len(), 5);
+        assert_eq!(parse(&[]).unwrap().len(), 6);
     }
 
     #[test]

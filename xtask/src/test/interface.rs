@@ -16,7 +16,7 @@ use crate::shell;
 /// Requests made of the description, answers compared with it.
 pub(super) fn described() -> Result<Tally> {
     let Some(schemathesis) = tool("schemathesis/bin/schemathesis", "schemathesis") else {
-        return Ok(Tally::skipped("schemathesis is not installed (cargo xtask setup --for test says why)"));
+        return Ok(Tally::skipped("schemathesis is not installed (cargo xtask setup --for full says why)"));
     };
     let node = Node::start("interface")?;
     // Its number is 1, and it waits: the requests about a transfer have one to speak of.

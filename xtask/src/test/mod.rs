@@ -30,9 +30,10 @@ use crate::{
 /// None today: what fails is counted and printed.
 pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     let mut filter = None;
-    let mut pace = Pace::Full;
+    let mut pace = Pace::Default;
     for argument in arguments {
         match argument.as_str() {
+            "--full" => pace = Pace::Full,
             "--quick" => pace = Pace::Quick,
             "--interface" => return Ok(interface_alone()),
             "--demo" => {
@@ -47,7 +48,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
             "--links" => pace = Pace::Links,
             flag if flag.starts_with('-') => {
                 eprintln!(
-                    "xtask test: unknown argument '{flag}'; there are: FILTER, --quick, --checks, --demo, --interface, --links, --machine, --package"
+                    "xtask test: unknown argument '{flag}'; there are: FILTER, --full, --quick, --checks, --demo, --interface, --links, --machine, --package"
                 );
                 return Ok(Outcome::Usage);
             }
@@ -85,7 +86,7 @@ pub(crate) fn run_ci(arguments: &[String]) -> Result<Outcome> {
 
 /// The steps that foreign programs take, for whoever changes the interface.
 fn interface_alone() -> Outcome {
-    setup::prepare(&[Group::Test]);
+    setup::prepare(&[Group::Test, Group::Full]);
     let mut session = Session::default();
     session.step("binaries", binaries);
     session.interface();
@@ -95,10 +96,11 @@ fn interface_alone() -> Outcome {
 /// How much is wanted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Pace {
-    /// All.
+    /// Format, lints, and the unit, simulation and namespace tests.
+    Default,
+    /// Also the demos, the API conformance checks, the virtual machine, loom, the fuzz targets and the aarch64 check.
     Full,
-    /// Without what takes minutes and rarely fails: set-up, lints, kernel programs, the virtual machine, models of
-    /// memory order.
+    /// Only the format check and the tests, without set-up or the eBPF build.
     Quick,
     /// What measures none of this machine's time: lints, the fuzzer's targets, models of memory order, and what counts
     /// instructions in the virtual one.
@@ -120,9 +122,10 @@ struct Session {
 impl Session {
     fn everything(&mut self, pace: Pace) {
         // Downloads wait for others, and compilers for nobody: a fresh machine gets what tests need while it builds.
-        let rest = (pace == Pace::Full).then(|| {
+        let rest = (pace != Pace::Quick).then(|| {
             setup::prepare_build();
-            beside::Run::begin(&["setup", "--for=test,vm"], "setup.log")
+            let groups = if pace == Pace::Full { "--for=test,full,vm" } else { "--for=test" };
+            beside::Run::begin(&["setup", groups], "setup.log")
         });
         self.step("format", || checked(&mut shell::cargo(["fmt", "--all", "--check"])));
         // The end-to-end tests start the binaries; the same profile as the tests, so that nothing is built twice.
@@ -139,6 +142,9 @@ impl Session {
         let checks = (pace == Pace::Full)
             .then(|| beside::Run::begin_in_background(&["test", "--checks"], "checks.log"));
         self.step("tests", || cargo_tests(&["--workspace"], None));
+        if pace == Pace::Default {
+            self.step("lints", lints);
+        }
         if pace == Pace::Full {
             // Its machine is emulated and waits for itself most of the time; the other one measures rates and wants to
             // be alone.
