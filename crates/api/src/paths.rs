@@ -1,4 +1,6 @@
 //! Paths of every endpoint. Control routes them, the client asks for them.
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
 use crate::TransferId;
 
 /// Health document; 200 while healthy or degraded, 503 when unhealthy.
@@ -203,21 +205,54 @@ pub fn incoming(id: crate::IncomingId) -> String {
     format!("{INCOMING}/{id}")
 }
 
-/// Path of one replicated value.
+/// Path of one replicated value. The key is percent-encoded. Its slashes are kept, unless a proxy that normalizes
+/// paths could then remove or merge segments.
 #[must_use]
 pub fn cluster_value(key: &str) -> String {
-    format!("{CLUSTER_VALUES}/{key}")
+    if key.split('/').any(|segment| matches!(segment, "" | "." | "..")) {
+        return format!("{CLUSTER_VALUES}/{}", percent_encode(key));
+    }
+    key.split('/')
+        .fold(CLUSTER_VALUES.to_owned(), |path, segment| format!("{path}/{}", percent_encode(segment)))
 }
 
 /// Path of a consensus group.
 #[must_use]
 pub fn consensus(group: &str) -> String {
-    CONSENSUS_PATTERN.replace("{group}", group)
+    CONSENSUS_PATTERN.replace("{group}", &percent_encode(group))
+}
+
+/// Encodes a path segment or a query value: all but the unreserved characters of RFC 3986 section 2.3, and the dot
+/// segments `.` and `..` (section 3.3).
+pub(crate) fn percent_encode(text: &str) -> String {
+    const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    let set = if matches!(text, "." | "..") { NON_ALPHANUMERIC } else { ENCODED };
+    utf8_percent_encode(text, set).to_string()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn values_cannot_change_the_structure_of_a_url() {
+        for (key, encoded) in [
+            ("rollout/percent", "rollout/percent"),
+            ("config/hde.level", "config/hde.level"),
+            ("k#old", "k%23old"),
+            ("a?b", "a%3Fb"),
+            ("my key", "my%20key"),
+            ("%6B", "%256B"),
+            ("ö/x", "%C3%B6/x"),
+            (".", "%2E"),
+            ("..", "%2E%2E"),
+            ("a/../b", "a%2F..%2Fb"),
+            ("/a//b/", "%2Fa%2F%2Fb%2F"),
+        ] {
+            assert_eq!(cluster_value(key), format!("{CLUSTER_VALUES}/{encoded}"));
+        }
+        assert_eq!(consensus("../a?b"), "/api/v1/dwcp/consensus/..%2Fa%3Fb");
+    }
 
     #[test]
     fn patterns_and_paths_agree() {

@@ -4,7 +4,7 @@ use hyper::{Method, StatusCode};
 use super::{Client, ClientError, percent_encode, to_json};
 use crate::{
     ClusterJoinRequest, ClusterMembers, ClusterNode, ClusterPut, ClusterState, ClusterToken, ClusterValue,
-    ConsensusChange, ConsensusStatus, ConsensusSuspects, paths,
+    ConsensusChange, ConsensusStatus, ConsensusSuspects, Problem, paths,
 };
 
 /// The one group that there is.
@@ -82,7 +82,7 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn cluster_value(&self, key: &str) -> Result<ClusterValue, ClientError> {
-        self.document(&paths::cluster_value(key)).await
+        self.document(&value_path(key)?).await
     }
 
     /// `PUT /api/v1/dwcp/cluster/values/{key}`.
@@ -90,7 +90,7 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn put_cluster_value(&self, key: &str, put: &ClusterPut) -> Result<ClusterValue, ClientError> {
-        self.change(Method::PUT, &paths::cluster_value(key), Some(to_json(put)?), StatusCode::OK).await
+        self.change(Method::PUT, &value_path(key)?, Some(to_json(put)?), StatusCode::OK).await
     }
 
     /// `DELETE /api/v1/dwcp/cluster/values/{key}`.
@@ -98,7 +98,7 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn delete_cluster_value(&self, key: &str) -> Result<ClusterValue, ClientError> {
-        self.change(Method::DELETE, &paths::cluster_value(key), None, StatusCode::OK).await
+        self.change(Method::DELETE, &value_path(key)?, None, StatusCode::OK).await
     }
 
     /// `GET /api/v1/dwcp/consensus/cluster`.
@@ -124,4 +124,14 @@ impl Client {
     pub async fn consensus_suspects(&self) -> Result<ConsensusSuspects, ClientError> {
         self.document(&format!("{}/byzantine", paths::consensus(GROUP))).await
     }
+}
+
+/// The daemon validates keys, but an empty key would address a different route.
+fn value_path(key: &str) -> Result<String, ClientError> {
+    if key.is_empty() {
+        let detail = "a key is 1 to 128 letters, digits and `._-/`";
+        let problem = Problem::new(Problem::INVALID_REQUEST, "Invalid request", 400, detail);
+        return Err(ClientError::Refused(Box::new(problem)));
+    }
+    Ok(paths::cluster_value(key))
 }

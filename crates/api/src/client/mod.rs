@@ -26,6 +26,7 @@ pub use https::{Https, Login, Trust};
 pub use reports::Reports;
 pub use streams::Streaming;
 
+use crate::paths::percent_encode;
 use crate::{
     CompressionStats, ConfigDocument, Document, Health, PeerList, Ready, Stats, Status, Transfer,
     TransferChange, TransferId, TransferList, TransferQuery, TransferRequest, TransferState, paths,
@@ -344,17 +345,4 @@ fn with_query(path: &str, query: &TransferQuery) -> String {
         pairs.push(format!("cursor={}", percent_encode(cursor)));
     }
     if pairs.is_empty() { path.to_owned() } else { format!("{path}?{}", pairs.join("&")) }
-}
-
-/// All but the unreserved characters of RFC 3986 section 2.3.
-fn percent_encode(text: &str) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            encoded.push(char::from(byte));
-        } else {
-            encoded.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    encoded
 }
