@@ -79,11 +79,22 @@ impl Node {
     }
 }
 
-/// The peers and exports that were added to a running node. `None` where it does not say where each comes from: while
-/// its files have mistakes, it goes by what it used last.
+/// The keys, peers and exports that were set by command on a running node. `None` if the node does not report the
+/// origin of each entry, which happens while it uses its last good configuration.
 fn added(said: &ConfigDocument) -> Option<Overrides> {
     let origins = said.origins.as_ref()?;
     let mut added = Changes::new();
+    for key in dwcp_config::KEYS {
+        if origins.get(key.name).is_some_and(|origin| Path::new(origin).ends_with(OVERRIDES_NAME))
+            && let Some(value) = said.config.get(key.name)
+        {
+            let text = match value.as_array() {
+                Some(items) => items.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(","),
+                None => dwcp_config::text_of(key.name, value),
+            };
+            added.insert(key.name.to_owned(), Some(text));
+        }
+    }
     for list in ["peers", "exports"] {
         for entry in said.config[list].as_array().into_iter().flatten() {
             let mut entry = entry.as_object()?.clone();

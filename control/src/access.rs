@@ -106,6 +106,9 @@ impl AuditRecord {
     pub(crate) fn document(self) -> dwcp_api::AuditEntry {
         let Self { number: _, at_ms, who, role, method, path, status, request_id, detail } = self;
         let timestamp = Timestamp::from_unix_ms(at_ms);
+        // Version 0.1.0 recorded PostgreSQL URLs with their passwords.
+        let has_url = detail.contains(dwcp_config::PostgresUrl::KEY);
+        let detail = if has_url { dwcp_config::mask_passwords(&detail) } else { detail };
         dwcp_api::AuditEntry { timestamp, who, role, method, path, status, request_id, detail }
     }
 }

@@ -48,6 +48,8 @@ pub(crate) struct Places {
     /// There while the node drains.
     pub(crate) drain_mark: PathBuf,
     pub(crate) socket: PathBuf,
+    /// The default socket, if `socket` comes from `api.socket` and may turn out to be unusable.
+    pub(crate) fallback_socket: Option<PathBuf>,
     pub(crate) dataplane_socket: PathBuf,
     pub(crate) listen: std::net::SocketAddr,
     pub(crate) tls_listen: std::net::SocketAddr,
@@ -59,8 +61,10 @@ impl Places {
         make_directory(&arguments.state_dir, STATE_MODE)?;
         let runtime_dir = runtime_dir(arguments.runtime_dir.as_deref())?;
         let from_config = Some(&config.api.socket).filter(|path| !path.as_os_str().is_empty()).cloned();
-        let socket =
-            arguments.socket.clone().or(from_config).unwrap_or_else(|| runtime_dir.join("control.sock"));
+        let default_socket = runtime_dir.join("control.sock");
+        let fallback_socket =
+            (arguments.socket.is_none() && from_config.is_some()).then(|| default_socket.clone());
+        let socket = arguments.socket.clone().or(from_config).unwrap_or(default_socket);
         let dataplane_socket =
             arguments.dataplane_socket.clone().unwrap_or_else(|| runtime_dir.join("dataplane.sock"));
         let listen = arguments.listen.unwrap_or(config.api.listen);
@@ -69,6 +73,7 @@ impl Places {
             store: arguments.state_dir.join(STORE_NAME),
             drain_mark: runtime_dir.join("draining"),
             socket,
+            fallback_socket,
             dataplane_socket,
             listen,
             tls_listen,

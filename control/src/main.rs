@@ -65,6 +65,7 @@ fn main() -> ExitCode {
     if arguments.validate {
         let file = sources.file.as_ref().map_or_else(|| "defaults".into(), |path| path.display().to_string());
         println!("{file}: valid");
+        settings.warnings.iter().for_each(|warning| eprintln!("note: {warning}"));
         return ExitCode::SUCCESS;
     }
     let journal = Arc::new(Journal::new(SystemTime::now().into()));
@@ -129,10 +130,8 @@ fn run(arguments: &Arguments, start: Start) -> anyhow::Result<()> {
     if let Some(trouble) = config_trouble {
         tracing::error!(component = "control", "configuration is wrong: {trouble}");
         app.note_error("control", "configuration", &trouble);
-        for warning in &app.settings().warnings {
-            tracing::warn!(component = "control", "{warning}");
-        }
     }
+    app.settings().log_warnings();
     app.store_file.clone_from(&places.store);
     app.drain_mark = DrainMark::new(places.drain_mark.clone());
     if app.drain_mark.is_set() {

@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use dwcp_api::{ConfigChange, ConfigDocument, ConfigurationStatus, KeyChange, PathText, Timestamp};
-use dwcp_config::{Applies, Changes, Config, Finding, Findings, Layer, OVERRIDES_NAME, Overrides};
+use dwcp_config::{
+    Applies, Changes, Config, Finding, Findings, Layer, OVERRIDES_NAME, Overrides, PostgresUrl,
+};
 
 use crate::tokens::replace;
 
@@ -44,6 +46,8 @@ pub(crate) struct Settings {
     /// BLAKE3 of the files' contents, in order, and of what was set.
     pub(crate) hash: String,
     pub(crate) warnings: Vec<String>,
+    /// Those of `warnings` that come from the loader, with their keys.
+    key_warnings: Vec<Finding>,
     pub(crate) origins: BTreeMap<String, String>,
     pub(crate) overrides: Overrides,
     /// Settings of all nodes of the cluster.
@@ -138,6 +142,7 @@ fn judge(sources: &Sources, overrides: &Overrides, common: &Overrides) -> Result
         loaded_at: Timestamp::from(SystemTime::now()),
         hash: hasher.finalize().to_hex().to_string(),
         warnings: loaded.warnings.iter().map(ToString::to_string).collect(),
+        key_warnings: loaded.warnings,
         origins: loaded.origins.into_iter().map(|(key, origin)| (key, origin.to_string())).collect(),
         overrides: overrides.clone(),
         common: common.clone(),
@@ -160,6 +165,7 @@ pub(crate) fn load_last_good(sources: &Sources, trouble: Findings) -> Option<Set
         loaded_at: Timestamp::from(SystemTime::now()),
         hash: blake3::hash(text.as_bytes()).to_hex().to_string(),
         warnings: unknown.iter().map(|finding| format!("left out: {finding}")).collect(),
+        key_warnings: Vec::new(),
         origins: keys.map(|key| (key.to_owned(), LAST_GOOD.to_owned())).collect(),
         overrides: Overrides::default(),
         common: Overrides::default(),
@@ -191,14 +197,15 @@ pub(crate) fn keep_last_good(sources: &Sources, config: &Config) {
     }
 }
 
-/// Judges changes, and keeps them unless only a look was asked for.
+/// Validates changes and, unless this is a dry run, stores them.
 ///
 /// # Errors
-/// They are wrong, or cannot be kept.
+/// They are invalid, or cannot be stored.
 pub(crate) fn set(sources: &Sources, changes: &Changes, keep: Keep) -> Result<Settings, SetError> {
     let before = read_overrides(sources.overrides.as_deref()).map_err(SetError::Wrong)?;
     let common = read_overrides(sources.common.as_deref()).unwrap_or_default();
     before.expect_known(changes).map_err(SetError::Wrong)?;
+    check_postgres_url(changes).map_err(SetError::Wrong)?;
     let overrides = before.with(changes);
     let ruled = changes.keys().filter(|key| common.iter().any(|(common, _)| common == key.as_str()));
     let warnings: Vec<String> = ruled
@@ -213,6 +220,13 @@ pub(crate) fn set(sources: &Sources, changes: &Changes, keep: Keep) -> Result<Se
     };
     let mut settings = settings.map_err(SetError::Wrong)?;
     settings.warnings.extend(warnings);
+    for key in changes.keys().map(|key| canonical(key)) {
+        if settings.origins.get(&key).is_some_and(|origin| origin == "environment") {
+            settings
+                .warnings
+                .push(format!("{key}: has no effect because a variable in control's environment sets it"));
+        }
+    }
     if keep == Keep::Yes {
         let path = sources.overrides.as_deref().ok_or(SetError::NoPlace)?;
         let text = settings.overrides.text();
@@ -223,6 +237,18 @@ pub(crate) fn set(sources: &Sources, changes: &Changes, keep: Keep) -> Result<Se
         kept.map_err(|error| SetError::Unwritable { file: path.display().to_string(), error })?;
     }
     Ok(settings)
+}
+
+/// The loader tolerates an invalid URL while the backend is not `postgres`, but it must not be stored: it may contain
+/// a password.
+fn check_postgres_url(changes: &Changes) -> Result<(), Findings> {
+    let url = changes.get(PostgresUrl::KEY).and_then(Option::as_deref).filter(|url| !url.is_empty());
+    let Some(Err(message)) = url.map(PostgresUrl::parse) else { return Ok(()) };
+    Err(Findings(vec![Finding { file: "set".into(), at: None, key: PostgresUrl::KEY.into(), message }]))
+}
+
+fn canonical(key: &str) -> String {
+    dwcp_config::canonical(key).unwrap_or_else(|| key.to_owned())
 }
 
 /// Keeps what the members of the cluster agreed on.
@@ -244,7 +270,7 @@ pub(crate) fn judge_common(
     name: &str,
     value: Option<&str>,
 ) -> Result<(), Findings> {
-    let known = dwcp_config::KEYS.iter().find(|key| key.name == name);
+    let known = dwcp_config::KEYS.iter().find(|key| key.name == canonical(name));
     if known.is_some_and(|key| key.applies != Applies::Reload) || dwcp_config::entry_of(name).is_some() {
         let message = "is each node's own: set it there".into();
         let finding = Finding { file: COMMON.into(), at: None, key: name.into(), message };
@@ -268,11 +294,31 @@ fn read_overrides(path: Option<&Path>) -> Result<Overrides, Findings> {
 }
 
 fn utf8((name, value): (std::ffi::OsString, std::ffi::OsString)) -> Option<(String, String)> {
-    let name = name.into_string().ok().filter(|name| name.starts_with("DWCP_"))?;
-    Some((name, value.to_string_lossy().into_owned()))
+    Some((name.into_string().ok()?, value.to_string_lossy().into_owned()))
 }
 
 impl Settings {
+    /// Writes every warning to the log.
+    pub(crate) fn log_warnings(&self) {
+        for warning in &self.warnings {
+            tracing::warn!(component = "control", "{warning}");
+        }
+    }
+
+    /// The warnings that belong to the answer to `changes`: those about the changed keys, and those that the changes
+    /// caused.
+    pub(crate) fn warnings_about(&self, changes: &Changes, before: &Self) -> Vec<String> {
+        let keys: Vec<String> = changes.keys().map(|key| canonical(key)).collect();
+        let is_changed = |name: &str| {
+            keys.iter().any(|key| {
+                name.strip_prefix(key).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+            })
+        };
+        let unrelated = before.key_warnings.iter().filter(|warning| !is_changed(&warning.key));
+        let unrelated: Vec<String> = unrelated.map(ToString::to_string).collect();
+        self.warnings.iter().filter(|warning| !unrelated.contains(warning)).cloned().collect()
+    }
+
     /// What is different from another configuration, for the API.
     pub(crate) fn change_from(
         &self,

@@ -18,11 +18,13 @@ use crate::output;
 pub(super) async fn run(context: &Context, command: Config) -> Result<Code, Failure> {
     match command {
         Config::Validate { file } => {
-            let node = Node::find(context, Path::new(STATE_DIRECTORY)).await;
+            let state = std::env::var_os("DWCP_STATE_DIR").unwrap_or_else(|| STATE_DIRECTORY.into());
+            let node = Node::find(context, Path::new(&state)).await;
             validate(context, node.load(file.as_deref()))
         }
         Config::Show { file: Some(file), origin } => {
             let loaded = Node::default().require(Some(&file))?;
+            note_warnings(context, &loaded.warnings);
             let origins =
                 loaded.origins.iter().map(|(key, origin)| (key.clone(), origin.to_string())).collect();
             show(context, &dwcp_config::effective(&loaded.config), origin.then_some(&origins))
@@ -40,7 +42,16 @@ pub(super) async fn run(context: &Context, command: Config) -> Result<Code, Fail
             change(context, assignments.into_iter().map(set).collect(), dry_run).await
         }
         Config::Unset { keys, dry_run, cluster: false } => {
-            change(context, keys.into_iter().map(|key| (key, Value::Null)).collect(), dry_run).await
+            let result =
+                change(context, keys.into_iter().map(|key| (key, Value::Null)).collect(), dry_run).await;
+            result.map_err(|failure| match failure.code {
+                Code::Unreachable if context.is_stopped() => failure.with_hint(format!(
+                    "start the node; if this key keeps it from starting, delete the key's line from {} in its state \
+                     directory (by default {STATE_DIRECTORY})",
+                    dwcp_config::OVERRIDES_NAME
+                )),
+                _ => failure,
+            })
         }
         Config::Diff => {
             let change = context.client()?.reload_config(true).await.map_err(as_configuration)?;
@@ -223,9 +234,7 @@ fn migrate(context: &Context, file: &Path, output: Option<&Path>) -> Result<Code
     let migrated = dwcp_config::migrate(file).map_err(|findings| {
         Failure::new(Code::Configuration, format!("it cannot be rewritten\n{findings}"))
     })?;
-    for finding in &migrated.renamed {
-        context.note(&format!("note: {}", output::plain(&finding.to_string())));
-    }
+    note_warnings(context, &migrated.renamed);
     for finding in &migrated.dropped {
         context.note(&format!("left out: {}", output::plain(&finding.to_string())));
     }
@@ -300,6 +309,8 @@ struct Verdict {
     valid: bool,
     files: Vec<String>,
     findings: Vec<FindingText>,
+    /// Settings that are accepted but have no effect or another name.
+    warnings: Vec<FindingText>,
 }
 
 #[derive(Serialize)]
@@ -311,7 +322,7 @@ struct FindingText {
     message: String,
 }
 
-/// Says what loading a configuration has shown.
+/// Prints the result of loading a configuration. Warnings do not change the exit code.
 pub(crate) fn validate(
     context: &Context,
     result: Result<dwcp_config::Loaded, dwcp_config::Findings>,
@@ -320,6 +331,9 @@ pub(crate) fn validate(
     if context.json {
         output::json(&verdict(&result))?;
         return Ok(code);
+    }
+    if let Ok(loaded) = &result {
+        note_warnings(context, &loaded.warnings);
     }
     match result {
         Ok(loaded) if loaded.files.is_empty() => {
@@ -342,7 +356,14 @@ fn verdict(result: &Result<dwcp_config::Loaded, dwcp_config::Findings>) -> Verdi
         Ok(loaded) => (loaded.files.iter().map(|file| file.display().to_string()).collect(), Vec::new()),
         Err(findings) => (Vec::new(), findings.0.iter().map(finding_text).collect()),
     };
-    Verdict { schema: "dwcp.config-validation/1", valid: result.is_ok(), files, findings }
+    let warnings = result.iter().flat_map(|loaded| &loaded.warnings).map(finding_text).collect();
+    Verdict { schema: "dwcp.config-validation/1", valid: result.is_ok(), files, findings, warnings }
+}
+
+fn note_warnings(context: &Context, warnings: &[dwcp_config::Finding]) {
+    for warning in warnings {
+        context.note(&format!("note: {}", output::plain(&warning.to_string())));
+    }
 }
 
 fn finding_text(finding: &dwcp_config::Finding) -> FindingText {

@@ -20,6 +20,10 @@ use crate::output::plain;
 /// Where this user may not read it, nothing is wrong with it.
 pub(super) fn config(config: &Result<Loaded, Findings>, is_closed: bool) -> Check {
     match config {
+        Ok(Loaded { warnings, .. }) if !warnings.is_empty() => {
+            let evidence = format!("valid, with {} warning(s); the first: {}", warnings.len(), warnings[0]);
+            Check::warn("config", evidence, "dwcp config validate, which lists all of them")
+        }
         Ok(loaded) if loaded.files.is_empty() => Check::ok("config", "no file: defaults are used"),
         Ok(loaded) => {
             let files: Vec<String> = loaded.files.iter().map(|file| file.display().to_string()).collect();

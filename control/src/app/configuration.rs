@@ -29,6 +29,7 @@ impl App {
         let _one_at_a_time = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
         match settings::load(&self.sources) {
             Ok(settings) => {
+                settings.log_warnings();
                 let change = self.use_settings(settings);
                 let restart_required = change.restart_required.join(", ");
                 tracing::info!(component = "control", restart_required, "configuration loaded again");
@@ -54,10 +55,10 @@ impl App {
         Ok(settings.change_from(&self.settings(), Keep::No, restart_required))
     }
 
-    /// Sets and unsets keys, for good.
+    /// Sets and unsets keys permanently.
     ///
     /// # Errors
-    /// They are wrong, somebody else was faster, or they cannot be kept; then nothing has changed.
+    /// The changes are invalid, conflict with a concurrent change, or cannot be stored. Nothing has changed then.
     pub(crate) fn set(
         self: &Arc<Self>,
         changes: &Changes,
@@ -70,11 +71,12 @@ impl App {
             return Err(SetError::Stale);
         }
         let settings = settings::set(&self.sources, changes, keep)?;
-        if keep == Keep::Yes {
-            return Ok(self.use_settings(settings));
-        }
-        let restart_required = self.restart_required(&settings.config);
-        Ok(settings.change_from(&current, keep, restart_required))
+        let warnings = settings.warnings_about(changes, &current);
+        let change = match keep {
+            Keep::Yes => self.use_settings(settings),
+            Keep::No => settings.change_from(&current, keep, self.restart_required(&settings.config)),
+        };
+        Ok(dwcp_api::ConfigChange { warnings, ..change })
     }
 
     /// Keys that a running process has another value of than this configuration, until it is started again.

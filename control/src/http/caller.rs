@@ -131,6 +131,9 @@ pub(super) fn identify(app: &App, kind: PeerKind, shown: Option<&Shown>, headers
                     Some(shown) => {
                         by_certificate(security, shown).unwrap_or_else(|why| stranger.because(why))
                     }
+                    None if security.mechanisms.0 == [Mechanism::MutualTls] => {
+                        stranger.because(ONLY_CERTIFICATES)
+                    }
                     None => stranger,
                 },
             }
@@ -194,6 +197,9 @@ fn by_certificate(security: &Security, shown: &Shown) -> Result<Caller, String> 
         )),
     }
 }
+
+const ONLY_CERTIFICATES: &str = "this node accepts only client certificates (security.authentication.mechanism), and \
+    asks for them only if security.enable_mtls is on";
 
 #[cfg(test)]
 mod tests {

@@ -11,7 +11,7 @@ use dwcp_api::{
     ConfigChange, ConfigChangeQuery, ConfigDocument, ConfigQuery, ConfigSection, ConfigText, ConfigVerdict,
     Mode, ModeDocument, Problem, paths,
 };
-use dwcp_config::{Changes, Findings};
+use dwcp_config::{Changes, Finding, Findings};
 use serde_json::Value;
 
 use super::audit;
@@ -197,11 +197,13 @@ pub(super) fn wrong(findings: &Findings) -> Failure {
         (status = 415, body = Problem)))]
 pub(super) async fn validate(headers: HeaderMap, body: Body) -> Result<Response, Failure> {
     let ConfigText { text } = read_json(&headers, body, "a configuration").await?;
-    let findings = match dwcp_config::parse(&text, "config.yaml") {
-        Ok(_) => Vec::new(),
-        Err(findings) => findings.0.iter().map(ToString::to_string).collect(),
+    let lines = |findings: &[Finding]| findings.iter().map(ToString::to_string).collect::<Vec<_>>();
+    let (findings, warnings) = match dwcp_config::parse_with_warnings(&text, "config.yaml") {
+        Ok(loaded) => (Vec::new(), lines(&loaded.warnings)),
+        Err(findings) => (lines(&findings.0), Vec::new()),
     };
-    let verdict = ConfigVerdict { schema: ConfigVerdict::SCHEMA, valid: findings.is_empty(), findings };
+    let verdict =
+        ConfigVerdict { schema: ConfigVerdict::SCHEMA, valid: findings.is_empty(), findings, warnings };
     Ok(json(StatusCode::OK, &verdict))
 }
 

@@ -56,10 +56,10 @@ use crate::arguments::Places;
 /// A socket that cannot be had. Ports that are taken are waited for, and so is a certificate that can be used.
 pub(crate) async fn start(app: &Arc<App>, places: &Places) -> anyhow::Result<SocketFile> {
     let router = router(app);
-    let (unix, file) = bind_unix(&places.socket)?;
+    let (unix, file) = bind_socket(app, places)?;
     let place = Place { address: places.listen, what: "HTTP", key: "api.listen" };
     let tcp = place.bind(app).await;
-    let (address, socket) = (listeners::address_of(tcp.as_ref()), places.socket.display().to_string());
+    let (address, socket) = (listeners::address_of(tcp.as_ref()), file.0.display().to_string());
     start_metrics(app, places).await;
     start_tls(app, places, &router).await;
     tracing::info!(component = "http", address, socket, "listening");
@@ -98,7 +98,9 @@ async fn start_metrics(app: &Arc<App>, places: &Places) {
     let settings = app.settings();
     let monitoring = &settings.config.monitoring;
     let port = monitoring.metrics_port;
-    if port == 0 || !monitoring.prometheus_enabled || port == places.listen.port() {
+    // The dataplane cannot start without its port.
+    let is_reserved = [places.listen.port(), settings.config.peer_listen.port()].contains(&port);
+    if port == 0 || !monitoring.prometheus_enabled || is_reserved {
         return;
     }
     let address = SocketAddr::new(places.listen.ip(), port);
@@ -221,6 +223,20 @@ impl Drop for SocketFile {
     fn drop(&mut self) {
         // A successor may have replaced or removed it already.
         drop(std::fs::remove_file(&self.0));
+    }
+}
+
+/// Falls back to the default socket if `api.socket` cannot be created, so that the operator can still correct the key.
+fn bind_socket(app: &App, places: &Places) -> anyhow::Result<(UnixListener, SocketFile)> {
+    let is_served = || std::os::unix::net::UnixStream::connect(&places.socket).is_ok();
+    match (bind_unix(&places.socket), &places.fallback_socket) {
+        (Err(error), Some(fallback)) if !is_served() => {
+            let line = format!("{error:#}; using {} until api.socket is corrected", fallback.display());
+            tracing::error!(component = "http", "{line}");
+            app.note_error("control", "listener", &line);
+            bind_unix(fallback)
+        }
+        (result, _) => result,
     }
 }
 

@@ -144,6 +144,7 @@ fn settings_of_the_cluster_count_before_the_node_s_own_and_never_stop_it() {
         ("transport.max_streams", "2"),
         ("transport.streems", "1"),
         ("api.listen", "127.0.0.1:1"),
+        ("tls.ca_file", "/ca.crt"),
         ("exports.all", "{path: /}"),
     ] {
         assert!(judge_common(&sources, &first, key, Some(value)).is_err(), "{key}");

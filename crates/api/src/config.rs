@@ -117,4 +117,7 @@ pub struct ConfigVerdict {
     pub valid: bool,
     /// Every mistake, as `file:line:column key: message`.
     pub findings: Vec<String>,
+    /// Settings that are accepted but have no effect or another name, in the same form.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
