@@ -55,7 +55,7 @@ pub(crate) enum StoreError {
     },
     /// It was written by a later version.
     #[error(
-        "the job store {file} has layout {found}, this version knows {known}: start the newer version again, or move the file away"
+        "the job store {file} has layout {found}, this version knows {known}: start the newer version again, or use a new, empty store"
     )]
     Newer {
         /// The file.
@@ -88,6 +88,14 @@ pub(crate) enum StoreError {
 }
 
 impl StoreError {
+    /// Replaces advice about a file with advice about a server.
+    fn on_server(self) -> Self {
+        match self {
+            Self::Unusable { file, reason } => Self::Server { server: file, reason },
+            other => other,
+        }
+    }
+
     fn unusable(file: &str, fault: &Fault) -> Self {
         let file = file.to_owned();
         match fault {

@@ -96,7 +96,10 @@ fn open(place: &Place) -> Result<(Box<dyn Database>, Recovered), StoreError> {
             (Box::new(database), server.name())
         }
     };
-    let recovered = jobs::recover(&mut *database).map_err(|fault| StoreError::unusable(&name, &fault))?;
+    let recovered = jobs::recover(&mut *database).map_err(|fault| match place {
+        Place::File(_) => StoreError::unusable(&name, &fault),
+        Place::Server { .. } => StoreError::unusable(&name, &fault).on_server(),
+    })?;
     Ok((database, recovered))
 }
 

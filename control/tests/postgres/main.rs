@@ -1,8 +1,10 @@
 //! State on a PostgreSQL server: the same store, and a server that goes away and comes back. Debian's server is started
 //! by the tests; without it they say so and pass.
+mod pooler;
 mod server;
 #[path = "../support/mod.rs"]
 mod support;
+mod tls;
 
 use dwcp_abi::link::Outcome;
 use server::Server;
@@ -147,7 +149,17 @@ fn a_database_belongs_to_one_control() {
     drop(_control);
     let output = site.command().output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
-    assert!(said.contains("layout 999"), "{said}");
+    assert!(said.contains("layout 999") && !said.contains("file"), "{said}");
+}
+
+#[test]
+fn a_database_that_refuses_the_tables_gets_no_advice_about_files() {
+    let Some(server) = Server::new() else { return };
+    let site = site(&server, "taken");
+    server.sql("taken", "CREATE TABLE jobs (other TEXT)");
+    let (_control, reason) = trouble_at_start(&site);
+    assert!(reason.contains("already exists") && reason.contains("state.postgres_url"), "{reason}");
+    assert!(!reason.contains("disk") && !reason.contains("mv "), "{reason}");
 }
 
 #[test]

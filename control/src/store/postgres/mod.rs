@@ -1,15 +1,18 @@
 //! The store on a PostgreSQL server, for nodes whose operators want it there. One database belongs to one node: a lock of
 //! the session says so. A server that goes away makes operations fail until it is back; nothing is believed to be stored
 //! before the server has said that it is.
+mod pooler;
 mod server;
 mod tls;
 mod values;
+mod verifier;
 
 use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use postgres::error::SqlState;
 use postgres::{Client, Statement};
 
 use super::database::{Database, Fault, Row, Value};
@@ -40,12 +43,8 @@ impl Postgres {
     pub(super) fn open(server: Server) -> Result<Self, StoreError> {
         let name = server.name();
         let mut database = Self { server, session: None, is_within: false };
-        let unusable = |fault: Fault| match fault {
-            Fault::Owned => StoreError::Owned { file: name.clone() },
-            fault => StoreError::Server { server: name.clone(), reason: fault.to_string() },
-        };
-        database.session().map_err(unusable)?;
-        layout::bring_up(&mut database, &name)?;
+        database.session().map_err(|fault| StoreError::unusable(&name, &fault).on_server())?;
+        layout::bring_up(&mut database, &name).map_err(StoreError::on_server)?;
         Ok(database)
     }
 
@@ -173,6 +172,10 @@ impl From<postgres::Error> for Fault {
     fn from(error: postgres::Error) -> Self {
         let Some(said) = error.as_db_error() else { return Self::Away(explain(&error)) };
         let text = format!("{} ({})", said.message(), said.code().code());
+        // Statements are prepared once for each session, so these mean that the session was exchanged.
+        if [SqlState::DUPLICATE_PSTATEMENT, SqlState::INVALID_SQL_STATEMENT_NAME].contains(said.code()) {
+            return Self::Refused(format!("{}: {text}", pooler::SHARED_SESSION));
+        }
         match &said.code().code()[..2] {
             "57" | "08" | "53" => Self::Away(text),
             _ => Self::Refused(text),

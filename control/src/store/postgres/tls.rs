@@ -1,111 +1,65 @@
-//! TLS to a PostgreSQL server, whose certificate has to be signed by what `state.postgres_ca_file` holds and to be for its
-//! host. The `postgres` crate knows no rustls; this is the seam between the two.
-use std::future::Future;
-use std::io;
+//! Builds the TLS client for a PostgreSQL server from the configured certificate files. TLS 1.2 is allowed here and
+//! nowhere else in DWCP, because the server is not ours.
 use std::path::Path;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
-use postgres::Socket;
-use postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream};
+use dwcp_config::{PostgresTls, PostgresUrl, RootCertificates, SslMode};
+use rustls::ClientConfig;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::version::{TLS12, TLS13};
+use tokio_postgres_rustls::MakeRustlsConnect;
 
-/// How to know the server.
-#[derive(Clone)]
-pub(super) struct Tls {
-    config: Arc<ClientConfig>,
-}
+use super::verifier::{Check, Roots, Verifier};
 
-impl Tls {
-    /// Reads the certificates of the authorities that are believed.
-    ///
-    /// # Errors
-    /// The file cannot be read, or has none.
-    pub(super) fn new(ca_file: &Path) -> Result<Self, String> {
-        let unusable = |error: &dyn std::fmt::Display| format!("{}: {error}", ca_file.display());
-        let mut roots = RootCertStore::empty();
-        for certificate in CertificateDer::pem_file_iter(ca_file).map_err(|error| unusable(&error))? {
-            let certificate = certificate.map_err(|error| unusable(&error))?;
-            roots.add(certificate).map_err(|error| unusable(&error))?;
+/// Reads the certificate files.
+///
+/// # Errors
+/// A file cannot be read or does not contain what it should.
+pub(super) fn connector(url: &PostgresUrl, tls: &PostgresTls) -> Result<MakeRustlsConnect, String> {
+    let check = match (&tls.roots, tls.mode) {
+        (None, _) | (_, SslMode::Disable) => Check::Nothing,
+        (Some(source), SslMode::VerifyFull) => Check::ChainAndName(roots(source)?),
+        (Some(source), SslMode::Allow | SslMode::Prefer | SslMode::Require | SslMode::VerifyCa) => {
+            Check::Chain(roots(source)?)
         }
-        if roots.is_empty() {
-            return Err(unusable(&"there is no certificate in it"));
+    };
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let verifier = Verifier { check, algorithms: provider.signature_verification_algorithms };
+    let versions: &[_] = if url.requires_tls13 { &[&TLS13] } else { &[&TLS13, &TLS12] };
+    let builder = ClientConfig::builder_with_provider(provider)
+        .with_protocol_versions(versions)
+        .map_err(|error| error.to_string())?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier));
+    let mut config = match &url.client_certificate {
+        None => builder.with_no_client_auth(),
+        Some(files) => {
+            let key =
+                PrivateKeyDer::from_pem_file(&files.key).map_err(|error| unusable(&files.key, error))?;
+            let config = builder.with_client_auth_cert(certificates(&files.chain)?, key);
+            config.map_err(|error| unusable(&files.chain, error))?
         }
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let builder = ClientConfig::builder_with_provider(provider)
-            .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(|error| unusable(&error))?;
-        let config = builder.with_root_certificates(roots).with_no_client_auth();
-        Ok(Self { config: Arc::new(config) })
+    };
+    // `sslnegotiation=direct` requires it, and libpq always sends it.
+    config.alpn_protocols = vec![b"postgresql".to_vec()];
+    Ok(MakeRustlsConnect::new(config))
+}
+
+fn roots(source: &RootCertificates) -> Result<Roots, String> {
+    match source {
+        RootCertificates::File(file) => {
+            Roots::new(certificates(file)?).ok_or_else(|| unusable(file, "it has no usable certificate"))
+        }
+        RootCertificates::System => Roots::new(rustls_native_certs::load_native_certs().certs)
+            .ok_or_else(|| "`sslrootcert=system`: the system's trust store is empty".to_owned()),
     }
 }
 
-impl MakeTlsConnect<Socket> for Tls {
-    type Stream = Stream;
-    type TlsConnect = Connect;
-    type Error = io::Error;
-
-    fn make_tls_connect(&mut self, host: &str) -> io::Result<Connect> {
-        let host = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        Ok(Connect { config: Arc::clone(&self.config), host })
-    }
+fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+    CertificateDer::pem_file_iter(file).and_then(Iterator::collect).map_err(|error| unusable(file, error))
 }
 
-/// One handshake.
-pub(super) struct Connect {
-    config: Arc<ClientConfig>,
-    host: ServerName<'static>,
-}
-
-impl TlsConnect<Socket> for Connect {
-    type Stream = Stream;
-    type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<Stream>> + Send>>;
-
-    fn connect(self, socket: Socket) -> Self::Future {
-        let connecting = tokio_rustls::TlsConnector::from(self.config).connect(self.host, socket);
-        Box::pin(async move { connecting.await.map(Stream) })
-    }
-}
-
-/// A connection that stands.
-pub(super) struct Stream(tokio_rustls::client::TlsStream<Socket>);
-
-impl TlsStream for Stream {
-    /// Passwords are not bound to the channel: the server was known before.
-    fn channel_binding(&self) -> ChannelBinding {
-        ChannelBinding::none()
-    }
-}
-
-impl AsyncRead for Stream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(context, buffer)
-    }
-}
-
-impl AsyncWrite for Stream {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(context, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(context)
-    }
+fn unusable(file: &Path, reason: impl std::fmt::Display) -> String {
+    format!("{} cannot be used: {reason}", file.display())
 }
