@@ -230,8 +230,9 @@ impl Plan {
     /// # Errors
     /// What to tell the peer.
     pub fn source(&self, peer: &PeerName, path: &[u8]) -> Result<Source, Refusal> {
-        let (_, directory, below) = self.resolve(peer, path, Access::Read)?;
-        Ok(Source { base: Base::Export(Arc::new(directory)), path: below.to_vec() })
+        let (export, directory, below) = self.resolve(peer, path, Access::Read)?;
+        let base = if export.privileged { Base::PrivilegedExport } else { Base::Export };
+        Ok(Source { base: base(Arc::new(directory)), path: below.to_vec() })
     }
 
     /// The directory of the export that each of a peer's paths lies below, and whether jobs there are privileged; where

@@ -16,6 +16,7 @@ pub mod fds;
 #[cfg(feature = "hwloc")]
 mod hwloc;
 pub mod identity;
+pub mod lease;
 pub mod link;
 pub mod neighbour;
 mod netlink;

@@ -1,7 +1,8 @@
 //! When this node first heard of a job that it receives: an empty file per job in the state directory, whose time says
 //! it. A later attempt keeps files that are equal in size and time and were put in place after that, because this job
 //! has put them there; one that was there before may be equal by chance, and is replaced. A second file says that
-//! differences of the job's small files did not fit once: they come whole from then on.
+//! differences of the job's small files did not fit once: they come whole from then on. A third file carries
+//! the change counts from one attempt to the next.
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -72,10 +73,16 @@ impl FirstSeen {
         attempt <= 1 || self.path(tag).is_some_and(is_known)
     }
 
+    /// The file that carries a job's change counts to its next attempt.
+    pub(super) fn changes_path(&self, tag: [u8; 8]) -> Option<PathBuf> {
+        Some(self.path(tag)?.with_extension(CHANGES))
+    }
+
     /// The job is over.
     pub(super) fn forget(&self, tag: [u8; 8]) {
         if let Some(path) = self.path(tag) {
             drop_file(&path.with_extension(MISMATCH));
+            drop_file(&path.with_extension(CHANGES));
             drop_file(&path);
         }
     }
@@ -87,6 +94,8 @@ impl FirstSeen {
 
 /// Ends the name of the second file.
 const MISMATCH: &str = "mismatch";
+/// Ends the name of the third file.
+const CHANGES: &str = "changes";
 
 fn drop_file(path: &Path) {
     match fs::remove_file(path) {

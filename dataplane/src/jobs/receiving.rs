@@ -92,6 +92,8 @@ pub fn start_receiver(node: &Arc<Node>, worker: u16, tree: ReceiveTree) -> std::
 
 /// The receiver, and whether the peer may read what is there.
 fn open(node: &Node, tree: ReceiveTree) -> Result<(Receiver, bool), Refusal> {
+    // A fetch must ask for owners to get file capabilities, as it must to get set-user-ID bits.
+    let wants_privileged = tree.options.owner || matches!(tree.destination, Destination::Exported(_));
     let (root, may_read, privileged) = match tree.destination {
         Destination::Exported(path) => {
             let (plan, peer) = (node.plan(), node.peer_name(tree.job.peer));
@@ -117,6 +119,12 @@ fn open(node: &Node, tree: ReceiveTree) -> Result<(Receiver, bool), Refusal> {
         Receiver::open(root, tag, options).map_err(|error| (error.code(), error.to_string()))?;
     if refused {
         receiver.note(UNPRIVILEGED);
+    }
+    if privileged && wants_privileged {
+        receiver.allow_privileged_attributes();
+    }
+    if options.delete {
+        receiver.count_changes(node.first_seen.changes_path(tag));
     }
     Ok((receiver.taking(tree.asked).sparing(tree.filters).spilling_to(&node.streams), may_read))
 }

@@ -13,9 +13,7 @@ use dwcp_hde::{id_of_digest, parts_of};
 use super::{ScanOrder, TreeReply, add_line};
 use crate::baselines::{Against, Heard, Question, Worth, weigh};
 use crate::node::{Inbox, Node};
-use crate::tree::{
-    Filled, Filters, Fingerprint, Limits, Proof, Scanner, Source, check_source, has_only_grown, holes,
-};
+use crate::tree::{Filled, Filters, Limits, OpenedVersion, Proof, Scanner, Source, holes};
 
 /// A sending job's thread. Dropping it ends the thread.
 #[derive(Debug)]
@@ -82,7 +80,7 @@ struct Scan {
     /// All of it is sent, whatever the receiver says: so it may begin before that has answered.
     goes_ahead: bool,
     /// Objects that were found and are not over.
-    sources: HashMap<u64, (Arc<OwnedFd>, Fingerprint)>,
+    sources: HashMap<u64, (Arc<OwnedFd>, OpenedVersion)>,
     /// What some of them have parts of.
     parts: HashMap<u64, Vec<Held>>,
     /// Objects whose receiver is asked for the parts of what it has.
@@ -155,7 +153,7 @@ impl Scan {
         let parts = holes(&found.file, found.size, u64::from(CHUNK_BYTES));
         let extents = parts.map(|part| (part.offset, part.offset + part.length)).collect();
         let file = Arc::new(found.file);
-        self.sources.insert(found.object, (Arc::clone(&file), found.fingerprint));
+        self.sources.insert(found.object, (Arc::clone(&file), OpenedVersion::new(&file, found.fingerprint)));
         if !found.parts.is_empty() {
             self.parts.insert(found.object, found.parts);
         }
@@ -202,7 +200,7 @@ impl Scan {
             return self.unasked.push_back((object, file, baseline));
         }
         let Some((source, seen)) = self.sources.get(&object) else { return self.prepared(object, None) };
-        let mut question = Question::new(Arc::clone(source), seen.size.unsigned_abs(), baseline);
+        let mut question = Question::new(Arc::clone(source), seen.size(), baseline);
         self.reply(TreeReply::Unknown { job: self.job, object, seed: question.seed() });
         match question.read_ahead() {
             Ok(()) => drop(self.questions.insert(object, (file, question))),
@@ -216,7 +214,7 @@ impl Scan {
         if let Some((file, against)) = found
             && let Some((source, seen)) = self.sources.get(&object)
         {
-            whole = self.use_against(file, source, seen.size.unsigned_abs(), against) == Worth::Most;
+            whole = self.use_against(file, source, seen.size(), against) == Worth::Most;
         }
         self.reply(TreeReply::Prepared { job: self.job, object, whole });
     }
@@ -251,17 +249,13 @@ impl Scan {
         if let Some(digest) = keep.filter(|_| self.proof == Proof::Blake3)
             && let Some(peer) = self.node.identity(self.job.peer)
         {
-            self.node.kept.keep(peer, file, seen, id_of_digest(&digest));
+            self.node.kept.keep(peer, file, seen.fingerprint, id_of_digest(&digest));
         }
     }
 
     fn check(&mut self, object: u64, digest: Hash) {
         let source = self.sources.get(&object);
-        let check = source.map_or(FinalCheck::Changed, |(file, seen)| match check_source(file, seen) {
-            // It arrives as it was when it was found, with the time of then: the next job sends it again.
-            FinalCheck::Changed if has_only_grown(file, seen, (self.proof, digest)) => FinalCheck::Unchanged,
-            check => check,
-        });
+        let check = source.map_or(FinalCheck::Changed, |(file, seen)| seen.check(file, self.proof, digest));
         self.reply(TreeReply::Checked { job: self.job, object, check });
     }
 }

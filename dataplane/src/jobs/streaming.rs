@@ -23,7 +23,7 @@ use super::{Refusal, ScanOrder, SendTree, TreeReply};
 use crate::baselines::{Against, Heard, Hearing, Signed};
 use crate::node::{Inbox, Node};
 use crate::streams::{Came, Intake};
-use crate::tree::{Fingerprint, Proof, Source, check_source};
+use crate::tree::{Proof, Source, StreamedVersion};
 use crate::worker::part_of;
 
 /// Starts the thread of a job that sends what a program brings, or `source` where a peer fetches it; or gives it the next
@@ -50,6 +50,7 @@ pub fn start_streamer(
         Some(source) => {
             let (file, header, seen) = source.open_file()?;
             let header = EntryHeader { flags: FLAG_SOLE, ..header };
+            let seen = StreamedVersion::new(&file, seen);
             (Arc::new(file), header, Origin::File { seen, next: StreamPart::new(1) })
         }
         None => {
@@ -90,7 +91,7 @@ enum Origin {
     Program(Intake),
     /// With what must stay the same, and the next part.
     File {
-        seen: Fingerprint,
+        seen: StreamedVersion,
         next: Option<StreamPart>,
     },
 }
@@ -184,10 +185,10 @@ impl Streaming {
             ScanOrder::Finals(_) => {
                 self.reply(TreeReply::FinalsFilled { job, pack: Vec::new(), entries: 0, end: true });
             }
-            ScanOrder::Check { object, .. } => {
-                let check = match &self.origin {
+            ScanOrder::Check { object, digest } => {
+                let check = match &mut self.origin {
                     Origin::Program(_) => FinalCheck::Unchanged,
-                    Origin::File { seen, .. } => check_source(&self.file, seen),
+                    Origin::File { seen, .. } => seen.check_part(&self.file, object, digest),
                 };
                 self.reply(TreeReply::Checked { job, object, check });
             }

@@ -56,7 +56,7 @@ impl Offered {
             Some(Done::Wanted(Some(former))) => self.tell(place, former),
             Some(Done::Doubted) => self.ask_again(place),
             Some(Done::Wanted(None) | Done::Stored(_) | Done::Skipped | Done::Opened(_)) => {}
-            Some(Done::Again | Done::Told(_)) | None => {}
+            Some(Done::Copied | Done::Again | Done::Told(_)) | None => {}
         }
     }
 

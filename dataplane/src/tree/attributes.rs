@@ -1,112 +1,225 @@
-//! Extended attributes and access control lists: from a file to its entry's records, and from there to a file.
+//! Extended attributes and ACLs: reads them from a source file into its entry's records, and applies those to a
+//! destination file. ACLs are attributes too; the users and groups in them stay numeric.
 //!
-//! Those of users only: `trusted.*` and `security.*` are never read, and never set whatever a peer sends, because programs
-//! would trust them. Access control lists are attributes, too; the users and groups in them stay numbers.
+//! `security.capability` and `trusted.*` are privileged: the kernel and system services trust them, so a receiver sets them
+//! only after [`Attributes::allow_privileged`]. Other `security.*` attributes are labels and signatures that are valid
+//! on one host, and are never copied. A note reports everything that is left out.
+use super::capabilities::Capability;
 use super::extra::ExtraList;
 use super::failure::{Failures, Problem};
 use super::name::Shown;
+use super::notes::Notes;
+use super::options::Options;
 use dwcp_abi::codec::SHORT_BYTES_MAX;
-use dwcp_abi::wire::{ATTRIBUTE_NAME_BYTES_MAX, Attribute, Code, Extra, TreeOptions, extras};
+use dwcp_abi::wire::{
+    ATTRIBUTE_NAME_BYTES_MAX, Attribute, Code, Entry, EntryKind, Extra, TreeOptions, extras,
+};
 use dwcp_sys::attributes;
 use nix::errno::Errno;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::ffi::{CStr, CString};
 use std::os::fd::AsFd;
 
-/// Which attributes are taken over.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Kinds {
-    pub(super) users: bool,
-    pub(super) lists: bool,
+/// Reads the attributes of a job's source files.
+#[derive(Debug)]
+pub(super) struct AttributeReader {
+    kinds: Kinds,
+    may_send_trusted: bool,
+    has_sent_privileged: bool,
+    has_skipped_labels: bool,
 }
 
-impl Kinds {
-    /// What a job asks for.
-    pub(super) fn of(tree: TreeOptions) -> Self {
-        Self { users: tree.has(TreeOptions::XATTRS), lists: tree.has(TreeOptions::ACLS) }
-    }
-
-    /// Whether there are any.
-    pub(super) fn any(self) -> bool {
-        self.users || self.lists
-    }
-
-    fn has(self, name: &[u8]) -> bool {
-        name.len() <= ATTRIBUTE_NAME_BYTES_MAX
-            && (self.users && name.starts_with(b"user.") && name.len() > 5
-                || self.lists && ACCESS_LISTS.contains(&name))
-    }
-}
-
-/// Appends the attributes of a file to its records.
-///
-/// # Errors
-/// They are too large, or cannot be read. None of them is in the list then.
-pub(super) fn read(file: impl AsFd, kinds: Kinds, path: &[u8], list: &mut ExtraList) -> Result<(), Problem> {
-    if !kinds.any() {
-        return Ok(());
-    }
-    let start = list.len();
-    let result = read_all(file, kinds, list);
-    if result != Ok(()) {
-        list.truncate(start);
-    }
-    match result {
-        Ok(()) | Err(Errno::EOPNOTSUPP) => Ok(()),
-        Err(Errno::ERANGE) => Err(Problem::new(Code::Io, path, TOO_LARGE)),
-        Err(errno) => Err(Problem::system(errno, "read its extended attributes", path)),
-    }
-}
-
-fn read_all(file: impl AsFd, kinds: Kinds, list: &mut ExtraList) -> Result<(), Errno> {
-    let (mut names, mut room) = (vec![0; NAMES_BYTES_MAX], Vec::new());
-    for name in names_of(attributes::list(&file, &mut names)?).filter(|name| kinds.has(name.to_bytes())) {
-        room.resize(SHORT_BYTES_MAX, 0);
-        let value = match attributes::value(&file, name, &mut room) {
-            Err(Errno::ENODATA) => continue,
-            other => other?,
-        };
-        if !list.push(&Extra::Attribute(Attribute { name: name.to_bytes(), value })) {
-            return Err(Errno::ERANGE);
+impl AttributeReader {
+    /// Reads nothing until [`AttributeReader::select`] is called.
+    pub(super) fn new(may_send_trusted: bool) -> Self {
+        Self {
+            kinds: Kinds::default(),
+            may_send_trusted,
+            has_sent_privileged: false,
+            has_skipped_labels: false,
         }
     }
-    Ok(())
+
+    /// Selects the attributes that the job's options request.
+    pub(super) fn select(&mut self, tree: TreeOptions) {
+        let (users, lists) = (tree.has(TreeOptions::XATTRS), tree.has(TreeOptions::ACLS));
+        let trusted = users && self.may_send_trusted && Capability::SysAdmin.is_held();
+        self.kinds = Kinds { users, lists, capability: users, trusted };
+    }
+
+    /// Appends the attributes of a file to its records.
+    ///
+    /// # Errors
+    /// The attributes are too large or unreadable. None of them is appended then.
+    pub(super) fn read(&mut self, file: impl AsFd, path: &[u8], list: &mut ExtraList) -> Result<(), Problem> {
+        if !self.kinds.any() {
+            return Ok(());
+        }
+        let start = list.len();
+        let Err(errno) = self.read_all(file, list) else { return Ok(()) };
+        list.truncate(start);
+        Err(match errno {
+            Errno::ERANGE => Problem::new(Code::Io, path, TOO_LARGE),
+            errno => Problem::system(errno, "read its extended attributes", path),
+        })
+    }
+
+    /// The note that an older receiver is to show, because it ignores privileged attributes silently.
+    pub(super) fn note_for_old_receiver(&self) -> Option<&'static str> {
+        self.has_sent_privileged.then_some(OLD_RECEIVER)
+    }
+
+    /// The note about attributes that are never sent.
+    pub(super) fn note(&self) -> Option<&'static str> {
+        self.has_skipped_labels.then_some(LABELS)
+    }
+
+    fn read_all(&mut self, file: impl AsFd, list: &mut ExtraList) -> Result<(), Errno> {
+        if self.kinds.capability {
+            let name =
+                if self.kinds.trusted { Attribute::LISTED_TRUSTED } else { Attribute::LISTED_CAPABILITY };
+            list.push(&Extra::Attribute(Attribute { name, value: b"" }));
+        }
+        let (mut names, mut room) = (vec![0; NAMES_BYTES_MAX], Vec::new());
+        let listed = match attributes::list(&file, &mut names) {
+            Err(Errno::EOPNOTSUPP) => return Ok(()),
+            other => other?,
+        };
+        for name in names_of(listed) {
+            let bytes = name.to_bytes();
+            if !self.kinds.has(bytes) {
+                self.has_skipped_labels |= self.kinds.users && bytes.starts_with(b"security.");
+                continue;
+            }
+            room.resize(SHORT_BYTES_MAX, 0);
+            let value = match attributes::value(&file, name, &mut room) {
+                Err(Errno::ENODATA | Errno::EOPNOTSUPP) => continue,
+                other => other?,
+            };
+            if !list.push(&Extra::Attribute(Attribute { name: bytes, value })) {
+                return Err(Errno::ERANGE);
+            }
+            self.has_sent_privileged |= Kinds::PRIVILEGED.has(bytes);
+        }
+        Ok(())
+    }
 }
 
-/// Gives files the attributes of their entries, and notes where that did not work: the files themselves are there.
+/// Gives destination files the attributes of their entries. A failure is reported when the job ends; the file stays.
 #[derive(Debug)]
 pub(super) struct Attributes {
+    /// The kinds that the job requests, the peer may set and this process can set.
     kinds: Kinds,
-    /// How many lack some, and the first of them in words.
+    allows_privileged: bool,
+    /// The number of files that lack ordinary attributes, and the error of the first.
     lacking: RefCell<(u64, String)>,
+    /// The error of a privileged attribute that the file system refused.
+    refused: Cell<Option<Errno>>,
 }
 
 impl Attributes {
-    /// Takes over attributes of these kinds.
-    pub(super) fn new(kinds: Kinds) -> Self {
-        Self { kinds, lacking: RefCell::default() }
+    /// Applies `user.*` attributes and ACLs as the options request.
+    pub(super) fn new(options: &Options) -> Self {
+        let kinds = Kinds { users: options.xattrs, lists: options.acls, ..Kinds::default() };
+        Self { kinds, allows_privileged: false, lacking: RefCell::default(), refused: Cell::new(None) }
     }
 
-    /// Whether any are taken over: what a file has of itself may not be what it should have.
+    /// Also applies the privileged attributes that this process has the capabilities for.
+    pub(super) fn allow_privileged(&mut self) {
+        self.allows_privileged = true;
+        self.kinds.capability = self.kinds.users && Capability::Setfcap.is_held();
+        self.kinds.trusted = self.kinds.users && Capability::SysAdmin.is_held();
+    }
+
+    /// Whether any attributes are applied.
     pub(super) fn any(&self) -> bool {
         self.kinds.any()
     }
 
-    /// Gives a file just those attributes that its entry has. Comes before its mode, which is part of an access list.
+    /// The attributes in an entry's records that are applied.
+    pub(super) fn wanted<'a>(&self, extra: &'a [u8]) -> impl Iterator<Item = Attribute<'a>> {
+        let kinds = self.kinds_for(extra);
+        attributes_in(extra).filter(move |attribute| kinds.has(attribute.name))
+    }
+
+    /// Adds a note if privileged attributes of an entry are left out, or may be.
+    pub(super) fn note_omissions(&self, entry: &Entry<'_>, notes: &mut Notes) {
+        if !self.kinds.users {
+            return;
+        }
+        let has_attributes = matches!(
+            entry.header.kind,
+            EntryKind::InlineFile | EntryKind::Offered | EntryKind::Object | EntryKind::DirectoryFinal
+        );
+        let listed = Kinds::listed_in(entry.extra);
+        if has_attributes && !listed.capability {
+            notes.add(OLD_SENDER);
+        } else if listed.capability && !listed.trusted && self.allows_privileged {
+            notes.add(UNREADABLE);
+        }
+        let is_omitted = |name| Kinds::PRIVILEGED.has(name) && !self.kinds.has(name);
+        if attributes_in(entry.extra).any(|attribute| is_omitted(attribute.name)) {
+            notes.add(if self.allows_privileged { NO_CAPABILITY } else { NOT_PRIVILEGED });
+        }
+    }
+
+    /// Whether [`Attributes::apply`] would change a file.
+    pub(super) fn differ(&self, file: impl AsFd, extra: &[u8]) -> bool {
+        if !self.kinds.any() {
+            return false;
+        }
+        let (kinds, mut names) = (self.kinds_for(extra), vec![0; NAMES_BYTES_MAX]);
+        let listed = attributes::list(&file, &mut names).unwrap_or_default();
+        let is_there = |wanted: Attribute<'_>| {
+            let mut room = vec![0; wanted.value.len() + 1];
+            CString::new(wanted.name)
+                .is_ok_and(|name| attributes::value(&file, &name, &mut room) == Ok(wanted.value))
+        };
+        names_of(listed).filter(|name| kinds.has(name.to_bytes())).count() != self.wanted(extra).count()
+            || !self.wanted(extra).all(is_there)
+    }
+
+    /// Gives a file exactly the attributes of its entry. Must precede chmod, because the mode is part of the ACL.
     pub(super) fn apply(&self, file: impl AsFd, extra: &[u8], path: &[u8]) {
         if !self.kinds.any() {
             return;
         }
-        if let Err(errno) = apply_all(file, self.kinds, extra) {
+        let kinds = self.kinds_for(extra);
+        if let Err(errno) = apply_all(&file, Kinds { capability: false, trusted: false, ..kinds }, extra) {
             let mut lacking = self.lacking.borrow_mut();
             if lacking.0 == 0 {
                 lacking.1 = format!("{}: {}", Shown(path), errno.desc());
             }
             lacking.0 += 1;
         }
+        if (kinds.capability || kinds.trusted)
+            && let Err(errno) = apply_all(&file, Kinds { users: false, lists: false, ..kinds }, extra)
+        {
+            self.refused.set(Some(errno));
+        }
     }
 
-    /// Tells of all that lack some in one line.
+    /// Sets `security.capability` again. Must follow chown and the last write, because both remove it.
+    pub(super) fn restore_capability(&self, file: impl AsFd, extra: &[u8]) {
+        if self.kinds.capability
+            && let Some(wanted) = self.wanted(extra).find(|wanted| wanted.name == CAPABILITY.to_bytes())
+            && let Err(errno) = attributes::set(file, CAPABILITY, wanted.value)
+        {
+            self.refused.set(Some(errno));
+        }
+    }
+
+    /// Adds a note if the file system refused privileged attributes.
+    pub(super) fn note_refusals(&self, notes: &mut Notes) {
+        if let Some(errno) = self.refused.get() {
+            let cause = errno.desc();
+            notes.add(&format!(
+                "security.capability or trusted.* attributes were left out: cannot set them: {cause}"
+            ));
+        }
+    }
+
+    /// Reports all files that lack ordinary attributes as one failure.
     pub(super) fn tell(&self, failures: &mut Failures) {
         let lacking = self.lacking.borrow();
         if lacking.0 > 0 {
@@ -117,22 +230,70 @@ impl Attributes {
             failures.push(Problem::new(Code::Io, b"destination", &text).of(b"", None));
         }
     }
+
+    /// Privileged attributes that the sender could not list stay as they are.
+    fn kinds_for(&self, extra: &[u8]) -> Kinds {
+        let (own, listed) = (self.kinds, Kinds::listed_in(extra));
+        Kinds {
+            capability: own.capability && listed.capability,
+            trusted: own.trusted && listed.trusted,
+            ..own
+        }
+    }
+}
+
+/// A selection of attributes.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+struct Kinds {
+    users: bool,
+    lists: bool,
+    capability: bool,
+    trusted: bool,
+}
+
+impl Kinds {
+    const PRIVILEGED: Self = Self { users: false, lists: false, capability: true, trusted: true };
+
+    /// The privileged kinds that an entry's records list completely.
+    fn listed_in(extra: &[u8]) -> Self {
+        let marker = attributes_in(extra).next().map(|attribute| attribute.name);
+        let trusted = marker == Some(Attribute::LISTED_TRUSTED);
+        Self {
+            capability: trusted || marker == Some(Attribute::LISTED_CAPABILITY),
+            trusted,
+            ..Self::default()
+        }
+    }
+
+    fn any(self) -> bool {
+        self != Self::default()
+    }
+
+    fn has(self, name: &[u8]) -> bool {
+        let is_in = |namespace: &[u8]| name.len() > namespace.len() && name.starts_with(namespace);
+        name.len() <= ATTRIBUTE_NAME_BYTES_MAX
+            && (self.users && is_in(b"user.")
+                || self.lists && ACCESS_LISTS.contains(&name)
+                || self.capability && name == CAPABILITY.to_bytes()
+                || self.trusted && is_in(b"trusted."))
+    }
+}
+
+fn attributes_in(extra: &[u8]) -> impl Iterator<Item = Attribute<'_>> {
+    extras(extra).map_while(Result::ok).filter_map(|extra| match extra {
+        Extra::Attribute(attribute) => Some(attribute),
+        Extra::Digest(_)
+        | Extra::User(_)
+        | Extra::Group(_)
+        | Extra::Node(_)
+        | Extra::Like(_)
+        | Extra::Allocated(_)
+        | Extra::Part(_) => None,
+    })
 }
 
 fn apply_all(file: impl AsFd, kinds: Kinds, extra: &[u8]) -> Result<(), Errno> {
-    let wanted = || {
-        extras(extra).map_while(Result::ok).filter_map(move |extra| match extra {
-            Extra::Attribute(attribute) if kinds.has(attribute.name) => Some(attribute),
-            Extra::Attribute(_)
-            | Extra::Digest(_)
-            | Extra::User(_)
-            | Extra::Group(_)
-            | Extra::Node(_)
-            | Extra::Like(_)
-            | Extra::Allocated(_)
-            | Extra::Part(_) => None,
-        })
-    };
+    let wanted = || attributes_in(extra).filter(move |attribute| kinds.has(attribute.name));
     let mut names = vec![0; NAMES_BYTES_MAX];
     match attributes::list(&file, &mut names) {
         Ok(listed) => {
@@ -146,7 +307,6 @@ fn apply_all(file: impl AsFd, kinds: Kinds, extra: &[u8]) -> Result<(), Errno> {
         Err(errno) => return Err(errno),
     }
     for Attribute { name, value } in wanted() {
-        // A name with a NUL in it is none.
         let name = CString::new(name).map_err(|_| Errno::EINVAL)?;
         attributes::set(&file, &name, value)?;
     }
@@ -165,28 +325,42 @@ fn names_of(list: &[u8]) -> impl Iterator<Item = &CStr> {
     list.split_inclusive(|byte| *byte == 0).filter_map(|name| CStr::from_bytes_with_nul(name).ok())
 }
 
+const CAPABILITY: &CStr = c"security.capability";
 /// linux/posix_acl_xattr.h.
 const ACCESS_LISTS: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_default"];
 /// linux/limits.h, `XATTR_LIST_MAX`.
 const NAMES_BYTES_MAX: usize = 64 * 1024;
 const TOO_LARGE: &str = "its extended attributes are not sent: one is larger than 16 KiB, or they are larger than 64 KiB \
     together";
+const NOT_PRIVILEGED: &str = "security.capability or trusted.* attributes were left out: a send needs a `privileged` \
+    export, a fetch needs --owner";
+const NO_CAPABILITY: &str = "security.capability or trusted.* attributes were left out: the receiving dwcp-dataplane \
+    needs CAP_SETFCAP for the first and CAP_SYS_ADMIN for the second";
+const UNREADABLE: &str = "any trusted.* attributes were left out: the sending dwcp-dataplane needs CAP_SYS_ADMIN to \
+    read them, and a fetch needs a `privileged` export";
+const OLD_SENDER: &str = "any security.capability or trusted.* attributes were left out: the sender did not list them \
+    (older versions never do)";
+const OLD_RECEIVER: &str =
+    "security.capability or trusted.* attributes were left out: upgrade the receiver to keep them";
+const LABELS: &str =
+    "security.* attributes other than security.capability, such as SELinux labels, were left out";
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn names_that_programs_trust_are_never_taken_over() {
-        let all = Kinds { users: true, lists: true };
-        for name in
-            ["security.capability", "security.selinux", "trusted.overlay.opaque", "system.other", "user.", ""]
-        {
-            assert!(!all.has(name.as_bytes()), "{name}");
+    fn each_kind_selects_only_its_own_names() {
+        let ordinary = Kinds { users: true, lists: true, ..Kinds::default() };
+        for name in ["security.capability", "trusted.overlay.opaque"] {
+            assert!(!ordinary.has(name.as_bytes()) && Kinds::PRIVILEGED.has(name.as_bytes()), "{name}");
         }
-        assert!(all.has(b"user.a") && all.has(b"system.posix_acl_access"));
-        assert!(!Kinds { users: false, lists: true }.has(b"user.a"));
-        assert!(!Kinds { users: true, lists: false }.has(b"system.posix_acl_default"));
-        assert!(!all.has(&[b"user.".as_slice(), &[b'x'; 255]].concat()));
+        for name in ["security.selinux", "security.", "trusted.", "system.other", "user.", ""] {
+            assert!(!ordinary.has(name.as_bytes()) && !Kinds::PRIVILEGED.has(name.as_bytes()), "{name}");
+        }
+        assert!(ordinary.has(b"user.a") && ordinary.has(b"system.posix_acl_access"));
+        assert!(!Kinds { users: false, ..ordinary }.has(b"user.a"));
+        assert!(!Kinds { lists: false, ..ordinary }.has(b"system.posix_acl_default"));
+        assert!(!ordinary.has(&[b"user.".as_slice(), &[b'x'; 255]].concat()));
     }
 }

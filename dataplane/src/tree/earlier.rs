@@ -1,6 +1,6 @@
-//! What a job's earlier sources bring. Where several have the same path, the first one's counts, however large each is
-//! and whatever arrives first. The walk asks for each name of a later source; the answer is looked up where the earlier
-//! ones lie, so that no name has to be remembered.
+//! Finds out whether other sources of a job contain the same path. As in rsync, directories merge, a directory takes
+//! precedence over any other type, and otherwise the first source takes precedence. The walk queries every name; the
+//! answer is looked up in the other sources' directories, so no names are stored.
 use super::beneath::{self, Links};
 use super::links::is_same;
 use super::name::split;
@@ -10,18 +10,28 @@ use nix::sys::stat::{FileStat, fstat, fstatat};
 use std::collections::VecDeque;
 use std::os::fd::OwnedFd;
 
-/// The sources that were begun, the current one last.
+/// The sources of a job.
 #[derive(Debug, Default)]
-pub(super) struct Earlier {
-    begun: Vec<Source>,
-    /// First component of the path that was asked for last; empty where none was since the current source began.
+pub(super) struct Sources {
+    all: Vec<Source>,
+    /// The number of sources that were started, including the current one.
+    begun: usize,
+    /// First component of the last queried path; empty if there was no query since the current source started.
     first: Vec<u8>,
-    /// The earlier sources that can have it. Mostly none: nothing is looked up then.
+    /// The other sources that can contain that component. Usually there are none, and nothing is looked up.
     rivals: Vec<usize>,
     /// Directories that were looked into, the youngest first.
     opened: VecDeque<Opened>,
     /// Nothing is sent of what is mounted inside a source.
     pub(super) stays_on_file_systems: bool,
+}
+
+/// An entry that another source has under the same path.
+#[derive(Debug)]
+pub(super) struct Rival {
+    /// Its source precedes the current one.
+    pub(super) is_earlier: bool,
+    pub(super) stat: FileStat,
 }
 
 #[derive(Debug)]
@@ -36,35 +46,42 @@ struct Opened {
 /// Directories that stay open for the names that follow.
 const OPENED_MAX: usize = 16;
 
-impl Earlier {
-    /// A source is walked from now on.
-    pub(super) fn begin(&mut self, source: Source) {
-        self.begun.push(source);
+impl Sources {
+    pub(super) fn new(all: Vec<Source>) -> Self {
+        Self { all, ..Self::default() }
+    }
+
+    /// Starts the next source.
+    pub(super) fn begin_next(&mut self) -> Option<Source> {
+        let source = self.all.get(self.begun)?.clone();
+        self.begun += 1;
         self.first.clear();
+        Some(source)
     }
 
     /// The source that is being walked.
     pub(super) fn current(&self) -> Option<&Source> {
-        self.begun.last()
+        self.all[..self.begun].last()
     }
 
-    /// What the first earlier source that has something under a path has there, of what `counts`.
-    pub(super) fn find(&mut self, path: &[u8], counts: impl Fn(&FileStat) -> bool) -> Option<FileStat> {
-        let before = self.begun.len().saturating_sub(1);
-        if before == 0 {
-            return None;
+    /// The entries that the other sources have under a path, in the order of the sources.
+    pub(super) fn rivals(&mut self, path: &[u8]) -> Vec<Rival> {
+        if self.all.len() == 1 {
+            return Vec::new();
         }
         let first = path.split(|byte| *byte == b'/').next().unwrap_or_default();
         if self.first != first {
             self.first = first.to_vec();
-            self.rivals = (0..before).filter(|source| may_have(&self.begun[*source], first)).collect();
+            let is_rival = |source: &usize| source + 1 != self.begun && may_have(&self.all[*source], first);
+            self.rivals = (0..self.all.len()).filter(is_rival).collect();
         }
-        let (parent, leaf) = split(path);
-        (0..self.rivals.len()).find_map(|place| {
-            let directory = self.directory(self.rivals[place], parent)?;
-            let found = fstatat(directory, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok()?;
-            counts(&found).then_some(found)
-        })
+        let ((parent, leaf), places) = (split(path), 0..self.rivals.len());
+        let look = |place: usize| {
+            let source = self.rivals[place];
+            let stat = fstatat(self.directory(source, parent)?, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok()?;
+            Some(Rival { is_earlier: source < self.begun, stat })
+        };
+        places.filter_map(look).collect()
     }
 
     /// Whether what has a path in one of the sources that were begun is this file.
@@ -73,7 +90,7 @@ impl Earlier {
         let (parent, leaf) = split(path);
         let open = |source| open(source, parent, self.stays_on_file_systems);
         let look = |source| fstatat(open(source)?, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok();
-        let mut sources = self.begun.iter().filter(|source| may_have(source, first));
+        let mut sources = self.all[..self.begun].iter().filter(|source| may_have(source, first));
         sources.any(|source| look(source).is_some_and(|found| is_same(&found, file)))
     }
 
@@ -81,7 +98,7 @@ impl Earlier {
     fn directory(&mut self, source: usize, path: &[u8]) -> Option<&OwnedFd> {
         let known = self.opened.iter().position(|opened| opened.source == source && opened.path == path);
         let place = known.unwrap_or_else(|| {
-            let directory = open(&self.begun[source], path, self.stays_on_file_systems);
+            let directory = open(&self.all[source], path, self.stays_on_file_systems);
             self.opened.truncate(OPENED_MAX - 1);
             self.opened.push_front(Opened { source, path: path.to_vec(), directory });
             0

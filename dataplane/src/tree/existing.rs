@@ -2,11 +2,13 @@
 use super::attributes::Attributes;
 use super::digest::Proof;
 use super::directories::Directory;
+use super::forecast::Existing;
 use super::found::read_from_start;
 use super::metadata::{self, Policy};
 use super::name::Shown;
 use super::options::Options;
-use dwcp_abi::wire::{Entry, EntryKind, Extra, PATCHED_BYTES_MAX, extras};
+use super::shared_inodes::SharedInodes;
+use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, Extra, PATCHED_BYTES_MAX, extras};
 use dwcp_sys::attributes;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat};
@@ -14,9 +16,11 @@ use nix::sys::stat::{FchmodatFlags, FileStat, Mode, SFlag, fchmodat, fstat, fsta
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Whether a regular file is there that shall stay, because it is the entry's by size and time or by content.
+/// Finds a regular file that matches the entry by size and mtime or by content, as the options demand. The caller must
+/// claim it with [`SharedInodes::claim`] before it keeps the file.
 pub(super) fn is_there(
     options: &Options,
+    inodes: &mut SharedInodes,
     parent: &Directory,
     leaf: &[u8],
     entry: &Entry<'_>,
@@ -25,43 +29,42 @@ pub(super) fn is_there(
         return None;
     }
     let stat = fstatat(parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok().filter(is_regular)?;
-    // Nobody can set the time of change back, and a rename sets it.
-    // Whoever wants contents compared trusts no time, at a later attempt either.
+    // A rename sets the ctime, and no process can set it back. `--checksum` trusts no timestamp, even in a retry.
     let placed = !options.checksum
         && options.placed_since.is_some_and(|since| (stat.st_ctime, stat.st_ctime_nsec) >= since);
     if (options.skip_unchanged || placed)
         && metadata::is_unchanged(&stat, &parent.as_stored(&entry.header, &stat))
     {
-        return Some(Same::SizeAndTime(stat));
+        return Some(Same { stat, compared: None });
     }
-    let same_size = u64::try_from(stat.st_size) == Ok(entry.header.size);
-    // Another name of it may be a file of its own at the source, with a time of its own.
-    let is_shared = stat.st_nlink > 1 && stat.st_mtime != entry.header.mtime_s;
-    let may_be_same = options.checksum && same_size && !is_shared;
-    may_be_same.then(|| with_content(parent, leaf, entry)).flatten().map(Same::Content)
+    if !options.checksum {
+        return None;
+    }
+    // Setting the mtime in place would also change it for the file's other names, which may belong to a snapshot.
+    let changes_others =
+        inodes.is_shared(&stat) && stat.st_mtime != parent.as_stored(&entry.header, &stat).mtime_s;
+    if changes_others || u64::try_from(stat.st_size) != Ok(entry.header.size) {
+        return None;
+    }
+    with_content(parent, leaf, entry).map(|file| Same { stat, compared: Some(file) })
 }
 
-/// In what a file is the same.
-pub(super) enum Same {
-    /// In size and time; what else is known of it.
-    SizeAndTime(FileStat),
-    /// In content; the file is open.
-    Content(OwnedFd),
+/// An existing file that matches an entry.
+pub(super) struct Same {
+    pub(super) stat: FileStat,
+    /// The open file, if its content was compared.
+    compared: Option<OwnedFd>,
 }
 
 impl Same {
-    /// Whether it has got its name so lately that a loss of power may take that back.
+    /// Whether the file got its name so recently that a power loss could still undo the rename.
     pub(super) fn is_young(&self) -> bool {
-        let changed = match self {
-            Self::SizeAndTime(stat) => Ok(stat.st_ctime),
-            Self::Content(file) => fstat(file).map(|stat| stat.st_ctime),
-        };
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs() as i64);
-        // A clock that was set back says nothing.
-        changed.map_or(true, |changed| !(COMMITTED_AFTER_S..).contains(&(now - changed)))
+        // A ctime in the future counts as young, because the clock may have been set back.
+        now - self.stat.st_ctime < COMMITTED_AFTER_S
     }
 
-    /// Brings what is taken over beside the content to what the entry says; false where that is not possible.
+    /// Gives the file the entry's metadata. False if that fails, so that the file is written again.
     pub(super) fn finish(
         &self,
         (policy, attributes): (Policy, &Attributes),
@@ -69,32 +72,61 @@ impl Same {
         entry: &Entry<'_>,
     ) -> bool {
         let finish = |file: &OwnedFd| {
-            attributes.apply(file, entry.extra, entry.name);
-            policy.finish_private(file, &entry.header).is_ok()
-        };
-        match self {
-            Self::Content(file) => finish(file),
-            // Owners and attributes change without the file's time.
-            Self::SizeAndTime(_) if policy.owns() || attributes.any() => {
-                open(parent, leaf).is_ok_and(|file| finish(&file))
+            // Even a chown to the same owner would remove the file's capabilities.
+            if !policy.would_change(&entry.header, &self.stat) && !attributes.differ(file, entry.extra) {
+                return true;
             }
-            Self::SizeAndTime(stat) => {
-                let (now, mut wanted) = (stat.st_mode & 0o7777, policy.wanted(&entry.header));
-                if now != wanted && may_have_lists(&parent, leaf) {
-                    // They may be why others lack rights: they get none. Whoever may read it may also run it.
-                    let readers = now & 0o044;
-                    wanted &= now | 0o700 | (readers >> 2);
-                }
-                let mode = metadata::mode(wanted);
+            attributes.apply(file, entry.extra, entry.name);
+            let is_finished = policy.finish_private(file, &entry.header).is_ok();
+            attributes.restore_capability(file, entry.extra);
+            is_finished
+        };
+        match &self.compared {
+            Some(file) => finish(file),
+            // Owners and attributes can differ although the mtime is the same.
+            None if policy.owns() || attributes.any() => open(parent, leaf).is_ok_and(|file| finish(&file)),
+            None => {
+                let now = self.stat.st_mode & 0o7777;
+                let wanted = limited_mode(&parent, leaf, now, policy.wanted(&entry.header));
                 if now != wanted
-                    && let Err(errno) = fchmodat(parent, leaf, mode, FchmodatFlags::NoFollowSymlink)
+                    && let Err(errno) =
+                        fchmodat(parent, leaf, metadata::mode(wanted), FchmodatFlags::NoFollowSymlink)
                 {
-                    // Another user's, as a rule. A new copy would be this process's own.
+                    // Usually the file belongs to another user. A new copy would change its owner.
                     tracing::debug!(path = %Shown(entry.name), %errno, "a file keeps its mode");
                 }
                 true
             }
         }
+    }
+}
+
+/// Whether [`Same::finish`] would change the metadata of a regular file.
+pub(super) fn needs_metadata(
+    options: &Options,
+    policy: Policy,
+    attributes: &Attributes,
+    existing: &Existing,
+    entry: &Entry<'_>,
+) -> bool {
+    let (parent, leaf) = (&*existing.parent, existing.leaf());
+    let mut mode = policy.wanted(&entry.header);
+    if !options.checksum && !policy.owns() && !attributes.any() {
+        mode = limited_mode(parent, leaf, existing.stat.st_mode & 0o7777, mode);
+    }
+    let header = parent.as_stored(&EntryHeader { mode, ..entry.header }, &existing.stat);
+    policy.would_change(&header, &existing.stat)
+        || attributes.any() && open(parent, leaf).is_ok_and(|file| attributes.differ(file, entry.extra))
+}
+
+/// The mode for a file that stays. ACLs may be the reason why group and others lack permissions, so with ACLs they gain
+/// none, except that readers may also execute.
+fn limited_mode(parent: impl AsFd, leaf: &[u8], now: u32, wanted: u32) -> u32 {
+    let readers = now & 0o044;
+    if now != wanted && may_have_lists(parent, leaf) {
+        wanted & (now | 0o700 | (readers >> 2))
+    } else {
+        wanted
     }
 }
 

@@ -1,18 +1,12 @@
-//! The end of a receiver's job: what had to wait until everything else is in place. And its rehearsal, which has no
-//! other part that changes anything.
+//! The end of a receiver's job: the steps that must wait until everything else is in place.
 use super::directories::{Directories, Directory, Making};
 use super::failure::{Failures, Problem, TreeError};
 use super::leftovers::Leftovers;
-use super::links::Linking;
 use super::metadata::{Policy, may_finish};
-use super::place::Sole;
 use super::receiver::{Receiver, Totals, error, stop};
-use super::rehearsal::rehearse;
 use super::replacing::Replacing;
-use super::sent::SentAs;
-use super::store::Done;
 use super::sweep::{Sweep, Sweeping};
-use dwcp_abi::wire::{Change, Code, Entry, EntryHeader, EntryKind, FLAG_MOUNTED};
+use dwcp_abi::wire::{Code, EntryHeader, FLAG_MOUNTED};
 use nix::sys::stat::fstat;
 
 impl Receiver {
@@ -40,11 +34,13 @@ impl Receiver {
         self.make_links(&mut failures);
         self.place_waiting(&mut failures);
         self.objects.remove_leftovers();
+        self.count_last_changes();
         self.close_destination();
         let sweeping = self.sweeping(&mut failures);
         self.finish_directories(sweeping, &mut failures);
         let before = failures.count;
         self.attributes.tell(&mut failures);
+        self.attributes.note_refusals(&mut self.totals.changes.notes);
         self.totals.failed += failures.count - before;
         if self.finals.dropped > 0 {
             let dropped = self.finals.dropped;
@@ -61,20 +57,6 @@ impl Receiver {
         })?;
         let totals = std::mem::take(&mut self.totals);
         Ok(Totals { failed_at_end: failures.count, failures: failures.kept, ..totals })
-    }
-
-    fn make_links(&mut self, failures: &mut Failures) {
-        let Self { place, directories, sent, filters, names, options, waiting, .. } = self;
-        let Some(to) = place.opened().filter(|_| !options.dry_run) else { return };
-        let before = failures.count;
-        let (root, errors, changes) = (Some(to), self.errors, &mut self.totals.changes);
-        let replacing =
-            Replacing { root, directories, sent, filters, names, options, errors, changes, waiting };
-        // Nothing but links takes numbers any more.
-        self.links.make(&mut Linking { root: to, names: names.clone(), replacing }, failures);
-        let failed = failures.count - before;
-        self.totals.failed += failed;
-        self.errors += failed;
     }
 
     /// Full directories give way, now that everything else is there.
@@ -130,14 +112,6 @@ impl Receiver {
                         .directory(&directory, path);
                 }
                 if options.dry_run {
-                    let now = fstat(&directory.descriptor);
-                    // Who may not read there does not learn by this what is there, either.
-                    if !options.write_only
-                        && now.is_ok_and(|now| policy.would_change(&directory.as_stored(&header, &now), &now))
-                    {
-                        let name = if path.is_empty() { b"." } else { path };
-                        totals.changes.note(Change::Metadata, name, 0);
-                    }
                     return Ok(());
                 }
                 let shown = if path.is_empty() { b"destination" } else { path };
@@ -167,43 +141,6 @@ impl Receiver {
             }
         }
         totals.failed += failures.count - before;
-    }
-}
-
-impl Receiver {
-    pub(super) fn rehearse(
-        &mut self,
-        entry: &Entry<'_>,
-        sole: Sole,
-    ) -> Result<Result<Done, Problem>, TreeError> {
-        if entry.header.kind == EntryKind::DirectoryFinal {
-            self.finals.push(&entry.header, entry.name, &[]);
-            return Ok(Ok(Done::Stored(0)));
-        }
-        if entry.name.is_empty() {
-            self.folder = Some((entry.header, Vec::new()));
-        }
-        let policy = self.policy;
-        let Self { place, directories, sent, filters, names, options, errors, totals, waiting, .. } = self;
-        // Who may not read does not learn what is there by asking for it, either.
-        let target = if options.write_only { None } else { place.look(directories, entry.name, sole)? };
-        let (root, errors, changes) = (place.opened(), *errors, &mut totals.changes);
-        let mut replacing =
-            Replacing { root, directories, sent, filters, names, options, errors, changes, waiting };
-        let change = rehearse(&mut replacing, target.as_ref(), entry, policy);
-        let is_file = matches!(entry.header.kind, EntryKind::InlineFile | EntryKind::Object);
-        let is_replacement = matches!(change, Ok(Some(Change::Created | Change::Replaced)));
-        if is_file && replacing.options.hard_links && is_replacement {
-            replacing.sent.insert(entry.name, SentAs::Replacement);
-        }
-        Ok(change.map(|change| {
-            if let Some(change) = change {
-                let bytes = if is_file && is_replacement { entry.header.size } else { 0 };
-                let name = if entry.name.is_empty() { b"." } else { entry.name };
-                totals.changes.note(change, name, bytes);
-            }
-            if is_replacement { Done::Stored(0) } else { Done::Skipped }
-        }))
     }
 }
 

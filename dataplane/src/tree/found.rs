@@ -1,21 +1,16 @@
 //! Regular files at the sender: opened so that nothing can hang or be followed, read whole into a pack or handed
 //! out as objects.
 use super::answers::Former;
-use super::digest::Proof;
+use super::consistency::{Timestamps, needs_second_read, starts_with};
 use super::metadata::{self, kind_of};
 use dwcp_abi::wire::{EntryHeader, EntryKind, Held, PackWriter};
-use dwcp_engine::FinalCheck;
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::{FileStat, Mode, fstat};
 use nix::sys::uio::pread;
 use nix::unistd::{Whence, lseek};
-use std::ffi::OsStr;
-use std::fs;
-use std::io::ErrorKind;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
+use std::os::fd::{AsFd, OwnedFd};
 
 /// What must stay the same while a file is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -61,7 +56,7 @@ pub struct FoundObject {
     pub file: OwnedFd,
     /// Bytes.
     pub size: u64,
-    /// For [`verify_unchanged`] when all of it was read.
+    /// Size and timestamps when the file was opened.
     pub fingerprint: Fingerprint,
     /// What the receiver most likely has under its name; none where only the receiver can tell.
     pub former: Option<Held>,
@@ -74,38 +69,6 @@ pub struct FoundObject {
 #[must_use]
 pub fn verify_unchanged(file: &OwnedFd, fingerprint: &Fingerprint) -> bool {
     look_at(file).is_ok_and(|stat| Fingerprint::of(&stat) == *fingerprint)
-}
-
-/// What has become of a source while it was read.
-#[must_use]
-pub fn check_source(file: &OwnedFd, fingerprint: &Fingerprint) -> FinalCheck {
-    if verify_unchanged(file, fingerprint) {
-        FinalCheck::Unchanged
-    } else if is_removed(file) {
-        FinalCheck::Removed
-    } else {
-        FinalCheck::Changed
-    }
-}
-
-/// Whether a file has become longer since it was found, and still begins with what was read of it then, which has this
-/// digest. So it is with a log that is written to all the time. Reads that much once more.
-#[must_use]
-pub fn has_only_grown(file: &OwnedFd, found: &Fingerprint, (proof, digest): (Proof, [u8; 32])) -> bool {
-    let is_longer = look_at(file).is_ok_and(|stat| stat.st_size > found.size);
-    is_longer && proof.of_file(file, found.size.unsigned_abs()) == Ok(Some(digest))
-}
-
-/// Whether nothing has the name any more that an open file had. The kernel marks such names (proc_pid_fd(5)), also where
-/// another file has taken the place since: that one is a change. So is one of which nothing can be told: the receiver
-/// deletes nothing then.
-fn is_removed(file: &OwnedFd) -> bool {
-    let Ok(marked) = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())) else { return false };
-    let marked = marked.as_os_str().as_bytes();
-    let Some(name) = marked.strip_suffix(b" (deleted)") else { return false };
-    // The mark may be a part of the name.
-    let look = |name| fs::symlink_metadata(OsStr::from_bytes(name));
-    look(marked).is_err() && look(name).is_err_and(|error| error.kind() == ErrorKind::NotFound)
 }
 
 /// What the system tells of an open file, with the size of a block device, which fstat(2) leaves at 0. Moves a device's
@@ -160,10 +123,9 @@ pub(super) enum Read {
 /// Name, attributes and flags of an entry.
 type Named<'a> = (&'a [u8], &'a [u8], u8);
 
-/// Reads a whole file to where its content belongs in the pack and appends the entry, as its differences to the former
-/// version where that saves much. `before` is what it was, and becomes what it is where it is written to meanwhile. One
-/// that becomes longer each time is taken as it was the last time. `settle` is called between looking at the file and
-/// reading it.
+/// Reads a small file into the pack and appends its entry, as a delta against the previous version if that is much
+/// smaller. A file that changes during the read is read again, and `before` is updated. If it grows or gets a new ctime
+/// every time, the last read is accepted once a second read confirms it. `settle` is called before each attempt's read.
 pub(super) fn read_whole(
     pack: &mut PackWriter<'_>,
     file: &OwnedFd,
@@ -171,7 +133,7 @@ pub(super) fn read_whole(
     ((name, extra, flags), former): (Named<'_>, Option<&Former>),
     (bytes_max, settle): (u64, &dyn Fn()),
 ) -> Result<Read, Errno> {
-    let (mut is_at_rest, mut grown) = (true, 0);
+    let (mut is_unsized, mut inconclusive) = (true, 0);
     for _ in 0..ATTEMPTS {
         let size = u64::try_from(before.st_size).unwrap_or(u64::MAX);
         if size > bytes_max {
@@ -184,17 +146,20 @@ pub(super) fn read_whole(
         let Some(room) = room else {
             return Ok(if empty { Read::Large } else { Read::NoRoom });
         };
+        let found = Fingerprint::of(before);
+        let is_doubtful = needs_second_read(file, &found);
         settle();
         let length = read_from_start(file, room, size as usize)?;
         let after = fstat(file)?;
-        let found = Fingerprint::of(before);
-        let is_same = found == Fingerprint::of(&after);
-        grown += usize::from(after.st_size > before.st_size);
-        let is_beginning = grown == ATTEMPTS && {
-            let digest = *blake3::hash(&room[..size as usize]).as_bytes();
-            has_only_grown(file, &found, (Proof::Blake3, digest))
+        let timestamps = Timestamps::between(&found, &Fingerprint::of(&after));
+        inconclusive += usize::from(timestamps == Timestamps::Inconclusive);
+        let is_confirmed = || starts_with(file, &room[..size as usize]);
+        let is_consistent = match timestamps {
+            Timestamps::Same => length as u64 == size && (!is_doubtful || is_confirmed()),
+            Timestamps::Inconclusive => inconclusive == ATTEMPTS && length as u64 >= size && is_confirmed(),
+            Timestamps::Modified => false,
         };
-        if length as u64 == size && is_same || is_beginning {
+        if is_consistent {
             let length = size as usize;
             let patch = former.and_then(|former| former.patch(&room[..length]));
             let kind = if patch.is_some() { EntryKind::Patched } else { EntryKind::InlineFile };
@@ -205,10 +170,10 @@ pub(super) fn read_whole(
             };
             return appended.map(|()| Read::Packed(size)).map_err(|_| Errno::EINVAL);
         }
-        is_at_rest &= is_same;
+        is_unsized &= timestamps == Timestamps::Same && length as u64 != size;
         *before = after;
     }
-    Ok(if is_at_rest { Read::Unsized } else { Read::Changed })
+    Ok(if is_unsized { Read::Unsized } else { Read::Changed })
 }
 
 /// Reads until `wanted` bytes are there, which takes one call for a file of that size, or the file ends. May

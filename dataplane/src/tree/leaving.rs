@@ -31,6 +31,7 @@ impl Receiver {
 
 impl Drop for Receiver {
     fn drop(&mut self) {
+        self.save_changes();
         self.staged.discard(&self.names);
         self.objects.leave_all(&self.names);
         // The next attempt goes on with objects that are complete, and gets all others again.

@@ -8,10 +8,13 @@ use super::directories::{Directory, Making};
 use super::existing::is_there;
 use super::failure::{Failures, Problem};
 use super::name::{NameSpace, TemporaryNames, split};
+use super::place::Sole;
 use super::receiver::Receiver;
 use super::replacing::Replacing;
 use super::spill::Spill;
 use super::staged::remove;
+use super::store::Done;
+use super::tally::Pending;
 use dwcp_abi::wire::{Code, Entry, PATCHED_BYTES_MAX};
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
@@ -128,10 +131,10 @@ pub(super) struct Links {
 }
 
 /// What links are made with.
-pub(super) struct Linking<'a> {
-    pub(super) root: &'a Arc<Directory>,
-    pub(super) names: TemporaryNames,
-    pub(super) replacing: Replacing<'a>,
+struct Linking<'a> {
+    root: &'a Arc<Directory>,
+    names: &'a mut TemporaryNames,
+    replacing: Replacing<'a>,
 }
 
 impl Links {
@@ -171,25 +174,6 @@ impl Links {
         let is_kept = (0..=i64::from(i32::MAX)).contains(&told_s);
         found_s == told_s || !is_kept || self.renewed.contains(&(self.hasher.hash_one(target), found_s))
     }
-
-    /// Makes all of them.
-    pub(super) fn make(&self, linking: &mut Linking<'_>, failures: &mut Failures) {
-        let (mut next, mut record) = (0, Vec::new());
-        while next < self.records.length() {
-            match self.records.read(next, &mut record) {
-                Ok(behind) => next = behind,
-                Err(error) => {
-                    let text = format!("hard links are missing: their names cannot be read back: {error}");
-                    return failures.push(Problem::new(Code::Io, b"tree", &text).of(b"", None));
-                }
-            }
-            let Some((name, target, told_s)) = read(&record) else { continue };
-            if let Err(problem) = linking.make(name, target, |found_s| self.is_meant(target, told_s, found_s))
-            {
-                failures.push(problem.of(name, None));
-            }
-        }
-    }
 }
 
 /// Reads a link: its name, its target, and when that was last changed.
@@ -208,36 +192,93 @@ const RENEWED_MAX: usize = 1 << 16;
 const NAMES_MAX: usize = 64;
 
 impl Receiver {
-    /// A file was offered and is not there. Where it is under another name that the source has told of, it gets this one,
-    /// too; whether it did.
+    /// Stores a hard link entry until the job ends.
+    pub(super) fn defer_link(&mut self, entry: &Entry<'_>, sole: Sole) -> Result<Done, Problem> {
+        if !self.options.hard_links || sole == Sole::Yes {
+            return Err(Problem::new(Code::Protocol, entry.name, "a hard link that nobody asked for"));
+        }
+        if !self.links.push(entry.name, entry.content, entry.header.mtime_s) {
+            return Err(Problem::new(Code::Busy, entry.name, TOO_MANY_LINKS));
+        }
+        Ok(Done::Stored(0))
+    }
+
+    /// Creates and counts all stored links; a dry run only counts them.
+    pub(super) fn make_links(&mut self, failures: &mut Failures) {
+        let (links, before) = (std::mem::replace(&mut self.links, Links::new(0)), failures.count);
+        // Only links take temporary names from here on.
+        let (mut names, mut next, mut record) = (self.names.clone(), 0, Vec::new());
+        while next < links.records.length() {
+            match links.records.read(next, &mut record) {
+                Ok(behind) => next = behind,
+                Err(error) => {
+                    let text = format!("hard links are missing: their names cannot be read back: {error}");
+                    failures.push(Problem::new(Code::Io, b"tree", &text).of(b"", None));
+                    break;
+                }
+            }
+            let Some((name, target, told_s)) = read(&record) else { continue };
+            let is_counted = self.counts_changes() && name != target;
+            let forecast = if is_counted { self.link_change(name, target) } else { Default::default() };
+            let made = match self.options.dry_run {
+                true => self.rehearse_link(name, target, &forecast),
+                false => {
+                    self.link(&mut names, name, target, |found_s| links.is_meant(target, told_s, found_s))
+                }
+            };
+            match (made, forecast.if_written) {
+                (Ok(()), Some(change)) => {
+                    self.count(Pending { change, name: name.to_vec(), file_bytes: None })
+                }
+                (Ok(()), None) => {}
+                (Err(problem), _) => failures.push(problem.of(name, None)),
+            }
+        }
+        self.totals.failed += failures.count - before;
+        self.errors += failures.count - before;
+    }
+
+    /// Links an offered file that is missing to one of its other names, if the destination has that name with the same
+    /// content. Returns whether it did.
     pub(super) fn take_other_name(&mut self, entry: &Entry<'_>) -> bool {
         if entry.header.size > PATCHED_BYTES_MAX as u64 {
             // Only small files are offered, and this one may have to be read under many names.
             return false;
         }
-        let Self { place, directories, sent, filters, names, options, errors, totals, waiting, .. } = self;
+        let Self { place, directories, options, shared_inodes, .. } = self;
         let (links, policy, attributes) = (&self.links, self.policy, &self.attributes);
         let Some(to) = place.opened() else { return false };
         let is_it = |name: &&[u8]| {
             let (parent, leaf) = split(name);
             let Ok(parent) = directories.open(to, parent, Making::Refuse) else { return false };
-            is_there(options, &parent, leaf, entry)
-                .is_some_and(|same| same.finish((policy, attributes), (&*parent, leaf), entry))
+            is_there(options, shared_inodes, &parent, leaf, entry).is_some_and(|same| {
+                shared_inodes.claim(&same.stat, entry, policy, attributes)
+                    && same.finish((policy, attributes), (&*parent, leaf), entry)
+            })
         };
-        let Some(found) = links.names_of(entry.name).find(is_it) else { return false };
-        let (root, errors, changes) = (Some(to), *errors, &mut totals.changes);
-        let replacing =
-            Replacing { root, directories, sent, filters, names, options, errors, changes, waiting };
-        let mut linking = Linking { root: to, names: names.clone(), replacing };
-        let told_s = entry.header.mtime_s;
-        linking.make(entry.name, found, |found_s| links.is_meant(found, told_s, found_s)).is_ok()
+        let Some(found) = links.names_of(entry.name).find(is_it).map(<[u8]>::to_vec) else { return false };
+        // The file was compared and given the entry's mtime a moment ago.
+        self.link(&mut self.names.clone(), entry.name, &found, |_| true).is_ok()
+    }
+
+    fn link(
+        &mut self,
+        names: &mut TemporaryNames,
+        name: &[u8],
+        target: &[u8],
+        is_meant: impl Fn(i64) -> bool,
+    ) -> Result<(), Problem> {
+        let Some(root) = self.place.opened().cloned() else {
+            return Err(Problem::new(Code::Changed, name, NOT_AS_IT_WAS));
+        };
+        Linking { root: &root, names, replacing: self.replacing() }.make(name, target, is_meant)
     }
 }
 
 impl Linking<'_> {
     /// Makes a link, if the time of what stands under `target` is that of what is meant.
     fn make(&mut self, name: &[u8], target: &[u8], is_meant: impl Fn(i64) -> bool) -> Result<(), Problem> {
-        let failed = |errno| Problem::system(errno, "make it a hard link of what it is at the sender", name);
+        let failed = |errno| link_problem(errno, name);
         let ((to, to_leaf), (at, leaf)) = (split(target), split(name));
         let to = self.replacing.directories.open(self.root, to, Making::Refuse)?;
         let at = self.replacing.directories.open(self.root, at, Making::Refuse)?;
@@ -275,6 +316,12 @@ impl Linking<'_> {
     }
 }
 
+/// The failure of a system call that creates the link `name`.
+pub(super) fn link_problem(errno: Errno, name: &[u8]) -> Problem {
+    Problem::system(errno, "make it a hard link of what it is at the sender", name)
+}
+
+const TOO_MANY_LINKS: &str = "no room to remember the hard link: make some in the receiver's state directory";
 const NOT_AS_IT_WAS: &str = "what it is a link to did not arrive as it was; send it again";
 
 /// Whether two names are those of one file.

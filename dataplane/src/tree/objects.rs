@@ -330,7 +330,9 @@ impl OpenObject {
         }
         let set_metadata = |file: &OwnedFd| {
             attributes.apply(file, &self.extra, &self.path);
-            policy.finish_private(file, &self.header)
+            policy
+                .finish_private(file, &self.header)
+                .inspect(|_| attributes.restore_capability(file, &self.extra))
         };
         let unset = if self.spool.is_some() {
             let upload = Upload { directory: &self.directory, name: temporary, mode: self.mode, size };

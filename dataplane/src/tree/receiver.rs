@@ -5,13 +5,14 @@ mod entries;
 use super::answers::Offered;
 use super::asked::AskedNames;
 use super::assembly::SpoolDirectory;
-use super::attributes::{Attributes, Kinds};
+use super::attributes::Attributes;
 use super::changes::Changes;
 use super::directories::Directories;
 use super::elsewhere::Elsewhere;
 use super::failure::{Failure, Problem, TreeError};
 use super::filters::Filters;
 use super::finals::Finals;
+use super::forecast::DirectoriesBefore;
 use super::links::Links;
 use super::metadata::{Policy, may_chown};
 use super::name::TemporaryNames;
@@ -21,8 +22,10 @@ use super::owners::OwnerIds;
 use super::place::{Place, Root};
 use super::replacing::Replacing;
 use super::sent::Sent;
+use super::shared_inodes::SharedInodes;
 use super::spellings::Spellings;
 use super::staged::Staged;
+use super::tally::Tally;
 use super::waiting::Waiting;
 use crate::baselines::Coming;
 use crate::streams::Streams;
@@ -71,7 +74,7 @@ pub struct Totals {
     pub failed_at_end: u64,
     /// What failed there, at most 100 of it.
     pub failures: Vec<Failure>,
-    /// What was deleted.
+    /// Notes and deletions; other changes only in a dry run or after [`Receiver::count_changes`].
     pub changes: Changes,
 }
 
@@ -107,6 +110,9 @@ pub struct Receiver {
     pub(super) links: Links,
     pub(super) attributes: Attributes,
     owner_ids: OwnerIds,
+    pub(super) shared_inodes: SharedInodes,
+    pub(super) directories_before: DirectoriesBefore,
+    pub(super) tally: Tally,
     pub(super) totals: Totals,
 }
 
@@ -138,7 +144,7 @@ impl Receiver {
             totals.changes.notes.add(NO_OWNERS);
             (options.owner, options.special_bits) = (false, false);
         }
-        let kinds = Kinds { users: options.xattrs, lists: options.acls };
+        let marks_replacements = options.hard_links && (options.dry_run || options.delete);
         Ok(Self {
             place,
             names: TemporaryNames::new(tag),
@@ -154,13 +160,16 @@ impl Receiver {
             elsewhere,
             asked: AskedNames::default(),
             filters: Filters::default(),
-            // A rehearsal notes names twice that may have others.
-            sent: Sent::new(options.names_max << u32::from(options.dry_run && options.hard_links)),
+            // Counting hard links takes a second record for each file that is written.
+            sent: Sent::new(options.names_max << u32::from(marks_replacements)),
             errors: 0,
             lack: None,
             links: Links::new(LINKS_MEMORY_MAX),
-            attributes: Attributes::new(kinds),
+            attributes: Attributes::new(&options),
             owner_ids: OwnerIds::default(),
+            shared_inodes: SharedInodes::new(options.hard_links),
+            directories_before: DirectoriesBefore::default(),
+            tally: Tally::default(),
             totals,
         })
     }
@@ -168,6 +177,11 @@ impl Receiver {
     /// Has something said at the job's end, though nothing failed.
     pub fn note(&mut self, line: &str) {
         self.totals.changes.notes.add(line);
+    }
+
+    /// Lets the peer set `security.capability` and `trusted.*` if the job preserves extended attributes.
+    pub fn allow_privileged_attributes(&mut self) {
+        self.attributes.allow_privileged();
     }
 
     /// Takes nothing else.
@@ -230,6 +244,7 @@ impl Receiver {
         self.note_lack(&unpacked.failures);
         if result.as_ref().is_err_and(|error| error.code() != Code::NoSpace) {
             self.staged.discard(&self.names);
+            self.tally.discard_staged();
         }
         result?;
         self.totals.entries += unpacked.entries;
@@ -266,6 +281,7 @@ impl Receiver {
             let failure = Failure { path, object: Some(object), code, text, left_out: false };
             return Err(TreeError::Entry(failure));
         };
+        let pending = self.tally.take_object(object);
         let Self { place, directories, sent, filters, names, options, errors, totals, waiting, .. } = self;
         let (root, errors, changes) = (place.opened(), *errors, &mut totals.changes);
         let mut replacing =
@@ -275,6 +291,9 @@ impl Receiver {
                 self.objects.settle(object);
                 self.totals.objects += 1;
                 self.totals.bytes += size;
+                if let Some(pending) = pending {
+                    self.count(pending);
+                }
                 Ok(())
             }
             Err(problem) => {
@@ -310,6 +329,7 @@ impl Receiver {
     /// The same of one that its source does not have any more: nothing is missing here, and others may be deleted.
     pub fn leave_out(&mut self, object: u64) -> Option<Vec<u8>> {
         let open = self.objects.take(object)?;
+        self.tally.take_object(object);
         open.discard(&self.names);
         Some(open.path)
     }
@@ -318,6 +338,13 @@ impl Receiver {
     pub(super) fn note_refused_metadata(&mut self) {
         let (refused, notes) = (&self.directories.volumes.refused, &mut self.totals.changes.notes);
         if self.options.write_only { refused.report_without_details(notes) } else { refused.report(notes) }
+    }
+
+    /// Borrows the parts that give a file its final name.
+    pub(super) fn replacing(&mut self) -> Replacing<'_> {
+        let Self { place, directories, sent, filters, names, options, errors, totals, waiting, .. } = self;
+        let (root, errors, changes) = (place.opened(), *errors, &mut totals.changes);
+        Replacing { root, directories, sent, filters, names, options, errors, changes, waiting }
     }
 
     fn note_lack(&mut self, failures: &[Failure]) {
@@ -333,7 +360,11 @@ impl Receiver {
         let mut replacing =
             Replacing { root, directories, sent, filters, names, options, errors, changes, waiting };
         let flushed = self.staged.publish(&mut replacing, failures);
+        if flushed.is_ok() {
+            self.count_published(failures);
+        }
         flushed.map_err(|errno| {
+            self.tally.discard_staged();
             // The kernel tells of it once: the next flush would go well, and name what is not on the disk.
             self.staged.discard(&self.names);
             error(stop(Problem::system(errno, "flush to disk", b"destination")), b"", None)

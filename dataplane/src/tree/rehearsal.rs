@@ -1,79 +1,76 @@
-//! What would become of an entry, found out without touching anything.
-use super::directories::{Directories, Making};
-use super::existing::is_there;
+//! The dry run of one entry: decides whether a real run would write it, keep the existing file or fail, without changing
+//! anything. [`super::forecast`] classifies the change and [`super::tally`] counts it, as in a real run.
+use super::existing::{is_regular, is_there};
 use super::failure::Problem;
-use super::links::is_same;
-use super::metadata::Policy;
-use super::name::split;
-use super::place::Target;
-use super::replacing::Replacing;
+use super::forecast::{Existing, Forecast};
+use super::links::link_problem;
+use super::metadata::kind_of;
+use super::place::Sole;
+use super::receiver::Receiver;
 use super::sent::SentAs;
 use super::special;
-use dwcp_abi::wire::{Change, Code, Entry, EntryKind};
+use super::store::Done;
+use dwcp_abi::wire::{Change, Entry, EntryKind};
+use nix::dir::Type;
 use nix::errno::Errno;
-use nix::fcntl::{AtFlags, readlinkat};
-use nix::sys::stat::{FileStat, SFlag, fstatat};
-use std::os::unix::ffi::OsStrExt;
 
-/// The change that an entry would be; none where all is so already. The target is none where the destination is not there.
-pub(super) fn rehearse(
-    replacing: &mut Replacing<'_>,
-    target: Option<&Target<'_>>,
-    entry: &Entry<'_>,
-    policy: Policy,
-) -> Result<Option<Change>, Problem> {
-    let Some(target) = target else { return Ok(Some(Change::Created)) };
-    if target.path.is_empty() {
-        return Ok(None);
+impl Receiver {
+    /// Returns `Stored` for an entry that would be created or replaced and `Skipped` for one that would stay.
+    pub(super) fn rehearse(
+        &mut self,
+        entry: &Entry<'_>,
+        sole: Sole,
+        forecast: &Forecast,
+    ) -> Result<Done, Problem> {
+        let mut is_kept = !matches!(forecast.if_written, Some(Change::Created | Change::Replaced));
+        match entry.header.kind {
+            EntryKind::DirectoryFinal => {
+                self.finals.push(&entry.header, entry.name, &[]);
+                return Ok(Done::Stored(0));
+            }
+            EntryKind::HardLink => return self.defer_link(entry, sole),
+            EntryKind::Directory if entry.name.is_empty() => {
+                self.folder = Some((entry.header, entry.extra.to_vec()));
+            }
+            EntryKind::Special => drop(special::admit(&self.options, entry)?),
+            EntryKind::InlineFile | EntryKind::Patched | EntryKind::Object | EntryKind::Offered => {
+                is_kept = forecast.existing.as_ref().is_some_and(|existing| self.would_keep(existing, entry));
+            }
+            EntryKind::Directory | EntryKind::Symlink | EntryKind::Failed | EntryKind::StreamEnd => {}
+        }
+        self.rehearse_replacement(forecast)?;
+        Ok(if is_kept { Done::Skipped } else { Done::Stored(0) })
     }
-    let (parent, leaf) = split(target.path);
-    // In a directory that its owner may not enter. The job gives itself the right to, and sends the files again.
-    let unseen = (entry.header.kind != EntryKind::Directory).then_some(Change::Replaced);
-    let parent = match replacing.directories.open(&target.root, parent, Making::Refuse) {
-        Err(problem) if problem.code == Code::NotFound => return Ok(Some(Change::Created)),
-        Err(problem) if problem.code == Code::Forbidden => return Ok(unseen),
-        other => other?,
-    };
-    let stat = match fstatat(&*parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW) {
-        Err(Errno::ENOENT) => return Ok(Some(Change::Created)),
-        Err(Errno::EACCES) => return Ok(unseen),
-        other => other.map_err(|errno| Problem::system(errno, "look at what is there", entry.name))?,
-    };
-    let is_directory = stat.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFDIR.bits();
-    if is_directory != (entry.header.kind == EntryKind::Directory) {
-        if is_directory {
-            replacing.rehearse(&parent, leaf, target.path)?;
-        }
-        return Ok(Some(Change::Replaced));
-    }
-    let is_same = match entry.header.kind {
-        EntryKind::Directory | EntryKind::DirectoryFinal | EntryKind::Failed | EntryKind::StreamEnd => true,
-        EntryKind::Symlink => {
-            readlinkat(&*parent, leaf).is_ok_and(|target| target.as_bytes() == entry.content)
-        }
-        EntryKind::Special => special::node(entry.extra).is_some_and(|node| special::is_there(&stat, node)),
-        EntryKind::HardLink => {
-            !replacing.sent.may_have(entry.content, SentAs::Replacement)
-                && is_linked(replacing.directories, target, &stat, entry.content)
-        }
-        EntryKind::InlineFile | EntryKind::Patched | EntryKind::Object | EntryKind::Offered => {
-            is_there(replacing.options, &parent, leaf, entry).is_some()
-        }
-    };
-    // What a directory becomes its closing entry tells, and of a further name the first one's does.
-    let tells_all = !matches!(entry.header.kind, EntryKind::Directory | EntryKind::HardLink);
-    Ok(match is_same {
-        false => Some(Change::Replaced),
-        true => (tells_all && policy.would_change(&parent.as_stored(&entry.header, &stat), &stat))
-            .then_some(Change::Metadata),
-    })
-}
 
-/// Whether what stands under a name is the file that it is to be another name of.
-fn is_linked(directories: &mut Directories, target: &Target<'_>, stat: &FileStat, to: &[u8]) -> bool {
-    let (parent, leaf) = split(to);
-    let parent = directories.open(&target.root, parent, Making::Refuse);
-    parent.is_ok_and(|parent| {
-        fstatat(&*parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).is_ok_and(|found| is_same(&found, stat))
-    })
+    /// Fails as a real run would if a directory keeps the name of the link's target.
+    pub(super) fn rehearse_link(
+        &mut self,
+        name: &[u8],
+        target: &[u8],
+        forecast: &Forecast,
+    ) -> Result<(), Problem> {
+        let is_blocked = !self.options.write_only
+            && !self.sent.may_have(target, SentAs::Replacement)
+            && self.stat_of(target).is_some_and(|stat| !is_regular(&stat));
+        if is_blocked {
+            return Err(link_problem(Errno::EINVAL, name));
+        }
+        self.rehearse_replacement(forecast)
+    }
+
+    /// If a directory has the entry's name, counts what would be deleted with it, or fails as a real run would.
+    fn rehearse_replacement(&mut self, forecast: &Forecast) -> Result<(), Problem> {
+        match &forecast.existing {
+            Some(existing) if kind_of(&existing.stat) == Some(Type::Directory) => {
+                self.replacing().rehearse(&existing.parent, existing.leaf(), &existing.path)
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    fn would_keep(&mut self, existing: &Existing, entry: &Entry<'_>) -> bool {
+        let inodes = &mut self.shared_inodes;
+        is_there(&self.options, inodes, &existing.parent, existing.leaf(), entry)
+            .is_some_and(|same| inodes.claim(&same.stat, entry, self.policy, &self.attributes))
+    }
 }

@@ -7,6 +7,7 @@
 //! 69 MB for 1.8 million of them and 64 MiB of their names, the others in a file; the paths of files that were offered
 //! in the last eight packs, or sixteen while some are offered once more, with at most 16 KiB of what each answer tells;
 //! and those of 16384 files with other names, which are offered again when the walk is over.
+use super::attributes::AttributeReader;
 use super::digest::Proof;
 use super::extra::ExtraList;
 use super::failure::{Failure, Problem};
@@ -24,7 +25,7 @@ use super::walk::{Item, Walk};
 use crate::baselines::SentTo;
 use crate::streams::Streams;
 use dwcp_abi::wire::{
-    COMPONENTS_MAX, Code, EXTRA_BYTES_MAX, EntryHeader, EntryKind, FLAG_LEFT_OUT, FLAG_MOUNTED,
+    Attribute, COMPONENTS_MAX, Code, EXTRA_BYTES_MAX, EntryHeader, EntryKind, FLAG_LEFT_OUT, FLAG_MOUNTED,
     NAME_BYTES_MAX, NOTE_NAME, PackWriter, TEXT_BYTES_MAX, TreeOptions, check_name,
 };
 use dwcp_engine::Offers;
@@ -91,6 +92,7 @@ pub struct Scanner {
     /// Files with further names that were sent.
     pub(super) seen: SeenFiles,
     pub(super) owners: OwnerNames,
+    pub(super) attributes: AttributeReader,
     /// What is to be told of the current item, though it is sent.
     pub(super) complaint: Option<Problem>,
     /// What the current file is now, where links to it say otherwise.
@@ -133,6 +135,7 @@ impl Scanner {
     #[must_use]
     pub fn new(sources: Vec<Source>, filters: Filters, limits: Limits) -> Self {
         Self {
+            attributes: AttributeReader::new(sources.iter().all(Source::is_privileged)),
             walk: Walk::new(sources, filters),
             limits,
             tree: TreeOptions::NONE,
@@ -158,6 +161,7 @@ impl Scanner {
     #[must_use]
     pub fn treating(mut self, tree: TreeOptions) -> Self {
         self.tree = tree;
+        self.attributes.select(tree);
         self.walk.stays_on_file_systems(tree.has(TreeOptions::ONE_FILE_SYSTEM));
         if tree.has(TreeOptions::CHECKSUM) {
             // Each was read whole before: the first need not wait for the others. The receiver reads its small files
@@ -271,7 +275,7 @@ impl Scanner {
         let (mut pack, told) = self.begin(out);
         filled.end = loop {
             let Some((header, path, extra)) = self.finals.last() else {
-                break self.tell_dropped(&mut pack, &mut filled) && self.tell_incomplete(&mut pack);
+                break self.tell_dropped(&mut pack, &mut filled) && self.tell_notes(&mut pack);
             };
             if pack.append_with(header, (path, extra), &[]).is_err() {
                 break false;
@@ -300,16 +304,18 @@ impl Scanner {
         is_told
     }
 
-    /// Has the receiver note how many incomplete files were passed by; false where the pack has no room for that.
-    fn tell_incomplete(&mut self, pack: &mut PackWriter<'_>) -> bool {
+    /// Appends the notes about what the scan left out. False if the pack is full; the next pack then repeats all of
+    /// them, and the receiver drops the duplicates.
+    fn tell_notes(&self, pack: &mut PackWriter<'_>) -> bool {
         let count = self.walk.incomplete;
-        let text = format!("incomplete files of transfers (.dwcp.*.part) were left out: {count}");
-        let header = EntryHeader { flags: FLAG_LEFT_OUT, ..EntryHeader::bare(EntryKind::Failed) };
-        let is_told = count == 0 || pack.append(header, NOTE_NAME, text.as_bytes()).is_ok();
-        if is_told {
-            self.walk.incomplete = 0;
-        }
-        is_told
+        let incomplete = format!("incomplete files of transfers (.dwcp.*.part) were left out: {count}");
+        let mut append = |note: Option<&str>, mode| {
+            let header = EntryHeader { flags: FLAG_LEFT_OUT, mode, ..EntryHeader::bare(EntryKind::Failed) };
+            note.is_none_or(|note| pack.append(header, NOTE_NAME, note.as_bytes()).is_ok())
+        };
+        append((count > 0).then_some(&incomplete), 0)
+            && append(self.attributes.note(), 0)
+            && append(self.attributes.note_for_old_receiver(), Attribute::IGNORED_NOTE_MODE)
     }
 
     /// A new pack, and how many entries it has that were sent before. It begins with what the destination is at the

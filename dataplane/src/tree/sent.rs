@@ -16,7 +16,7 @@ pub(super) enum SentAs {
     Directory = 1,
     /// A file, a link or the like.
     Other = 2,
-    /// In a rehearsal with hard links, a file that would be new or take the place of another: its other names, too.
+    /// A file that was created or replaced, in a job that counts changes; its other names change with it.
     Replacement = 3,
 }
 

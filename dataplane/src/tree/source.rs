@@ -21,6 +21,8 @@ pub enum Base {
     Local,
     /// An export's directory: the path is a peer's, and symlinks on the way are followed only inside the export.
     Export(Arc<ExportDirectory>),
+    /// The same for a `privileged` export, whose `trusted.*` attributes a peer may read.
+    PrivilegedExport(Arc<ExportDirectory>),
 }
 
 /// One path to send. `/a/b` arrives as `b`, `/a/b/` as the contents of `b`.
@@ -54,7 +56,9 @@ impl Source {
     pub(super) fn open(&self) -> Result<OpenedSource, Problem> {
         let (from, links) = match &self.base {
             Base::Local => (Cursor::new(None), Links::Follow),
-            Base::Export(export) => (Cursor::new(Some(export)), Links::Refuse),
+            Base::Export(export) | Base::PrivilegedExport(export) => {
+                (Cursor::new(Some(export)), Links::Refuse)
+            }
         };
         let from = from.map_err(|errno| self.problem(errno))?;
         let Some(components) = beneath::components(&self.path, links) else {
@@ -109,6 +113,11 @@ impl Source {
         let size = u64::try_from(stat.st_size).unwrap_or(0);
         let header = EntryHeader { size, ..header(EntryKind::StreamEnd, &stat) };
         Ok((file, header, Fingerprint::of(&stat)))
+    }
+
+    /// Whether attributes that only root can read may be sent.
+    pub(super) fn is_privileged(&self) -> bool {
+        matches!(self.base, Base::Local | Base::PrivilegedExport(_))
     }
 
     /// The name that it arrives as; empty where its contents do.

@@ -1,8 +1,10 @@
 //! Named pipes, sockets and devices at the receiver: made as nodes, never opened.
 use super::directories::Directory;
+use super::failure::Problem;
 use super::metadata::{self, Policy};
+use super::options::Options;
 use super::refused::Unset;
-use dwcp_abi::wire::{EntryHeader, Extra, Node, NodeKind, extras};
+use dwcp_abi::wire::{Code, Entry, EntryHeader, Extra, Node, NodeKind, extras};
 use nix::errno::Errno;
 use nix::sys::stat::{FileStat, SFlag, makedev, mknodat};
 
@@ -20,8 +22,17 @@ pub(super) fn node(extra: &[u8]) -> Option<Node> {
     })
 }
 
+/// Returns the node of an entry if the job may create it.
+pub(super) fn admit(options: &Options, entry: &Entry<'_>) -> Result<Node, Problem> {
+    let Some(node) = node(entry.extra) else {
+        return Err(Problem::new(Code::Protocol, entry.name, "the sender does not say what it is"));
+    };
+    let is_allowed = if is_device(node) { options.devices } else { options.specials };
+    if is_allowed { Ok(node) } else { Err(Problem::new(Code::Forbidden, entry.name, NOT_MADE)) }
+}
+
 /// Whether it stands for a device.
-pub(super) fn is_device(node: Node) -> bool {
+fn is_device(node: Node) -> bool {
     match node.kind {
         NodeKind::Fifo | NodeKind::Socket => false,
         NodeKind::Character | NodeKind::Block => true,
@@ -65,3 +76,6 @@ fn kind(node: Node) -> SFlag {
 fn number(node: Node) -> u64 {
     if is_device(node) { makedev(node.major.into(), node.minor.into()) } else { 0 }
 }
+
+const NOT_MADE: &str = "special files of this kind are not made here: the job must ask for them (--specials, --devices), \
+    and for devices of a peer `privileged` must be set in `exports`";

@@ -12,6 +12,7 @@ use super::objects::{Access, Announced, Objects, OpenedObject, Opening, create_e
 use super::options::Options;
 use super::refused::Unset;
 use super::room::{self, ASKED_BYTES_MIN};
+use super::shared_inodes::SharedInodes;
 use super::special;
 use super::staged::{Staged, Written, remove};
 use super::volumes::Volumes;
@@ -28,7 +29,10 @@ use std::sync::Arc;
 /// What came of one entry.
 pub(super) enum Done {
     Stored(u64),
+    /// The existing file was kept.
     Skipped,
+    /// The file was copied or linked from another name at the destination, so its content was not sent.
+    Copied,
     Opened(OpenedObject),
     /// It was offered, and is not here as it is there; with its former version, where the sender is to hear of that.
     Wanted(Option<SmallFile>),
@@ -51,6 +55,7 @@ pub(super) struct Store<'a> {
     pub(super) volumes: &'a mut Volumes,
     pub(super) staged: &'a mut Staged,
     pub(super) objects: &'a mut Objects,
+    pub(super) shared_inodes: &'a mut SharedInodes,
 }
 
 impl Store<'_> {
@@ -114,7 +119,7 @@ impl Store<'_> {
             Some(Found::Content(content)) => {
                 let header = EntryHeader { kind: EntryKind::InlineFile, ..entry.header };
                 let whole = Entry { header, name: entry.name, extra: entry.extra, content: &content };
-                self.inline(parent, leaf, &whole).map(|_| Done::Skipped)
+                self.inline(parent, leaf, &whole).map(|_| Done::Copied)
             }
             Some(Found::Perhaps) => Ok(Done::Doubted),
             None => Ok(Done::Wanted(self.former(&parent, leaf, entry))),
@@ -207,7 +212,9 @@ impl Store<'_> {
         let unset = if self.attributes.any() {
             // An inherited ACL may have given the file another mode than the one it was created with.
             self.attributes.apply(file, entry.extra, entry.name);
-            self.policy.finish_private(file, &entry.header)?
+            let unset = self.policy.finish_private(file, &entry.header)?;
+            self.attributes.restore_capability(file, entry.extra);
+            unset
         } else {
             self.policy.finish_created(file, &entry.header)?
         };
@@ -244,13 +251,7 @@ impl Store<'_> {
     }
 
     fn special(&mut self, parent: Arc<Directory>, leaf: &[u8], entry: &Entry<'_>) -> Result<Done, Problem> {
-        let Some(node) = special::node(entry.extra) else {
-            return Err(Problem::new(Code::Protocol, entry.name, "the sender does not say what it is"));
-        };
-        let allowed = if special::is_device(node) { self.options.devices } else { self.options.specials };
-        if !allowed {
-            return Err(Problem::new(Code::Forbidden, entry.name, NOT_MADE));
-        }
+        let node = special::admit(self.options, entry)?;
         let number = self.names.take_number();
         let mut space = NameSpace::new();
         let temporary = self.names.inline(number, &mut space);
@@ -321,7 +322,12 @@ impl Store<'_> {
 
     /// Whether what is there shall stay.
     fn is_there(&mut self, parent: &Directory, leaf: &[u8], entry: &Entry<'_>) -> bool {
-        let Some(same) = is_there(self.options, parent, leaf, entry) else { return false };
+        let Some(same) = is_there(self.options, self.shared_inodes, parent, leaf, entry) else {
+            return false;
+        };
+        if !self.shared_inodes.claim(&same.stat, entry, self.policy, self.attributes) {
+            return false;
+        }
         if same.is_young() {
             // Whoever has put it there may have been killed before its name was on the disk.
             self.volumes.mark(parent);
@@ -334,8 +340,6 @@ impl Store<'_> {
 /// would tell what they are.
 const PATCHED_BYTES_MIN: usize = 2048;
 const CHANGED: &str = "changed here while its next version was on its way: the job is tried again";
-const NOT_MADE: &str = "special files of this kind are not made here: the job must ask for them (--specials, --devices), \
-    and for devices of a peer `privileged` must be set in `exports`";
 
 /// How far a file that was made without a name has come.
 enum Named {

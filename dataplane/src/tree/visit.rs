@@ -1,10 +1,10 @@
 //! How the scanner takes one item of its walk into a pack.
-use super::attributes::{self, Kinds};
+use super::consistency::{Timestamps, compare};
 use super::digest::Proof;
 use super::extents::allocated;
 use super::extra::ExtraList;
 use super::failure::Problem;
-use super::found::{self, Fingerprint, FoundObject, Read, SIZELESS, has_only_grown, verify_unchanged};
+use super::found::{self, Fingerprint, FoundObject, Read, SIZELESS};
 use super::links::Linked;
 use super::metadata::{header, kind_of};
 use super::scanner::Scanner;
@@ -236,17 +236,18 @@ impl Scanner {
         Ok(Visited::Object(FoundObject { object, file, size, fingerprint, former, parts }))
     }
 
-    /// What is in a file, where the receiver wants to know before it asks for it.
+    /// The digest of a file's content, for a receiver that compares content before it requests the file.
     fn digest(&self, file: &OwnedFd, stat: &FileStat) -> Result<[u8; 32], Problem> {
         let size = u64::try_from(stat.st_size).unwrap_or(0);
         self.settle();
-        let digest = Proof::Blake3.of_file(file, size).map_err(|errno| self.walk.problem(errno))?;
-        // The same look that its bytes would be sent after: a digest of two contents is none.
-        let found = Fingerprint::of(stat);
-        let is_one = |read: &[u8; 32]| {
-            verify_unchanged(file, &found) || has_only_grown(file, &found, (Proof::Blake3, *read))
+        let read = || Proof::Blake3.of_file(file, size);
+        let digest = read().map_err(|errno| self.walk.problem(errno))?;
+        let is_consistent = match compare(file, &Fingerprint::of(stat)) {
+            Timestamps::Same => true,
+            Timestamps::Inconclusive => read() == Ok(digest),
+            Timestamps::Modified => false,
         };
-        digest.filter(is_one).ok_or_else(|| self.changed())
+        digest.filter(|_| is_consistent).ok_or_else(|| self.changed())
     }
 
     fn changed(&self) -> Problem {
@@ -361,7 +362,7 @@ impl Scanner {
     fn extra(&mut self, file: &OwnedFd, stat: &FileStat) -> ExtraList {
         let mut extra = ExtraList::default();
         self.owners.push(stat, self.tree, &mut extra);
-        let read = attributes::read(file, Kinds::of(self.tree), &self.walk.path, &mut extra);
+        let read = self.attributes.read(file, &self.walk.path, &mut extra);
         // The file itself is sent all the same.
         self.complaint = read.err().filter(|_| !self.walk.was_offered());
         extra

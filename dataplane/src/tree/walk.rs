@@ -1,6 +1,6 @@
 //! The way through a job's sources, in the order that the file system gives: which name comes next, and where it is.
 //! The scanner packs what it meets. Names that the job leaves out are not met.
-use super::earlier::Earlier;
+use super::earlier::Sources;
 use super::failure::Problem;
 use super::filters::Filters;
 use super::links::{Linked, is_same};
@@ -18,8 +18,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 /// Where the scan of some sources is.
 #[derive(Debug)]
 pub(super) struct Walk {
-    sources: std::vec::IntoIter<Source>,
-    earlier: Earlier,
+    sources: Sources,
     filters: Filters,
     /// There is one source, and it is not a directory's contents.
     one_name: bool,
@@ -72,8 +71,7 @@ impl Walk {
     pub(super) fn new(sources: Vec<Source>, filters: Filters) -> Self {
         Self {
             one_name: sources.len() == 1,
-            sources: sources.into_iter(),
-            earlier: Earlier::default(),
+            sources: Sources::new(sources),
             filters,
             is_local: false,
             top: None,
@@ -87,7 +85,7 @@ impl Walk {
 
     /// Whether nothing is sent of what is mounted inside a source: nor does an earlier one bring it then.
     pub(super) fn stays_on_file_systems(&mut self, stays: bool) {
-        self.earlier.stays_on_file_systems = stays;
+        self.sources.stays_on_file_systems = stays;
     }
 
     /// Puts a file into `path` that was offered and is wanted. The walk rests until [`Walk::next`].
@@ -116,35 +114,45 @@ impl Walk {
             // One that was named is for the receiver to refuse.
             if matches!(item, Item::Name(_)) && !self.stack.is_empty() && is_temporary(self.leaf()) {
                 self.incomplete += 1;
-            } else if let Some(item) = self.beside_earlier(item) {
+            } else if let Some(item) = self.merge(item) {
                 return Some(item);
             }
         }
     }
 
-    /// Leaves out what an earlier source brings under the same path, unless both are directories. Of the very same file
-    /// nothing is lost, so nothing is said.
-    fn beside_earlier(&mut self, item: Item) -> Option<Item> {
+    /// Decides between the current name and the same path in other sources. An entry that loses is reported, unless it
+    /// is the very same file as the one that wins.
+    fn merge(&mut self, item: Item) -> Option<Item> {
         self.is_merged = false;
         if !matches!(item, Item::Name(_)) {
             return Some(item);
         }
         let is_directory = |stat: &FileStat| kind_of(stat) == Some(Type::Directory);
-        let is_sent = |found: &FileStat| !self.filters.exclude(&self.path, || is_directory(found));
-        let Some(first) = self.earlier.find(&self.path, is_sent) else { return Some(item) };
-        // What is wrong with a name that cannot be looked at, its visit tells.
-        let Ok(stat) = self.stat() else { return Some(item) };
-        // Of a directory that is mounted inside the earlier source nothing else may have been sent.
-        let is_whole = !(self.earlier.stays_on_file_systems && is_directory(&stat));
-        if is_same(&first, &stat) && is_whole {
-            return None;
-        }
-        if is_directory(&first) && is_directory(&stat) {
-            self.is_merged = true;
+        let mut rivals = self.sources.rivals(&self.path);
+        rivals.retain(|rival| !self.filters.exclude(&self.path, || is_directory(&rival.stat)));
+        if rivals.is_empty() {
             return Some(item);
         }
-        let problem = Problem::new(Code::Io, &self.path, BROUGHT_BEFORE);
-        Some(Item::Broken(Problem { left_out: true, ..problem }))
+        // The visit reports a name that cannot be inspected.
+        let Ok(stat) = self.stat() else { return Some(item) };
+        let left_out =
+            |text| Some(Item::Broken(Problem { left_out: true, ..Problem::new(Code::Io, &self.path, text) }));
+        let directory = rivals.iter().find(|rival| is_directory(&rival.stat));
+        if !is_directory(&stat) && directory.is_some() {
+            return left_out(TYPE_CONFLICT);
+        }
+        let winner = if is_directory(&stat) { directory } else { rivals.first() };
+        let Some(winner) = winner.filter(|winner| winner.is_earlier) else { return Some(item) };
+        // If the directory is a mount point inside the earlier source, its contents may not have been sent.
+        let is_whole = !(self.sources.stays_on_file_systems && is_directory(&stat));
+        if is_same(&winner.stat, &stat) && is_whole {
+            return None;
+        }
+        if !is_directory(&stat) {
+            return left_out(BROUGHT_BEFORE);
+        }
+        self.is_merged = true;
+        Some(item)
     }
 
     fn is_excluded(&self, item: &Item) -> bool {
@@ -182,10 +190,8 @@ impl Walk {
                 }
             }
         }
-        let source = self.sources.next()?;
-        let item = self.begin(&source);
-        self.earlier.begin(source);
-        Some(item)
+        let source = self.sources.begin_next()?;
+        Some(self.begin(&source))
     }
 
     fn begin(&mut self, source: &Source) -> Item {
@@ -230,7 +236,7 @@ impl Walk {
 
     /// Whether a path that was sent still is a name of this file.
     pub(super) fn leads_to(&self, path: &[u8], file: &FileStat) -> bool {
-        self.earlier.has(path, file)
+        self.sources.has(path, file)
     }
 
     /// The directory that holds the current name.
@@ -276,7 +282,7 @@ impl Walk {
             return Problem { left_out: true, ..problem };
         }
         // As it was written, and not only its last name.
-        match self.earlier.current().filter(|_| is_source) {
+        match self.sources.current().filter(|_| is_source) {
             Some(source) => source.refused(errno, "read it"),
             None => Problem::system(errno, "read it", &self.path),
         }
@@ -293,3 +299,5 @@ fn next_name(directory: &mut Dir) -> Option<Result<nix::dir::Entry, Errno>> {
 
 const BROUGHT_BEFORE: &str =
     "left out, because an earlier source brings the same name; send it to another directory";
+const TYPE_CONFLICT: &str =
+    "left out, because another source has a directory of the same name; send it to another directory";

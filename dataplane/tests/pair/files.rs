@@ -49,6 +49,13 @@ impl Moving {
         self.directory.path().join("source/moving")
     }
 
+    #[track_caller]
+    fn assert_opened_version(mut self) {
+        self.valve.open();
+        self.sender.end_of(1).assert_done();
+        assert!(fs::read(self.receiver.export().join("source/moving")).unwrap() == bytes(24_000_000, 1));
+    }
+
     /// The rest is there, and of the moving file nothing.
     #[track_caller]
     fn assert_rest(mut self, words: &[&str]) {
@@ -110,22 +117,31 @@ fn a_job_that_is_over_holds_no_files() {
     assert!((0..10).any(is_closed));
 }
 
-/// Nothing else is the worse for it: what the source does not have is deleted all the same.
 #[test]
-fn a_file_that_is_removed_while_it_is_sent_is_said_to_be() {
+fn a_file_that_is_removed_while_it_is_sent_arrives() {
+    let moving = Moving::new();
+    fs::remove_file(moving.moving()).unwrap();
+    moving.assert_opened_version();
+}
+
+/// The failure does not stop `--delete`, because the source no longer has the file.
+#[test]
+fn a_file_that_is_overwritten_and_removed_while_it_is_sent_is_left_out() {
     let moving = Moving::treated(TreeOptions::DELETE);
     fs::write(moving.receiver.export().join("source/old"), "old").unwrap();
+    File::options().write(true).open(moving.moving()).unwrap().write_all_at(b"other", 0).unwrap();
     fs::remove_file(moving.moving()).unwrap();
     moving.assert_rest(&["moving", "it was removed while it was read"]);
 }
 
 #[test]
-fn a_file_that_is_replaced_while_it_is_sent_has_changed() {
+fn a_file_that_is_linked_and_replaced_while_it_is_sent_arrives_as_it_was_opened() {
     let moving = Moving::new();
     let other = moving.directory.path().join("other");
+    fs::hard_link(moving.moving(), moving.directory.path().join("snapshot")).unwrap();
     fs::write(&other, b"new").unwrap();
     fs::rename(&other, moving.moving()).unwrap();
-    moving.assert_rest(&["moving", "it changed while it was read"]);
+    moving.assert_opened_version();
 }
 
 #[test]

@@ -52,7 +52,7 @@ fn a_send_rehearses_then_deletes_at_the_peer() {
     sender.send(2, &[&from], "data");
     let end = sender.end_of(2);
     end.assert_done();
-    assert_eq!(figures(&end), (0, 0, 4));
+    assert_eq!(figures(&end), (3, 0, 4));
     assert!(fs::remove_file(into.join("spared.o")).is_ok());
     assert_same(&from, &into);
 }

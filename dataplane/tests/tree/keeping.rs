@@ -1,4 +1,7 @@
 //! What is taken over of a tree beside contents, modes and times: hard links, attributes, owners, special files.
+mod privileged;
+mod relinking;
+
 use crate::support::{
     TAG, access_list, handle, header, is_root, names, pack, receiver_with, source, treated,
 };

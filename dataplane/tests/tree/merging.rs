@@ -1,4 +1,4 @@
-//! Sources that bring the same names: what the first of them has arrives, and what is left out is named.
+//! Sources with the same names merge as in rsync, and every entry that is left out is reported.
 use crate::filtering::list;
 use crate::support::{Report, deliver, names, receiver, source};
 use dwcp_dataplane::tree::{Filters, Limits, Scanner};
@@ -14,7 +14,7 @@ fn send(sources: &[PathBuf], rules: &[&str], to: &Path) -> Report {
 
 /// Names that were left out, sorted.
 fn left_out(report: &Report) -> Vec<String> {
-    assert!(report.failures.iter().all(|failure| failure.text.contains("an earlier source")));
+    assert!(report.failures.iter().all(|failure| failure.text.contains("left out, because")));
     let name = |path: &[u8]| String::from_utf8(path.to_vec()).unwrap();
     let mut names: Vec<_> = report.failures.iter().map(|failure| name(&failure.path)).collect();
     names.sort();
@@ -56,10 +56,29 @@ fn directories_merge_and_nothing_else_does() {
     fs::set_permissions(two.join("both"), Permissions::from_mode(0o700)).unwrap();
     let report = send(&[one.join(""), two.join("")], &["- skipped/"], &to);
     assert_eq!(left_out(&report), ["both/x", "file"]);
-    assert_eq!(names(&to), ["both", "both/x", "both/y", "file", "skipped"]);
+    assert_eq!(names(&to), ["both", "both/x", "both/y", "file", "file/deep", "file/deep/x", "skipped"]);
     let read = |name: &str| fs::read_to_string(to.join(name)).unwrap();
-    assert_eq!(["both/x", "both/y", "file", "skipped"].map(read), ["one", "two", "one", "two"]);
+    assert_eq!(["both/x", "both/y", "file/deep/x", "skipped"].map(read), ["one", "two", "two", "two"]);
     assert_eq!(fs::metadata(to.join("both")).unwrap().permissions().mode() & 0o777, 0o750);
+}
+
+#[test]
+fn a_directory_wins_over_other_types_in_any_order() {
+    let space = tempfile::tempdir().unwrap();
+    let mut sources = ["file", "link", "one", "two"].map(|name| space.path().join(name).join(""));
+    write(&sources[0].join("x"), b"file");
+    fs::create_dir(&sources[1]).unwrap();
+    symlink("nowhere", sources[1].join("x")).unwrap();
+    write(&sources[2].join("x/one"), b"1");
+    write(&sources[3].join("x/two"), b"2");
+    for _ in 0..sources.len() {
+        let to = tempfile::tempdir().unwrap();
+        let report = send(&sources, &[], to.path());
+        assert_eq!(left_out(&report), ["x", "x"]);
+        assert!(report.failures.iter().all(|failure| failure.text.contains("has a directory")));
+        assert_eq!(names(to.path()), ["x", "x/one", "x/two"]);
+        sources.rotate_left(1);
+    }
 }
 
 /// A link is sent as one, so it brings none of the names behind it.

@@ -1,4 +1,6 @@
 //! A rehearsal says what would happen, and nothing happens.
+mod counting;
+
 use crate::filtering::list;
 use crate::support::{deliver, is_root, names, receiver_with, source, state, treated};
 use dwcp_abi::codec::Encoded;

@@ -118,6 +118,31 @@ pub(crate) fn deliver(scanner: Scanner, mut receiver: Receiver) -> Report {
     Report { failures, totals }
 }
 
+/// As [`deliver`], but pack by pack, so that the scanner gets the answers to its offers. A failed commit is reported.
+pub(crate) fn answered(mut scanner: Scanner, mut receiver: Receiver) -> Report {
+    let (mut space, mut failures, mut end) = (vec![0; 512 << 10], Vec::new(), false);
+    while !end {
+        let filled = scanner.fill(&mut space);
+        let unpacked = receiver.unpack(&space[..filled.length]).unwrap();
+        failures.extend(unpacked.failures);
+        for opened in unpacked.opened {
+            let Opening::Write(partly) = opened.opening else { continue };
+            let found = filled.objects.iter().find(|found| found.object == opened.object).unwrap();
+            copy(&found.file, &handle(&partly), found.size);
+            match receiver.commit(opened.object) {
+                Err(TreeError::Entry(failure)) => failures.push(failure),
+                other => other.unwrap(),
+            }
+        }
+        scanner.hear(unpacked.offered.question, &unpacked.offered.missing);
+        end = filled.end;
+    }
+    let finals = scanner.fill_finals(&mut space);
+    assert!(finals.end);
+    failures.extend(receiver.unpack(&space[..finals.length]).unwrap().failures);
+    Report { failures, totals: receiver.finish().unwrap() }
+}
+
 /// A handle of a partial file.
 pub(crate) fn handle(partly: &Partly) -> File {
     File::from(partly.file.try_clone().unwrap())

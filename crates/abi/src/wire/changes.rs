@@ -11,7 +11,7 @@ codes! {
         Replaced = 2,
         /// The source does not have it.
         Deleted = 3,
-        /// It stays, and gets another mode, owner, group or time.
+        /// It stays, and gets another mode, owner, group, time or other extended attributes.
         Metadata = 4,
     }
 }
@@ -19,17 +19,16 @@ codes! {
 /// Figures, and the first names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct JobChanges<'a> {
-    /// Entries that would be new. Only a rehearsal counts them, as it does the next two.
+    /// New entries. Older nodes count them, the next two and `metadata` only in a dry run.
     pub created: u64,
-    /// Entries that would take the place of others.
+    /// Entries that replace others.
     pub replaced: u64,
-    /// Bytes of files among these.
+    /// Bytes of the created and replaced files.
     pub bytes: u64,
-    /// Entries that were deleted, or would be.
+    /// Deleted entries.
     pub deleted: u64,
-    /// Entries that would stay, and get another mode, owner, group or time. Only a rehearsal counts them. The number
-    /// travels behind the names where it is not 0, as a 0 and a `u64`: a node that does not know it reads the names up
-    /// to there, and all else.
+    /// Entries that stay and get other metadata. If it is not 0, the number follows the names as a 0 and a `u64`; a node
+    /// that does not know it stops reading names there and reads all other fields.
     pub metadata: u64,
     /// [`ChangedName`]s one after the other, at most [`CHANGED_NAMES_BYTES_MAX`].
     pub names: &'a [u8],

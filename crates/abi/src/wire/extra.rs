@@ -75,6 +75,20 @@ records! {
     }
 }
 
+impl Attribute<'_> {
+    /// Name of an empty attribute that precedes the others of an entry and states that the sender has looked for
+    /// `security.capability`. Without it the receiver leaves that attribute as it is. No real attribute has this name,
+    /// and older nodes ignore it, as they ignore every name outside `user.*` and the ACLs.
+    pub const LISTED_CAPABILITY: &'static [u8] = b"security.";
+
+    /// Replaces [`Attribute::LISTED_CAPABILITY`] if the sender has also listed all `trusted.*` attributes.
+    pub const LISTED_TRUSTED: &'static [u8] = b"trusted.";
+
+    /// The `mode` of a note ([`super::NOTE_NAME`]) which says that the receiver ignored privileged attributes. Older
+    /// nodes show it like any note; a node that knows these attributes drops it.
+    pub const IGNORED_NOTE_MODE: u32 = 1;
+}
+
 /// Most bytes of an entry's records together: as many as one extended attribute may have (linux/limits.h,
 /// `XATTR_SIZE_MAX`).
 pub const EXTRA_BYTES_MAX: usize = 64 * 1024;

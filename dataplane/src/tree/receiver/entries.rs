@@ -1,9 +1,10 @@
 //! The entries of a pack, one after the other: each goes where its kind belongs.
-use dwcp_abi::wire::{Code, Entry, EntryKind, FLAG_LEFT_OUT, FLAG_SOLE, NOTE_NAME, Pack};
+use dwcp_abi::wire::{Attribute, Change, Code, Entry, EntryKind, FLAG_LEFT_OUT, FLAG_SOLE, NOTE_NAME, Pack};
 
 use super::{Receiver, Unpacked, error};
 use crate::tree::directories::{Directory, Making};
 use crate::tree::failure::{Failure, Problem, TreeError};
+use crate::tree::forecast::Forecast;
 use crate::tree::metadata::mode;
 use crate::tree::name::{Shown, has_temporary, split};
 use crate::tree::place::Sole;
@@ -29,7 +30,7 @@ impl Receiver {
                     unpacked.entries += u64::from(entry.header.kind != EntryKind::DirectoryFinal);
                     unpacked.bytes += bytes;
                 }
-                Ok(Done::Skipped) => {
+                Ok(Done::Skipped | Done::Copied) => {
                     unpacked.skipped += 1;
                     match entry.header.kind {
                         EntryKind::Offered => unpacked.offered.held.add(entry.header.size),
@@ -68,7 +69,9 @@ impl Receiver {
     /// One entry: an outer error ends the job, an inner one only this entry.
     fn entry(&mut self, entry: &Entry<'_>) -> Result<Result<Done, Problem>, TreeError> {
         if entry.header.kind == EntryKind::Failed && entry.name == NOTE_NAME {
-            self.note(&Shown(entry.content).to_string());
+            if entry.header.mode != Attribute::IGNORED_NOTE_MODE {
+                self.note(&Shown(entry.content).to_string());
+            }
             return Ok(Ok(Done::Again));
         }
         let is_link = entry.header.kind == EntryKind::HardLink;
@@ -95,9 +98,27 @@ impl Receiver {
         } else {
             *entry
         };
-        if self.options.dry_run {
-            return self.rehearse(entry, sole);
+        self.attributes.note_omissions(entry, &mut self.totals.changes.notes);
+        if !self.counts_changes() {
+            return self.apply(entry, sole);
         }
+        let forecast = match self.forecast(entry, sole) {
+            Ok(Ok(forecast)) => forecast,
+            Ok(Err(problem)) if self.options.dry_run => return Ok(Err(problem)),
+            Err(error) if self.options.dry_run => return Err(error),
+            // A real run reports the error that it gets when it writes.
+            Ok(Err(_)) | Err(_) => Forecast::certain(Some(Change::Replaced)),
+        };
+        let result = if self.options.dry_run {
+            self.rehearse(entry, sole, &forecast)
+        } else {
+            self.apply(entry, sole)?
+        };
+        Ok(result.inspect(|done| self.count_entry(entry, &forecast, done)))
+    }
+
+    /// Writes an entry that has passed all checks.
+    fn apply(&mut self, entry: &Entry<'_>, sole: Sole) -> Result<Result<Done, Problem>, TreeError> {
         if entry.name.is_empty() {
             return self.take_folder(entry).map(Ok);
         }
@@ -123,17 +144,7 @@ impl Receiver {
                 self.finals.push(&entry.header, target.path, extra);
                 Ok(Done::Stored(0))
             }
-            EntryKind::HardLink => {
-                let asked = self.options.hard_links && sole == Sole::No;
-                let fits = asked && self.links.push(target.path, entry.content, entry.header.mtime_s);
-                match (asked, fits) {
-                    (true, true) => Ok(Done::Stored(0)),
-                    (true, false) => Err(Problem::new(Code::Busy, entry.name, TOO_MANY_LINKS)),
-                    (false, _) => {
-                        Err(Problem::new(Code::Protocol, entry.name, "a hard link that nobody asked for"))
-                    }
-                }
-            }
+            EntryKind::HardLink => self.defer_link(entry, sole),
             EntryKind::StreamEnd => {
                 Err(Problem::new(Code::Protocol, entry.name, "the end of a stream that nobody asked for"))
             }
@@ -158,16 +169,15 @@ impl Receiver {
                         volumes: &mut directories.volumes,
                         staged: &mut self.staged,
                         objects: &mut self.objects,
+                        shared_inodes: &mut self.shared_inodes,
                     };
                     store.entry(parent, leaf, entry)
                 })
             }
         };
         if matches!(result, Ok(Done::Wanted(_))) && self.take_other_name(entry) {
-            return Ok(Ok(Done::Skipped));
+            return Ok(Ok(Done::Copied));
         }
         Ok(result.map_err(|problem| self.place.named(problem, sole)))
     }
 }
-
-const TOO_MANY_LINKS: &str = "no room to remember the hard link: make some in the receiver's state directory";
