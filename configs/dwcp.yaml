@@ -159,4 +159,4 @@ guard:
 #    path: /srv/incoming
 #    access: write # read, write, read-write
 #    peers: [paris] # or all
-#    privileged: false # true: peers also decide owners, set-user-ID bits and devices
+#    privileged: false # true: peers also set owners, set-user-ID bits, devices, file capabilities and trusted.*

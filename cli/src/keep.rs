@@ -11,7 +11,7 @@ pub(crate) struct Keep {
     /// Keep hard links between regular files that are sent together
     #[arg(long, short = 'H')]
     hard_links: bool,
-    /// Keep extended attributes of users (user.*)
+    /// Keep extended attributes: user.*; with privilege also security.capability and trusted.*
     #[arg(long, short = 'X')]
     xattrs: bool,
     /// Keep access control lists

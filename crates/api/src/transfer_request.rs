@@ -90,7 +90,7 @@ pub struct TransferOptions {
     /// Files with several names have them at the receiver, too.
     #[serde(skip_serializing_if = "Not::not")]
     pub hard_links: bool,
-    /// Extended attributes of users (`user.*`).
+    /// Extended attributes: `user.*`, and `security.capability` and `trusted.*` if the receiver permits them.
     #[serde(skip_serializing_if = "Not::not")]
     pub xattrs: bool,
     /// POSIX access control lists; users and groups in them by number.

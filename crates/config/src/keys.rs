@@ -213,7 +213,7 @@ pub const EXPORT_KEYS: &[Key<Export>] = keys! { Export;
     "path" => path, Any, Reload, "Absolute path of the directory. Inside another export that peers may write to, no part of it may be a link.";
     "access" => access, Any, Reload, "What peers may do: fetch, send, both. Who may only send sends differences to what it has sent itself, and hears of no other former versions. It may replace what is there, and with `--delete` remove what others have put into the directories that it sends: it is told how many names went, but not which. `--skip-unchanged` and `--checksum` have no effect for it, and `--dry-run` tells it nothing of what is there.";
     "peers" => peers, Any, Reload, "Which peers may.";
-    "privileged" => privileged, Any, Reload, "Whether peers may also decide owners, set-user-ID bits and device nodes here.";
+    "privileged" => privileged, Any, Reload, "Whether peers may also set owners, set-user-ID bits, device nodes and file capabilities here, and read and set `trusted.*` attributes.";
 };
 
 /// The lists of sections, beside [`KEYS`].

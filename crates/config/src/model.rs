@@ -298,7 +298,7 @@ pub struct Export {
     pub access: Access,
     /// Which peers may.
     pub peers: ExportPeers,
-    /// Whether they may also decide owners, set-user-ID bits and devices.
+    /// Whether peers may also set owners, set-user-ID bits, devices and privileged extended attributes.
     pub privileged: bool,
 }
 
