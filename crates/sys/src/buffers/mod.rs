@@ -4,19 +4,20 @@
 //! moment and refuses (by panic: it is a bug of this program) any access that could race with the kernel. It does not
 //! decide which buffer is free: the worker keeps that book.
 //!
-//! Large buffers are in memory from the start and may be registered with the kernel, or read by other threads. Small
+//! Large buffers are in memory from the start and may be registered with the kernel, or used by other threads. Small
 //! ones, of which there are as many as anybody could ever need, take memory once they are used.
 #![expect(unsafe_code, reason = "slices over a mapping that is shared with the kernel")]
 
 mod mapping;
 mod shared;
 
+use std::ptr::NonNull;
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 
 pub(crate) use mapping::Mapping;
 use nix::errno::Errno;
-pub use shared::SharedBytes;
+pub use shared::{LentBytes, SharedBytes};
 
 /// A buffer of the proactor that handed it out. Large buffers come first, then small ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -59,6 +60,8 @@ pub(crate) struct Pool {
     usage: Vec<Usage>,
     /// One for each large buffer; other threads have clones while they read there.
     readers: Vec<Arc<()>>,
+    /// One for each large buffer; another thread has a clone while it writes there.
+    writers: Vec<Arc<()>>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -74,7 +77,8 @@ impl Pool {
         let mapping = Mapping::partly_ready(bytes_total(large, small), ready, hugepages)?;
         let usage = vec![Usage::default(); count_total(large, small)];
         let readers = (0..large.count).map(|_| Arc::new(())).collect();
-        Ok(Pool { mapping, large, small, usage, readers })
+        let writers = (0..large.count).map(|_| Arc::new(())).collect();
+        Ok(Pool { mapping, large, small, usage, readers, writers })
     }
 
     pub(crate) fn mapping(&self) -> &Mapping {
@@ -114,9 +118,10 @@ impl Pool {
     pub(crate) fn bytes(&self, span: Span) -> &[u8] {
         let start = self.start_of(span);
         assert!(!self.usage_of(span).written, "{span:?} is read while the kernel writes it");
+        self.assert_not_lent(span);
         // SAFETY: `start_of` proved that the range lies inside the mapping, which is initialised (zero pages) and lives
-        // as long as `self`. The kernel does not write the buffer (asserted), and no `&mut` to it exists, since those
-        // borrow `self` mutably.
+        // as long as `self`. Neither the kernel nor another thread writes the buffer (asserted), and no other `&mut` to
+        // it exists, since those borrow `self` mutably.
         unsafe { std::slice::from_raw_parts(start, span.length as usize) }
     }
 
@@ -126,6 +131,15 @@ impl Pool {
         // SAFETY: whatever writes to a buffer asks `assert_idle` before, which looks for this clone, and so does `drop`
         // before the memory goes.
         unsafe { SharedBytes::new(self.bytes(span), reader) }
+    }
+
+    /// Bytes of a large buffer for another thread to fill. Panics for a small one.
+    pub(crate) fn lend(&mut self, span: Span) -> LentBytes {
+        let start = NonNull::from(self.bytes_mut(span));
+        let writer = Arc::clone(&self.writers[span.buffer.0 as usize]);
+        // SAFETY: `bytes_mut` asserted that the buffer is unused. Every later access calls `assert_not_lent`, which finds
+        // this clone, and `drop` leaks the memory while the clone exists.
+        unsafe { LentBytes::new(start, writer) }
     }
 
     pub(crate) fn bytes_mut(&mut self, span: Span) -> &mut [u8] {
@@ -139,6 +153,7 @@ impl Pool {
     pub(crate) fn pair(&mut self, read: Span, write: Span) -> (&[u8], &mut [u8]) {
         assert_ne!(read.buffer, write.buffer, "a pair needs two buffers");
         assert!(!self.usage_of(read).written, "{read:?} is read while the kernel writes it");
+        self.assert_not_lent(read);
         self.assert_idle(write);
         let (from, to) = (self.start_of(read), self.start_of(write));
         // SAFETY: as in `bytes`; the buffers differ, so that the exclusive slice below does not overlap this one.
@@ -194,6 +209,7 @@ impl Pool {
     /// An operation begins that reads the buffer.
     pub(crate) fn begin_read(&mut self, span: Span) {
         self.start_of(span);
+        self.assert_not_lent(span);
         let usage = &mut self.usage[span.buffer.0 as usize];
         assert!(!usage.written, "{span:?} is sent while the kernel writes it");
         usage.readers += 1;
@@ -227,6 +243,12 @@ impl Pool {
         assert!(!usage.written && usage.readers == 0, "{span:?} is written while the kernel uses it");
         let readers = self.readers.get(span.buffer.0 as usize);
         assert!(!readers.is_some_and(is_cloned), "{span:?} is written while another thread reads it");
+        self.assert_not_lent(span);
+    }
+
+    fn assert_not_lent(&self, span: Span) {
+        let writers = self.writers.get(span.buffer.0 as usize);
+        assert!(!writers.is_some_and(is_cloned), "{span:?} is used while another thread writes it");
     }
 
     fn offset_of(&self, buffer: BufferId) -> usize {
@@ -240,9 +262,9 @@ impl Pool {
 }
 
 impl Drop for Pool {
-    /// What another thread still reads stays mapped.
+    /// Memory that another thread still uses stays mapped.
     fn drop(&mut self) {
-        if self.readers.iter().any(is_cloned) {
+        if self.readers.iter().chain(&self.writers).any(is_cloned) {
             self.leak();
         }
     }
@@ -360,6 +382,22 @@ mod tests {
         let mut pool = pool();
         let _shared = pool.share(span(0, 0, 1));
         pool.begin_write(span(0, 8, 1));
+    }
+
+    #[test]
+    fn another_thread_fills_a_lent_buffer() {
+        let mut pool = pool();
+        let mut lent = pool.lend(span(1, 5, 3));
+        std::thread::spawn(move || lent.copy_from_slice(b"abc")).join().expect("the lengths are equal");
+        assert_eq!(pool.bytes(span(1, 5, 3)), b"abc");
+    }
+
+    #[test]
+    #[should_panic(expected = "while another thread writes it")]
+    fn reading_a_lent_buffer_panics() {
+        let mut pool = pool();
+        let _lent = pool.lend(span(0, 0, 1));
+        pool.bytes(span(0, 8, 1));
     }
 
     #[test]

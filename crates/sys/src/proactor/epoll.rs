@@ -2,7 +2,7 @@
 //!
 //! A stream operation is tried at once and parked until its socket is ready again (edge-triggered, one registration per
 //! descriptor). File operations have no readiness: they are done in the turn and may block it for as long as the disk
-//! takes. Only the proactor drives it.
+//! takes, so workers submit none to this backend. Only the proactor drives it.
 
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The proactor: the only way in which a dataplane worker touches the kernel. Operations on sockets, files and doorbells
+//! The proactor: a dataplane worker's asynchronous interface to the kernel. Operations on sockets, files and doorbells
 //! are prepared by methods that make no system call; [`Proactor::turn`] submits them and collects completions.
 //!
 //! One thread owns one proactor, with its buffers and its descriptors. Operations name spans of buffers; a buffer that
@@ -15,6 +15,7 @@ mod ledger;
 mod operations;
 mod options;
 mod pace;
+mod page_cache;
 mod paired;
 mod paths;
 mod turn;
@@ -30,10 +31,11 @@ pub use nix::errno::Errno;
 pub use self::features::{Feature, Features};
 pub use self::handles::Handle;
 pub use self::options::{BackendChoice, OpenError, Options};
+pub use self::page_cache::read_cached;
 pub use self::paths::{Paths, ReceivePath, SendPath};
 pub use self::turn::{AddError, Completion, Counters, TurnError, Wait};
 pub use self::waker::Waker;
-pub use crate::buffers::{BufferId, SharedBytes, Span, Wish};
+pub use crate::buffers::{BufferId, LentBytes, SharedBytes, Span, Wish};
 
 use self::epoll::Epoll;
 use self::ledger::{Ledger, Ring};
@@ -190,6 +192,12 @@ impl Proactor {
     /// that buffer panics.
     pub fn share(&self, span: Span) -> SharedBytes {
         self.ledger.pool.share(span)
+    }
+
+    /// The bytes of a span of a large buffer, for another thread to fill. Until it has dropped them, every other use of
+    /// that buffer panics.
+    pub fn lend(&mut self, span: Span) -> LentBytes {
+        self.ledger.pool.lend(span)
     }
 
     /// The bytes of a span, to be changed. Panics while an operation uses its buffer.
