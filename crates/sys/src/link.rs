@@ -13,9 +13,9 @@ use dwcp_abi::link::{
 };
 use dwcp_abi::shm::{
     COMMAND_RING, Consumer, EVENT_RING, Features, FeaturesWriter, Flows, FlowsWriter, NODE_FEATURES,
-    NODE_FLOWS, NODE_KERNEL, NODE_STATS, NodeFigures, NodeStatsWriter, PageError, Producer, RegionError,
-    RegionKind, RingError, Section, Traces, TracesWriter, WORKER_STATS, WORKER_TRACES, WORKERS_MAX,
-    WorkerSnapshot, WorkerStatsWriter, check_header, write_header,
+    NODE_FLOWS, NODE_KERNEL, NODE_STALLS, NODE_STATS, NodeFigures, NodeStatsWriter, PageError, Producer,
+    RegionError, RegionKind, RingError, Section, Traces, TracesWriter, WORKER_STATS, WORKER_TRACES,
+    WORKERS_MAX, WorkerSnapshot, WorkerStatsWriter, check_header, write_header,
 };
 
 use crate::doorbell::{Doorbell, DoorbellError};
@@ -294,6 +294,20 @@ impl NodeRegion {
     #[must_use]
     pub fn flows_writer(&self) -> FlowsWriter<Part> {
         FlowsWriter::attach(Part::new(&self.memory, &NODE_FLOWS))
+    }
+
+    /// The dataplane's end of the list of stalled storage.
+    #[must_use]
+    pub fn stalls_writer(&self) -> FeaturesWriter<Part> {
+        FeaturesWriter::attach(Part::new(&self.memory, &NODE_STALLS))
+    }
+
+    /// A consistent copy of the list of stalled storage.
+    ///
+    /// # Errors
+    /// Any [`PageError`].
+    pub fn stalls(&self) -> Result<Features, PageError> {
+        Features::read(Part::new(&self.memory, &NODE_STALLS))
     }
 
     /// A consistent copy of the texts about the kernel.

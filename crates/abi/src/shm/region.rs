@@ -164,7 +164,7 @@ fn header(kind: RegionKind, instance: u64) -> impl Iterator<Item = (&'static str
 pub const REGION_MAGIC: u64 = u64::from_le_bytes(*b"DWCPSHM\0");
 
 /// Version of every layout in this module and below: any change of one raises it.
-pub const SHM_VERSION: u64 = 8;
+pub const SHM_VERSION: u64 = 9;
 
 /// Most workers of a dataplane: their descriptors, three each and one for the node, fit one message of at most 253
 /// (SCM_MAX_FD, include/net/scm.h).
@@ -200,12 +200,15 @@ pub const NODE_FEATURES: Section = Section::after("features", &NODE_STATS, FEATU
 pub const NODE_KERNEL: Section = Section::after("kernel", &NODE_FEATURES, FEATURES_PAGE_BYTES);
 /// Busiest flows; the dataplane's main thread writes.
 pub const NODE_FLOWS: Section = Section::after("flows", &NODE_KERNEL, FLOWS_PAGE_BYTES);
+/// Stalled storage, one line each: the export or path, a tab, and the stall's duration in seconds. The dataplane's main
+/// thread writes.
+pub const NODE_STALLS: Section = Section::after("stalls", &NODE_FLOWS, FEATURES_PAGE_BYTES);
 
 const WORKER_SECTIONS: [Section; 4] = [WORKER_STATS, COMMAND_RING, EVENT_RING, WORKER_TRACES];
-const NODE_SECTIONS: [Section; 4] = [NODE_STATS, NODE_FEATURES, NODE_KERNEL, NODE_FLOWS];
+const NODE_SECTIONS: [Section; 5] = [NODE_STATS, NODE_FEATURES, NODE_KERNEL, NODE_FLOWS, NODE_STALLS];
 
 const _: () = assert!(RegionKind::Worker(0).region_bytes() == 425_984);
-const _: () = assert!(RegionKind::Node.region_bytes() == 61_440);
+const _: () = assert!(RegionKind::Node.region_bytes() == 73_728);
 const _: () = assert!(3 * WORKERS_MAX < 253);
 
 #[cfg(all(test, not(loom)))]

@@ -48,7 +48,8 @@ codes! {
         Dictionary = 21,
         /// A chunk came before there was a place for its object, was made for something else than is there, or
         /// repeats parts that have not come: it is to be sent again.
-        /// The payload is its number on the lane, 8 bytes little-endian.
+        /// The payload is its number on the lane, 8 bytes little-endian. With `FEATURE_DEFERRAL`, a ninth byte of 1
+        /// defers a chunk or pack of any kind because the storage of its job is stalled.
         TaskBack = 22,
     }
 }

@@ -125,6 +125,10 @@ pub const FEATURE_ARCHIVES: u64 = 1024;
 /// Feature bit: this end accepts [`super::FLAG_URGENT`].
 pub const FEATURE_URGENT: u64 = 1 << 17;
 
+/// Feature bit: this end takes back any chunk or pack that the receiver defers because its storage is stalled, and
+/// slows the job down until an acknowledgement arrives ([`super::FrameKind::TaskBack`]).
+pub const FEATURE_DEFERRAL: u64 = 1 << 16;
+
 /// Code of a [`Refuse`] for want of a common version.
 pub const REFUSE_VERSION: u16 = 1;
 
