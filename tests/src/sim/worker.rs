@@ -93,6 +93,10 @@ impl World {
                 let engine = &mut self.nodes[node].workers[worker].engine;
                 engine.handle(now, Input::PathRate { peer, bytes_per_s, round_trip });
                 engine.handle(now, up);
+                // Half of the lanes lead to a version that takes deferred tasks back.
+                if lane.0 % 2 == 0 {
+                    engine.handle(now, Input::TakesDeferrals { lane });
+                }
                 if let Some((lanes, window_bytes)) = long {
                     engine.handle(now, Input::PathLanes { peer, lanes, window_bytes });
                 }

@@ -14,6 +14,7 @@ use dwcp_abi::wire::{
 };
 
 use super::Engine;
+use super::backpressure::DEFERRED;
 use super::lanes::{Incoming, LaneRef, Sending};
 use super::objects::with_holes;
 use super::task::Task;
@@ -119,7 +120,8 @@ impl Engine {
         }
     }
 
-    /// The peer has no place yet for a chunk that went ahead, which it does once; or lacks what a coded one repeats.
+    /// The peer returns a task: it has no file yet for a speculative chunk, lacks the pages that a delta repeats, or
+    /// defers the task because its storage is stalled.
     pub(super) fn task_back(&mut self, id: LaneId, payload: &[u8]) {
         let sequence = payload.first_chunk().map_or(u64::MAX, |bytes| u64::from_le_bytes(*bytes));
         let Some(lane) = self.lane_mut(id) else { return };
@@ -131,13 +133,22 @@ impl Engine {
             return self.close_lane(id, Code::Again, "gave back what was being sent");
         }
         let known = self.tasks.get(task.0);
-        if !matches!(known, Some(Task::Chunk { piece, wire, .. }) if piece.ahead || *wire < piece.bytes()) {
+        let deferred = known.filter(|_| payload.get(8) == Some(&DEFERRED)).map(|task| task.bytes().0);
+        if deferred.is_none()
+            && !matches!(known, Some(Task::Chunk { piece, wire, .. }) if piece.ahead || *wire < piece.bytes())
+        {
             return self.close_lane(id, Code::Protocol, "gave back what did not go ahead");
         }
         if let Some(lane) = self.lane_mut(id) {
             lane.unacknowledged.remove(place);
         }
-        self.given_back(task);
+        match deferred {
+            Some(job) => {
+                self.start_probing(job);
+                self.return_task(task);
+            }
+            None => self.given_back(task),
+        }
         self.offer(id);
         self.pump_all();
     }
@@ -203,11 +214,22 @@ impl Engine {
 
     /// A chunk is of no use yet: its sender sends it again once it has heard what is here.
     pub(super) fn give_back(&mut self, lane: LaneRef, sequence: u64) {
+        self.send_task_back(lane, &sequence.to_le_bytes());
+    }
+
+    /// Returns a task whose storage is stalled. The lane must take deferrals.
+    pub(super) fn defer(&mut self, lane: LaneRef, sequence: u64) {
+        let mut payload = [DEFERRED; 9];
+        payload[..8].copy_from_slice(&sequence.to_le_bytes());
+        self.send_task_back(lane, &payload);
+    }
+
+    fn send_task_back(&mut self, lane: LaneRef, payload: &[u8]) {
         let Some(state) = self.lane_at(lane) else { return };
         state.granted += 1;
         let granted = state.granted;
         state.ack.get_or_insert_with(|| dwcp_abi::wire::Ack::new(granted)).credit = granted;
-        self.append_frame(lane.id, FrameKind::TaskBack, 0, 0, &sequence.to_le_bytes());
+        self.append_frame(lane.id, FrameKind::TaskBack, 0, 0, payload);
     }
 
     fn is_awaited(&self, job: JobKey, head: &ChunkHead) -> bool {

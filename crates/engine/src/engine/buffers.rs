@@ -47,7 +47,8 @@ impl Engine {
     fn next_starving(&mut self) -> Option<LaneId> {
         let waiting = self.starving.iter().enumerate().filter_map(|(place, &id)| {
             let peer = self.lane(id)?.peer;
-            Some((self.peers.get(&peer)?.receive_buffers, place, peer))
+            let stalled = self.stores.stalled_operations(|of| of == peer);
+            Some((self.peers.get(&peer)?.receive_buffers.saturating_sub(stalled), place, peer))
         });
         let (has, place, peer) = waiting.min()?;
         if !self.may_have_more(peer, has, self.free_receive.len()) {
@@ -59,7 +60,8 @@ impl Engine {
     /// Whether there is a buffer for what a peer is sent.
     pub(super) fn has_send_buffer(&self, peer: PeerId) -> bool {
         let has = self.peers.get(&peer).map_or(0, |peer| peer.send_buffers);
-        self.may_have_more(peer, has, self.free_send.len())
+        let stalled = self.reads.stalled_operations(|of| of == peer);
+        self.may_have_more(peer, has.saturating_sub(stalled), self.free_send.len())
     }
 
     pub(super) fn take_send(&mut self, peer: PeerId) -> Option<BufferId> {
@@ -84,13 +86,18 @@ impl Engine {
             || !self.peers.iter().any(|(&other, state)| other != peer && !state.lanes.is_empty())
     }
 
-    /// Sees to it that a peer that has no buffer gets one.
-    pub(super) fn take_buffers_back(&mut self) {
+    /// Whether all receive buffers are taken while a peer that has none needs one.
+    pub(super) fn waits_for_receive_buffer(&self) -> bool {
         let has_none = |&id: &LaneId| {
             let lane = self.lane(id).filter(|lane| !lane.closing);
             lane.and_then(|lane| self.peers.get(&lane.peer)).is_some_and(|peer| peer.receive_buffers == 0)
         };
-        if self.free_receive.is_empty() && self.starving.iter().any(has_none) {
+        self.free_receive.is_empty() && self.starving.iter().any(has_none)
+    }
+
+    /// Frees a buffer for a peer that has none, at the expense of a slow lane.
+    pub(super) fn take_buffers_back(&mut self) {
+        if self.waits_for_receive_buffer() {
             let since = |lane: &Lane| matches!(lane.incoming, Incoming::Into(_)).then_some(lane.heard);
             // What waits for a disk is no lane's fault.
             let has = |peer: &Peer| {

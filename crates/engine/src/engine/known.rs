@@ -15,16 +15,21 @@ impl Engine {
     /// that always have something to send would keep it from ever ending.
     pub(super) fn hash_known(&mut self) {
         let most = (self.config.send_buffers.len() as u32 / 2).clamp(1, HASHING_MAX);
-        while self.hashing < most {
+        // Stalled reads must not keep the other jobs from hashing.
+        let stalled = (self.reads.stalled_operations(|_| true) as u32).min(most);
+        while self.hashing < most + stalled {
             let free = !self.free_send.is_empty();
-            let next = self.sends.iter_mut().find_map(|(&job, send)| {
-                let extent = send.known.front_mut().filter(|extent| free || extent.source == Source::Hole)?;
-                let piece = extent.cut(u64::from(CHUNK_BYTES));
-                if extent.start >= extent.end {
-                    send.known.pop_front();
-                }
-                Some((job, send.attempt, piece))
-            });
+            let next = self.sends.iter_mut().filter(|(job, _)| !self.reads.is_stalled(**job)).find_map(
+                |(&job, send)| {
+                    let extent =
+                        send.known.front_mut().filter(|extent| free || extent.source == Source::Hole)?;
+                    let piece = extent.cut(u64::from(CHUNK_BYTES));
+                    if extent.start >= extent.end {
+                        send.known.pop_front();
+                    }
+                    Some((job, send.attempt, piece))
+                },
+            );
             let Some((job, attempt, piece)) = next else { return };
             self.hash_piece(job, attempt, piece);
         }
@@ -35,7 +40,18 @@ impl Engine {
         let buffer = if piece.source == Source::File { self.free_send.pop() } else { None };
         self.hashing += 1;
         let task = self.tasks.insert(Task::Known { job, attempt, piece, buffer });
-        self.read_piece(TaskId(task), &piece, buffer);
+        self.read_piece(job, TaskId(task), &piece, buffer);
+    }
+
+    /// Schedules a withdrawn read again.
+    pub(super) fn return_known(&mut self, task: TaskId) {
+        let Some(Task::Known { job, attempt, piece, buffer }) = self.tasks.remove(task.0) else { return };
+        self.hashing -= 1;
+        self.free_send.extend(buffer);
+        let send = self.sends.get_mut(&job).filter(|send| send.attempt == attempt);
+        if let Some(send) = send.filter(|send| send.objects.contains_key(&piece.object)) {
+            send.known.push_front(piece.into());
+        }
     }
 
     /// A known part was read and hashed.

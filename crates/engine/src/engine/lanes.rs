@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use dwcp_abi::wire::{Ack, Code};
 
 use super::Engine;
+use super::retirement::Retirement;
 use super::stall::FOLLOWED;
 use crate::io::{BufferId, JobKey, LaneEnd, LaneId, Output, PeerId, TaskId, Time};
 
@@ -15,6 +16,9 @@ pub(super) struct Lane {
     generation: u64,
     pub(super) instance: u64,
     pub(super) closing: bool,
+    pub(super) retirement: Option<Retirement>,
+    /// The peer takes back tasks that this side defers.
+    pub(super) takes_deferrals: bool,
     /// Nothing may be sent before something is received.
     pub(super) silent: bool,
     pub(super) outbox: Vec<u8>,
@@ -65,6 +69,8 @@ impl Lane {
             generation,
             instance,
             closing: false,
+            retirement: None,
+            takes_deferrals: false,
             silent: end == LaneEnd::Accepted,
             outbox: Vec::new(),
             sending: Sending::Nothing,
@@ -98,8 +104,14 @@ impl Lane {
         self.assigned + u8::from(matches!(self.sending, Sending::Task(_)))
     }
 
+    /// Whether `Close` was sent: the peer reads nothing that follows it.
+    pub(super) fn is_retired(&self) -> bool {
+        matches!(self.retirement, Some(Retirement::CloseSent(_)))
+    }
+
     pub(super) fn can_take(&self) -> bool {
         !self.closing
+            && self.retirement.is_none()
             && !self.silent
             && !self.resting
             && !self.late
@@ -123,6 +135,11 @@ pub(super) struct Owed {
 pub(super) struct LaneRef {
     pub(super) id: LaneId,
     generation: u64,
+}
+
+impl LaneRef {
+    /// Refers to no lane: generations start at 1.
+    pub(super) const NONE: Self = Self { id: LaneId(u32::MAX), generation: 0 };
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -176,6 +193,12 @@ impl Engine {
         self.turn_to_carried(peer);
         self.offer(lane);
         self.pump(peer);
+    }
+
+    pub(super) fn allow_deferrals(&mut self, lane: LaneId) {
+        if let Some(lane) = self.lane_mut(lane) {
+            lane.takes_deferrals = true;
+        }
     }
 
     /// Something was received on a lane.

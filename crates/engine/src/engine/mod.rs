@@ -5,6 +5,8 @@
 //! | `peers`, `lanes`, `lane_count` | what is known of a peer; its lanes come, send and go; how many there are to be |
 //! | `credit`, `outbox`, `frames` | acknowledgements; small frames that leave; what those of the peer say |
 //! | `buffers` | who gets the next buffer, for what it announces and for what it is sent |
+//! | `storage_queue`, `backpressure` | which operations go to storage; what happens if storage stalls |
+//! | `retirement` | the graceful close of a lane whose key is used up |
 //! | `stall`, `liveness` | lanes that others wait for; what is said again, and when to give up |
 //! | `work`, `share`, `pump`, `task` | what there is to send; whose turn it is; which lane takes it; until it is done |
 //! | `slow`, `ceiling` | how much lies on the lanes of a slow path; what the operator's ceiling means for lanes |
@@ -16,6 +18,7 @@
 //! | `team`, `carry` | what the workers tell each other; work that goes to the lanes of others |
 mod admission;
 mod ahead;
+mod backpressure;
 mod buffers;
 mod cancelling;
 mod carry;
@@ -34,11 +37,13 @@ mod past;
 mod peers;
 mod pump;
 mod receiving;
+mod retirement;
 mod sending;
 mod share;
 mod signatures;
 mod slow;
 mod stall;
+mod storage_queue;
 mod storing;
 mod targets;
 mod task;
@@ -60,6 +65,7 @@ use peers::Peer;
 use receiving::ReceiveJob;
 use sending::SendJob;
 use share::Turn;
+use storage_queue::StorageQueue;
 use targets::Target;
 use task::Task;
 
@@ -119,6 +125,10 @@ pub struct Engine {
     due: Option<Time>,
     free_send: Vec<BufferId>,
     free_receive: Vec<BufferId>,
+    /// Reads into send buffers.
+    reads: StorageQueue,
+    /// Writes and unpacking out of receive buffers.
+    stores: StorageQueue,
     /// Lanes whose task waits for a buffer.
     starving: VecDeque<LaneId>,
     next_generation: u64,
@@ -158,6 +168,8 @@ impl Engine {
             past: VecDeque::new(),
             turns: BTreeMap::new(),
             due: None,
+            reads: StorageQueue::new(free_send.len()),
+            stores: StorageQueue::new(free_receive.len()),
             free_send,
             free_receive,
             starving: VecDeque::new(),
@@ -204,6 +216,8 @@ impl Engine {
             Input::Deltas { peer, pay } => self.peers.entry(peer).or_default().deltas = pay,
             Input::DialFailed { peer, text } => self.dial_failed(peer, text),
             Input::LaneUp { lane, peer, instance, end } => self.lane_up(lane, peer, instance, end),
+            Input::TakesDeferrals { lane } => self.allow_deferrals(lane),
+            Input::RetireLane { lane } => self.retire_lane(lane),
             Input::PeerLeft { lane } => self.peer_left(lane),
             Input::LaneClosing { lane } => self.lane_closing(lane),
             Input::LaneDown { lane } => self.lane_down(lane),
@@ -281,6 +295,7 @@ impl Engine {
             if self.lanes[index].as_ref().is_some_and(|lane| lane.ack.is_some() && !lane.closing) {
                 self.send_ack(lane);
             }
+            self.advance_retirement(lane);
         }
     }
 
@@ -365,6 +380,7 @@ impl Engine {
         }
         self.next_report = self.now + REPORT_INTERVAL;
         self.resume_late();
+        self.watch_storage();
         self.take_buffers_back();
         self.watch_lanes();
         self.watch_sends();

@@ -66,7 +66,7 @@ impl Engine {
         let state = self.peers.get(&peer)?;
         let elsewhere = state.elsewhere.iter().find(|&(_, &lanes)| lanes > 0).map(|(&worker, _)| worker);
         // Where all lanes of this worker stand still, another's carry it.
-        let is_heard = || self.any_lane(peer, |lane| !lane.late && !lane.deaf);
+        let is_heard = || self.any_lane(peer, |lane| !lane.late && !lane.deaf && !lane.is_retired());
         if elsewhere.is_none() || is_heard() {
             let lane = self.send_here(peer, frame);
             if lane.is_some() {
@@ -87,7 +87,7 @@ impl Engine {
         let turned = (0..count).filter_map(|place| state.lanes.get((place + self.said_again) % count));
         let shortest = turned
             .filter_map(|&id| Some((id, self.lanes.get(id.0 as usize)?.as_ref()?)))
-            .filter(|(_, lane)| !lane.closing)
+            .filter(|(_, lane)| !lane.closing && !lane.is_retired())
             .min_by_key(|(_, lane)| {
                 let busy = usize::from(lane.sending != Sending::Nothing);
                 // After a peer has moved, all its former lanes look idle from there, and lead nowhere.

@@ -225,6 +225,9 @@ impl Engine {
     pub(super) fn pack(&mut self, lane: LaneId, header: FrameHeader, head: PackHead, buffer: BufferId) {
         let Some(state) = self.lane_mut(lane) else { return };
         state.incoming = Incoming::Nothing;
+        if self.discard_if_retiring(lane, buffer) {
+            return;
+        }
         let (Some(lane), Some(job)) = (self.lane_ref(lane), self.key_of(lane, &header)) else { return };
         let from = (lane, header.sequence);
         let length = match head.plain_length {
@@ -234,7 +237,7 @@ impl Engine {
         let wire = wire_bytes(&header);
         let task = TaskId(self.tasks.insert(Task::Unpack { job, head, from, buffer, wire }));
         let (attempt, early) = (head.attempt, head.number < EARLY_PACKS_MAX);
-        self.outputs.push_back(Output::Unpack { task, job, attempt, early, buffer, length });
+        self.store(job, task, Output::Unpack { task, job, attempt, early, buffer, length });
     }
 
     pub(super) fn unpacked(
@@ -245,6 +248,8 @@ impl Engine {
         fatal: Option<(Code, &str)>,
     ) {
         let Some(Task::Unpack { job, head, from, buffer, wire }) = self.tasks.remove(task.0) else { return };
+        self.stores.completed(job, self.now);
+        self.start_stores();
         self.release_receive(job.peer, buffer);
         self.acknowledge(from);
         self.troubles.refused += u64::from(matches!(fatal, Some((Code::Integrity, _))));
@@ -260,6 +265,8 @@ impl Engine {
     /// An early pack whose job did not come: its lane goes, and the sender sends it again.
     pub(super) fn pack_unclaimed(&mut self, task: TaskId) {
         let Some(Task::Unpack { job, from, buffer, .. }) = self.tasks.remove(task.0) else { return };
+        self.stores.completed(job, self.now);
+        self.start_stores();
         self.release_receive(job.peer, buffer);
         if self.lane_at(from.0).is_some_and(|lane| !lane.closing) {
             self.close_lane(from.0.id, Code::Again, "a pack came and its job did not");

@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 
 use dwcp_abi::wire::{CHUNK_BYTES, FrameKind, JobShare};
 
+use super::backpressure::ProbeTimer;
 use super::{Engine, receiving};
 use crate::io::{JobKey, Owner, PeerId, Tell, Time};
 
@@ -24,6 +25,8 @@ pub(super) struct Turn {
     counted: Time,
     /// Bytes of it that lie on the lanes.
     laid: u64,
+    /// Set from the receiver's deferral of a task until the next acknowledgement.
+    probe: Option<ProbeTimer>,
 }
 
 impl Turn {
@@ -148,10 +151,27 @@ impl Engine {
             || self.carried.keys().any(|job| job.peer == peer)
     }
 
-    /// Whether a job may send something now. If not, the engine wants to be woken when it may.
+    /// The receiver has deferred a task of this job: only probes are sent from here on.
+    pub(super) fn start_probing(&mut self, job: JobKey) {
+        if let Some(turn) = self.turns.get_mut(&job) {
+            turn.probe.get_or_insert(ProbeTimer::new(self.now));
+        }
+    }
+
+    pub(super) fn stop_probing(&mut self, job: JobKey) {
+        if let Some(turn) = self.turns.get_mut(&job) {
+            turn.probe = None;
+        }
+    }
+
+    /// Whether a job may send a task now. If its rate or its probe timer forbids that, a tick is scheduled.
     pub(super) fn may_send(&mut self, job: JobKey) -> bool {
+        if self.reads.is_stalled(job) {
+            return false;
+        }
         let now = self.now;
-        let at = self.turns.get_mut(&job).map_or(now, |turn| turn.ready_at(now));
+        let ready_at = |turn: &mut Turn| turn.ready_at(now).max(turn.probe.map_or(now, |probe| probe.due));
+        let at = self.turns.get_mut(&job).map_or(now, ready_at);
         if at > now {
             self.due = Some(self.due.map_or(at, |due| due.min(at)));
         }
@@ -171,6 +191,9 @@ impl Engine {
             peer.clock = start;
         }
         let turn = self.turns.entry(job).or_default();
+        if let Some(probe) = &mut turn.probe {
+            probe.restart(self.now);
+        }
         let weight = u64::from(turn.share.weight);
         // A hole costs its frame: a sparse file must not stand before all others.
         turn.finish = start + bytes.max(FRAME_COST) * WEIGHT_SCALE / weight;

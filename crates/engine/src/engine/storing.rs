@@ -77,6 +77,9 @@ impl Engine {
     pub(super) fn chunk(&mut self, lane: LaneId, header: FrameHeader, head: ChunkHead, buffer: BufferId) {
         let Some(state) = self.lane_mut(lane) else { return };
         state.incoming = Incoming::Nothing;
+        if self.discard_if_retiring(lane, buffer) {
+            return;
+        }
         let (Some(from), Some(job)) = (self.lane_ref(lane), self.key_of(lane, &header)) else { return };
         let target = self.targets.get(&(job, head.object));
         let wanted = target.filter(|target| !target.closed && target.attempt == head.attempt);
@@ -86,9 +89,11 @@ impl Engine {
         };
         let from = (from, header.sequence);
         let part = (head.offset, head.offset.saturating_add(head.length));
-        if self.is_written(job, head.object, part)
-            || writes > 0 && self.is_being_written(job, head.object, part)
-        {
+        let duplicate_of = if writes > 0 { self.write_covering(job, &head, part) } else { None };
+        if self.is_written(job, head.object, part) || duplicate_of.is_some() {
+            if let Some(original) = duplicate_of {
+                self.stores.pin(original);
+            }
             self.release_receive(job.peer, buffer);
             return self.acknowledge(from);
         }
@@ -115,7 +120,7 @@ impl Engine {
         let wire = wire_bytes(&header);
         let task =
             self.tasks.insert(Task::Write { job, attempt, object, offset, length, from, buffer, wire });
-        self.outputs.push_back(Output::Write {
+        let write = Output::Write {
             task: TaskId(task),
             file,
             offset,
@@ -123,7 +128,8 @@ impl Engine {
             source,
             buffer,
             digest: Digest { object_size: size },
-        });
+        };
+        self.store(job, TaskId(task), write);
     }
 
     /// A chunk came as differences to something that is not here, or not any more what it was.
@@ -137,12 +143,18 @@ impl Engine {
     ) {
         let Some(state) = self.lane_mut(lane) else { return };
         state.incoming = Incoming::Nothing;
+        if self.discard_if_retiring(lane, buffer) {
+            return;
+        }
         let (Some(from), Some(job)) = (self.lane_ref(lane), self.key_of(lane, &header)) else { return };
         self.release_receive(job.peer, buffer);
         let ChunkHead { object, offset, length, attempt, .. } = head;
         let target = self.targets.get(&(job, object)).filter(|target| !target.closed);
         if target.is_none_or(|target| target.attempt != attempt) {
             return self.no_place(from, job, &header, &head);
+        }
+        if lack == Lack::Stalled {
+            return self.defer(from, header.sequence);
         }
         if lack == Lack::Parts || lack == Lack::Baseline && header.flags & FLAG_AHEAD != 0 {
             // It comes again as differences to what is here, not to what its sender thought to be.
@@ -201,6 +213,8 @@ impl Engine {
         else {
             return;
         };
+        self.stores.completed(job, self.now);
+        self.start_stores();
         self.release_receive(job.peer, buffer);
         self.acknowledge(from);
         if !self.is_home(job) {
@@ -220,14 +234,18 @@ impl Engine {
         object.is_some_and(|object| object.written.covers(start, end))
     }
 
-    /// Two lanes brought a chunk at the same time: written twice, the whole file would have to be read again.
-    fn is_being_written(&self, job: JobKey, object: u64, (start, end): (u64, u64)) -> bool {
-        self.tasks.iter().any(|task| match *task {
-            Task::Write { job: of, object: part_of, offset, length, .. } => {
-                (of, part_of) == (job, object) && offset <= start && end <= offset + length
+    /// The pending write that covers this range, if two lanes brought the same chunk. Writing it twice would force a
+    /// second read of the whole file.
+    fn write_covering(&self, job: JobKey, head: &ChunkHead, (start, end): (u64, u64)) -> Option<TaskId> {
+        let covers = |(_, task): &(u32, &Task)| match **task {
+            Task::Write { job: of, attempt, object: part_of, offset, length, .. } => {
+                (of, part_of, attempt) == (job, head.object, head.attempt)
+                    && offset <= start
+                    && end <= offset + length
             }
             _ => false,
-        })
+        };
+        self.tasks.entries().find(covers).map(|(index, _)| TaskId(index))
     }
 
     fn receive_of(&mut self, job: JobKey, attempt: u32) -> Option<&mut ReceiveJob> {

@@ -65,6 +65,14 @@ impl Task {
         }
     }
 
+    /// The lane and sequence number of a received task.
+    pub(super) fn origin(&self) -> Option<(LaneRef, u64)> {
+        match self {
+            Self::Write { from, .. } | Self::Unpack { from, .. } => Some(*from),
+            Self::Chunk { .. } | Self::Known { .. } | Self::Pack { .. } => None,
+        }
+    }
+
     /// Whose it is, and how many bytes of it may yet be before others on its lane.
     fn laid(&self) -> (JobKey, u64) {
         match *self {
@@ -111,7 +119,7 @@ impl Engine {
         if let Some(state) = self.lane_at(lane) {
             state.assigned += 1;
         }
-        self.read_piece(task, &piece, buffer);
+        self.read_piece(job, task, &piece, buffer);
     }
 
     /// A hole is not read into anything.
@@ -122,9 +130,9 @@ impl Engine {
         }
     }
 
-    /// Has a piece read, and hashed.
-    pub(super) fn read_piece(&mut self, task: TaskId, piece: &Piece, buffer: Option<BufferId>) {
-        self.outputs.push_back(Output::Read {
+    /// Has a piece read and hashed. A hole needs no storage and bypasses the queue.
+    pub(super) fn read_piece(&mut self, job: JobKey, task: TaskId, piece: &Piece, buffer: Option<BufferId>) {
+        let read = Output::Read {
             task,
             file: piece.file,
             offset: piece.offset,
@@ -132,7 +140,12 @@ impl Engine {
             source: piece.source,
             buffer: buffer.unwrap_or(BufferId(u32::MAX)),
             digest: Digest { object_size: piece.size },
-        });
+        };
+        if buffer.is_none() {
+            return self.outputs.push_back(read);
+        }
+        self.reads.push(job, task, read);
+        self.start_reads();
     }
 
     /// Puts a pack behind what a lane has to send.
@@ -148,6 +161,14 @@ impl Engine {
 
     /// A chunk was read and hashed.
     pub(super) fn read(&mut self, task: TaskId, result: Result<Hash, Code>) {
+        if let Some(
+            &Task::Known { job, buffer: Some(_), .. }
+            | &Task::Chunk { job, buffer: Some(_), read: false, .. },
+        ) = self.tasks.get(task.0)
+        {
+            self.reads.completed(job, self.now);
+            self.start_reads();
+        }
         if let Some(Task::Known { .. }) = self.tasks.get(task.0) {
             return self.known_read(task, result);
         }
@@ -231,6 +252,9 @@ impl Engine {
     }
 
     pub(super) fn task_acknowledged(&mut self, task: TaskId) {
+        if let Some((job, _)) = self.tasks.get(task.0).map(Task::bytes) {
+            self.stop_probing(job);
+        }
         match self.remove_task(task) {
             Some(Task::Chunk { job, attempt, piece, wire, .. }) => {
                 let Piece { object, length, .. } = piece;
@@ -263,7 +287,7 @@ impl Engine {
         }
     }
 
-    /// A task's lane died: its work is to be done again.
+    /// Schedules a task's work again, because its lane died or the task was withdrawn or deferred.
     pub(super) fn return_task(&mut self, task: TaskId) {
         match self.remove_task(task) {
             Some(Task::Chunk { job, attempt, piece, buffer, wire, .. }) => {

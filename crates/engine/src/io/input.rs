@@ -60,6 +60,10 @@ pub enum Input<'a> {
     /// A lane stands. `instance` says to which process of the peer: those that came later have greater numbers. The
     /// end that accepted the lane is silent until it hears something.
     LaneUp { lane: LaneId, peer: PeerId, instance: u64, end: LaneEnd },
+    /// The peer on this lane has `FEATURE_DEFERRAL`. It follows `LaneUp`.
+    TakesDeferrals { lane: LaneId },
+    /// The lane's key is nearly used up: drain the lane and have the peer close it.
+    RetireLane { lane: LaneId },
     /// The peer closed a lane, or its kernel did after its end. `LaneClosing` follows.
     PeerLeft { lane: LaneId },
     /// Nothing more will be sent or received on the lane; its operations end by `LaneDown`.
@@ -157,4 +161,6 @@ pub enum Lack {
     Changed,
     /// Parts of its own object, which it has waited for.
     Parts,
+    /// The storage of its baseline is stalled. Only for a lane that takes deferrals.
+    Stalled,
 }

@@ -29,8 +29,9 @@ fn a_peer_that_sends_more_than_its_credit_loses_the_lane() {
     // Each waits to be unpacked: none is acknowledged, so that no further credit comes.
     for sequence in 0..64 {
         let heard = send_pack(&mut engine, sequence);
+        // The last ones wait in the engine until storage has finished others.
         assert!(
-            matches!(heard[..], [Output::Unpack { .. }]),
+            matches!(heard[..], [Output::Unpack { .. }] | []),
             "{sequence} is within the first credit: {heard:?}"
         );
     }

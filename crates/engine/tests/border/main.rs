@@ -7,4 +7,5 @@ mod jobs;
 mod lanes;
 mod objects;
 mod signatures;
+mod stalls;
 mod workers;

@@ -148,8 +148,12 @@ fn what_is_only_read_leaves_buffers_to_what_is_sent() {
     let mut engine = engine_of(0, 1);
     let chunks = ChunkRanges::of_bytes([(0, 6 * CHUNK)], 9 * CHUNK);
     let opened = ObjectOpened { object: 1, held: false, chunks, baseline: Held::NOTHING };
-    let mut read: Vec<u64> =
-        reads(&sending_to(&mut engine, 9, &opened)).into_iter().map(|read| read.1 / CHUNK).collect();
+    let mut started = reads(&sending_to(&mut engine, 9, &opened));
+    assert_eq!(engine.buffers_free().0, 0);
+    // The fourth read waits in the engine until one of the others is done.
+    engine.handle(1, Input::Read { task: started[2].0, result: Ok([1; 32]) });
+    started.extend(reads(&outputs(&mut engine)));
+    let mut read: Vec<u64> = started.into_iter().map(|read| read.1 / CHUNK).collect();
     read.sort_unstable();
     assert_eq!(read, [0, 1, 6, 7]);
 }
