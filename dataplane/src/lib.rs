@@ -20,6 +20,7 @@ pub mod paths;
 pub mod plan;
 pub mod rdma;
 pub mod record;
+pub mod stalls;
 pub mod steady;
 pub mod streams;
 pub mod tree;

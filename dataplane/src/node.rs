@@ -23,6 +23,7 @@ use crate::packs::PackTable;
 use crate::paths::Paths;
 use crate::plan::Plan;
 use crate::rdma::Rdma;
+use crate::stalls::Stalls;
 use crate::steady::SteadyClock;
 use crate::streams::Streams;
 use crate::tree::Flusher;
@@ -56,6 +57,8 @@ pub struct Node {
     pub streamers: Streamers,
     /// Flushes what is received, now and then.
     pub flusher: Flusher,
+    /// Which storage is stalled.
+    pub stalls: Stalls,
     /// Threads of receiving jobs.
     pub receive_trees: ReceiveTrees,
     /// How many lanes each peer should have, and has.
@@ -136,6 +139,7 @@ impl Node {
             streams,
             streamers: Streamers::default(),
             flusher: Flusher::default(),
+            stalls: Stalls::default(),
             receive_trees: ReceiveTrees::default(),
             keeper: Mutex::new(Keeper::default()),
             tunnels: OnceLock::new(),

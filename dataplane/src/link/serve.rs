@@ -363,6 +363,7 @@ impl Server {
         }
         self.figures.kernel.know(running.node.known_addresses());
         self.figures.kernel.publish(&mut figures, &running.link.node, monotonic_ns());
+        running.link.node.stalls_writer().publish(&running.node.stalls.poll(Instant::now()));
         running.link.node.stats_writer().publish(&figures);
         Ok(())
     }

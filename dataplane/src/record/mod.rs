@@ -10,6 +10,8 @@ mod open;
 mod seal;
 mod secrets;
 
+use std::sync::LazyLock;
+
 pub use open::{Opened, Opener};
 pub use seal::{Sealer, sealed_length};
 pub use secrets::{DirectionSecrets, LaneSecrets, Suite};
@@ -29,8 +31,18 @@ pub const OVERHEAD: usize = HEADER_LENGTH + 1 + TAG_LENGTH;
 /// Bytes of the authentication tag of either suite.
 pub const TAG_LENGTH: usize = 16;
 
-/// Records after which a lane should be retired: below the 2^24.5 of RFC 8446 §5.5.
-pub const RETIREMENT_RECORDS: u64 = 1 << 24;
+/// Sealed records after which a lane is retired. This leaves ample time to drain it before [`RECORDS_MAX`].
+pub const RETIREMENT_RECORDS: u64 = (1 << 24) - 2 * OPENER_MARGIN;
+
+/// The receiving side retires a lane this many records later than the sending side would. That matters only with a peer
+/// that does not drain its lanes and instead drops them at 2^24 records.
+const OPENER_MARGIN: u64 = 1 << 16;
+
+/// [`RETIREMENT_RECORDS`], or the lower value of `DWCP_RETIREMENT_RECORDS`, which exists for tests.
+static RETIREMENT: LazyLock<u64> = LazyLock::new(|| {
+    let lowered = std::env::var("DWCP_RETIREMENT_RECORDS").ok().and_then(|text| text.parse().ok());
+    lowered.map_or(RETIREMENT_RECORDS, |records: u64| records.min(RETIREMENT_RECORDS))
+});
 
 /// Records that a key may protect at all: 2^24.5, RFC 8446 §5.5.
 const RECORDS_MAX: u64 = 23_726_566;
@@ -110,10 +122,6 @@ impl Sequence {
     /// The record of the last nonce was used.
     fn advance(&mut self) {
         self.next += 1;
-    }
-
-    fn needs_retirement(&self) -> bool {
-        self.next >= RETIREMENT_RECORDS
     }
 }
 

@@ -2,8 +2,8 @@
 //! neither reads from sockets nor keeps parts of records.
 use super::cipher::Key;
 use super::{
-    ALERT_CLOSE_NOTIFY, BODY_MAX, DirectionSecrets, HEADER_LENGTH, PLAIN_MAX, RecordError, Sequence,
-    TAG_LENGTH, TYPE_ALERT, TYPE_APPLICATION_DATA,
+    ALERT_CLOSE_NOTIFY, BODY_MAX, DirectionSecrets, HEADER_LENGTH, OPENER_MARGIN, PLAIN_MAX, RETIREMENT,
+    RecordError, Sequence, TAG_LENGTH, TYPE_ALERT, TYPE_APPLICATION_DATA,
 };
 
 /// Opens what the peer sends on a lane.
@@ -79,10 +79,10 @@ impl Opener {
         content(inner)
     }
 
-    /// The lane has carried so much under its key that another should take its place.
+    /// Whether the peer should have retired the lane by now.
     #[must_use]
     pub fn needs_retirement(&self) -> bool {
-        self.sequence.needs_retirement()
+        self.sequence.next >= *RETIREMENT + OPENER_MARGIN
     }
 }
 

@@ -2,7 +2,8 @@
 //! to send.
 use super::cipher::Key;
 use super::{
-    DirectionSecrets, HEADER_LENGTH, OVERHEAD, PLAIN_MAX, RecordError, Sequence, TYPE_APPLICATION_DATA,
+    ALERT_CLOSE_NOTIFY, DirectionSecrets, HEADER_LENGTH, OVERHEAD, PLAIN_MAX, RETIREMENT, RecordError,
+    Sequence, TYPE_ALERT, TYPE_APPLICATION_DATA,
 };
 
 /// Seals what this node sends on a lane.
@@ -45,10 +46,21 @@ impl Sealer {
         Ok(needed)
     }
 
-    /// The lane has carried so much under its key that another should take its place.
+    /// Seals a `close_notify` alert (RFC 8446 §6.1), after which nothing more may be sent.
+    ///
+    /// # Errors
+    /// [`RecordError::Exhausted`].
+    pub fn seal_close_notify(&mut self) -> Result<[u8; sealed_length(2)], RecordError> {
+        const WARNING: u8 = 1;
+        let mut record = [0; sealed_length(2)];
+        self.seal_record(TYPE_ALERT, &[WARNING, ALERT_CLOSE_NOTIFY], &mut record)?;
+        Ok(record)
+    }
+
+    /// Whether the key has sealed so many records that the lane must be drained and replaced.
     #[must_use]
     pub fn needs_retirement(&self) -> bool {
-        self.sequence.needs_retirement()
+        self.sequence.next >= *RETIREMENT
     }
 
     /// `record` is exactly as long as the sealed record.

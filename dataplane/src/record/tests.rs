@@ -256,7 +256,10 @@ fn a_key_is_retired_in_time() {
     (sealer.sequence.next, opener.sequence.next) = (RETIREMENT_RECORDS - 1, RETIREMENT_RECORDS - 1);
     let sealed = seal(&mut sealer, b"the last but not quite");
     assert_eq!(opener.open(&mut sealed.to_vec(), &mut [0; 64]), Ok(Opened::Data(22)));
-    assert!(sealer.needs_retirement() && opener.needs_retirement());
+    assert!(sealer.needs_retirement() && !opener.needs_retirement());
+    assert_eq!(opener.open(&mut sealer.seal_close_notify().unwrap(), &mut [0; 64]), Ok(Opened::CloseNotify));
+    opener.sequence.next = (1 << 24) - 1024;
+    assert!(opener.needs_retirement(), "before a peer drops the lane");
     sealer.sequence.next = RECORDS_MAX;
     assert_eq!(sealer.seal(b"more", &mut [0; 64]), Err(RecordError::Exhausted));
 }

@@ -2,7 +2,7 @@
 //! the frames mean is the core's business.
 use std::io::{self, Read as _, Write as _};
 use std::net::TcpStream;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dwcp_abi::bpf::TUNNEL_DSCP;
 use dwcp_abi::codec::CodecError;
@@ -35,6 +35,8 @@ pub(super) struct Lane {
     /// The peer has said something on it.
     pub(super) has_spoken: bool,
     pub(super) paced: Paced,
+    /// When `close_notify` was queued. From then on the lane only receives, until the peer closes it.
+    retired: Option<Instant>,
     /// Shows the door that the peer's process has a lane.
     _life: Life,
 }
@@ -59,7 +61,7 @@ pub(super) enum LaneError {
     Violation(#[from] Violation),
     #[error("{0}")]
     Coding(#[from] CodingError),
-    #[error("its keys have protected enough: another lane takes its place")]
+    #[error("its TLS key is retired")]
     Retired,
 }
 
@@ -96,12 +98,24 @@ impl Lane {
             writable: true,
             has_spoken: false,
             paced: Paced::default(),
+            retired: None,
             _life: ready.life,
         })
     }
 
     pub(super) fn stream(&self) -> &TcpStream {
         &self.stream
+    }
+
+    /// Whether the peer has failed to close a retired lane in time.
+    pub(super) fn is_overdue(&self, now: Instant) -> bool {
+        self.retired.is_some_and(|since| now.saturating_duration_since(since) > CONNECTION_DEAD)
+    }
+
+    /// Whether an error is the expected end of a lane that one side has retired.
+    pub(super) fn ends_cleanly(&self, error: &LaneError) -> bool {
+        let is_closed = matches!(error, LaneError::Closed | LaneError::Io(_));
+        matches!(error, LaneError::Retired) || is_closed && self.retired.is_some()
     }
 
     /// Reads what is there, up to a bound, and gives each whole frame to `take`.
@@ -158,8 +172,18 @@ impl Lane {
         Ok(Amount::Part)
     }
 
-    /// Fills the outbound buffer; false where there is nothing to say.
+    /// Fills the outbound buffer; false if there is nothing to send. The last record of a key is `close_notify`.
     fn gather(&mut self, next: &mut impl FnMut(&mut [u8], bool) -> Option<usize>) -> Result<bool, LaneError> {
+        if self.retired.is_some() {
+            return Ok(false);
+        }
+        if let Some(keys) = &mut self.keys
+            && (keys.sealer.needs_retirement() || keys.opener.needs_retirement())
+        {
+            (self.outbound_at, self.outbound) = (0, keys.sealer.seal_close_notify()?.to_vec());
+            self.retired = Some(Instant::now());
+            return Ok(true);
+        }
         self.gathered.clear();
         self.pressed = self.pressed.saturating_sub(1);
         while self.gathered.len() + FRAME_BYTES_MAX <= GATHER_BYTES {
@@ -175,7 +199,6 @@ impl Lane {
         self.outbound.clear();
         match &mut self.keys {
             _ if self.gathered.is_empty() => {}
-            Some(keys) if keys.sealer.needs_retirement() => return Err(LaneError::Retired),
             Some(keys) => {
                 self.outbound.resize(sealed_length(self.gathered.len()), 0);
                 keys.sealer.seal(&self.gathered, &mut self.outbound)?;
@@ -198,7 +221,7 @@ fn open_record(opener: &mut Opener, inbound: &mut Buffer, plain: &mut Buffer) ->
     inbound.taken(length);
     match opened {
         Opened::Data(count) => plain.added(count),
-        Opened::CloseNotify => return Err(LaneError::Closed),
+        Opened::CloseNotify => return Err(LaneError::Retired),
     }
     Ok(true)
 }

@@ -327,6 +327,7 @@ impl Peer {
 
     /// Time has passed. `is_wanted` as in [`Self::lanes_to_dial`].
     pub(super) fn handle_time(&mut self, is_wanted: bool, around: &mut Around<'_>) {
+        self.drop_overdue_lanes(around);
         self.mux.handle_time(around.time);
         self.memories.values_mut().for_each(|memory| memory.handle_time(around.now));
         self.pings.retain(|_, patience| *patience > around.now);

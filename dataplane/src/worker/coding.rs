@@ -17,6 +17,7 @@ use crate::baselines::Ways;
 
 /// A worker's codecs.
 pub(super) struct Coding {
+    pub(super) limits: Limits,
     encoder: Encoder,
     decoder: Decoder,
     chooser: Chooser,
@@ -101,6 +102,7 @@ impl Coding {
             && transport.dictionary_interval_s > 0;
         let dictionary_interval = Duration::from_secs(u64::from(transport.dictionary_interval_s));
         Self {
+            limits,
             encoder: Encoder::new(limits),
             decoder: Decoder::new(limits),
             chooser: Chooser::new(),
@@ -125,8 +127,8 @@ impl Coding {
         share.map_or(link.is_long, |share| share < hopeless_from(choice))
     }
 
-    /// The encoder, and what it may do for a chunk on a lane that was greeted with these features.
-    pub(super) fn for_differences(&mut self, link: Link, features: u64) -> (&mut Encoder, Ways) {
+    /// The delta methods that are allowed for a chunk on a lane with these features.
+    pub(super) fn delta_ways(&self, link: Link, features: u64) -> Ways {
         let level = match self.configured {
             Some(choice) if !self.adaptive && choice.codec() == BlockCodec::Zstd => choice.level(),
             _ if link.bytes_per_s.is_some_and(|rate| rate < SLOW_BYTES_PER_S) => 9,
@@ -137,7 +139,7 @@ impl Coding {
             may(FEATURE_REPEATS),
             may(FEATURE_ARCHIVES) && link.unpacking_pays(self.unpacked_bytes < TRUSTED_BYTES),
         );
-        (&mut self.encoder, Ways { level, repeats, archives })
+        Ways { level, repeats, archives }
     }
 
     /// Codes a chunk of an object into `out`; none where it is better sent as it is.
@@ -269,7 +271,7 @@ mod tests {
     fn archives_are_unpacked_below_a_limit_and_for_peers_that_can() {
         let limited = |rate| Link { limit_bytes_per_s: Some(rate), ..SLOW };
         let ways = |coding: &mut Coding, link, features| {
-            let (_, Ways { repeats, archives, .. }) = coding.for_differences(link, features);
+            let Ways { repeats, archives, .. } = coding.delta_ways(link, features);
             (repeats, archives)
         };
         let (auto, all) = (&mut coding(3, true), FEATURE_REPEATS | FEATURE_ARCHIVES);

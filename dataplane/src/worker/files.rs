@@ -1,173 +1,48 @@
-//! Chunks from and to files: the engine names a file, this finds its handle here, hashes where the bytes are hot and
-//! lets the proactor do the rest.
+//! Reads and writes the chunks that the engine asks for, without ever waiting for storage.
+//!
+//! | [`Medium`] | reads | writes |
+//! |---|---|---|
+//! | memory | on the worker | on the worker |
+//! | local | io_uring; with epoll the page cache, then an I/O thread | an I/O thread |
+//! | other | an I/O thread | an I/O thread |
+//!
+//! The worker hashes every chunk, while its bytes are in the CPU's cache.
 use std::collections::HashMap;
-use std::os::fd::OwnedFd;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dwcp_abi::wire::{CHUNK_BYTES, Code, PARTS_MAX, StreamPart};
+use dwcp_abi::wire::Code;
 use dwcp_engine::{BufferId, Digest, FileId, Input, Source, SubtreeDigests, TaskId, ZERO_CHUNK};
-use dwcp_sys::proactor::{Errno, Handle, Span};
+use dwcp_sys::proactor::{Backend, Errno, Handle, Span, read_cached};
 
 use super::Worker;
+use super::file_ops::{Extent, Medium, OpenFile, WriteError};
+use super::file_table::whole;
+use super::io_threads::{Operation, Outcome, ThreadId};
 use super::layout;
-use super::memory::{lives_in_memory, read_all, write_all};
 use super::timing::Over;
 use super::token::Token;
-use crate::baselines::{Against, FileBaseline};
-use crate::tree::{Partial, Proof, Zeros, next_data};
+use crate::tree::Proof;
 
-/// Open files of the process, by the number that engines know. Workers look here once per file, then keep a handle.
-#[derive(Default)]
-pub struct FileTable {
-    files: Mutex<(u64, HashMap<u64, Named>)>,
-}
-
-struct Named {
-    file: Arc<OwnedFd>,
-    proof: Proof,
-    zeros: Zeros,
-    path: Box<[u8]>,
-    partial: Option<Arc<Partial>>,
-    former: Option<Arc<FileBaseline>>,
-    against: Option<Arc<Against>>,
-    /// That there was no room for a part of it, in words.
-    lack: Option<Box<str>>,
-}
-
-/// What a worker needs of a file.
-struct Open {
-    file: Arc<OwnedFd>,
-    partial: Option<Arc<Partial>>,
-    proof: Proof,
-    zeros: Zeros,
-}
-
-impl FileTable {
-    /// Takes a file in that is read.
-    pub fn insert_source(&self, file: Arc<OwnedFd>, proof: Proof) -> FileId {
-        self.insert(Named::source(file, proof, None))
-    }
-
-    /// Takes a file in that is written. `path` is for messages, `partial` is where to note what is written, `former` what
-    /// the file will replace.
-    pub fn insert_target(
-        &self,
-        (file, proof, zeros): (Arc<OwnedFd>, Proof, Zeros),
-        path: &[u8],
-        partial: Option<Arc<Partial>>,
-        former: Option<Arc<FileBaseline>>,
-    ) -> FileId {
-        let path = path.into();
-        self.insert(Named { file, proof, zeros, path, partial, former, against: None, lack: None })
-    }
-
-    fn insert(&self, named: Named) -> FileId {
-        let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
-        files.0 += 1;
-        let id = files.0;
-        files.1.insert(id, named);
-        FileId(id)
-    }
-
-    /// What the chunks of a file are sent as differences to, from now on; or those of one part of a stream, which the
-    /// table has then beside the whole until it is [removed](Self::remove).
-    pub fn set_against(&self, id: FileId, against: Arc<Against>) {
-        let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(Named { file, proof, .. }) = files.1.get(&whole(id).0.0) else { return };
-        let named = Named::source(Arc::clone(file), *proof, Some(against));
-        files.1.insert(id.0, named);
-    }
-
-    /// That, if there is something.
-    pub fn against(&self, id: FileId) -> Option<Arc<Against>> {
-        let files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
-        files.1.get(&id.0)?.against.clone()
-    }
-
-    /// What the file will replace, and its chunks may be made of; for a part of a stream what the whole will replace.
-    pub fn former(&self, id: FileId) -> Option<Arc<FileBaseline>> {
-        let files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
-        files.1.get(&whole(id).0.0)?.former.clone()
-    }
-
-    /// The file itself, which its chunks may repeat; none for a part of a stream.
-    pub fn own(&self, id: FileId) -> Option<Arc<OwnedFd>> {
-        self.get(id).filter(|_| whole(id).0 == id).map(|open| open.file)
-    }
-
-    /// What to call the file in a message.
-    pub fn path(&self, id: FileId) -> String {
-        let files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
-        files.1.get(&id.0).map_or_else(String::new, |named| String::from_utf8_lossy(&named.path).into_owned())
-    }
-
-    /// What was said when there was no room for a part of the file.
-    pub fn lacks_room(&self, id: FileId) -> Option<Box<str>> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner).1.get(&id.0)?.lack.clone()
-    }
-
-    fn note_lack(&self, id: FileId, text: &str) {
-        let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(named) = files.1.get_mut(&id.0) {
-            named.lack = Some(text.into());
-        }
-    }
-
-    /// The file, while nobody removed it.
-    fn get(&self, id: FileId) -> Option<Open> {
-        let files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
-        let Named { file, partial, proof, zeros, .. } = files.1.get(&id.0)?;
-        Some(Open { file: Arc::clone(file), partial: partial.clone(), proof: *proof, zeros: *zeros })
-    }
-
-    /// Whether nobody removed the file yet, or that which it is a part of.
-    pub(super) fn knows(&self, id: FileId) -> bool {
-        let files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
-        files.1.contains_key(&whole(id).0.0)
-    }
-
-    /// Forgets the file. Workers close their handles soon, and at once after [`crate::node::Node::close_files`].
-    pub fn remove(&self, id: FileId) {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner).1.remove(&id.0);
-    }
-}
-
-impl Named {
-    fn source(file: Arc<OwnedFd>, proof: Proof, against: Option<Arc<Against>>) -> Self {
-        let (zeros, path) = (Zeros::Written, Box::default());
-        Self { file, proof, zeros, path, partial: None, former: None, against, lack: None }
-    }
-}
-
-/// A worker's handles of files.
+/// The files that a worker has used lately.
 #[derive(Default)]
 pub(super) struct Handles {
-    handles: HashMap<FileId, Cached>,
-    /// Chunks that were written in this turn and are not noted yet.
-    written: Vec<(Arc<Partial>, u32)>,
+    cached: HashMap<FileId, Cached>,
+    /// Files that stay open until the proactor has closed its duplicate, so that the worker's close is never the last.
+    closing: Vec<Arc<OpenFile>>,
 }
 
 struct Cached {
-    path: Path,
-    proof: Proof,
-    zeros: Zeros,
-    partial: Option<Arc<Partial>>,
+    file: Arc<OpenFile>,
+    /// The duplicate that io_uring reads from.
+    ring: Option<Handle>,
+    /// The I/O thread that got the last write.
+    writer: Option<ThreadId>,
     in_flight: u32,
     used: Instant,
 }
 
-/// How a file's bytes are moved.
-#[derive(Clone)]
-enum Path {
-    /// By the proactor: the file may have to wait for a disk.
-    Ring(Handle),
-    /// At once: the file lives in memory. io_uring would hand each operation to a thread of its own, on another core,
-    /// for such file systems have no way to say that they would not block.
-    Now(Arc<OwnedFd>),
-}
-
-/// A chunk on its way from or to a file.
+/// A chunk that is being read or written.
 #[derive(Clone, Copy)]
 pub(super) struct FileTask {
     file: FileId,
@@ -177,39 +52,7 @@ pub(super) struct FileTask {
     object_size: u64,
     proof: Proof,
     hash: [u8; 32],
-    /// What of it is being written, where that is not all of it.
-    run: Option<Run>,
 }
-
-/// Pages of a chunk that are not all zeros, on their way to a sparse file.
-#[derive(Clone, Copy)]
-struct Run {
-    handle: Handle,
-    /// Where in the file the chunk begins.
-    chunk_at: u64,
-    /// First byte in the chunk, and the one behind the last.
-    part: (u32, u32),
-}
-
-/// Numbers of files have 39 bits. Above them stands which part of a stream is meant, and 0 for a file that is an object as a
-/// whole: so all parts of a stream are one open file.
-const FILE_BITS: u32 = 39;
-const _: () = assert!(PARTS_MAX >> (u64::BITS - FILE_BITS) == 0, "every part has its number");
-
-/// One part of the file that a stream goes through.
-#[must_use]
-pub fn part_of(file: FileId, part: StreamPart) -> FileId {
-    FileId(file.0 | part.number() << FILE_BITS)
-}
-
-/// The open file, and where in it the object begins.
-fn whole(file: FileId) -> (FileId, u64) {
-    let start = StreamPart::new(file.0 >> FILE_BITS).map_or(0, StreamPart::start);
-    (FileId(file.0 & ((1 << FILE_BITS) - 1)), start)
-}
-
-/// Unused handles of files that are still open are closed after so long.
-const UNUSED_MAX: Duration = Duration::from_secs(5);
 
 impl Worker {
     pub(super) fn read_chunk(
@@ -221,35 +64,52 @@ impl Worker {
         digest: Digest,
     ) {
         let (object, offset, length) = chunk;
-        let (file, start) = whole(object);
+        let (id, start) = whole(object);
         let object_size = digest.object_size;
-        let Some((path, proof)) = self.path_of(file) else {
+        let Some(file) = self.acquire_file(id) else {
             return self.engine_input(Input::Read { task, result: Err(Code::Io) });
         };
+        let proof = file.proof;
         if source == Source::Hole {
-            self.release_handle(file);
+            self.release_file(id);
             let hash = proof.of_chunk(&ZERO_CHUNK[..length as usize], offset, object_size);
             return self.engine_input(Input::Read { task, result: Ok(hash) });
         }
-        let (hash, run) = ([0; 32], None);
-        let chunk = FileTask { file, length, offset, buffer, object_size, proof, hash, run };
-        self.file_tasks.insert(task, chunk);
+        self.file_tasks
+            .insert(task, FileTask { file: id, length, offset, buffer, object_size, proof, hash: [0; 32] });
         self.timing.reads(buffer);
-        let span = layout::data(buffer, length);
-        match path {
-            Path::Ring(handle) => {
-                self.proactor.read_at(handle, start + offset, span, Token::Read(task).pack())
+        let (span, offset) = (layout::data(buffer, length), start + offset);
+        match file.medium {
+            Medium::Memory => {
+                let result = file.read(self.proactor.bytes_mut(span), offset);
+                return self.chunk_read(task, result);
             }
-            Path::Now(file) => {
-                let result = read_all(&file, self.proactor.bytes_mut(span), start + offset);
-                self.chunk_read(task, result.map(|count| count as u32));
+            Medium::Local => {
+                if let Some(handle) = self.ring_handle(id) {
+                    return self.proactor.read_at(handle, offset, span, Token::Read(task).pack());
+                }
+                if read_cached(&*file.fd, self.proactor.bytes_mut(span), offset) == Ok(length as usize) {
+                    return self.chunk_read(task, Ok(length));
+                }
             }
+            Medium::Other => {}
         }
+        let bytes = self.proactor.lend(span);
+        self.io.submit(Operation::Read { task, file, offset, bytes }, None, self.now);
+    }
+
+    /// The file's handle in io_uring; none with epoll, or if no descriptor or slot is free.
+    fn ring_handle(&mut self, id: FileId) -> Option<Handle> {
+        let cached = self.handles.cached.get_mut(&id)?;
+        if cached.ring.is_none() && self.proactor.features().backend() == Backend::IoUring {
+            cached.ring = self.proactor.add(cached.file.fd.try_clone().ok()?).ok();
+        }
+        cached.ring
     }
 
     pub(super) fn chunk_read(&mut self, task: TaskId, result: Result<u32, Errno>) {
         let Some(chunk) = self.file_tasks.remove(&task) else { return };
-        self.release_handle(chunk.file);
+        self.release_file(chunk.file);
         let result = match result {
             Ok(count) if count == chunk.length => {
                 self.timing.over(chunk.buffer, Over::Read);
@@ -259,7 +119,7 @@ impl Worker {
                 self.timing.over(chunk.buffer, Over::HashRead);
                 Ok(hash)
             }
-            // Shorter than it was when it was found.
+            // The file is shorter than it was when it was scanned.
             Ok(_) => Err(Code::Changed),
             Err(_) => Err(Code::Io),
         };
@@ -275,109 +135,68 @@ impl Worker {
         digest: Digest,
     ) {
         let (object, offset, length) = chunk;
-        let (file, start) = whole(object);
+        let (id, object_start) = whole(object);
         let object_size = digest.object_size;
-        let Some((path, proof, zeros)) = self.path_to_write(file) else {
-            let text =
-                "the partial file is gone, or too many files are open here: run fewer transfers at once";
-            return self.engine_input(Input::Written { task, result: Err(Code::Io), text });
+        let Some(file) = self.acquire_file(id) else {
+            return self.engine_input(Input::Written { task, result: Err(Code::Io), text: CLOSED });
         };
-        if source == Source::Hole {
-            self.note_written(file, (offset, u64::from(length)));
-            self.release_handle(file);
-            let hash = proof.of_chunk(&ZERO_CHUNK[..length as usize], offset, object_size);
-            return self.engine_input(Input::Written { task, result: Ok(hash), text: "" });
-        }
+        let (proof, data) = (file.proof, (source == Source::File).then(|| layout::data(buffer, length)));
         self.timing.over(buffer, Over::Place);
-        let span = layout::data(buffer, length);
-        let hash = self.hash_chunk(proof, span, (offset, object_size));
-        self.timing.over(buffer, Over::HashWritten);
-        let chunk = FileTask { file, length, offset, buffer, object_size, proof, hash, run: None };
-        if zeros == Zeros::LeftOut {
-            return self.write_data(task, chunk, (path, start + offset), 0);
-        }
-        self.file_tasks.insert(task, chunk);
-        match path {
-            Path::Ring(handle) => {
-                self.proactor.write_at(handle, start + offset, span, Token::Write(task).pack())
-            }
-            Path::Now(file) => {
-                let result = write_all(&file, self.proactor.bytes(span), start + offset);
-                self.chunk_written(task, result.map(|count| count as u32));
-            }
-        }
-    }
-
-    /// Writes what a chunk of a sparse file has behind its first bytes, but for pages of zeros: one run of pages after
-    /// the other, so that a chunk needs no list of them.
-    fn write_data(
-        &mut self,
-        task: TaskId,
-        mut chunk: FileTask,
-        (path, chunk_at): (Path, u64),
-        mut behind: u32,
-    ) {
-        let data = layout::data(chunk.buffer, chunk.length);
-        let result = loop {
-            let (from, to) = next_data(self.proactor.bytes(data), behind);
-            if from == to {
-                break Ok(chunk.length);
-            }
-            let span = Span { start: data.start + from, length: to - from, ..data };
-            let at = chunk_at + u64::from(from);
-            match &path {
-                Path::Ring(handle) => {
-                    chunk.run = Some(Run { handle: *handle, chunk_at, part: (from, to) });
-                    self.file_tasks.insert(task, chunk);
-                    return self.proactor.write_at(*handle, at, span, Token::Write(task).pack());
-                }
-                Path::Now(file) => match write_all(file, self.proactor.bytes(span), at) {
-                    Ok(count) if count == span.length as usize => behind = to,
-                    other => break other.map(|count| count as u32),
-                },
-            }
+        let hash = match data {
+            Some(data) => self.hash_chunk(proof, data, (offset, object_size)),
+            None => proof.of_chunk(&ZERO_CHUNK[..length as usize], offset, object_size),
         };
-        self.file_tasks.insert(task, chunk);
-        self.chunk_written(task, result);
+        self.timing.over(buffer, Over::HashWritten);
+        self.file_tasks.insert(task, FileTask { file: id, length, offset, buffer, object_size, proof, hash });
+        let extent = Extent { object_start, offset, length };
+        if file.medium == Medium::Memory {
+            let result = file.write(extent, data.map(|data| self.proactor.bytes(data)));
+            return self.chunk_written(task, result);
+        }
+        let write =
+            Operation::Write { task, file, extent, bytes: data.map(|data| self.proactor.share(data)) };
+        if let Some(cached) = self.handles.cached.get_mut(&id) {
+            let preferred = cached.writer.filter(|_| cached.in_flight > 1);
+            cached.writer = Some(self.io.submit(write, preferred, self.now));
+        }
     }
 
-    pub(super) fn chunk_written(&mut self, task: TaskId, result: Result<u32, Errno>) {
-        let Some(mut chunk) = self.file_tasks.remove(&task) else { return };
-        if let Some(Run { handle, chunk_at, part: (from, to) }) = chunk.run.take()
-            && result == Ok(to - from)
-        {
-            return self.write_data(task, chunk, (Path::Ring(handle), chunk_at), to);
-        }
-        match result {
-            Ok(count) if count == chunk.length => {
+    fn chunk_written(&mut self, task: TaskId, result: Result<(), WriteError>) {
+        let Some(chunk) = self.file_tasks.remove(&task) else { return };
+        self.release_file(chunk.file);
+        let (code, text) = match result {
+            Ok(()) => {
                 self.timing.over(chunk.buffer, Over::Write);
-                self.note_written(chunk.file, (chunk.offset, u64::from(chunk.length)));
+                return self.engine_input(Input::Written { task, result: Ok(chunk.hash), text: "" });
             }
-            Ok(_) | Err(_) => self.write_failed(chunk.file),
-        }
-        self.release_handle(chunk.file);
-        match result {
-            Ok(count) if count == chunk.length => {
-                self.engine_input(Input::Written { task, result: Ok(chunk.hash), text: "" });
-            }
-            Ok(_) => {
-                let text = "a write was cut short";
-                self.engine_input(Input::Written { task, result: Err(Code::Io), text });
-            }
-            Err(errno @ (Errno::ENOSPC | Errno::EDQUOT)) => {
+            Err(WriteError::Closed) => (Code::Io, CLOSED.to_owned()),
+            Err(WriteError::System(errno @ (Errno::ENOSPC | Errno::EDQUOT))) => {
                 let path = self.node.files.path(chunk.file);
                 let text = format!("{path}: {}: make room at the receiver", errno.desc());
                 self.node.files.note_lack(chunk.file, &text);
-                self.engine_input(Input::Written { task, result: Err(Code::NoSpace), text: &text });
+                (Code::NoSpace, text)
             }
-            Err(errno) => {
-                let text = format!("writing at the receiver failed: {errno}");
-                self.engine_input(Input::Written { task, result: Err(Code::Io), text: &text });
+            Err(WriteError::System(errno)) => (Code::Io, format!("writing at the receiver failed: {errno}")),
+        };
+        self.engine_input(Input::Written { task, result: Err(code), text: &text });
+    }
+
+    /// Handles what the I/O threads have finished, as long as the engine takes more input.
+    pub(super) fn take_io_outcomes(&mut self) {
+        while self.engine.takes_more()
+            && let Some(outcome) = self.io.poll_outcome()
+        {
+            match outcome {
+                Outcome::Read { task, result } => self.chunk_read(task, result),
+                Outcome::Written { task, result } => self.chunk_written(task, result),
+                Outcome::Encoded(encode) => self.delta_encoded(encode),
+                Outcome::Decoded(decode) => self.delta_decoded(decode),
+                Outcome::Closed => {}
             }
         }
     }
 
-    /// The digest of a chunk in its buffer. A checksum is made once, whoever needs it first.
+    /// The digest of a chunk in its buffer. Its checksum is computed at most once.
     fn hash_chunk(&mut self, proof: Proof, data: Span, (offset, object_size): (u64, u64)) -> [u8; 32] {
         match proof {
             Proof::Blake3 => proof.of_chunk(self.proactor.bytes(data), offset, object_size),
@@ -387,107 +206,68 @@ impl Worker {
         }
     }
 
-    fn path_of(&mut self, file: FileId) -> Option<(Path, Proof)> {
-        if let Some(cached) = self.handles.handles.get_mut(&file) {
-            cached.in_flight += 1;
-            cached.used = self.now;
-            return Some((cached.path.clone(), cached.proof));
+    /// Keeps a file in the cache until [`Self::release_file`].
+    fn acquire_file(&mut self, id: FileId) -> Option<Arc<OpenFile>> {
+        if let Some(cached) = self.handles.cached.get_mut(&id) {
+            (cached.in_flight, cached.used) = (cached.in_flight + 1, self.now);
+            return Some(Arc::clone(&cached.file));
         }
-        let Open { file: descriptor, partial, proof, zeros } = self.node.files.get(file)?;
-        let path = if lives_in_memory(&descriptor) {
-            Path::Now(descriptor)
-        } else {
-            Path::Ring(self.proactor.add(descriptor.try_clone().ok()?).ok()?)
-        };
-        let cached = Cached { path: path.clone(), proof, zeros, partial, in_flight: 1, used: self.now };
-        self.handles.handles.insert(file, cached);
-        Some((path, proof))
+        let file = self.node.files.get(id)?;
+        let cached =
+            Cached { file: Arc::clone(&file), ring: None, writer: None, in_flight: 1, used: self.now };
+        self.handles.cached.insert(id, cached);
+        Some(file)
     }
 
-    /// The way to a file that may still be written to; its partial file knows of the write then.
-    fn path_to_write(&mut self, file: FileId) -> Option<(Path, Proof, Zeros)> {
-        let (path, proof) = self.path_of(file)?;
-        let Cached { partial, zeros, .. } = self.handles.handles.get(&file)?;
-        let zeros = *zeros;
-        if partial.as_ref().is_some_and(|partial| !partial.begin()) {
-            self.release_handle(file);
-            return None;
-        }
-        Some((path, proof, zeros))
-    }
-
-    fn partial_of(&self, file: FileId) -> Option<&Arc<Partial>> {
-        self.handles.handles.get(&file)?.partial.as_ref()
-    }
-
-    /// Part of a chunk is written. The last part ends with a mark, and the others at once.
-    fn note_written(&mut self, file: FileId, (offset, length): (u64, u64)) {
-        let Some(partial) = self.partial_of(file).cloned() else { return };
-        if partial.completes(offset, length) {
-            self.handles.written.push((partial, (offset / u64::from(CHUNK_BYTES)) as u32));
-        } else {
-            partial.end(1);
-        }
-    }
-
-    fn write_failed(&self, file: FileId) {
-        if let Some(partial) = self.partial_of(file) {
-            partial.end(1);
-        }
-    }
-
-    /// Notes in the partial files what was written in this turn, a call for each run of chunks. Before the engine
-    /// acknowledges it: what a sender knows to be written is not asked for again.
-    pub(super) fn note_all_written(&mut self) {
-        let mut run: Option<(Arc<Partial>, u32, u32)> = None;
-        for (partial, chunk) in self.handles.written.drain(..) {
-            match &mut run {
-                Some((last, first, count)) if Arc::ptr_eq(last, &partial) && *first + *count == chunk => {
-                    *count += 1
-                }
-                _ => {
-                    if let Some((last, first, count)) = run.replace((partial, chunk, 1)) {
-                        last.mark(first, count);
-                    }
-                }
-            }
-        }
-        if let Some((last, first, count)) = run {
-            last.mark(first, count);
-        }
-    }
-
-    fn release_handle(&mut self, file: FileId) {
-        if let Some(cached) = self.handles.handles.get_mut(&file) {
+    fn release_file(&mut self, id: FileId) {
+        if let Some(cached) = self.handles.cached.get_mut(&id) {
             cached.in_flight -= 1;
         }
     }
 
-    /// The engine is done with a file.
-    pub(super) fn close_file(&mut self, file: FileId) {
-        if whole(file).0 != file {
-            // The other parts need it. The thread of the stream's job removes it.
+    /// Removes a file that the engine is done with. The thread of a stream's job removes the file of its parts.
+    pub(super) fn close_file(&mut self, id: FileId) {
+        if whole(id).0 != id {
             return;
         }
-        self.node.files.remove(file);
-        if self.handles.handles.get(&file).is_some_and(|cached| cached.in_flight == 0)
-            && let Some(Cached { path: Path::Ring(handle), .. }) = self.handles.handles.remove(&file)
+        if let Some(entry) = self.node.files.take(id) {
+            self.io.close(entry.file.device, entry, self.now);
+        }
+        if self.handles.cached.get(&id).is_some_and(|cached| cached.in_flight == 0)
+            && let Some(cached) = self.handles.cached.remove(&id)
         {
-            self.proactor.remove(handle);
+            cached.ring.into_iter().for_each(|handle| self.proactor.remove(handle));
+            self.handles.closing.push(cached.file);
         }
     }
 
-    /// Closes handles that jobs left behind, here or at other workers: a deleted file takes room until then.
+    /// Evicts files that are idle or were removed from the table: a deleted file takes up space while it is open.
     pub(super) fn close_unused_files(&mut self) {
         let (now, files) = (self.now, &self.node.files);
-        let unused = self.handles.handles.extract_if(|file, cached| {
-            let rests = now.saturating_duration_since(cached.used) > UNUSED_MAX;
-            cached.in_flight == 0 && (rests || !files.knows(*file))
+        let unused = self.handles.cached.extract_if(|id, cached| {
+            let is_idle = now.saturating_duration_since(cached.used) > UNUSED_MAX;
+            cached.in_flight == 0 && (is_idle || !files.knows(*id))
         });
         for (_, cached) in unused {
-            if let Path::Ring(handle) = cached.path {
-                self.proactor.remove(handle);
-            }
+            cached.ring.into_iter().for_each(|handle| self.proactor.remove(handle));
+            self.handles.closing.push(cached.file);
+        }
+    }
+
+    /// Closes evicted files. Call it after a turn of the proactor, which closes their duplicates.
+    pub(super) fn close_evicted_files(&mut self) {
+        for file in self.handles.closing.drain(..) {
+            self.io.close(file.device, file, self.now);
         }
     }
 }
+
+impl Handles {
+    pub(super) fn has_evicted(&self) -> bool {
+        !self.closing.is_empty()
+    }
+}
+
+/// A file that is still in the table is evicted after this much idle time.
+const UNUSED_MAX: Duration = Duration::from_secs(5);
+const CLOSED: &str = "the receiver has closed the partial file";

@@ -16,6 +16,13 @@ pub(super) struct Grant {
     directories: Vec<(Vec<u8>, bool)>,
 }
 
+impl Grant {
+    /// Whether the job uses the export with this directory.
+    pub(super) fn uses(&self, directory: &[u8]) -> bool {
+        self.directories.iter().any(|(used, _)| used == directory)
+    }
+}
+
 impl Worker {
     /// Notes what a peer's job is about to use. Where it may not, its tree is refused.
     pub(super) fn note_grant(&mut self, job: JobKey, access: Access, paths: Vec<Vec<u8>>) {

@@ -1,7 +1,7 @@
 //! The driver's side of a lane: its socket, its two small buffers, its keys, and how far it is in both directions.
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use dwcp_abi::wire::{ChunkHead, FrameHeader};
+use dwcp_abi::wire::FrameHeader;
 use dwcp_engine::{BufferId as Large, Congestion, LaneId, PeerId};
 use dwcp_sys::proactor::{BufferId, Handle};
 
@@ -83,6 +83,8 @@ pub(super) struct Lane {
     pub(super) congestion: Congestion,
     pub(super) chosen: Instant,
     pub(super) seen: Seen,
+    /// Its socket's TCP_USER_TIMEOUT.
+    pub(super) user_timeout: Duration,
     /// Its bytes go over a queue pair.
     pub(super) rdma: bool,
     /// What both ends have greeted with.
@@ -133,8 +135,8 @@ pub(super) enum Reception {
     Starving { header: FrameHeader },
     /// A task's payload.
     Task { header: FrameHeader, buffer: Large, have: u32 },
-    /// Nothing yet: a chunk waits in its buffer for what it repeats.
-    Early { header: FrameHeader, head: ChunkHead, buffer: Large, since: Instant },
+    /// Nothing yet: a delta is being decoded, or waits for the pages that it repeats.
+    Decoding,
 }
 
 /// What is on its way to the kernel.
@@ -160,7 +162,7 @@ impl Lane {
             Reception::Header { have } => have > 0,
             Reception::Small { .. } | Reception::Task { .. } => true,
             // It waits for us.
-            Reception::Starving { .. } | Reception::Early { .. } => false,
+            Reception::Starving { .. } | Reception::Decoding => false,
         }
     }
 }

@@ -2,7 +2,7 @@
 use std::time::Duration;
 
 use dwcp_abi::shm::WorkerCounter as Counter;
-use dwcp_abi::wire::hello::FEATURE_DICTIONARIES;
+use dwcp_abi::wire::hello::{FEATURE_DEFERRAL, FEATURE_DICTIONARIES};
 use dwcp_abi::wire::{Code, checksum};
 use dwcp_engine::{Congestion, Input, LaneEnd, LaneId};
 use dwcp_sys::proactor::{BufferId, Handle};
@@ -24,8 +24,8 @@ pub(super) const IDLE_MAX: Duration = Duration::from_secs(60);
 const HARDLY_BEGUN: Duration = Duration::from_secs(1);
 /// [`IDLE_MAX`] for a lane in whose place there could be a better one.
 const IDLE_SUBSTITUTE: Duration = Duration::from_secs(1);
-/// Sent bytes that nobody acknowledges for so long mean that the connection is dead (RFC 5482).
-const CONNECTION_DEAD: Duration = Duration::from_secs(25);
+/// A connection is dead if sent bytes stay unacknowledged for this long (RFC 5482).
+pub(super) const CONNECTION_DEAD: Duration = Duration::from_secs(25);
 
 impl Worker {
     /// A lane from the door.
@@ -98,6 +98,7 @@ impl Worker {
             congestion: Congestion::Bbr,
             chosen: self.now,
             seen: Seen::default(),
+            user_timeout: CONNECTION_DEAD,
             rdma,
             features: ready.features,
             holder: takes_dictionaries.then(|| Holder::new(ready.fingerprint, life)),
@@ -115,6 +116,9 @@ impl Worker {
         self.engine_input(Input::Greeted { peer, accepts_urgent });
         self.expect_lane(peer);
         self.engine_input(Input::LaneUp { lane: id, peer, instance: life, end });
+        if ready.features & FEATURE_DEFERRAL != 0 {
+            self.engine_input(Input::TakesDeferrals { lane: id });
+        }
         self.receive_more(id);
         self.see_first(id);
         // How long the path is, and so how many lanes it wants, is known from the handshake on.
@@ -194,13 +198,20 @@ impl Worker {
                 self.judge_pair(socket, peer, code, why);
             }
             self.proactor.remove(socket);
+            self.encoding.queue.forget_lane(id);
+            self.decoding.queue.forget_lane(id);
+            self.waiting.forget_lane(id);
             self.engine_input(Input::LaneClosing { lane: id });
         }
         self.finish_closing(id);
     }
 
-    /// The other end of a lane is closed.
+    /// The peer has closed or reset a lane. On a retired lane, this side has asked for that.
     pub(super) fn peer_left(&mut self, id: LaneId, code: Code, why: &str) {
+        if self.engine.is_retired(id) {
+            tracing::debug!(lane = id.0, "lane retired");
+            return self.lose_lane(id, Code::Ok, "");
+        }
         let is_new = |lane: &&Lane| self.now.saturating_duration_since(lane.began) < HARDLY_BEGUN;
         if let Some(lane) = self.lanes.get(id).filter(is_new).filter(|lane| lane.dialled.is_some()) {
             let name = self.node.peer_name(lane.peer);

@@ -1,19 +1,24 @@
-//! A worker: one thread, one ring, one engine, no locks. `turn` is the loop; `receive`, `transmit` and `files` drive
-//! the engine's operations; `outputs` says which output goes where; `report` speaks with control, and `commands` does
-//! what it orders.
+//! A worker: one thread, one proactor, one engine. `turn` is the event loop; `receive`, `transmit` and `files` carry out
+//! the engine's operations, and `outputs` dispatches them; `report` and `commands` talk to control. A worker never waits
+//! for storage: such work goes to its `io_threads`.
 mod checksums;
 mod coding;
 mod commands;
 mod congestion;
+mod delta_decoding;
+mod delta_encoding;
+mod delta_queue;
 mod dictionaries;
-mod differences;
+mod file_ops;
+mod file_table;
 mod files;
 mod grants;
 mod incoming;
+mod io_threads;
 mod lane;
 mod lanes;
 mod layout;
-mod memory;
+mod locations;
 mod outputs;
 mod pace;
 mod receive;
@@ -35,9 +40,9 @@ use dwcp_abi::shm::{WorkerCounter as Counter, WorkerFigures};
 use dwcp_engine::{BufferId as Large, Config, Engine, Input, JobKey, LaneId, PeerId, TaskId, Time};
 use dwcp_sys::link::WorkerLink;
 use dwcp_sys::proactor::{BufferId, Completion, Features, OpenError, Options, Proactor};
-use dwcp_sys::topology::pin_current_thread;
+use dwcp_sys::topology::{allowed_cores, pin_current_thread};
 
-pub use files::{FileTable, part_of};
+pub use file_table::{FileTable, part_of};
 use files::{FileTask, Handles};
 use lane::{Lane, Lanes};
 pub use pace::UNSENT_BYTES;
@@ -121,6 +126,9 @@ pub(crate) struct Worker {
     rooms: Vec<Vec<u8>>,
     file_tasks: HashMap<TaskId, FileTask>,
     handles: Handles,
+    io: io_threads::IoThreads,
+    /// Whether the last report to `Node::stalls` listed a job.
+    has_stalls: bool,
     /// Local jobs: what only their driver needs to know.
     local: HashMap<JobKey, LocalJob>,
     send_trees: HashMap<JobKey, SendTree>,
@@ -130,7 +138,8 @@ pub(crate) struct Worker {
     failures: HashMap<JobKey, Vec<String>>,
     checksums: checksums::Checksums,
     coding: coding::Coding,
-    differences: differences::Differences,
+    encoding: delta_encoding::DeltaEncoding,
+    decoding: delta_decoding::DeltaDecoding,
     waiting: waiting::Waiting,
     /// What is known of the paths to peers.
     links: HashMap<PeerId, coding::Link>,
@@ -183,6 +192,7 @@ pub fn start(
 ) -> Result<(WorkerUp, JoinHandle<()>), WorkerError> {
     let report = Report::new(link)?;
     let node = Arc::clone(node);
+    let cpus = allowed_cores()?.into_iter().collect();
     let (ready, is_ready) = crossbeam_channel::bounded(1);
     let thread = thread::Builder::new().name(format!("worker-{}", config.worker)).spawn(move || {
         let pinned = config.core.filter(|&core| match pin_current_thread(core) {
@@ -192,7 +202,7 @@ pub fn start(
                 false
             }
         });
-        match Worker::new(config, node, door, report) {
+        match Worker::new(config, node, door, report, cpus) {
             Ok(mut worker) => {
                 worker.figures.set(Counter::Core, pinned.map_or(0, |core| core as u64 + 1));
                 let features = worker.proactor.features().clone();
@@ -213,9 +223,15 @@ impl Worker {
         node: Arc<Node>,
         door: DoorHandle,
         report: Report,
+        cpus: Vec<usize>,
     ) -> Result<Self, WorkerError> {
         let large_count =
             (config.buffer_bytes / u64::from(layout::LARGE_BYTES)).clamp(LARGE_MIN, LARGE_MAX) as u32;
+        if config.worker == 0
+            && let Some(warning) = buffer_limit_warning(config.buffer_bytes, config.workers)
+        {
+            tracing::warn!("{warning}");
+        }
         let small_count = u32::from(config.lanes_max) * 2;
         let options = Options {
             large_count,
@@ -259,14 +275,17 @@ impl Worker {
             rooms: Vec::new(),
             file_tasks: HashMap::new(),
             handles: Handles::default(),
+            io: io_threads::IoThreads::new(config.worker, cpus, proactor.waker()),
+            has_stalls: false,
             local: HashMap::new(),
             send_trees: HashMap::new(),
             grants: HashMap::new(),
             failures: HashMap::new(),
             checksums: checksums::Checksums::new(large.len()),
             coding: coding::Coding::new(&Plan::default().transport, config.workers),
-            differences: differences::Differences::new(config.workers),
-            waiting: waiting::Waiting::new(receive.len(), now),
+            encoding: delta_encoding::DeltaEncoding::new(config.workers),
+            decoding: delta_decoding::DeltaDecoding::new(),
+            waiting: waiting::Waiting::new(receive.len()),
             links: HashMap::new(),
             moved: HashMap::new(),
             figures: WorkerFigures::default(),
@@ -329,6 +348,18 @@ impl Worker {
     }
 }
 
+/// The warning for a share of `dataplane.buffer_memory` that is more than a worker can use.
+fn buffer_limit_warning(share_bytes: u64, workers: u16) -> Option<String> {
+    let limit_bytes = LARGE_MAX * u64::from(layout::LARGE_BYTES);
+    let (limit, total) = (limit_bytes >> 20, (limit_bytes * u64::from(workers)) >> 20);
+    (share_bytes > limit_bytes).then(|| {
+        format!(
+            "`dataplane.buffer_memory` exceeds the limit of {limit} MiB per worker, so only {total} MiB are used; \
+             lower it or raise `dataplane.workers`"
+        )
+    })
+}
+
 /// A coded chunk with its headers, or a pack with its: both below a large buffer's size.
 const SCRATCH_BYTES: usize = layout::LARGE_BYTES as usize;
 /// Large buffers of a worker: enough for a few lanes, and no more than anybody keeps hot.
@@ -347,6 +378,13 @@ const PATIENCE_NS: Time = 30_000_000_000;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn buffer_memory_above_the_limit_is_reported_with_the_limit() {
+        assert_eq!(buffer_limit_warning(516 << 20, 2), None);
+        let text = buffer_limit_warning(1 << 30, 2).unwrap();
+        assert!(text.contains("516 MiB per worker") && text.contains("only 1032 MiB"), "{text}");
+    }
 
     #[test]
     fn buffers_that_find_no_memory_name_their_key() {

@@ -80,12 +80,7 @@ impl Worker {
                     tree.order(ScanOrder::HearWanted { question, missing });
                 }
             }
-            Output::SendPlain { file } => {
-                if let Some(against) = self.node.files.against(file) {
-                    against.give_up();
-                    self.node.kept.distrust(&against);
-                }
-            }
+            Output::SendPlain { file } => self.stop_deltas(file),
             Output::CheckSource { job, object, digest, .. } => {
                 self.order_scan(job, |_| ScanOrder::Check { object, digest });
             }
@@ -99,6 +94,7 @@ impl Worker {
             Output::CloseScanner { job } => {
                 drop(self.send_trees.remove(&job));
                 self.grants.remove(&job);
+                self.node.stalls.remove_job(job);
                 if job.owner == Owner::Remote {
                     // Its owner has heard of them in the packs.
                     self.failures.remove(&job);
@@ -180,6 +176,7 @@ impl Worker {
             let paths = strings(&asked.sources).filter_map(Result::ok).map(<[u8]>::to_vec);
             self.note_grant(job, Access::Read, paths.collect());
         }
+        self.note_location(job, Access::Read, tree.has(TreeOptions::STREAM));
         let wanted = match (asked, self.local.get(&job)) {
             (Some(asked), _) => {
                 exported_sources(&self.node, job, &asked.sources).map(|sources| (sources, asked.filters))
@@ -237,6 +234,7 @@ impl Worker {
         if let Some(offered) = &offered {
             self.note_grant(job, Access::Write, vec![offered.destination.clone()]);
         }
+        self.note_location(job, Access::Write, options.stream);
         let wanted = match (offered, self.local.get(&job)) {
             (Some(offered), _) => {
                 Ok((Destination::Exported(offered.destination), AskedNames::default(), offered.filters))
@@ -277,6 +275,7 @@ impl Worker {
     /// Ends a job, whether it had a tree or was refused: then nobody unpacks what waits for one.
     fn close_receiver(&mut self, job: JobKey, leftovers: Leftovers) {
         self.grants.remove(&job);
+        self.node.stalls.remove_job(job);
         for (worker, task) in self.node.receive_trees.remove(job, leftovers) {
             self.node.post(worker, Inbox::Tree { serial: 0, reply: nothing_unpacked(task) });
         }
@@ -332,7 +331,7 @@ impl Worker {
         }
         if let TreeReply::Filled { objects, .. } = reply {
             for object in objects {
-                self.node.files.remove(object.file);
+                self.close_file(object.file);
             }
         }
     }

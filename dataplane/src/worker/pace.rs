@@ -5,10 +5,13 @@ use std::time::Duration;
 
 use dwcp_abi::link::CONGESTION_AUTO;
 use dwcp_engine::{Input, LaneId, PeerId};
-use dwcp_sys::socket::{TcpFigures, congestion_control, set_pacing_rate, set_unsent_bound, tcp_figures};
+use dwcp_sys::socket::{
+    TcpFigures, congestion_control, set_pacing_rate, set_unsent_bound, set_user_timeout, tcp_figures,
+};
 
 use super::Worker;
 use super::coding::Link;
+use super::lanes::CONNECTION_DEAD;
 use crate::paths::{Measured, Terms};
 
 /// Between two measurements while no lane stands.
@@ -53,6 +56,12 @@ impl Seen {
             buffer_us: figures.buffer_limited_us,
         }
     }
+}
+
+/// TCP_USER_TIMEOUT also ends a connection whose peer advertises a zero window (tcp(7)). While the peer's window is the
+/// limit, `transport.write_timeout` applies; otherwise a dead link is detected sooner.
+fn user_timeout(before: &Seen, now: &Seen, write_timeout: Duration) -> Duration {
+    if now.receiver_us > before.receiver_us { write_timeout.max(CONNECTION_DEAD) } else { CONNECTION_DEAD }
 }
 
 /// What a lane leaves of its ceiling in the next round trip, although its window doubles: it has just come, or has lost much.
@@ -181,6 +190,7 @@ impl Worker {
 
     /// What its lanes sent, and how many bytes came.
     fn measure(&mut self, peer: PeerId) -> (Measured, u64) {
+        let write_timeout = Duration::from_millis(u64::from(self.node.plan().transport.write_timeout_ms));
         let mut received = 0;
         let mut measured = Measured::default();
         let (mut weighted, mut weight) = (0u128, 0u128);
@@ -192,6 +202,12 @@ impl Worker {
             // Where there is a gap, what is acknowledged stands still and then leaps.
             seen.arrived_bytes = seen.arrived_bytes.max(before.arrived_bytes);
             lane.seen = seen;
+            let timeout = user_timeout(&before, &seen, write_timeout);
+            if std::mem::replace(&mut lane.user_timeout, timeout) != timeout
+                && let Err(error) = set_user_timeout(&fd, timeout)
+            {
+                tracing::debug!(%error, "cannot change TCP_USER_TIMEOUT of a lane");
+            }
             let delivered = seen.arrived_bytes - before.arrived_bytes;
             measured.delivered_bytes += delivered;
             measured.sent_bytes += seen.sent_bytes.saturating_sub(before.sent_bytes);
@@ -264,5 +280,41 @@ impl Worker {
             tracing::warn!(%error, "a lane cannot be paced");
         }
         lane.pacing = ceiling;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::net::{TcpListener, TcpStream};
+    use std::time::Instant;
+
+    use super::*;
+
+    #[test]
+    fn the_write_timeout_applies_while_the_peer_does_not_read() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut stream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let _unread = listener.accept().unwrap();
+        let write_timeout = Duration::from_secs(600);
+        let measure = |stream: &TcpStream| {
+            let before = Seen::of(&tcp_figures(stream).unwrap());
+            // Longer than a tick of the kernel's clock.
+            std::thread::sleep(Duration::from_millis(30));
+            user_timeout(&before, &Seen::of(&tcp_figures(stream).unwrap()), write_timeout)
+        };
+        assert_eq!(measure(&stream), CONNECTION_DEAD);
+        stream.set_nonblocking(true).unwrap();
+        let deadline = Instant::now() + Duration::from_secs(60);
+        // The last five measurements span a time in which nothing was sent.
+        let mut unchanged = 0;
+        while unchanged < 5 {
+            assert!(Instant::now() < deadline, "the closed window is not noticed");
+            let sent = tcp_figures(&stream).unwrap().sent_bytes;
+            while stream.write(&[0; 1 << 16]).is_ok() {}
+            let applies =
+                measure(&stream) == write_timeout && tcp_figures(&stream).unwrap().sent_bytes == sent;
+            unchanged = if applies { unchanged + 1 } else { 0 };
+        }
     }
 }

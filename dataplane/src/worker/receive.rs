@@ -5,22 +5,39 @@
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::{
-    CHUNK_HEAD_BYTES, ChunkHead, Code, Codec, FRAME_HEADER_BYTES, FrameHeader, FrameKind, PACK_HEAD_BYTES,
-    PackHead, checksum, joined_checksum,
+    CHUNK_BYTES, CHUNK_HEAD_BYTES, ChunkHead, Code, Codec, FRAME_HEADER_BYTES, FrameHeader, FrameKind,
+    PACK_HEAD_BYTES, PackHead, checksum, joined_checksum,
 };
 use dwcp_engine::{BufferId as Large, Input, Lack, LaneId};
+use dwcp_hde::{DecodeError, Known};
 use dwcp_sys::proactor::{BufferId, Errno, Span};
 use std::time::Instant;
 
 use super::Worker;
-use super::differences::Unmade;
+use super::delta_decoding::names_baseline;
 use super::lane::{Guard, Keys, Lane, Reception};
 use super::layout::{self, SMALL_BYTES};
 use super::timing::{About, Over};
 use super::token::Token;
+use crate::baselines::Only;
 use crate::record::{HEADER_LENGTH, Opened, Opener};
 
 const HEADER: u32 = FRAME_HEADER_BYTES as u32;
+
+/// A received chunk in its buffer.
+#[derive(Clone, Copy)]
+pub(super) struct IncomingChunk {
+    pub(super) header: FrameHeader,
+    pub(super) head: ChunkHead,
+    pub(super) buffer: Large,
+}
+
+impl IncomingChunk {
+    /// The bytes behind its head, as they were received.
+    pub(super) fn payload(&self) -> Span {
+        layout::data(self.buffer, self.header.length - CHUNK_HEAD_BYTES as u32)
+    }
+}
 
 /// Where the next plain bytes go.
 struct Place {
@@ -194,7 +211,7 @@ impl Worker {
             }
             Reception::Small { header, .. } => self.small_complete(id, header),
             Reception::Task { header, buffer, .. } => self.task_complete(id, header, buffer),
-            Reception::Starving { .. } | Reception::Early { .. } => {}
+            Reception::Starving { .. } | Reception::Decoding => {}
         }
     }
 
@@ -279,48 +296,99 @@ impl Worker {
         };
         self.figures.add(Counter::ChunksReceived, 1);
         self.timing.over(buffer, Over::Check);
-        self.chunk_complete(id, (header, head), buffer, self.now);
+        self.chunk_complete(id, IncomingChunk { header, head, buffer });
     }
 
-    /// Gives the engine a chunk that has been in its buffer `since` then, unless it has to wait for others.
-    pub(super) fn chunk_complete(
-        &mut self,
-        id: LaneId,
-        (header, head): (FrameHeader, ChunkHead),
-        buffer: Large,
-        since: Instant,
-    ) {
-        let Some(lane) = self.lanes.get_mut(id) else { return };
-        lane.reception = Reception::Header { have: 0 };
-        let peer_crc = lane.peer_crc;
-        if head.codec == Codec::Block {
-            let file = self.engine.target_file(id, &header, head.object);
-            match self.decode_chunk(file, &head, buffer, header.length - CHUNK_HEAD_BYTES as u32) {
-                Ok(()) => {}
-                Err(Unmade::Nonsense(why)) => return self.refuse_task(id, &why),
-                Err(Unmade::Lacks(Lack::Parts)) if self.may_wait(id, file, since) => {
-                    let Some(lane) = self.lanes.get_mut(id) else { return };
-                    lane.reception = Reception::Early { header, head, buffer, since };
-                    return;
-                }
-                Err(Unmade::Lacks(lack)) => {
-                    return self.engine_input(Input::Unmade { lane: id, header, head, buffer, lack });
-                }
+    /// Decodes a chunk if necessary and gives it to the engine.
+    fn chunk_complete(&mut self, id: LaneId, chunk: IncomingChunk) {
+        let IncomingChunk { header, head, .. } = chunk;
+        if head.codec != Codec::Block {
+            return self.chunk_decoded(id, chunk);
+        }
+        if head.length > u64::from(CHUNK_BYTES) {
+            return self.refuse_task(id, &format!("a chunk of {} bytes is larger than any", head.length));
+        }
+        let file = self.engine.target_file(id, &header, head.object);
+        let is_delta = names_baseline(self.proactor.bytes(chunk.payload()));
+        if let (true, Some(file), Some(lane)) = (is_delta, file, self.lanes.get_mut(id)) {
+            lane.reception = Reception::Decoding;
+            return self.decode_delta(id, file, chunk);
+        }
+        match self.decode_in_place(
+            chunk.buffer,
+            chunk.payload().length,
+            head.length as u32,
+            &Only(None, None),
+        ) {
+            Ok(()) => self.chunk_decoded(id, chunk),
+            Err(error) if is_delta => self.delta_failed(id, chunk, &error),
+            Err(error) => {
+                let path = file.map_or_else(|| "nothing open".to_owned(), |file| self.node.files.path(file));
+                self.refuse_task(id, &format!("{path}: the chunk at {}: {error}", head.offset));
             }
         }
+    }
+
+    /// Gives the engine a chunk whose plain bytes are in its buffer.
+    pub(super) fn chunk_decoded(
+        &mut self,
+        id: LaneId,
+        IncomingChunk { header, head, buffer }: IncomingChunk,
+    ) {
+        let Some(peer_crc) = self.end_chunk(id) else { return };
         self.timing.over(buffer, Over::Decode);
         let FrameHeader { job, flags, sequence, .. } = header;
         self.timing.is_of(buffer, About { lane: id, peer_crc, job, flags, sequence, bytes: head.length });
         self.engine_input(Input::Chunk { lane: id, header, head, buffer });
     }
 
+    /// Tells the engine that a delta cannot be decoded.
+    pub(super) fn chunk_lacks(
+        &mut self,
+        id: LaneId,
+        IncomingChunk { header, head, buffer }: IncomingChunk,
+        lack: Lack,
+    ) {
+        if self.end_chunk(id).is_some() {
+            self.engine_input(Input::Unmade { lane: id, header, head, buffer, lack });
+        }
+    }
+
+    /// Prepares a lane for its next frame, and returns the checksum of its peer's name.
+    fn end_chunk(&mut self, id: LaneId) -> Option<u32> {
+        self.waiting.forget_lane(id);
+        let lane = self.lanes.get_mut(id)?;
+        lane.reception = Reception::Header { have: 0 };
+        Some(lane.peer_crc)
+    }
+
     fn pack_complete(&mut self, id: LaneId, header: FrameHeader, head: PackHead, buffer: Large) {
+        if head.plain_length > CHUNK_BYTES {
+            return self
+                .refuse_task(id, &format!("a pack of {} bytes is larger than any", head.plain_length));
+        }
+        let coded = header.length - PACK_HEAD_BYTES as u32;
         if head.plain_length != 0
-            && let Err(why) = self.decode_pack(id, &head, buffer, header.length - PACK_HEAD_BYTES as u32)
+            && let Err(error) = self.decode_in_place(buffer, coded, head.plain_length, &self.given_on(id))
         {
-            return self.refuse_task(id, &why);
+            return self.refuse_task(id, &format!("pack {}: {error}", head.number));
         }
         self.engine_input(Input::Pack { lane: id, header, head, buffer });
+    }
+
+    /// Replaces a block in its buffer with its plain bytes. `known` must not read files.
+    fn decode_in_place(
+        &mut self,
+        buffer: Large,
+        coded: u32,
+        length: u32,
+        known: &dyn Known,
+    ) -> Result<(), DecodeError> {
+        self.checksums.forget(buffer);
+        let block = &mut self.scratch[..coded as usize];
+        block.copy_from_slice(self.proactor.bytes(layout::data(buffer, coded)));
+        let plain = self.proactor.bytes_mut(layout::data(buffer, length));
+        self.coding.decode(block, length, known, plain).map(drop)
     }
 
     /// What the peer sent is of no use: its lane goes, and what is owed on it comes again.
@@ -361,7 +429,7 @@ fn place(lane: &Lane) -> Option<Place> {
         Reception::Small { header, have } => {
             Some(Place { buffer: lane.inbound, start: HEADER + have, length: header.length - have })
         }
-        Reception::Starving { .. } | Reception::Early { .. } => None,
+        Reception::Starving { .. } | Reception::Decoding => None,
         Reception::Task { header, buffer, have } => Some(Place {
             buffer: layout::large(buffer),
             start: layout::payload_start(header.kind) + have,
@@ -375,7 +443,7 @@ fn advance(lane: &mut Lane, count: u32) {
         Reception::Header { have } | Reception::Small { have, .. } | Reception::Task { have, .. } => {
             *have += count
         }
-        Reception::Starving { .. } | Reception::Early { .. } => {}
+        Reception::Starving { .. } | Reception::Decoding => {}
     }
 }
 

@@ -10,8 +10,6 @@ pub(super) enum Token {
     Send(LaneId),
     /// A chunk from a source.
     Read(TaskId),
-    /// A chunk into a partial object.
-    Write(TaskId),
     /// Control rang.
     Command,
 }
@@ -22,8 +20,7 @@ impl Token {
             Self::Receive(lane) => 1 << 32 | lane.0 as u64,
             Self::Send(lane) => 2 << 32 | lane.0 as u64,
             Self::Read(task) => 3 << 32 | task.0 as u64,
-            Self::Write(task) => 4 << 32 | task.0 as u64,
-            Self::Command => 5 << 32,
+            Self::Command => 4 << 32,
         }
     }
 
@@ -33,8 +30,7 @@ impl Token {
             1 => Some(Self::Receive(LaneId(low))),
             2 => Some(Self::Send(LaneId(low))),
             3 => Some(Self::Read(TaskId(low))),
-            4 => Some(Self::Write(TaskId(low))),
-            5 => Some(Self::Command),
+            4 => Some(Self::Command),
             _ => None,
         }
     }
@@ -46,13 +42,9 @@ mod tests {
 
     #[test]
     fn every_token_comes_back() {
-        for token in [
-            Token::Receive(LaneId(0)),
-            Token::Send(LaneId(u32::MAX)),
-            Token::Read(TaskId(7)),
-            Token::Write(TaskId(1 << 31)),
-            Token::Command,
-        ] {
+        for token in
+            [Token::Receive(LaneId(0)), Token::Send(LaneId(u32::MAX)), Token::Read(TaskId(7)), Token::Command]
+        {
             assert_eq!(Token::unpack(token.pack()), Some(token));
         }
         assert_eq!(Token::unpack(0), None);

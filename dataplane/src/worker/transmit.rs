@@ -2,7 +2,7 @@
 //! and ciphertext out of staging buffers. One send of a lane is under way at a time; the socket's buffer keeps the
 //! link busy meanwhile.
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::shm::{Algorithm, AlgorithmFigures, WorkerCounter as Counter};
@@ -23,7 +23,8 @@ use super::token::Token;
 use crate::record::sealed_length;
 use crate::tree::Proof;
 
-const HEAD_BYTES: usize = FRAME_HEADER_BYTES + CHUNK_HEAD_BYTES;
+/// Where a chunk's data starts in its frame.
+pub(super) const HEAD_BYTES: usize = FRAME_HEADER_BYTES + CHUNK_HEAD_BYTES;
 /// Where a pack's entries start in its frame.
 pub(super) const PACK_START: usize = FRAME_HEADER_BYTES + PACK_HEAD_BYTES;
 /// Stands for the packs of a job among its objects, for what is remembered of their compressibility.
@@ -33,6 +34,15 @@ const OUTBOX_BYTES: usize = 32 * 1024;
 
 /// Acknowledgements and answers are shorter than what carries data.
 const ANSWER_BYTES_MAX: u32 = 4096;
+
+/// A chunk in its buffer that a lane is to send next.
+#[derive(Clone, Copy)]
+pub(super) struct OutgoingChunk {
+    /// Job, flags and sequence number.
+    about: (u64, u8, u64),
+    pub(super) head: ChunkHead,
+    pub(super) buffer: Large,
+}
 
 impl Worker {
     /// Sends the small frames that wait for a lane.
@@ -88,8 +98,25 @@ impl Worker {
             let about = About { lane: id, peer_crc, job, flags, sequence, bytes: head.length };
             self.timing.codes(buffer, about);
         }
+        let chunk = OutgoingChunk { about, head, buffer };
+        if self.has_baseline(file) {
+            self.encode_delta(id, file, chunk);
+        } else {
+            self.send_data(id, chunk, None, Duration::ZERO);
+        }
+    }
+
+    /// Sends a chunk: as the `delta` in the scratch, else compressed or as it is. The search for a delta `took` this long.
+    pub(super) fn send_data(
+        &mut self,
+        id: LaneId,
+        chunk: OutgoingChunk,
+        delta: Option<dwcp_hde::Encoded>,
+        took: Duration,
+    ) {
+        let OutgoingChunk { about, head, buffer } = chunk;
         let length = head.length as u32;
-        if let Some(coded) = self.code_chunk(id, (about.0, file), &head, layout::data(buffer, length)) {
+        if let Some(coded) = self.code_chunk(id, &chunk, delta, took) {
             let head = ChunkHead { codec: Codec::Block, ..head };
             return self.send_coded(id, (FrameKind::Chunk, about), &head, HEAD_BYTES + coded);
         }
@@ -125,31 +152,24 @@ impl Worker {
         }
     }
 
-    /// Codes a chunk into the scratch, behind room for its headers; none where that does not pay.
+    /// The length of a chunk's block in the scratch: its delta, else its compressed form; none if neither is worthwhile.
     fn code_chunk(
         &mut self,
         lane: LaneId,
-        (job, file): (u64, FileId),
-        head: &ChunkHead,
-        data: Span,
+        chunk: &OutgoingChunk,
+        delta: Option<dwcp_hde::Encoded>,
+        took: Duration,
     ) -> Option<usize> {
-        let (link, since) = (self.link_of(lane), Instant::now());
-        let has_baseline = self.has_baseline(file);
-        let difference = if has_baseline {
-            self.code_difference((lane, link), file, head, data, HEAD_BYTES)
-        } else {
-            None
-        };
-        let coded = match difference {
+        let (link, since, head) = (self.link_of(lane), Instant::now(), chunk.head);
+        let coded = match delta {
             Some(encoded) => Coded::of(encoded),
-            // What has nothing in common with the baseline is compressed like any other chunk.
             None if self.coding.is_on(link) => {
-                let plain = self.proactor.bytes(data);
-                self.coding.encode(link, (job, head.object), plain, &mut self.scratch[HEAD_BYTES..])
+                let plain = self.proactor.bytes(layout::data(chunk.buffer, head.length as u32));
+                self.coding.encode(link, (chunk.about.0, head.object), plain, &mut self.scratch[HEAD_BYTES..])
             }
             None => return None,
         };
-        self.count_coded(head.length, coded, since)
+        self.count_coded(head.length, coded, took + since.elapsed())
     }
 
     /// Codes a pack into the scratch, behind room for its headers; none where that does not pay.
@@ -161,19 +181,19 @@ impl Worker {
         let since = Instant::now();
         let coded = self.coding.encode(link, (job, ALL_PACKS), pack, &mut self.scratch[PACK_START..]);
         let coded = self.use_dictionary(lane, (pack, was_sent), coded);
-        self.count_coded(pack.len() as u64, coded, since)
+        self.count_coded(pack.len() as u64, coded, since.elapsed())
     }
 
-    /// Counts a chunk or pack that compression has worked on since then. Says how long it is as a block, if it is one.
-    fn count_coded(&mut self, plain: u64, coded: Option<Coded>, since: Instant) -> Option<usize> {
+    /// Counts a chunk or pack that compression has worked on, and returns the length of its block if it has one.
+    fn count_coded(&mut self, plain: u64, coded: Option<Coded>, took: Duration) -> Option<usize> {
         let (algorithm, bytes_out) =
             coded.map_or((Algorithm::Raw, plain), |coded| (coded.algorithm, coded.length as u64));
-        let ns = since.elapsed().as_nanos() as u64;
+        let ns = took.as_nanos() as u64;
         self.figures.compressed(algorithm, AlgorithmFigures { blocks: 1, bytes_in: plain, bytes_out, ns });
         coded.map(|coded| coded.length)
     }
 
-    fn link_of(&self, lane: LaneId) -> Link {
+    pub(super) fn link_of(&self, lane: LaneId) -> Link {
         let peer = self.lanes.get(lane).map(|lane| lane.peer);
         peer.and_then(|peer| self.links.get(&peer)).copied().unwrap_or_default()
     }
@@ -300,7 +320,10 @@ impl Worker {
             self.staging.push(staging);
         }
         let (lane_closing, rdma, peer) = (lane.closing, lane.rdma, lane.peer);
-        let retire = lane.keys.as_ref().is_some_and(|keys| keys.sealer.needs_retirement());
+        let retire = lane
+            .keys
+            .as_ref()
+            .is_some_and(|keys| keys.sealer.needs_retirement() || keys.opener.needs_retirement());
         let latency_ns = self.now.saturating_duration_since(sending.since).as_nanos() as u64;
         match result {
             Ok(count) if count == sending.bytes => {
@@ -313,12 +336,12 @@ impl Worker {
                 if lane_closing {
                     self.finish_closing(id);
                 } else {
+                    if retire {
+                        self.engine_input(Input::RetireLane { lane: id });
+                    }
                     self.engine_input(Input::Sent { lane: id, bytes: u64::from(count) });
                     if count > ANSWER_BYTES_MAX {
                         self.runs_dry(peer);
-                    }
-                    if retire {
-                        self.lose_lane(id, Code::Ok, "its key has protected as much as it may");
                     }
                 }
             }

@@ -2,7 +2,7 @@
 use std::time::{Duration, Instant};
 
 use dwcp_abi::shm::WorkerCounter as Counter;
-use dwcp_engine::Input;
+use dwcp_engine::{Input, JobKey};
 use dwcp_sys::clock::monotonic_ns;
 use dwcp_sys::proactor::{Completion, Errno, Wait};
 
@@ -32,6 +32,7 @@ impl Worker {
         self.take_commands();
         if self.take_messages() {
             self.take_completions();
+            self.take_io_outcomes();
             self.retry_waiting();
         }
         if self.now >= self.next_chores {
@@ -41,10 +42,9 @@ impl Worker {
             self.pace();
         }
         self.carry_out(OUTPUT_BATCH);
-        self.note_all_written();
         self.engine.flush();
-        let more = self.carry_out(OUTPUT_BATCH);
-        self.note_all_written();
+        let mut more = self.carry_out(OUTPUT_BATCH);
+        more |= self.advance_decoding();
         self.report.ring();
         self.figures.add(Counter::Turns, 1);
         self.figures.add(Counter::BusyNs, busy_since.elapsed().as_nanos() as u64);
@@ -53,7 +53,8 @@ impl Worker {
 
     fn sleep(&mut self, more: bool) {
         let quiet = !self.takes_orders() || self.report.may_sleep();
-        let idle = !more && self.inbox.is_empty() && self.completions.is_empty() && quiet;
+        let has_file_work = self.io.has_outcomes() || self.handles.has_evicted();
+        let idle = !more && !has_file_work && self.inbox.is_empty() && self.completions.is_empty() && quiet;
         let wait = if idle {
             let next = self.next_chores.min(self.next_pace);
             Wait::Until(
@@ -72,6 +73,7 @@ impl Worker {
             self.stopping = true;
         }
         self.completions = completions;
+        self.close_evicted_files();
         self.report.wake();
     }
 
@@ -112,7 +114,8 @@ impl Worker {
                 Inbox::Tunnels(report) => self.report.tunnels(&report),
                 Inbox::CloseFiles => {
                     self.close_unused_files();
-                    self.forget_baselines();
+                    self.evict_sent_baselines();
+                    self.evict_received_baselines();
                 }
                 Inbox::Stop => self.stopping = true,
             }
@@ -138,9 +141,15 @@ impl Worker {
             Some(Token::Receive(lane)) => self.received(lane, result),
             Some(Token::Send(lane)) => self.sent(lane, result),
             Some(Token::Read(task)) => self.chunk_read(task, result),
-            Some(Token::Write(task)) => self.chunk_written(task, result),
             // The commands are taken at the start of every turn.
             Some(Token::Command) | None => {}
+        }
+    }
+
+    fn report_stalls(&mut self) {
+        let jobs: Vec<JobKey> = self.engine.stalled_jobs().chain(self.decoding.stalled_jobs()).collect();
+        if std::mem::replace(&mut self.has_stalls, !jobs.is_empty()) || self.has_stalls {
+            self.node.stalls.set_stalled(self.index, &jobs);
         }
     }
 
@@ -151,7 +160,11 @@ impl Worker {
         self.watch_lanes();
         self.stay_connected();
         self.close_unused_files();
-        self.forget_baselines();
+        self.evict_sent_baselines();
+        self.evict_received_baselines();
+        self.watch_encoding();
+        self.io.stop_idle(self.now);
+        self.report_stalls();
         self.give_up_early_packs();
         if self.engine.jobs() == 0 {
             self.rooms.clear();

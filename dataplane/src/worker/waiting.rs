@@ -1,74 +1,72 @@
-//! Chunks that repeat parts of their file which have not been written yet. Those left before them, on other lanes: such a
-//! chunk stays in its buffer, and its lane rests, until they are there. Where that takes long it goes back, and its sender
-//! makes no more of its kind.
+//! Deltas that repeat pages of their file which are not written yet. Those pages were sent earlier, on other lanes. The
+//! chunk stays in its buffer and its lane pauses until they arrive. If that takes too long, the chunk is returned, and
+//! the sender stops repeating pages of that file.
 use std::time::{Duration, Instant};
 
 use dwcp_engine::LaneId;
 
 use super::Worker;
-use super::lane::Reception;
+use super::delta_queue::Request;
+use super::receive::IncomingChunk;
 
-/// The lanes that rest for that.
+/// The chunks that wait, one per lane.
 pub(super) struct Waiting {
-    lanes: Vec<LaneId>,
-    /// Half as many as there are buffers: what they wait for needs one, too.
-    lanes_max: usize,
-    next: Instant,
-    pause: Duration,
+    chunks: Vec<Entry>,
+    /// Half of the receive buffers: the missing pages need one, too.
+    chunks_max: usize,
 }
 
-/// Other workers write, too, and tell nobody: so it is looked for, ever more seldom.
+struct Entry {
+    request: Request<IncomingChunk>,
+    since: Instant,
+    /// None while it is being decoded again.
+    retry: Option<Instant>,
+}
+
+/// Other workers do not announce their writes, so decoding is retried with exponential backoff.
 const PAUSE_MIN: Duration = Duration::from_micros(250);
 const PAUSE_MAX: Duration = Duration::from_millis(16);
 
-/// Time for a segment that was lost on a long path, and less than a sender lets a lane stand still.
+/// Enough for a lost segment on a long path, and less than a sender tolerates a stalled lane.
 const PATIENCE: Duration = Duration::from_millis(500);
 
 impl Waiting {
-    pub(super) fn new(receive_buffers: usize, now: Instant) -> Self {
-        let lanes_max = receive_buffers / 2;
-        Self { lanes: Vec::with_capacity(lanes_max), lanes_max, next: now, pause: PAUSE_MIN }
+    pub(super) fn new(receive_buffers: usize) -> Self {
+        let chunks_max = receive_buffers / 2;
+        Self { chunks: Vec::with_capacity(chunks_max), chunks_max }
     }
 
-    /// Lets a lane wait whose chunk has come at `since`. False where it may not, or not any longer.
-    pub(super) fn admit(&mut self, id: LaneId, since: Instant, now: Instant) -> bool {
-        if self.lanes.len() >= self.lanes_max || now.saturating_duration_since(since) > PATIENCE {
-            return false;
+    /// Schedules a retry. False if too many chunks wait, or if this one has waited too long.
+    pub(super) fn admit(&mut self, request: Request<IncomingChunk>, now: Instant) -> bool {
+        if let Some(entry) = self.chunks.iter_mut().find(|entry| entry.request.lane == request.lane) {
+            let waited = now.saturating_duration_since(entry.since);
+            entry.retry = Some(now + waited.clamp(PAUSE_MIN, PAUSE_MAX));
+            return waited <= PATIENCE;
         }
-        if self.lanes.is_empty() && since == now {
-            (self.next, self.pause) = (now + PAUSE_MIN, PAUSE_MIN);
+        let has_capacity = self.chunks.len() < self.chunks_max;
+        if has_capacity {
+            self.chunks.push(Entry { request, since: now, retry: Some(now + PAUSE_MIN) });
         }
-        self.lanes.push(id);
-        true
+        has_capacity
     }
 
-    /// When to look again, if anybody waits.
+    pub(super) fn forget_lane(&mut self, lane: LaneId) {
+        self.chunks.retain(|entry| entry.request.lane != lane);
+    }
+
+    /// When the next retry is due.
     pub(super) fn next(&self) -> Option<Instant> {
-        (!self.lanes.is_empty()).then_some(self.next)
+        self.chunks.iter().filter_map(|entry| entry.retry).min()
     }
 }
 
 impl Worker {
-    /// Tries the chunks again that wait, if it is time.
+    /// Queues the chunks whose retry is due for decoding.
     pub(super) fn retry_waiting(&mut self) {
-        if self.waiting.next().is_none_or(|next| self.now < next) {
-            return;
-        }
-        let before = self.waiting.lanes.len();
-        for _ in 0..before {
-            if !self.engine.takes_more() {
-                break;
-            }
-            let id = self.waiting.lanes.remove(0);
-            let lane = self.lanes.get(id).filter(|lane| !lane.closing);
-            if let Some(Reception::Early { header, head, buffer, since }) = lane.map(|lane| lane.reception) {
-                self.chunk_complete(id, (header, head), buffer, since);
-                self.go_on_receiving(id);
+        for entry in &mut self.waiting.chunks {
+            if entry.retry.take_if(|retry| *retry <= self.now).is_some() {
+                self.decoding.queue.push(entry.request);
             }
         }
-        // What was made now may be what the others wait for.
-        let Waiting { lanes, next, pause, .. } = &mut self.waiting;
-        *pause = if lanes.len() < before { PAUSE_MIN } else { (*pause * 2).min(PAUSE_MAX) };
-        *next = self.now + *pause;
     }
 }

@@ -210,6 +210,17 @@ impl Node {
         log
     }
 
+    /// [`Self::restart_logged`], with a variable in the environment of the new process.
+    pub(crate) fn restart_with(&mut self, variable: &str, value: &str) -> PathBuf {
+        let log = self.root.join(LOG);
+        self.kill();
+        let mut program = program(&self.root);
+        program.env(variable, value).env("DWCP_LOG_LEVEL", "warn").stderr(fs::File::create(&log).unwrap());
+        self.process = program.spawn().unwrap();
+        self.attach();
+        log
+    }
+
     pub(crate) fn kill(&mut self) {
         self.control = None;
         self.process.kill().unwrap();

@@ -59,10 +59,18 @@ impl Peer {
         amount
     }
 
+    /// Drops the retired lanes that the peer has not closed.
+    pub(super) fn drop_overdue_lanes(&mut self, around: &mut Around<'_>) {
+        while let Some((&id, _)) = self.lanes.iter().find(|(_, lane)| lane.is_overdue(around.now)) {
+            self.lose_lane(id, &LaneError::Retired, around);
+        }
+    }
+
     fn lose_lane(&mut self, id: TunnelLane, error: &LaneError, around: &mut Around<'_>) {
         let connections = self.mux.connections().len();
         let is_dialled = self.dialled.contains(&id);
         let is_mute = self.lanes.get(&id).is_some_and(|lane| !lane.has_spoken);
+        let is_clean = self.lanes.get(&id).is_some_and(|lane| lane.ends_cleanly(error));
         self.mux.handle_lane_down(id, around.time);
         self.forget_lane(id, around);
         if is_dialled {
@@ -73,7 +81,7 @@ impl Peer {
             let reason = format!("the peer `{}` ends lanes before it says a word: {error}", self.name);
             self.rest(reason, around);
         }
-        if connections == 0 {
+        if connections == 0 || is_clean {
             return tracing::debug!(peer = %self.name, lane = id.0, %error, "tunnel lane down");
         }
         self.figures.lanes_lost += 1;

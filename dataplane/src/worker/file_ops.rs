@@ -1,0 +1,136 @@
+//! Blocking reads and writes of chunks. They run on I/O threads ([`super::io_threads`]); a worker calls them itself only
+//! for files in memory.
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use dwcp_abi::wire::CHUNK_BYTES;
+use dwcp_sys::proactor::Errno;
+use nix::sys::stat::{SFlag, fstat};
+use nix::sys::statfs::{
+    BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, F2FS_SUPER_MAGIC, HUGETLBFS_MAGIC, TMPFS_MAGIC, XFS_SUPER_MAGIC,
+    fstatfs,
+};
+use nix::sys::uio::{pread, pwrite};
+
+use crate::tree::{Partial, Proof, Zeros, next_data};
+
+/// A file whose chunks are read or written. Dropping it may close the file, which can block.
+pub(super) struct OpenFile {
+    pub(super) fd: Arc<OwnedFd>,
+    pub(super) medium: Medium,
+    /// `st_dev`: files of one file system stall together.
+    pub(super) device: u64,
+    pub(super) proof: Proof,
+    zeros: Zeros,
+    partial: Option<Arc<Partial>>,
+}
+
+/// Which operations on a file can be done without waiting for storage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Medium {
+    /// tmpfs: all of them.
+    Memory,
+    /// A local file system or a block device: reads through io_uring or with `RWF_NOWAIT`, and close(2) of a descriptor
+    /// that is not the last.
+    Local,
+    /// NFS, SMB, FUSE and everything else: none.
+    Other,
+}
+
+/// Where a chunk is written.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Extent {
+    /// Offset of the object in the file; not 0 for a part of a stream.
+    pub(super) object_start: u64,
+    /// Offset of the chunk in the object.
+    pub(super) offset: u64,
+    pub(super) length: u32,
+}
+
+/// Why a chunk was not written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum WriteError {
+    /// The attempt has closed the partial file.
+    Closed,
+    System(Errno),
+}
+
+impl OpenFile {
+    /// Queries the file system, which can block.
+    pub(super) fn new(fd: Arc<OwnedFd>, proof: Proof, zeros: Zeros, partial: Option<Arc<Partial>>) -> Self {
+        let stat = fstat(&*fd).ok();
+        let kind = stat.map(|stat| SFlag::from_bits_truncate(stat.st_mode & SFlag::S_IFMT.bits()));
+        let system = fstatfs(&*fd).map(|system| system.filesystem_type());
+        let medium = match (kind, system) {
+            // The file system of a device is that of its name.
+            (Some(SFlag::S_IFBLK), _) => Medium::Local,
+            (Some(SFlag::S_IFREG), Ok(TMPFS_MAGIC | HUGETLBFS_MAGIC)) => Medium::Memory,
+            (
+                Some(SFlag::S_IFREG),
+                Ok(EXT4_SUPER_MAGIC | XFS_SUPER_MAGIC | BTRFS_SUPER_MAGIC | F2FS_SUPER_MAGIC),
+            ) => Medium::Local,
+            _ => Medium::Other,
+        };
+        Self { fd, medium, device: stat.map_or(0, |stat| stat.st_dev), proof, zeros, partial }
+    }
+
+    /// Reads until the buffer is full or the file ends.
+    pub(super) fn read(&self, buffer: &mut [u8], offset: u64) -> Result<u32, Errno> {
+        let mut done = 0;
+        while done < buffer.len() {
+            match pread(&*self.fd, &mut buffer[done..], (offset + done as u64) as i64) {
+                Ok(0) => break,
+                Ok(count) => done += count,
+                Err(Errno::EINTR) => {}
+                Err(errno) => return Err(errno),
+            }
+        }
+        Ok(done as u32)
+    }
+
+    /// Writes a chunk, or nothing for a hole, and then marks it in the resume map. The chunk is acknowledged after this
+    /// returns, so a chunk that the sender knows to be written is never requested again.
+    pub(super) fn write(&self, extent: Extent, bytes: Option<&[u8]>) -> Result<(), WriteError> {
+        if self.partial.as_ref().is_some_and(|partial| !partial.begin()) {
+            return Err(WriteError::Closed);
+        }
+        let result =
+            bytes.map_or(Ok(()), |bytes| self.write_data(bytes, extent.object_start + extent.offset));
+        if let Some(partial) = &self.partial {
+            if result.is_ok() && partial.completes(extent.offset, u64::from(extent.length)) {
+                partial.mark((extent.offset / u64::from(CHUNK_BYTES)) as u32, 1);
+            } else {
+                partial.end(1);
+            }
+        }
+        result.map_err(WriteError::System)
+    }
+
+    /// Leaves out the zero pages of a sparse file.
+    fn write_data(&self, bytes: &[u8], offset: u64) -> Result<(), Errno> {
+        if self.zeros != Zeros::LeftOut {
+            return self.write_all(bytes, offset);
+        }
+        let mut end = 0;
+        loop {
+            let start;
+            (start, end) = next_data(bytes, end);
+            if start == end {
+                return Ok(());
+            }
+            self.write_all(&bytes[start as usize..end as usize], offset + u64::from(start))?;
+        }
+    }
+
+    fn write_all(&self, mut bytes: &[u8], mut offset: u64) -> Result<(), Errno> {
+        while !bytes.is_empty() {
+            match pwrite(&*self.fd, bytes, offset as i64) {
+                Ok(0) => return Err(Errno::EIO),
+                Ok(count) => (bytes, offset) = (&bytes[count..], offset + count as u64),
+                Err(Errno::EINTR) => {}
+                Err(errno) => return Err(errno),
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,162 @@
+//! The open files of the process, by the numbers that engines use. Job threads insert them; a worker looks a file up once
+//! and then caches it. Nothing is closed while the table is locked, because close(2) can wait for storage.
+use std::collections::HashMap;
+use std::os::fd::OwnedFd;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use dwcp_abi::wire::{PARTS_MAX, StreamPart};
+use dwcp_engine::FileId;
+
+use super::file_ops::OpenFile;
+use crate::baselines::{Against, FileBaseline};
+use crate::tree::{Partial, Proof, Zeros};
+
+/// The table.
+#[derive(Default)]
+pub struct FileTable {
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    last_id: u64,
+    entries: HashMap<u64, Entry>,
+}
+
+/// A file with everything that is kept open for it.
+pub(super) struct Entry {
+    pub(super) file: Arc<OpenFile>,
+    path: Box<[u8]>,
+    former: Option<Arc<FileBaseline>>,
+    against: Option<Arc<Against>>,
+    /// The message of a write that failed for lack of space.
+    lack: Option<Box<str>>,
+}
+
+impl Entry {
+    fn new(file: Arc<OpenFile>) -> Self {
+        Self { file, path: Box::default(), former: None, against: None, lack: None }
+    }
+}
+
+impl FileTable {
+    /// Adds a file that is read. This queries its file system, so a worker must not call it.
+    pub fn insert_source(&self, file: Arc<OwnedFd>, proof: Proof) -> FileId {
+        self.insert(Entry::new(Arc::new(OpenFile::new(file, proof, Zeros::Written, None))))
+    }
+
+    /// Adds a file that is written; a worker must not call this either. `path` is for messages, `partial` records which
+    /// chunks are written, and `former` is the file that it will replace.
+    pub fn insert_target(
+        &self,
+        (file, proof, zeros): (Arc<OwnedFd>, Proof, Zeros),
+        path: &[u8],
+        partial: Option<Arc<Partial>>,
+        former: Option<Arc<FileBaseline>>,
+    ) -> FileId {
+        let file = Arc::new(OpenFile::new(file, proof, zeros, partial));
+        self.insert(Entry { path: path.into(), former, ..Entry::new(file) })
+    }
+
+    fn insert(&self, entry: Entry) -> FileId {
+        let mut state = self.lock();
+        state.last_id += 1;
+        let id = state.last_id;
+        state.entries.insert(id, entry);
+        FileId(id)
+    }
+
+    /// Sets the baseline for the deltas of a file. For a part of a stream this adds an entry, which stays until it is
+    /// [removed](Self::remove).
+    pub fn set_against(&self, id: FileId, against: Arc<Against>) {
+        let mut state = self.lock();
+        let Some(file) = state.entries.get(&whole(id).0.0).map(|entry| Arc::clone(&entry.file)) else {
+            return;
+        };
+        let replaced = state.entries.insert(id.0, Entry { against: Some(against), ..Entry::new(file) });
+        drop(state);
+        drop(replaced);
+    }
+
+    /// The baseline for the deltas of a file that is sent.
+    pub fn against(&self, id: FileId) -> Option<Arc<Against>> {
+        self.lock().entries.get(&id.0)?.against.clone()
+    }
+
+    /// The file that a received file or stream will replace, and that its deltas refer to.
+    pub fn former(&self, id: FileId) -> Option<Arc<FileBaseline>> {
+        self.lock().entries.get(&whole(id).0.0)?.former.clone()
+    }
+
+    /// The file itself, whose pages its deltas may repeat; none for a part of a stream.
+    pub fn own(&self, id: FileId) -> Option<Arc<OwnedFd>> {
+        let state = self.lock();
+        state.entries.get(&id.0).filter(|_| whole(id).0 == id).map(|entry| Arc::clone(&entry.file.fd))
+    }
+
+    /// The name of the file for messages.
+    pub fn path(&self, id: FileId) -> String {
+        let state = self.lock();
+        state
+            .entries
+            .get(&id.0)
+            .map_or_else(String::new, |entry| String::from_utf8_lossy(&entry.path).into_owned())
+    }
+
+    /// The message of a write to the file that failed for lack of space.
+    pub fn lacks_room(&self, id: FileId) -> Option<Box<str>> {
+        self.lock().entries.get(&id.0)?.lack.clone()
+    }
+
+    pub(super) fn note_lack(&self, id: FileId, text: &str) {
+        if let Some(entry) = self.lock().entries.get_mut(&id.0) {
+            entry.lack = Some(text.into());
+        }
+    }
+
+    pub(super) fn get(&self, id: FileId) -> Option<Arc<OpenFile>> {
+        self.lock().entries.get(&id.0).map(|entry| Arc::clone(&entry.file))
+    }
+
+    /// The device number of the file's file system, while the file or its stream is in the table.
+    pub(super) fn device(&self, id: FileId) -> Option<u64> {
+        self.lock().entries.get(&whole(id).0.0).map(|entry| entry.file.device)
+    }
+
+    /// Whether the file, or the stream that it is a part of, is still in the table.
+    pub(super) fn knows(&self, id: FileId) -> bool {
+        self.device(id).is_some()
+    }
+
+    /// Removes the file and may close it, so a worker must not call this. Workers release their references soon, and
+    /// immediately after [`crate::node::Node::close_files`].
+    pub fn remove(&self, id: FileId) {
+        drop(self.take(id));
+    }
+
+    /// Removes the file and leaves closing it to the caller.
+    pub(super) fn take(&self, id: FileId) -> Option<Entry> {
+        self.lock().entries.remove(&id.0)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Numbers of files have 39 bits. Above them stands which part of a stream is meant, and 0 for a file that is an object as a
+/// whole: so all parts of a stream are one open file.
+const FILE_BITS: u32 = 39;
+const _: () = assert!(PARTS_MAX >> (u64::BITS - FILE_BITS) == 0, "every part has its number");
+
+/// One part of the file that a stream goes through.
+#[must_use]
+pub fn part_of(file: FileId, part: StreamPart) -> FileId {
+    FileId(file.0 | part.number() << FILE_BITS)
+}
+
+/// The open file, and where in it the object begins.
+pub(super) fn whole(file: FileId) -> (FileId, u64) {
+    let start = StreamPart::new(file.0 >> FILE_BITS).map_or(0, StreamPart::start);
+    (FileId(file.0 & ((1 << FILE_BITS) - 1)), start)
+}

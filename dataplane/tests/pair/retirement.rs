@@ -1,0 +1,107 @@
+//! Lanes whose TLS keys are used up are drained and replaced. The limit is lowered to a few megabytes.
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::PathBuf;
+
+use dwcp_abi::link::TunnelState;
+use dwcp_abi::shm::{NodeCounter, WorkerCounter};
+use tempfile::TempDir;
+
+use crate::data::bytes;
+use crate::events::Heard;
+use crate::node::{CLEAR, Node, PATIENCE, Shape, address, pair, whole};
+use crate::tunnels::echo;
+
+const FILE_BYTES: usize = 48 << 20;
+
+struct Scene {
+    directory: TempDir,
+    near: Node,
+    far: Node,
+    logs: [PathBuf; 2],
+    entrance: String,
+}
+
+impl Scene {
+    fn new() -> Self {
+        let (directory, mut near, mut far) = pair(Shape { workers: 2, encrypt: true, ..CLEAR });
+        let logs = [&mut near, &mut far].map(|node| node.restart_with("DWCP_RETIREMENT_RECORDS", "200"));
+        let (entrance, target) = (address(), echo());
+        let (host, port) = target.rsplit_once(':').unwrap();
+        far.allow = vec![(host.to_owned(), port.parse().unwrap())];
+        near.tunnels = vec![(entrance.clone(), target.clone())];
+        near.transport.initial_streams = 4;
+        far.know(&[near.named("peer", "")]);
+        near.know(&[far.named("peer", far.address())]);
+        Self { directory, near, far, logs, entrance }
+    }
+
+    #[track_caller]
+    fn assert_no_lane_was_lost(&self) {
+        for log in &self.logs {
+            let log = fs::read_to_string(log).unwrap();
+            assert!(!log.contains("lane lost"), "{log}");
+        }
+    }
+}
+
+/// Bytes that a node has read with read(2) and pread(2).
+fn bytes_read(node: &Node) -> usize {
+    let io = fs::read_to_string(format!("/proc/{}/io", node.attached().pid)).unwrap();
+    io.lines().find_map(|line| line.strip_prefix("rchar: ")).unwrap().parse().unwrap()
+}
+
+#[test]
+fn a_file_crosses_retired_lanes_without_a_lost_lane_or_a_second_read() {
+    let mut scene = Scene::new();
+    let source = scene.directory.path().join("large");
+    fs::write(&source, bytes(FILE_BYTES, 1)).unwrap();
+    let before = bytes_read(&scene.far);
+    scene.near.send(1, &[&source], "data/");
+    let end = scene.near.end_of(1);
+    end.assert_done();
+    assert_eq!(end.attempt, 1);
+    assert!(fs::read(&source).unwrap() == fs::read(scene.far.export().join("large")).unwrap());
+    scene.near.renew_figures();
+    assert!(scene.near.counter(WorkerCounter::LanesOpened) >= 8, "a lane carries less than 6 MiB");
+    scene.assert_no_lane_was_lost();
+    assert!(bytes_read(&scene.far) - before < FILE_BYTES / 2, "the receiver read the file again");
+}
+
+#[test]
+fn files_cross_retired_lanes_in_both_directions_at_once() {
+    let mut scene = Scene::new();
+    let (source, fetched) = (scene.directory.path().join("large"), scene.directory.path().join("fetched"));
+    let (sent, there) = (bytes(FILE_BYTES / 2, 1), bytes(FILE_BYTES / 2, 2));
+    fs::write(&source, &sent).unwrap();
+    fs::write(scene.far.export().join("there"), &there).unwrap();
+    scene.near.send(1, &[&source], "data/");
+    scene.near.fetch(2, &["data/there"], &fetched);
+    (1..=2).for_each(|job| scene.near.end_of(job).assert_done());
+    assert!(
+        fs::read(scene.far.export().join("large")).unwrap() == sent && fs::read(fetched).unwrap() == there
+    );
+    scene.assert_no_lane_was_lost();
+}
+
+#[test]
+fn a_tunnelled_connection_crosses_retired_lanes_without_a_warning() {
+    let mut scene = Scene::new();
+    scene
+        .near
+        .hear("the listener", |heard| matches!(heard, Heard::Tunnel { state: TunnelState::Listening, .. }));
+    let mut stream = TcpStream::connect(&scene.entrance).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let (sent, mut writer) = (bytes(12 << 20, 3), stream.try_clone().unwrap());
+    let mut echoed = vec![0; sent.len()];
+    std::thread::scope(|scope| {
+        scope.spawn(|| writer.write_all(&sent).unwrap());
+        stream.read_exact(&mut echoed).unwrap();
+    });
+    assert!(echoed == sent);
+    scene.near.until("lanes are replaced", |node| {
+        whole(|| node.control().link.node.figures()).value(NodeCounter::HandshakesOk) >= 4
+    });
+    scene.assert_no_lane_was_lost();
+}

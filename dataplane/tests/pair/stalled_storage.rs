@@ -1,0 +1,231 @@
+//! Storage that stops responding holds up only the transfers that use it. The tests freeze an ext4 image or stop a FUSE
+//! server (bindfs), which stands for an NFS server in failover. They need root.
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+use std::time::{Duration, Instant};
+
+use dwcp_abi::link::TunnelState;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::{Pid, geteuid};
+use tempfile::TempDir;
+
+use crate::data::{assert_same, bytes, tree};
+use crate::events::Heard;
+use crate::node::{CLEAR, Node, PATIENCE, Shape, address, pair, whole};
+use crate::tunnels::echo;
+
+const EPOLL: Shape = Shape { backend: 2, ..CLEAR };
+/// More than all buffers of a worker and of its sockets hold.
+const LARGE_BYTES: usize = 64 << 20;
+
+/// A file system of the test's own. Dropping it thaws and unmounts it.
+struct Mount {
+    path: PathBuf,
+    /// None for ext4.
+    server: Option<Child>,
+}
+
+impl Mount {
+    fn ext4(image: &Path, path: PathBuf) -> Self {
+        fs::File::create(image).unwrap().set_len(256 << 20).unwrap();
+        fs::create_dir_all(&path).unwrap();
+        run(Command::new("mkfs.ext4").arg("-q").arg(image));
+        run(Command::new("mount").args(["-o", "loop"]).arg(image).arg(&path));
+        Self { path, server: None }
+    }
+
+    fn fuse(backing: &Path, path: PathBuf) -> Self {
+        fs::create_dir_all(backing).unwrap();
+        fs::create_dir_all(&path).unwrap();
+        let device = |path: &Path| fs::metadata(path).unwrap().dev();
+        let (before, deadline) = (device(&path), Instant::now() + PATIENCE);
+        let server = Command::new("bindfs").arg("-f").arg(backing).arg(&path).spawn().expect("bindfs");
+        let mount = Self { path, server: Some(server) };
+        while device(&mount.path) == before {
+            assert!(Instant::now() < deadline, "bindfs does not mount");
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        mount
+    }
+
+    fn freeze(&self) {
+        match &self.server {
+            Some(server) => kill(Pid::from_raw(server.id() as i32), Signal::SIGSTOP).unwrap(),
+            None => run(Command::new("fsfreeze").arg("--freeze").arg(&self.path)),
+        }
+    }
+
+    fn thaw(&self) {
+        // Thawing fails if the file system is not frozen.
+        match &self.server {
+            Some(server) => drop(kill(Pid::from_raw(server.id() as i32), Signal::SIGCONT)),
+            None => drop(Command::new("fsfreeze").arg("--unfreeze").arg(&self.path).output()),
+        }
+    }
+}
+
+impl Drop for Mount {
+    fn drop(&mut self) {
+        self.thaw();
+        // Errors are ignored: a panic here would hide the test's own.
+        drop(Command::new("umount").arg("--lazy").arg(&self.path).status());
+        if let Some(server) = &mut self.server {
+            drop(server.kill());
+            drop(server.wait());
+        }
+    }
+}
+
+#[track_caller]
+fn run(command: &mut Command) {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// Two nodes with a tunnelled connection. Transfers are slow until [`Scene::set_rate`] lifts the limit.
+struct Scene {
+    near: Node,
+    far: Node,
+    tunnel: TcpStream,
+    directory: TempDir,
+}
+
+impl Scene {
+    fn new(shape: Shape) -> Option<Self> {
+        if !geteuid().is_root() {
+            println!("skipped: mounting needs root");
+            return None;
+        }
+        let (directory, mut near, mut far) = pair(shape);
+        let (entrance, target) = (address(), echo());
+        let (host, port) = target.rsplit_once(':').unwrap();
+        far.allow = vec![(host.to_owned(), port.parse().unwrap())];
+        near.tunnels = vec![(entrance.clone(), target.clone())];
+        far.know(&[near.named("peer", "")]);
+        near.know(&[far.named("peer", far.address())]);
+        near.hear("the listener", |heard| {
+            matches!(heard, Heard::Tunnel { state: TunnelState::Listening, .. })
+        });
+        let tunnel = TcpStream::connect(entrance).unwrap();
+        tunnel.set_read_timeout(Some(PATIENCE)).unwrap();
+        let mut scene = Self { near, far, tunnel, directory };
+        scene.assert_tunnel_works();
+        scene.set_rate(2_000_000);
+        Some(scene)
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    /// Limits what the near node sends, in bytes per second; 0 = no limit.
+    fn set_rate(&mut self, bytes_per_s: u64) {
+        self.near.transport.pacing_bytes_per_s = bytes_per_s;
+        self.near.know(&[self.far.named("peer", self.far.address())]);
+    }
+
+    fn assert_tunnel_works(&mut self) {
+        let mut echoed = [0; 4];
+        self.tunnel.write_all(b"ping").unwrap();
+        self.tunnel.read_exact(&mut echoed).unwrap();
+        assert_eq!(&echoed, b"ping");
+    }
+
+    /// The workers run, and the tunnel and another transfer between the same nodes work.
+    fn assert_unaffected(&mut self) {
+        self.near.renew_figures();
+        self.far.renew_figures();
+        self.assert_tunnel_works();
+        let source = self.path("other");
+        tree(&source, &[10, 70_000, 12_000_000]);
+        self.near.send(9, &[&source], "data/");
+        self.near.end_of(9).assert_done();
+        assert_same(&source, &self.far.export().join("other"));
+    }
+
+    /// A job ends well in its first attempt, and no stall is reported any more.
+    fn assert_recovers(&mut self, job: u64) {
+        let end = self.near.end_of(job);
+        end.assert_done();
+        assert_eq!(end.attempt, 1);
+        for node in [&mut self.near, &mut self.far] {
+            node.until("the stall is over", |node| stalled(node).is_empty());
+        }
+        self.assert_tunnel_works();
+    }
+}
+
+fn stalled(node: &mut Node) -> Vec<String> {
+    whole(|| node.control().link.node.stalls()).lines().map(|line| line.name.to_owned()).collect()
+}
+
+fn await_stall(node: &mut Node, location: &str) {
+    node.until("the stall is reported", |node| stalled(node).iter().any(|stalled| stalled == location));
+}
+
+fn stall_the_destination(shape: Shape, mount: fn(&Path, PathBuf) -> Mount) {
+    let Some(mut scene) = Scene::new(shape) else { return };
+    let mount = mount(&scene.path("backing"), scene.far.export().join("mount"));
+    let (source, small) = (scene.path("large"), scene.path("small"));
+    fs::write(&source, bytes(LARGE_BYTES, 1)).unwrap();
+    tree(&small, &[100_000; 40]);
+    scene.near.send(1, &[&source], "data/mount/");
+    scene.near.progress_of(1);
+    mount.freeze();
+    scene.set_rate(0);
+    await_stall(&mut scene.far, "export data");
+    scene.near.send(2, &[&small], "data/mount/");
+    scene.assert_unaffected();
+    assert_eq!(stalled(&mut scene.far), ["export data"]);
+    mount.thaw();
+    scene.assert_recovers(1);
+    scene.assert_recovers(2);
+    assert!(fs::read(&source).unwrap() == fs::read(mount.path.join("large")).unwrap());
+    assert_same(&small, &mount.path.join("small"));
+}
+
+#[test]
+fn a_frozen_destination_holds_up_only_its_transfers_with_io_uring() {
+    stall_the_destination(CLEAR, Mount::ext4);
+}
+
+#[test]
+fn a_frozen_destination_holds_up_only_its_transfers_with_epoll() {
+    stall_the_destination(EPOLL, Mount::ext4);
+}
+
+#[test]
+fn a_destination_whose_server_hangs_holds_up_only_its_transfers() {
+    stall_the_destination(Shape { workers: 2, encrypt: true, ..CLEAR }, Mount::fuse);
+}
+
+fn stall_the_source(shape: Shape) {
+    let Some(mut scene) = Scene::new(shape) else { return };
+    let mount = Mount::fuse(&scene.path("backing"), scene.path("mount"));
+    let content = bytes(LARGE_BYTES, 1);
+    fs::write(scene.path("backing/large"), &content).unwrap();
+    let source = mount.path.join("large");
+    scene.near.send(1, &[&source], "data/");
+    scene.near.progress_of(1);
+    mount.freeze();
+    scene.set_rate(0);
+    await_stall(&mut scene.near, source.to_str().unwrap());
+    scene.assert_unaffected();
+    mount.thaw();
+    scene.assert_recovers(1);
+    assert!(fs::read(scene.far.export().join("large")).unwrap() == content);
+}
+
+#[test]
+fn a_source_whose_server_hangs_holds_up_only_its_transfer_with_io_uring() {
+    stall_the_source(CLEAR);
+}
+
+#[test]
+fn a_source_whose_server_hangs_holds_up_only_its_transfer_with_epoll() {
+    stall_the_source(EPOLL);
+}
