@@ -253,6 +253,26 @@ fn a_dataplane_that_cannot_accept_connections_is_degraded_until_it_can() {
 }
 
 #[test]
+fn stalled_storage_degrades_the_node_and_is_named_until_it_responds() {
+    let site = Site::new();
+    let control = site.start();
+    let dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
+    let health_once = |status: &str, stalls: &str| {
+        dataplane.link.node.stalls_writer().publish(stalls);
+        wait_for(status, || {
+            let health = control.get("/health").json();
+            let is_named = health["error"].as_str().is_some_and(|error| error.contains("storage"));
+            (health["status"] == status && is_named != stalls.is_empty()).then_some(health)
+        })
+    };
+    let health = health_once("degraded", "export backups\t12\n/mnt/nfs\t4\n");
+    assert_eq!(health["error"], "storage is stalled: export backups for 12 s, /mnt/nfs for 4 s");
+    assert_eq!(health["recovery_in_progress"], false);
+    assert_eq!(control.part("storage").0, "degraded");
+    health_once("healthy", "");
+}
+
+#[test]
 fn an_open_breaker_holds_transfers_back_and_fails_none() {
     let site = Site::new();
     site.configure_with("health_check_interval: 1s", HASTY);

@@ -97,7 +97,8 @@ pub(super) fn judge(shared: &mut Shared, config: &Config, round: Round, now: Now
     } else {
         dataplane.state
     };
-    let held = held_back(shared, now);
+    let stalled = stalled_storage(shared);
+    let held = stalled.clone().or_else(|| held_back(shared, now));
     let (transport, detail) = match (state, &held) {
         (ComponentState::Healthy, Some(held)) => (ComponentState::Degraded, Some(held.clone())),
         _ => (state, dataplane.detail.clone()),
@@ -126,6 +127,9 @@ pub(super) fn judge(shared: &mut Shared, config: &Config, round: Round, now: Now
     if let Some(trouble) = &shared.config_trouble {
         let (name, detail) = ("configuration".into(), Some(trouble.clone()));
         parts.push(PartHealth { name, status: ComponentState::Degraded, detail });
+    }
+    if stalled.is_some() {
+        parts.push(PartHealth { name: "storage".into(), status: ComponentState::Degraded, detail: stalled });
     }
     parts.extend(dataplane.cores);
     let is_draining = shared.jobs.is_draining();
@@ -171,6 +175,14 @@ fn look(shared: &Shared, now: Now) -> Look {
         _ => (state, detail),
     };
     Look { state, detail, is_certain: true, cores }
+}
+
+/// The exports and paths whose storage does not respond. The dataplane itself works, so nothing is recovered.
+fn stalled_storage(shared: &Shared) -> Option<String> {
+    let stalls = shared.dataplane.as_ref()?.node.stalls().ok()?;
+    let stalls: Vec<String> =
+        stalls.lines().map(|line| format!("{} for {} s", line.name, line.state)).collect();
+    (!stalls.is_empty()).then(|| format!("storage is stalled: {}", stalls.join(", ")))
 }
 
 /// Whether peers stand before a door that cannot let them in: it tries every two seconds at least.
