@@ -61,6 +61,12 @@ impl Places {
         make_directory(&arguments.state_dir, STATE_MODE)?;
         let runtime_dir = runtime_dir(arguments.runtime_dir.as_deref())?;
         let from_config = Some(&config.api.socket).filter(|path| !path.as_os_str().is_empty()).cloned();
+        let is_reserved =
+            |path: &PathBuf| DATAPLANE_SOCKETS.iter().any(|name| *path == runtime_dir.join(name));
+        if from_config.as_ref().is_some_and(is_reserved) {
+            tracing::error!(component = "http", "api.socket is ignored because the dataplane uses that path");
+        }
+        let from_config = from_config.filter(|path| !is_reserved(path));
         let default_socket = runtime_dir.join("control.sock");
         let fallback_socket =
             (arguments.socket.is_none() && from_config.is_some()).then(|| default_socket.clone());
@@ -109,5 +115,7 @@ fn make_directory(directory: &Path, mode: u32) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The dataplane's sockets in the run-time directory.
+const DATAPLANE_SOCKETS: [&str; 2] = ["dataplane.sock", dwcp_abi::link::STREAM_SOCKET];
 /// The job store, in the state directory.
 pub(crate) const STORE_NAME: &str = "control.db";

@@ -127,3 +127,12 @@ fn an_unusable_api_socket_can_be_taken_back() {
     assert!(errors.contains("missing/control.sock") && errors.contains("api.socket"), "{errors}");
     assert_eq!(set(&control, &json!({"api.socket": null})).status, 200);
 }
+
+#[test]
+fn the_api_socket_does_not_displace_the_dataplane() {
+    let site = Site::new();
+    site.configure(&format!("api: {{socket: '{}'}}\n", site.dataplane_socket().display()));
+    let control = site.start();
+    assert!(!site.dataplane_socket().exists());
+    assert!(control.get("/api/v1/dwcp/events").text().contains("api.socket is ignored"));
+}

@@ -2,7 +2,6 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 
-use crate::loader::ITEMS_MAX;
 use crate::model::{Config, Cores, Export, ExportPeers, Identity, Peer, State, StateBackend, Workers};
 use crate::nearest::nearest;
 use crate::postgres::PostgresUrl;
@@ -186,9 +185,12 @@ fn one_export(number: usize, export: &Export, names: &[&str], broken: &mut Broke
         broken.push((format!("exports[{number}].path"), message));
     }
     let ExportPeers::Only(wanted) = &export.peers else { return };
-    // The list must fit into one message to the dataplane.
-    if wanted.len() > ITEMS_MAX {
-        broken.push((format!("exports[{number}].peers"), format!("has more than {ITEMS_MAX} names")));
+    let bytes: usize = wanted.iter().map(|name| 2 + name.len()).sum();
+    if bytes > PEER_LIST_BYTES_MAX {
+        let message = format!(
+            "takes {bytes} bytes, but the limit is {PEER_LIST_BYTES_MAX}; use shorter names or `all`"
+        );
+        broken.push((format!("exports[{number}].peers"), message));
     }
     for name in wanted.iter().filter(|name| !names.contains(&name.as_str())) {
         broken.push((format!("exports[{number}].peers"), no_peer(name, names)));
@@ -229,5 +231,7 @@ fn tunnels(config: &Config, names: &[&str], broken: &mut Broken) {
 }
 
 const NAME_MAX: usize = 64;
+/// The longest field in a message to the dataplane. Each name is sent with a length of two bytes.
+const PEER_LIST_BYTES_MAX: usize = 16 * 1024;
 /// `sun_path` without its terminating null byte (unix(7)).
 const SOCKET_PATH_MAX: usize = 107;

@@ -134,8 +134,21 @@ impl Loader {
                 self.subsection(&name, entry);
             } else if let Some(instead) = without_effect::instead(&name) {
                 self.warn(Some(entry.at), &name, format!("has no effect here: {instead}"));
+                self.warn_of_replaced_keys(&name, &entry.value, instead);
             } else {
                 self.complain(Some(entry.at), &shorten(&name), unknown(prefix, &entry.key));
+            }
+        }
+    }
+
+    /// Names the keys in a section without effect that have a replacement of their own.
+    fn warn_of_replaced_keys(&mut self, section: &str, node: &Node, section_advice: &str) {
+        let Content::Map(entries) = &node.value else { return };
+        for entry in entries {
+            let name = format!("{section}.{}", shorten(&entry.key));
+            match without_effect::instead(&name).filter(|advice| *advice != section_advice) {
+                Some(advice) => self.warn(Some(entry.at), &name, format!("has no effect here: {advice}")),
+                None => self.warn_of_replaced_keys(&name, &entry.value, section_advice),
             }
         }
     }
@@ -401,4 +414,4 @@ fn unknown_among<'a>(word: &str, names: impl Iterator<Item = &'a str> + Clone) -
 }
 
 const FINDINGS_MAX: usize = 200;
-pub(crate) const ITEMS_MAX: usize = 256;
+const ITEMS_MAX: usize = 256;

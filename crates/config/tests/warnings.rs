@@ -70,6 +70,10 @@ fn settings_that_do_not_take_effect_are_named() {
             "required: has no effect",
         ),
         ("security.authentication.allowed_subjects: CN=a", "because `security.enable_mtls` is false"),
+        (
+            "resources: {network: {bandwidth_limit: 1Gbps}}",
+            "network.bandwidth_limit: has no effect here: `transport.",
+        ),
         ("security.tls.ca_file: /ca.crt", "ca_file: has no effect"),
         (
             "security: {enable_mtls: true, authentication: {mechanism: jwt, allowed_subjects: CN=a}}",
@@ -187,17 +191,20 @@ fn only_tags_of_the_core_schema_are_accepted() {
 
 #[test]
 fn values_with_which_a_node_cannot_start_are_errors() {
-    let peer = format!("peers: [{{name: a, identity: 'sha256:{}'}}]", "ab".repeat(32));
+    let names: Vec<String> = (1..=249).map(|number| format!("{number:064}")).collect();
+    let export_to = |names: &[String]| {
+        let peers: String =
+            names.iter().map(|name| format!("{{name: '{name}', identity: 'sha256:{name}'}},")).collect();
+        format!("peers: [{peers}]\nexports: [{{name: e, path: /e, peers: '{}'}}]", names.join(","))
+    };
+    loaded(&export_to(&names[..248]));
     for (text, expected) in [
         (format!("api.socket: /{}", "s".repeat(107)), "at most 107"),
         ("dataplane.cores: 0-64".into(), "the limit is 64 workers"),
         ("peer.listen: 127.0.0.1:8080".into(), "1:1 peer.listen: has the same port as `api.listen`"),
         ("api.listen: '[::]:9000'".into(), "1:1 api.listen: has the same port as `peer.listen`"),
         (format!("classes.bulk.match: cgroup/{}", "c".repeat(40_000)), "is no selector"),
-        (
-            format!("{peer}\nexports: [{{name: e, path: /e, peers: [{}a]}}]", "a,".repeat(256)),
-            "more than 256",
-        ),
+        (export_to(&names), "the limit is 16384"),
     ] {
         let error = parse(&text, "f.yaml").unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
