@@ -1,5 +1,6 @@
-//! Batches: transactions that travel and are ordered together. The bytes are kept as they came; transactions are seen
-//! through them, so that none is allocated for. Made and held by the mempool, applied by the driver.
+//! Batches: groups of transactions that are sent and ordered together. A batch keeps its encoded bytes and exposes
+//! transactions as slices, so there is no allocation per transaction. The mempool creates and stores batches; the
+//! driver applies them.
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -8,7 +9,7 @@ use crate::crypto::Certificate;
 use crate::types::{Digest, ReplicaId, TransactionId, domain};
 use crate::wire::{Reader, Wire, WireError, wire_struct};
 
-/// Transactions of one author, whose bytes were checked.
+/// A validated batch of transactions from one author.
 ///
 /// ```text
 /// author u16 | sequence u64 | count u32 | { client u64 | sequence u64 | length u32 | payload }*
@@ -20,68 +21,69 @@ pub struct Batch {
     runs: Arc<[Run]>,
 }
 
-/// Transactions in a row that are one client's, numbered one after the other, and of one length: what is done to a batch's names
-/// is done to few of these. The bytes of a batch are walked through once; each step waits for the memory of the one before.
+/// Consecutive transactions with the same client, the same length and consecutive sequence numbers. Transaction IDs are
+/// processed per run, so the batch is parsed only once. Parsing is slow because each step depends on the previous
+/// memory load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Run {
     pub(crate) first: TransactionId,
     pub(crate) count: u32,
-    /// Bytes of each payload.
+    /// Length of each payload in bytes.
     pub(crate) length: u32,
 }
 
 wire_struct! {
-    /// Which batch: its author's count, and what is in it.
+    /// Identifies a batch by author, sequence number and content.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
     pub struct BatchName list 1024 {
-        /// Who made it.
+        /// The replica that created the batch.
         pub author: ReplicaId,
-        /// Its author's count, from 1.
+        /// The author's sequence number, starting at 1.
         pub sequence: u64,
-        /// Of its bytes.
+        /// Digest of the encoded batch.
         pub digest: Digest,
     }
 }
 
 impl BatchName {
-    /// Which of its author's batches, whatever is in it.
-    pub(crate) fn place(&self) -> (ReplicaId, u64) {
+    /// Author and sequence number, without the digest.
+    pub(crate) fn key(&self) -> (ReplicaId, u64) {
         (self.author, self.sequence)
     }
 }
 
 wire_struct! {
-    /// A batch that a quorum keeps: it can be ordered before its bytes are here.
+    /// A batch with its availability certificate. A replica can order it before it has the payload.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct BatchRef list 256 {
-        /// Which.
+        /// The batch's ID.
         pub name: BatchName,
-        /// A quorum's promises to keep it.
+        /// Signed acknowledgements from a quorum that stores the batch.
         pub certificate: Certificate,
     }
 }
 
-/// Before the first transaction.
+/// Length of the batch header.
 pub(crate) const HEAD_BYTES: usize = 2 + 8 + 4;
-/// Before a batch in the message that its author sends: epoch, plane, tag and length.
+/// Length of the message prefix before a batch: epoch, plane, tag and length.
 const FRONT_BYTES: usize = 8 + 6;
-/// Of each transaction beside its payload.
+/// Length of each transaction's header.
 pub(crate) const TRANSACTION_HEAD_BYTES: usize = 8 + 8 + 4;
 
 impl Batch {
-    /// Its name.
+    /// The batch's ID.
     #[must_use]
     pub fn name(&self) -> &BatchName {
         &self.name
     }
 
-    /// Its bytes.
+    /// The encoded batch.
     #[must_use]
     pub fn bytes(&self) -> &Bytes {
         &self.bytes
     }
 
-    /// Its transactions in order.
+    /// The transactions, in order.
     pub fn transactions(&self) -> impl Iterator<Item = (TransactionId, &[u8])> {
         let ids = self.runs.iter().flat_map(|run| (0..run.count).map(move |nth| (run.nth(nth), run.length)));
         let mut end = HEAD_BYTES;
@@ -92,19 +94,19 @@ impl Batch {
         })
     }
 
-    /// Its transactions' names in order.
+    /// The transaction IDs, in order, as runs.
     pub(crate) fn runs(&self) -> &[Run] {
         &self.runs
     }
 
-    /// The message in which its author sends it, but for the epoch in front.
+    /// The message that carries this batch, without the leading epoch.
     pub(crate) fn message(&self) -> Bytes {
-        self.bytes.behind(&message_front(self.bytes.len()))
+        self.bytes.with_prefix(&message_front(self.bytes.len()))
     }
 
-    /// Checks bytes through, and names them.
+    /// Validates an encoded batch and computes its ID.
     pub(crate) fn parse(bytes: Bytes) -> Result<Self, WireError> {
-        // First, because it brings the bytes near in the order in which they lie.
+        // Hash first: the sequential read warms the CPU cache for parsing.
         let digest = Digest::of(domain::BATCH, &bytes);
         let mut input = Reader::new(&bytes);
         let author = ReplicaId::read(&mut input)?;
@@ -138,7 +140,7 @@ impl Run {
     }
 }
 
-/// Notes the next transaction.
+/// Appends a transaction to the last run, or starts a new run.
 fn add(runs: &mut Vec<Run>, id: TransactionId, length: u32) {
     match runs.last_mut() {
         Some(run) if run.is_followed_by(id, length) => run.count += 1,
@@ -146,13 +148,13 @@ fn add(runs: &mut Vec<Run>, id: TransactionId, length: u32) {
     }
 }
 
-/// The core's plane, a batch's tag, and how long it is: what stands before a batch in a message.
+/// The message prefix of a batch: the core plane, the batch tag and the length.
 fn message_front(length: usize) -> [u8; 6] {
     let [a, b, c, d] = (length as u32).to_le_bytes();
     [0, 0, a, b, c, d]
 }
 
-/// What stands before a payload: whose it is, and how long.
+/// Reads a transaction header: the ID and the payload length.
 fn head(input: &mut Reader<'_>) -> Result<(TransactionId, u32), WireError> {
     let head: [u8; TRANSACTION_HEAD_BYTES] = Wire::read(input)?;
     let number = |at: usize| u64::from_le_bytes(core::array::from_fn(|byte| head[at + byte]));
@@ -170,13 +172,13 @@ impl Wire for Batch {
     }
 }
 
-/// A batch being filled. Its bytes stand where they will be sent from: behind room for the message's own head.
+/// An open batch. The buffer reserves space for the message prefix, so it can be sent without a copy.
 #[derive(Debug, Default)]
 pub(crate) struct Builder {
     bytes: Vec<u8>,
     runs: Vec<Run>,
     count: u32,
-    /// Bytes of the batch before: most often this one will have as many.
+    /// Size of the previous batch, used as a capacity hint.
     expected: usize,
     buffers: Buffers,
 }
@@ -202,12 +204,12 @@ impl Builder {
         self.count == 0
     }
 
-    /// Bytes of the batch if it were closed now.
+    /// Current encoded size of the batch.
     pub(crate) fn len(&self) -> usize {
         HEAD_BYTES + self.bytes.len().saturating_sub(FRONT_BYTES + HEAD_BYTES)
     }
 
-    /// Closes the batch. There is a transaction in it. `epoch` is the one that it will be sent in.
+    /// Closes the batch, which must not be empty. It will be sent in `epoch`.
     pub(crate) fn close(&mut self, epoch: u64, author: ReplicaId, sequence: u64) -> Batch {
         let mut bytes = core::mem::take(&mut self.bytes);
         self.expected = bytes.len();
@@ -230,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_put_in_comes_out() {
+    fn batch_round_trips() {
         let mut builder = Builder::default();
         let names = [1, 2].map(|sequence| TransactionId { client: 9, sequence });
         builder.push(names[0], b"one");
@@ -238,11 +240,11 @@ mod tests {
         let length = builder.len();
         let batch = builder.close(0, ReplicaId(3), 7);
         assert_eq!(batch.bytes().len(), length);
-        assert_eq!(batch.name().place(), (ReplicaId(3), 7));
+        assert_eq!(batch.name().key(), (ReplicaId(3), 7));
         let seen: Vec<_> = batch.transactions().collect();
         assert_eq!(seen, [(names[0], &b"one"[..]), (names[1], b"")]);
         assert!(builder.is_empty());
-        let parsed = Batch::parse(batch.bytes().clone()).expect("sound");
+        let parsed = Batch::parse(batch.bytes().clone()).expect("valid");
         assert_eq!((parsed.name(), parsed.runs()), (batch.name(), batch.runs()));
         assert_eq!(
             parsed.runs(),
@@ -251,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_sent_and_kept_as_the_message_that_it_is() {
+    fn batch_buffer_matches_its_encoded_message() {
         let mut builder = Builder::default();
         builder.push(TransactionId { client: 1, sequence: u64::MAX }, b"payload");
         builder.push(TransactionId { client: 1, sequence: 0 }, b"another");
@@ -259,11 +261,11 @@ mod tests {
         assert_eq!(batch.runs().len(), 2);
         let message = [&[0][..], &crate::core::CoreMessage::Batch(batch.clone()).encoded()].concat();
         assert_eq!(*batch.message(), message);
-        assert_eq!(*batch.message().behind(&5_u64.encoded()), [&5_u64.encoded()[..], &message].concat());
+        assert_eq!(*batch.message().with_prefix(&5_u64.encoded()), [&5_u64.encoded()[..], &message].concat());
     }
 
     #[test]
-    fn empty_and_torn_batches_are_refused() {
+    fn empty_and_truncated_batches_are_rejected() {
         let mut builder = Builder::default();
         builder.push(TransactionId { client: 1, sequence: 1 }, b"payload");
         let bytes = builder.close(0, ReplicaId(0), 1).bytes().to_vec();

@@ -1,5 +1,5 @@
-//! Bytes that several hold at once: a message, the batch within it, the record that keeps the batch. Payload is most of what
-//! passes through a replica, so it is written once, where it is received or filled, and only looked at from then on.
+//! Reference-counted byte buffers. A message, the batch in it and the batch's on-disk record share one buffer. Payload
+//! is most of a replica's traffic, so it is written once, on receipt or creation, and only read afterwards.
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -8,7 +8,7 @@ use core::ops::{Deref, Range};
 
 use crate::wire::{BLOB_BYTES_MAX, Reader, Wire, WireError};
 
-/// A part of a buffer that never changes. Cloning it copies nothing, and it holds the whole buffer.
+/// A slice of an immutable shared buffer. Cloning does not copy, and each slice keeps the whole buffer alive.
 #[derive(Clone)]
 pub struct Bytes {
     whole: Arc<Vec<u8>>,
@@ -16,16 +16,16 @@ pub struct Bytes {
 }
 
 impl Bytes {
-    /// A part of these bytes. Panics where it is none.
+    /// Returns a subslice. Panics if the range is out of bounds.
     pub(crate) fn slice(&self, part: Range<usize>) -> Self {
         assert!(part.start <= part.end && part.end <= self.len());
         let start = self.part.start;
         Self { whole: self.whole.clone(), part: start + part.start..start + part.end }
     }
 
-    /// The same bytes behind a head. Nothing is copied where that head stands before them already, as it does before a batch
-    /// that came in a message.
-    pub(crate) fn behind(&self, head: &[u8]) -> Self {
+    /// Returns these bytes preceded by `head`. Does not copy if the buffer already has that prefix, as it does for a
+    /// batch received in a message.
+    pub(crate) fn with_prefix(&self, head: &[u8]) -> Self {
         if self.whole[..self.part.start].ends_with(head) {
             return Self { whole: self.whole.clone(), part: self.part.start - head.len()..self.part.end };
         }
@@ -82,23 +82,23 @@ impl Wire for Bytes {
     }
 }
 
-/// Large buffers that are used again when nobody holds their bytes any more. Memory that goes back to the system with every
-/// batch is cleared and mapped anew for the next one, which costs more than to fill it.
+/// A pool that reuses large buffers once all references are dropped. Otherwise the kernel would zero and map fresh
+/// pages for every batch, which costs more than filling the buffer.
 #[derive(Debug, Default)]
 pub struct Buffers {
-    /// In the order in which they were shared, which is about that in which they come free.
+    /// Shared buffers, oldest first, which is roughly the order in which they become free.
     shared: VecDeque<Arc<Vec<u8>>>,
-    /// Small buffers since the last large one.
+    /// The number of small buffers requested since the last large one.
     small: u32,
 }
 
 impl Buffers {
-    /// A buffer of `length` bytes at least, whatever they are.
+    /// Returns a buffer of at least `length` bytes with unspecified contents.
     #[must_use]
     pub fn take(&mut self, length: usize) -> Vec<u8> {
         let mut bytes = if length < LARGE_BYTES { self.rest() } else { self.reuse() };
         if bytes.capacity() < length {
-            // Few sizes, so that each buffer is of use for the next message.
+            // Use few size classes, so that a buffer is likely to fit the next message.
             bytes = Vec::with_capacity(length.next_power_of_two());
         }
         if bytes.len() < length {
@@ -114,7 +114,7 @@ impl Buffers {
         free.and_then(|free| Arc::try_unwrap(free).ok()).unwrap_or_default()
     }
 
-    /// While no large ones are wanted, those that there are go, one after the other.
+    /// Returns an empty buffer, and gradually shrinks the pool while only small buffers are requested.
     fn rest(&mut self) -> Vec<u8> {
         self.small += 1;
         if self.small.is_multiple_of(SMALL_MAX) {
@@ -138,11 +138,11 @@ impl Buffers {
     }
 }
 
-/// From this size on, buffers are used again.
+/// Minimum size of a pooled buffer.
 const LARGE_BYTES: usize = 32 << 10;
-/// Small buffers in a row after which a large one is given up.
+/// Consecutive small requests after which one pooled buffer is released.
 const SMALL_MAX: u32 = 256;
-/// Buffers that are remembered.
+/// Maximum number of pooled buffers.
 const SHARED_MAX: usize = 256;
 
 #[cfg(test)]
@@ -150,14 +150,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_large_buffer_is_used_again_when_nobody_holds_it() {
+    fn large_buffer_is_reused_once_unreferenced() {
         let mut buffers = Buffers::default();
         let first = buffers.take(LARGE_BYTES + 5);
         let address = first.as_ptr();
         let shared = buffers.share(first, LARGE_BYTES);
         assert_eq!(shared.len(), LARGE_BYTES);
         let second = buffers.take(LARGE_BYTES);
-        assert_ne!(second.as_ptr(), address, "it is held");
+        assert_ne!(second.as_ptr(), address, "the first buffer is still referenced");
         drop(shared);
         let third = buffers.take(LARGE_BYTES);
         assert_eq!(third.as_ptr(), address);
@@ -167,23 +167,23 @@ mod tests {
     }
 
     #[test]
-    fn a_head_that_stands_there_costs_no_copy() {
+    fn existing_prefix_is_not_copied() {
         let whole = Bytes::from(alloc::vec![1, 2, 3, 4, 5]);
         let part = whole.slice(2..4);
         assert_eq!(*part, [3, 4]);
-        let shared = part.behind(&[1, 2]);
+        let shared = part.with_prefix(&[1, 2]);
         assert_eq!(*shared, [1, 2, 3, 4]);
         assert!(Arc::ptr_eq(&shared.whole, &whole.whole));
-        let copied = part.behind(&[9, 2]);
+        let copied = part.with_prefix(&[9, 2]);
         assert_eq!(*copied, [9, 2, 3, 4]);
-        assert_eq!(*whole.behind(&[7]), [7, 1, 2, 3, 4, 5]);
+        assert_eq!(*whole.with_prefix(&[7]), [7, 1, 2, 3, 4, 5]);
     }
 
     #[test]
-    fn a_blob_is_a_part_of_the_message_that_it_came_in() {
+    fn decoded_blob_shares_the_message_buffer() {
         let message = Bytes::from((7_u8, Bytes::from(&b"payload"[..])).encoded());
         let mut input = Reader::shared(&message);
-        let (tag, blob) = <(u8, Bytes)>::read(&mut input).expect("sound");
+        let (tag, blob) = <(u8, Bytes)>::read(&mut input).expect("valid");
         assert_eq!((tag, &*blob, input.left()), (7, &b"payload"[..], 0));
         assert!(Arc::ptr_eq(&blob.whole, &message.whole));
         assert_eq!(<(u8, Bytes)>::decoded(&message), Ok((7, blob)));

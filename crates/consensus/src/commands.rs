@@ -1,8 +1,8 @@
-//! What replicas themselves put into the order, beside clients: that the epoch shall end, what they think of each
-//! other, who lied. Executed by the core at its place in the order, never seen by the application.
+//! Replica commands: proposals for the next epoch, trust ratings, and proofs of equivocation. They are ordered like
+//! client transactions, but the core executes them and the application never sees them.
 //!
-//! Such a command is a transaction of a client number that only the batch's author may use. The author is known: a
-//! quorum promised to keep the batch and took it from nobody else.
+//! A command is a transaction with a client ID reserved for the batch's author. The author is authenticated, because
+//! the quorum that acknowledged the batch accepted it only from that author.
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
@@ -17,11 +17,11 @@ wire_enum! {
     /// A command of a replica.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub(crate) enum Command {
-        /// Wants the epoch to end and this one to follow.
+        /// Proposes to end the epoch and continue with this configuration.
         0 => Succeed(Plan),
-        /// Rates others.
+        /// Rates other members.
         1 => Rate(Rating),
-        /// Shows that a replica lied.
+        /// Proves that a replica equivocated.
         2 => Accuse(Accusation),
     }
 }
@@ -34,7 +34,7 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// Two signatures of one replica under statements that exclude each other.
+    /// Two conflicting statements signed by one replica.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub(crate) struct Accusation {
         pub(crate) culprit: ReplicaId,
@@ -45,106 +45,107 @@ wire_struct! {
     }
 }
 
-/// What the replicas' commands have come to: the same at every replica at the same position.
+/// The state produced by replica commands. It is identical on all replicas at the same position.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Matters {
-    /// What each member wants to follow this epoch.
-    wishes: BTreeMap<ReplicaId, Plan>,
+pub(crate) struct CommandState {
+    /// Each member's proposal for the next epoch.
+    proposals: BTreeMap<ReplicaId, Plan>,
     pub(crate) trust: Trust,
 }
 
-/// What this replica wants to say, and saw of others.
+/// Local state for the commands that this replica submits: its proposal, and its observations of other members.
 #[derive(Debug, Default)]
-pub(crate) struct Opinions {
-    wish: Option<Plan>,
-    /// When the wish was said last.
-    wished_at: Option<crate::types::Time>,
-    /// The last number of an own command.
-    said: u64,
+pub(crate) struct CommandOutbox {
+    proposal: Option<Plan>,
+    /// When the proposal was last submitted.
+    proposed_at: Option<crate::types::Time>,
+    /// Sequence number of this replica's last command.
+    last_sequence: u64,
     seen: BTreeMap<ReplicaId, Opinion>,
     has_rated: bool,
     accused: Vec<ReplicaId>,
 }
 
-/// Clients from here on are replicas: this plus a replica's number.
+/// The first client ID reserved for replica commands. A replica uses this value plus its replica ID.
 pub const REPLICA_CLIENTS_FIRST: u64 = u64::MAX - 0xffff;
 
-/// The client number of a replica's commands.
+/// The client ID of a replica's commands.
 pub(crate) fn client_of(replica: ReplicaId) -> u64 {
     REPLICA_CLIENTS_FIRST + u64::from(replica.0)
 }
 
 impl TransactionId {
-    /// Whether it is a replica's command and no client's transaction.
+    /// Whether this is a replica command rather than a client transaction.
     #[must_use]
     pub fn is_command(&self) -> bool {
         self.client >= REPLICA_CLIENTS_FIRST
     }
 
-    /// Whether it is a command in another replica's name: executed, it would use up that one's numbers.
-    pub(crate) fn is_usurped_by(&self, author: ReplicaId) -> bool {
+    /// Whether this command uses the client ID of a replica other than `author`. Executing it would consume that
+    /// replica's sequence numbers.
+    pub(crate) fn is_forged_by(&self, author: ReplicaId) -> bool {
         self.is_command() && self.client != client_of(author)
     }
 }
 
-impl Matters {
-    /// A plan that so many members of a committee want that one of them is correct.
+impl CommandState {
+    /// The configuration proposed by at least `f + 1` committee members, if any.
     fn agreed(&self, core: &Core) -> Option<Plan> {
         let committee = &core.config.committee;
         let wanted = |plan: &Plan| {
-            let wish = |member: &&ReplicaId| self.wishes.get(*member) == Some(plan);
-            committee.members().iter().filter(wish).count()
+            let proposal = |member: &&ReplicaId| self.proposals.get(*member) == Some(plan);
+            committee.members().iter().filter(proposal).count()
         };
-        self.wishes.values().find(|plan| wanted(plan) >= committee.one_correct()).cloned()
+        self.proposals.values().find(|plan| wanted(plan) >= committee.one_correct()).cloned()
     }
 
-    /// What the next epoch begins with.
+    /// The state that the next epoch inherits.
     pub(crate) fn inherited(mut self, plan: &Plan) -> Self {
         self.trust.age(plan);
-        self.wishes.clear();
+        self.proposals.clear();
         self
     }
 }
 
-impl Wire for Matters {
+impl Wire for CommandState {
     fn write(&self, out: &mut Vec<u8>) {
-        self.wishes.keys().copied().collect::<Vec<_>>().write(out);
-        self.wishes.values().cloned().collect::<Vec<_>>().write(out);
+        self.proposals.keys().copied().collect::<Vec<_>>().write(out);
+        self.proposals.values().cloned().collect::<Vec<_>>().write(out);
         self.trust.write(out);
     }
 
     fn read(input: &mut Reader<'_>) -> Result<Self, WireError> {
         let members: Vec<ReplicaId> = Wire::read(input)?;
         let plans: Vec<Plan> = Wire::read(input)?;
-        let rising = members.windows(2).all(|pair| pair[0] < pair[1]);
-        if !rising || members.len() != plans.len() {
+        let sorted = members.windows(2).all(|pair| pair[0] < pair[1]);
+        if !sorted || members.len() != plans.len() {
             return Err(WireError::Invalid);
         }
-        Ok(Self { wishes: members.into_iter().zip(plans).collect(), trust: Wire::read(input)? })
+        Ok(Self { proposals: members.into_iter().zip(plans).collect(), trust: Wire::read(input)? })
     }
 }
 
 impl Core {
-    /// Executes a command at its place in the order. What makes no sense has no effect.
+    /// Executes an ordered command. Invalid commands have no effect.
     pub(crate) fn execute_command(&mut self, author: ReplicaId, id: TransactionId, bytes: &[u8]) {
         if id.client != client_of(author) || !self.config.plan.contains(author) {
             return;
         }
         match Command::decoded(bytes) {
-            Ok(Command::Succeed(plan)) if self.may_follow(&plan) => {
-                self.ledger.matters.wishes.insert(author, plan);
+            Ok(Command::Succeed(plan)) if self.is_valid_successor(&plan) => {
+                self.ledger.command_state.proposals.insert(author, plan);
             }
-            Ok(Command::Rate(rating)) => self.ledger.matters.trust.rate(author, &rating.rated),
+            Ok(Command::Rate(rating)) => self.ledger.command_state.trust.rate(author, &rating.rated),
             Ok(Command::Accuse(accusation)) if self.is_proven(&accusation) => {
-                self.ledger.matters.trust.exclude(accusation.culprit);
+                self.ledger.command_state.trust.exclude(accusation.culprit);
             }
             Ok(Command::Succeed(_) | Command::Accuse(_)) | Err(_) => {}
         }
     }
 
-    /// The plan that follows this epoch, where it ends with the position executed last.
+    /// The next epoch's configuration, if the epoch ends at the last executed position.
     pub(crate) fn successor(&self) -> Option<Plan> {
-        if let Some(plan) = self.ledger.matters.agreed(self) {
+        if let Some(plan) = self.ledger.command_state.agreed(self) {
             return Some(plan);
         }
         let plan = &self.config.plan;
@@ -152,64 +153,64 @@ impl Core {
         if self.ledger.position() < rotation.positions {
             return None;
         }
-        let mut trust = self.ledger.matters.trust.clone();
+        let mut trust = self.ledger.command_state.trust.clone();
         if crate::core::mutant!(self, TrustsItself) {
-            trust.rate(self.config.me, &self.opinions.rating());
+            trust.rate(self.config.me, &self.outbox.rating());
         }
-        let seed = self.ledger.seed(domain::LOTS);
+        let seed = self.ledger.seed(domain::LOTTERY);
         let committee = trust.next_committee(plan, &seed);
         Some(Plan { epoch: plan.epoch + 1, committee, ..plan.clone() })
     }
 
-    /// Whether a plan can be this epoch's successor. One of another epoch, said again, cannot.
-    pub(crate) fn may_follow(&self, plan: &Plan) -> bool {
+    /// Whether a configuration is valid for the next epoch. A proposal replayed from another epoch is not.
+    pub(crate) fn is_valid_successor(&self, plan: &Plan) -> bool {
         plan.epoch == self.config.epoch + 1 && plan.is_sound()
     }
 
-    /// This replica wants the epoch to end.
-    pub(crate) fn handle_wish(&mut self, plan: Plan) {
-        if self.may_follow(&plan) && self.opinions.wish.as_ref() != Some(&plan) {
-            self.opinions.wish = Some(plan);
-            self.opinions.wished_at = None;
-            self.say_wish();
+    /// Handles the driver's proposal for the next epoch.
+    pub(crate) fn handle_epoch_proposal(&mut self, plan: Plan) {
+        if self.is_valid_successor(&plan) && self.outbox.proposal.as_ref() != Some(&plan) {
+            self.outbox.proposal = Some(plan);
+            self.outbox.proposed_at = None;
+            self.submit_epoch_proposal();
         }
     }
 
-    /// Says the wish, and again where it did not arrive in the order.
-    pub(crate) fn say_wish(&mut self) {
-        let Some(wish) = self.opinions.wish.clone() else { return };
-        let patience = 4 * self.config.leader_timeout;
-        let is_known = self.ledger.matters.wishes.get(&self.config.me) == Some(&wish);
-        let is_said = self.opinions.wished_at.is_some_and(|at| self.now < at + patience);
-        if !is_known && !is_said && !self.checkpoints.is_over() {
-            self.opinions.wished_at = Some(self.now);
-            self.say(&Command::Succeed(wish));
+    /// Submits the proposal, and resubmits it if it was not ordered in time.
+    pub(crate) fn submit_epoch_proposal(&mut self) {
+        let Some(proposal) = self.outbox.proposal.clone() else { return };
+        let timeout = 4 * self.config.leader_timeout;
+        let is_known = self.ledger.command_state.proposals.get(&self.config.me) == Some(&proposal);
+        let is_pending = self.outbox.proposed_at.is_some_and(|at| self.now < at + timeout);
+        if !is_known && !is_pending && !self.checkpoints.is_over() {
+            self.outbox.proposed_at = Some(self.now);
+            self.submit_command(&Command::Succeed(proposal));
         }
     }
 
-    /// What a member did was seen: good or bad.
+    /// Records a positive or negative observation of a member.
     pub(crate) fn observe(&mut self, member: ReplicaId, is_good: bool) {
-        let opinion = self.opinions.seen.entry(member).or_default();
+        let opinion = self.outbox.seen.entry(member).or_default();
         let count = if is_good { &mut opinion.satisfied } else { &mut opinion.unsatisfied };
         *count = count.saturating_add(1);
     }
 
-    /// Says what was seen of others, once in an epoch that ends by itself, in time for it.
-    pub(crate) fn rate_in_time(&mut self) {
+    /// Submits this replica's ratings once, halfway through an epoch with committee rotation.
+    pub(crate) fn submit_rating_if_due(&mut self) {
         let Some(rotation) = self.config.plan.rotation else { return };
-        let due = self.ledger.position() >= rotation.positions.div_ceil(2) && !self.opinions.seen.is_empty();
-        if due && !self.opinions.has_rated {
-            self.opinions.has_rated = true;
-            let rated = self.opinions.rating();
-            self.say(&Command::Rate(Rating { rated }));
+        let due = self.ledger.position() >= rotation.positions.div_ceil(2) && !self.outbox.seen.is_empty();
+        if due && !self.outbox.has_rated {
+            self.outbox.has_rated = true;
+            let rated = self.outbox.rating();
+            self.submit_command(&Command::Rate(Rating { rated }));
         }
     }
 
-    /// Shows everybody that a replica lied, once, where trust decides anything.
-    pub(crate) fn denounce(&mut self, accusation: Accusation) {
-        if self.config.plan.rotation.is_some() && !self.opinions.accused.contains(&accusation.culprit) {
-            self.opinions.accused.push(accusation.culprit);
-            self.say(&Command::Accuse(accusation));
+    /// Submits a proof of equivocation once per culprit, if the epoch uses committee rotation.
+    pub(crate) fn submit_accusation(&mut self, accusation: Accusation) {
+        if self.config.plan.rotation.is_some() && !self.outbox.accused.contains(&accusation.culprit) {
+            self.outbox.accused.push(accusation.culprit);
+            self.submit_command(&Command::Accuse(accusation));
         }
     }
 
@@ -217,22 +218,22 @@ impl Core {
         let Accusation { culprit, kind, numbers, first, second } = accusation;
         let exclusive = [Kind::Prepare, Kind::Commit, Kind::Header, Kind::Piece];
         let Some(kind) = exclusive.into_iter().find(|known| *known as u8 == *kind) else { return false };
-        let holds = |(digest, signature): &(Digest, Signature)| {
+        let verifies = |(digest, signature): &(Digest, Signature)| {
             self.verify(*culprit, &self.statement(kind, [numbers.0, numbers.1], digest), signature)
         };
-        first.0 != second.0 && holds(first) && holds(second)
+        first.0 != second.0 && verifies(first) && verifies(second)
     }
 
-    fn say(&mut self, command: &Command) {
+    fn submit_command(&mut self, command: &Command) {
         let client = client_of(self.config.me);
-        // A replica that used its last number up, by lying, is silent until the next epoch.
-        let sequence = self.opinions.said.max(self.ledger.client_high(client)).saturating_add(1);
-        self.opinions.said = sequence;
+        // A Byzantine replica that has used its last sequence number cannot submit commands until the next epoch.
+        let sequence = self.outbox.last_sequence.max(self.ledger.client_high(client)).saturating_add(1);
+        self.outbox.last_sequence = sequence;
         self.take_transaction(TransactionId { client, sequence }, &command.encoded());
     }
 }
 
-impl Opinions {
+impl CommandOutbox {
     fn rating(&self) -> Vec<Rated> {
         self.seen.iter().map(|(member, opinion)| Rated { member: *member, opinion: *opinion }).collect()
     }

@@ -1,4 +1,5 @@
-//! What a replica may use and how long it waits. Made by the driver; equal at all replicas of an epoch but for `me`.
+//! A replica's limits and timeouts. The driver creates them. Except for `me`, they must be equal on all replicas of an
+//! epoch.
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -10,48 +11,49 @@ use crate::wire::Wire;
 /// Settings of one replica in one epoch.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Who this is.
+    /// This replica's ID.
     pub me: ReplicaId,
-    /// What the epoch is made of. Members outside the committee follow.
+    /// The epoch's configuration. Members outside the committee are non-voting followers.
     pub plan: Plan,
-    /// Whose votes count.
+    /// The voting members.
     pub committee: Committee,
-    /// Of the plan and of the state that the epoch begins with.
+    /// Digest of the epoch's configuration and initial state.
     pub binding: Digest,
-    /// The cluster's name.
+    /// The cluster's ID.
     pub cluster: Digest,
     /// Counts committed changes of protocol, members or committee, from 0.
     pub epoch: u64,
-    /// A batch is closed when it has so many bytes.
+    /// Batch size in bytes at which a batch is closed.
     pub batch_bytes_max: usize,
-    /// A batch is closed so long after its first transaction.
+    /// Maximum time that a batch stays open after its first transaction.
     pub batch_delay: Time,
-    /// Batches of one author that are not executed yet.
+    /// Maximum number of unexecuted batches per author.
     pub batches_in_flight_max: u64,
-    /// Batches in one block.
+    /// Maximum number of batches in a block.
     pub block_batches_max: usize,
     /// Positions between two checkpoints.
     pub checkpoint_interval: u64,
-    /// Largest snapshot that is taken from a peer, in bytes.
+    /// Maximum size in bytes of a snapshot accepted from a peer.
     pub snapshot_bytes_max: usize,
-    /// Clients whose counts are remembered, for all members together. Beyond it, one of the member that has named the
-    /// most is forgotten: the one that was silent longest.
+    /// Maximum number of client sessions across all members. Above it, the least recently used session of the member
+    /// with the most sessions is evicted.
     pub clients_max: usize,
-    /// Between two attempts at the same thing: sending again, asking the next peer.
+    /// Interval between retransmissions and between retries of a request.
     pub retry: Time,
-    /// How long a leader may take before it is replaced; doubles while nothing gets done.
+    /// Time without progress after which a leader is replaced. Doubles while there is no progress.
     pub leader_timeout: Time,
-    /// The doubling ends there.
+    /// Upper limit of the doubled leader timeout.
     pub leader_timeout_max: Time,
-    /// How ProBFT draws who hears a vote, and from how many members on.
+    /// ProBFT's sample and quorum sizes, and the minimum committee size for sampling.
     pub sampling: SamplingRule,
-    /// So long a ProBFT leader gathers what is decided by samples before everybody makes it certain.
+    /// How long a ProBFT leader collects probable pieces before it proposes them as a PBFT block.
     pub seal_delay: Time,
-    /// Between two rounds of a DAG without work.
+    /// Interval between DAG rounds while idle.
     pub idle_delay: Time,
-    /// Rounds below a committed leader that it still takes along. What is older is given up and proposed again.
+    /// Number of rounds that a committed leader orders, counting back from its own. Batches in older vertices are
+    /// proposed again.
     pub dag_rounds_kept: u64,
-    /// Rounds that may stand above the last stable checkpoint; then the DAG waits for it.
+    /// Number of DAG rounds above the stable checkpoint at which proposals are throttled.
     pub dag_rounds_max: u64,
 }
 
@@ -59,8 +61,8 @@ pub struct Config {
 pub const MILLISECOND: Time = 1_000_000;
 
 impl Config {
-    /// Usual settings for a replica in a first epoch of `replicas`, all of them in the committee. `None` where there are
-    /// none or too many.
+    /// Default settings for epoch 0 with `replicas` members, all voting. Returns `None` if `replicas` is 0 or too
+    /// large.
     #[must_use]
     pub fn new(me: ReplicaId, replicas: u16, cluster: Digest) -> Option<Self> {
         let member =
@@ -69,7 +71,7 @@ impl Config {
         Self::of_plan(me, &plan, Digest::default(), cluster)
     }
 
-    /// Usual settings for a replica in the epoch of a plan. `None` where the plan is not sound.
+    /// Default settings for the given epoch. Returns `None` if its configuration is invalid.
     #[must_use]
     pub fn of_plan(me: ReplicaId, plan: &Plan, binding: Digest, cluster: Digest) -> Option<Self> {
         if !plan.is_sound() {
@@ -86,7 +88,8 @@ impl Config {
             batch_delay: 10 * MILLISECOND,
             batches_in_flight_max: 64,
             block_batches_max: 64,
-            // A position of Bullshark's takes everybody's batches of two rounds, and their bytes are kept until the next one.
+            // A Bullshark position contains two rounds of batches from all members, and their payloads are stored until
+            // the next checkpoint.
             checkpoint_interval: if plan.protocol == ProtocolKind::Bullshark { 16 } else { 64 },
             snapshot_bytes_max: 64 << 20,
             clients_max: 1 << 16,
@@ -101,8 +104,8 @@ impl Config {
         })
     }
 
-    /// What every signature is bound to: cluster, epoch, committee, and what the epoch began with. A message of another
-    /// epoch proves nothing here.
+    /// The digest that binds every signature to the cluster, the epoch, the committee and the initial state. It
+    /// prevents replay across epochs.
     pub(crate) fn context(&self) -> Digest {
         let mut bytes = Vec::new();
         self.cluster.write(&mut bytes);
@@ -112,12 +115,12 @@ impl Config {
         Digest::of(domain::CONTEXT, &bytes)
     }
 
-    /// Positions above the last stable checkpoint that may be worked on.
+    /// The number of positions above the stable checkpoint that may be in progress (PBFT's watermark window).
     pub(crate) fn window(&self) -> u64 {
         2 * self.checkpoint_interval
     }
 
-    /// Everybody else.
+    /// All other members.
     pub(crate) fn peers(&self) -> impl Iterator<Item = ReplicaId> {
         self.plan.members.iter().map(|member| member.replica).filter(|peer| *peer != self.me)
     }

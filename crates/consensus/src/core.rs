@@ -1,5 +1,5 @@
-//! What all protocols share: messages and statements, the mempool, the ledger, checkpoints, catching up. A protocol
-//! decides the order and nothing else; [`Node`](crate::node::Node) puts the two together.
+//! The part of a replica that all protocols share: messages, signed statements, the mempool, the ledger, checkpoints
+//! and catch-up. A protocol decides only the order. [`Node`](crate::node::Node) combines the core with a protocol.
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
@@ -7,13 +7,13 @@ use alloc::vec::Vec;
 
 use crate::batch::{Batch, BatchRef};
 use crate::bytes::Bytes;
-use crate::checkpoint::{CheckpointVote, Checkpoints, SnapshotPart, SnapshotWish};
-use crate::commands::{Accusation, Opinions};
+use crate::checkpoint::{CheckpointVote, Checkpoints, SnapshotPart, SnapshotRequest};
+use crate::commands::{Accusation, CommandOutbox};
 use crate::config::Config;
 use crate::crypto::{Check, Crypto, Signature};
 use crate::io::{Apply, Evidence, Figures, Output, Stable};
 use crate::ledger::{Ledger, Ordered};
-use crate::mempool::{Mempool, Promise};
+use crate::mempool::{BatchAck, Mempool};
 use crate::types::{Digest, ReplicaId, Time};
 use crate::wire::{Wire, wire_enum, wire_struct};
 
@@ -28,21 +28,22 @@ pub(crate) struct Core {
     pub(crate) mempool: Mempool,
     pub(crate) ledger: Ledger,
     pub(crate) checkpoints: Checkpoints,
-    pub(crate) figures: Figures,
+    pub(crate) stats: Figures,
     pub(crate) next_retry: Time,
     idle_retries: u32,
-    /// Members that a follower has asked.
-    asked: usize,
-    /// Bytes sent on demand within one retry, by peer, and since when.
+    /// A follower's round-robin index into the committee, for status messages.
+    polled: usize,
+    /// Per peer: the start of the current retry interval, and the bytes served on request during it.
     served: BTreeMap<ReplicaId, (Time, usize)>,
-    /// The replica was here before and has forgotten what it said, or some of it.
+    /// This replica has lost some or all of its records, so it may have forgotten its votes.
     pub(crate) lost: bool,
-    /// Some member is past the end of this epoch: who has forgotten what it said may have been, too.
-    stays_lost: bool,
-    pub(crate) opinions: Opinions,
-    /// Who puts everybody's batches into the order, where one member does.
+    /// A member has finished this epoch. A replica that lost its records may have finished it too, so it must not
+    /// resume voting.
+    recovery_blocked: bool,
+    pub(crate) outbox: CommandOutbox,
+    /// The leader that collects batch acknowledgements, if the protocol has a single leader.
     pub(crate) collector: Option<ReplicaId>,
-    /// What the epoch begins with.
+    /// The epoch's initial state.
     pub(crate) origin: Option<Arc<[u8]>>,
     #[cfg(feature = "mutations")]
     pub(crate) mutation: Option<crate::mutation::Mutation>,
@@ -64,48 +65,49 @@ macro_rules! mutant {
 pub(crate) use mutant;
 
 wire_enum! {
-    /// Messages that every protocol has.
+    /// Messages common to all protocols.
     #[derive(Debug, Clone)]
     pub(crate) enum CoreMessage {
-        /// A batch, by its author.
+        /// A batch, sent by its author.
         0 => Batch(Batch),
-        /// Keeps it.
-        1 => Promise(Promise),
-        /// A quorum keeps it.
+        /// Acknowledges that the sender stores a batch.
+        1 => BatchAck(BatchAck),
+        /// A batch's availability certificate.
         2 => Certified(BatchRef),
-        /// Who keeps this?
+        /// Requests a batch by digest.
         3 => FetchBatch(Digest),
-        /// This.
+        /// The response to `FetchBatch`.
         4 => FetchedBatch(Batch),
-        /// The state after a position.
+        /// A checkpoint vote.
         5 => Checkpoint(CheckpointVote),
-        /// A quorum has the same.
+        /// A stable checkpoint with its certificate.
         6 => Stable(Stable),
-        /// The state itself?
-        7 => FetchSnapshot(SnapshotWish),
-        /// A part of it.
+        /// Requests a part of a snapshot.
+        7 => FetchSnapshot(SnapshotRequest),
+        /// The response to `FetchSnapshot`.
         8 => Snapshot(SnapshotPart),
-        /// How far the sender is.
+        /// The sender's progress.
         9 => Status(Status),
     }
 }
 
 wire_struct! {
-    /// How far a replica is. Whoever is further sends what it lacks: what is lost is repaired by state, not by message.
+    /// A replica's progress, for anti-entropy. Peers that are further ahead send what it is missing, so lost messages
+    /// need not be tracked individually.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub(crate) struct Status {
         pub(crate) position: u64,
         pub(crate) stable: u64,
         /// View or round.
         pub(crate) mark: u64,
-        /// Has lost its records and must learn what it may have said.
+        /// The sender lost its records and is recovering.
         pub(crate) lost: bool,
-        /// Has executed the last position of the epoch.
+        /// The sender has executed the epoch's last position.
         pub(crate) is_over: bool,
     }
 }
 
-/// What a signature is about; first byte of each statement.
+/// The type of a signed statement, stored in its first byte.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Kind {
@@ -116,22 +118,22 @@ pub(crate) enum Kind {
     ViewChange = 5,
     NewView = 6,
     Header = 7,
-    /// A leader's piece of a range.
+    /// A ProBFT leader's piece of a range.
     Piece = 8,
     PiecePrepare = 9,
     PieceCommit = 10,
-    /// What was prepared of ranges, at the change of a view.
+    /// A ProBFT report of prepared pieces at a view change.
     Report = 11,
     Resume = 12,
 }
 
-/// No view or term ever gets there. A higher one was damaged or made up.
+/// Upper limit for views and terms. A higher value is corrupt or forged.
 pub(crate) const COUNT_MAX: u64 = 1 << 62;
-/// Largest message that is looked at.
+/// Maximum size of an accepted message.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 8 << 20;
-/// Bytes of batches and snapshots that a peer gets on demand within one retry.
+/// The serve budget: bytes of batches and snapshots that one peer may fetch per retry interval.
 pub(crate) const SERVED_BYTES_MAX: usize = 8 << 20;
-/// In front of every message: epoch, and whether it is the core's or the protocol's.
+/// Length of the envelope before every message: the epoch, and the plane (core or protocol).
 pub(crate) const ENVELOPE_BYTES: usize = 9;
 
 impl Core {
@@ -145,14 +147,14 @@ impl Core {
             mempool: Mempool::default(),
             ledger: Ledger::default(),
             checkpoints: Checkpoints::default(),
-            figures: Figures::default(),
+            stats: Figures::default(),
             next_retry: 0,
             idle_retries: 0,
-            asked: 0,
+            polled: 0,
             served: BTreeMap::new(),
             lost: false,
-            stays_lost: false,
-            opinions: Opinions::default(),
+            recovery_blocked: false,
+            outbox: CommandOutbox::default(),
             collector: None,
             origin,
             #[cfg(feature = "mutations")]
@@ -160,7 +162,7 @@ impl Core {
         }
     }
 
-    /// Switches a deliberate bug on, before anything else happens.
+    /// Enables a deliberate bug. Must be called before any input.
     #[cfg(feature = "mutations")]
     pub(crate) fn mutate(&mut self, mutation: Option<crate::mutation::Mutation>) {
         self.mutation = mutation;
@@ -173,15 +175,15 @@ impl Core {
         self.outputs.push_back(output);
     }
 
-    pub(crate) fn refuse(&mut self) {
-        self.figures.refused += 1;
+    pub(crate) fn count_rejected(&mut self) {
+        self.stats.refused += 1;
     }
 
     pub(crate) fn is_member(&self) -> bool {
         self.config.committee.contains(self.config.me)
     }
 
-    /// What is signed: the kind, the epoch's context, two numbers and a digest.
+    /// Builds the bytes to sign: the kind, the epoch's context, two numbers and a digest.
     pub(crate) fn statement(&self, kind: Kind, numbers: [u64; 2], digest: &Digest) -> [u8; 81] {
         let mut bytes = [0; 81];
         bytes[0] = kind as u8;
@@ -214,24 +216,24 @@ impl Core {
         self.put(Output::Send { to, bytes });
     }
 
-    /// To some peers, encoded once.
+    /// Sends a message to several peers, encoding it once.
     pub(crate) fn send_protocol_to_each(&mut self, peers: &[ReplicaId], message: &impl Wire) {
         let bytes = self.envelope(1, message);
         self.outputs.extend(peers.iter().map(|to| Output::Send { to: *to, bytes: bytes.clone() }));
     }
 
-    /// A batch as its author sends it: its own bytes, not copied.
+    /// The message for a batch. It shares the batch's buffer.
     pub(crate) fn batch_message(&self, batch: &Batch) -> Bytes {
-        batch.message().behind(&self.config.epoch.encoded())
+        batch.message().with_prefix(&self.config.epoch.encoded())
     }
 
-    /// To all other members.
+    /// Sends a core message to the other committee members.
     pub(crate) fn broadcast(&mut self, message: &CoreMessage) {
         let bytes = self.envelope(0, message);
         self.put_to_members(&bytes);
     }
 
-    /// To all other members.
+    /// Sends a protocol message to the other committee members.
     pub(crate) fn broadcast_protocol(&mut self, message: &impl Wire) {
         let bytes = self.envelope(1, message);
         self.put_to_members(&bytes);
@@ -243,15 +245,16 @@ impl Core {
         self.outputs.extend(peers.map(|to| Output::Send { to, bytes: bytes.clone() }));
     }
 
-    /// To everybody else, whether its votes count or not.
+    /// Sends a core message to all other members, including followers.
     pub(crate) fn broadcast_to_all(&mut self, message: &CoreMessage) {
         let bytes = self.envelope(0, message);
         let peers = self.config.peers();
         self.outputs.extend(peers.map(|to| Output::Send { to, bytes: bytes.clone() }));
     }
 
-    /// Whether a peer may have so many more bytes on demand. A peer that asks for everything again and again waits.
-    pub(crate) fn may_serve(&mut self, to: ReplicaId, bytes: usize) -> bool {
+    /// Charges `bytes` to the peer's serve budget and returns whether they fit. This throttles a peer that floods
+    /// requests.
+    pub(crate) fn try_charge_serve_budget(&mut self, to: ReplicaId, bytes: usize) -> bool {
         let (since, served) = self.served.entry(to).or_default();
         if *since + self.config.retry <= self.now {
             (*since, *served) = (self.now, 0);
@@ -263,20 +266,20 @@ impl Core {
     pub(crate) fn handle_message(&mut self, from: ReplicaId, message: CoreMessage) {
         match message {
             CoreMessage::Batch(batch) => self.handle_batch(from, batch),
-            CoreMessage::Promise(promise) => self.handle_promise(from, promise),
+            CoreMessage::BatchAck(ack) => self.handle_batch_ack(from, ack),
             CoreMessage::Certified(batch) => self.handle_certified(batch),
             CoreMessage::FetchBatch(digest) => self.handle_fetch_batch(from, &digest),
             CoreMessage::FetchedBatch(batch) => self.handle_fetched_batch(batch),
             CoreMessage::Checkpoint(vote) => self.handle_checkpoint(from, vote),
             CoreMessage::Stable(stable) => self.handle_stable(stable),
-            CoreMessage::FetchSnapshot(wish) => self.handle_fetch_snapshot(from, &wish),
+            CoreMessage::FetchSnapshot(request) => self.handle_fetch_snapshot(from, &request),
             CoreMessage::Snapshot(part) => self.handle_snapshot_part(from, &part),
             CoreMessage::Status(status) => self.handle_status(from, &status),
         }
     }
 
     fn handle_status(&mut self, from: ReplicaId, status: &Status) {
-        self.stays_lost |= status.is_over && self.config.committee.contains(from);
+        self.recovery_blocked |= status.is_over && self.config.committee.contains(from);
         if status.stable < self.checkpoints.stable_position()
             && let Some(stable) = self.checkpoints.stable().cloned()
         {
@@ -284,7 +287,7 @@ impl Core {
         }
     }
 
-    /// Says again what may be lost; true where it was time to.
+    /// Retransmits messages that may have been lost, if the retry timer has expired. Returns whether it had.
     pub(crate) fn retry(&mut self, mark: u64, is_busy: bool) -> bool {
         if self.now < self.next_retry {
             return false;
@@ -294,7 +297,7 @@ impl Core {
         self.next_retry = self.now + (self.config.retry << self.idle_retries);
         self.retry_batches();
         self.retry_checkpoints();
-        self.say_wish();
+        self.submit_epoch_proposal();
         let status = Status {
             position: self.ledger.position(),
             stable: self.checkpoints.stable_position(),
@@ -302,25 +305,25 @@ impl Core {
             lost: self.lost,
             is_over: self.checkpoints.is_over(),
         };
-        self.say_status(status);
+        self.send_status(status);
         true
     }
 
-    /// Members tell everybody. Who only follows asks two members at a time, each time others: it needs one answer, and
-    /// there may be many followers.
-    fn say_status(&mut self, status: Status) {
+    /// Committee members broadcast their status. A follower sends it to two members in rotation, because it needs only
+    /// one response and there may be many followers.
+    fn send_status(&mut self, status: Status) {
         let message = CoreMessage::Status(status);
         if self.is_member() {
             return self.broadcast_to_all(&message);
         }
         let members = self.config.committee.members();
-        let first = usize::from(self.config.me.0) + 2 * self.asked;
-        let asked = [0, 1].map(|next| members[(first + next) % members.len()]);
-        self.asked = self.asked.wrapping_add(1) % members.len();
-        asked.into_iter().for_each(|member| self.send(member, &message));
+        let first = usize::from(self.config.me.0) + 2 * self.polled;
+        let polled = [0, 1].map(|next| members[(first + next) % members.len()]);
+        self.polled = self.polled.wrapping_add(1) % members.len();
+        polled.into_iter().for_each(|member| self.send(member, &message));
     }
 
-    /// Executes what is ordered, as far as its payload is here.
+    /// Executes ordered blocks until a payload is missing.
     pub(crate) fn execute(&mut self) {
         while let Some(ordered) = self.ledger.next() {
             if self.checkpoints.is_over() && !mutant!(self, EndIgnored) {
@@ -343,15 +346,15 @@ impl Core {
         }
     }
 
-    /// False where its payload is not here.
+    /// Returns false if the batch's payload is missing.
     fn execute_batch(&mut self, position: u64, batch: &BatchRef) -> bool {
-        self.recall(&batch.name);
+        self.detect_stale_restore(&batch.name);
         if self.ledger.is_done(&batch.name) {
             self.ledger.pass_batch();
             return true;
         }
         let Some(payload) = self.mempool.payload(&batch.name.digest).cloned() else {
-            self.want(batch);
+            self.request_batch(batch);
             return false;
         };
         let mut passed_over = self.ledger.execute_batch(&payload, self.config.clients_max);
@@ -364,24 +367,24 @@ impl Core {
         true
     }
 
-    /// Executes a batch's commands; they are none of the application's business.
+    /// Executes a batch's replica commands and hides them from the application.
     fn execute_commands(&mut self, batch: &Batch, passed_over: &mut Vec<u32>) {
         if !batch.runs().iter().any(|run| run.first.is_command()) {
             return;
         }
         let author = batch.name().author;
         let numbered = batch.transactions().zip(0_u32..).filter(|((id, _), _)| id.is_command());
-        for ((id, bytes), place) in numbered {
-            if let Err(at) = passed_over.binary_search(&place) {
-                passed_over.insert(at, place);
+        for ((id, bytes), index) in numbered {
+            if let Err(at) = passed_over.binary_search(&index) {
+                passed_over.insert(at, index);
                 self.execute_command(author, id, bytes);
             }
         }
     }
 
-    /// Nothing that was said before the records were lost can matter any more.
+    /// Resumes voting, once no vote from before the loss of records can affect safety.
     pub(crate) fn recover(&mut self) {
-        if self.stays_lost {
+        if self.recovery_blocked {
             return;
         }
         self.lost = false;
@@ -389,13 +392,13 @@ impl Core {
         self.put(Output::Forget { key: crate::node::LOST });
     }
 
-    /// Takes a block into the order.
+    /// Adds an ordered block to the ledger.
     pub(crate) fn order(&mut self, position: u64, batches: Vec<BatchRef>, order_state: Vec<u8>) {
         self.ledger.order(position, Ordered { batches, order_state, done: 0 });
         self.next_retry = self.next_retry.min(self.now + self.config.retry);
     }
 
-    /// Two signed statements of a replica that exclude each other are handed out, once both are shown to be its own.
+    /// Verifies two conflicting statements from a replica, and reports them as evidence.
     pub(crate) fn accuse(
         &mut self,
         culprit: ReplicaId,
@@ -409,10 +412,10 @@ impl Core {
             self.put(Output::Evidence(Evidence { culprit, signed }));
             let [first, second] = votes;
             let numbers = (numbers[0], numbers[1]);
-            self.denounce(Accusation { culprit, kind: kind as u8, numbers, first, second });
+            self.submit_accusation(Accusation { culprit, kind: kind as u8, numbers, first, second });
         }
     }
 }
 
-/// While nothing happens, pauses double so often.
+/// Maximum number of times the retry interval doubles while idle.
 const IDLE_RETRIES_MAX: u32 = 4;

@@ -1,5 +1,5 @@
-//! Signing and checking behind one trait, and the certificates made of signatures. Replicas call it; the driver brings
-//! the keys. [`Ed25519`](crate::Ed25519) is the real one, the simulator has its own.
+//! The signing and verification interface, and quorum certificates. The driver supplies the keys.
+//! [`Ed25519`](crate::Ed25519) is the production implementation; the simulator has a cheaper one.
 use alloc::vec::Vec;
 use core::fmt;
 
@@ -50,15 +50,15 @@ impl Wire for RandomProof {
 /// One signature to be checked.
 #[derive(Debug, Clone, Copy)]
 pub struct Check<'a> {
-    /// Who is said to have signed.
+    /// The claimed signer.
     pub signer: ReplicaId,
-    /// What.
+    /// The signed bytes.
     pub statement: &'a [u8],
     /// The signature.
     pub signature: &'a Signature,
 }
 
-/// One replica's secret keys and everybody's public ones. Pure: the same call has the same answer.
+/// One replica's secret keys and all members' public keys. All methods are deterministic.
 pub trait Crypto: fmt::Debug {
     /// This replica's signature of a statement.
     fn sign(&self, statement: &[u8]) -> Signature;
@@ -66,23 +66,23 @@ pub trait Crypto: fmt::Debug {
     /// Whether a signature is the signer's.
     fn verify(&self, check: Check<'_>) -> bool;
 
-    /// Whether all are. Cheaper than one by one where the scheme allows it.
+    /// Whether all signatures are valid. Uses batch verification if the scheme supports it.
     fn verify_all(&self, checks: &[Check<'_>]) -> bool {
         checks.iter().all(|check| self.verify(*check))
     }
 
-    /// Whether a batch's transactions are what their clients sent. Asked once, before a promise to keep it.
+    /// Whether a batch's transactions are authentic. Called once, before the replica acknowledges the batch.
     fn admit(&self, batch: &Batch) -> bool;
 
-    /// This replica's verifiable random output for an input.
+    /// This replica's VRF output and proof for an input.
     fn random(&self, input: &[u8]) -> ([u8; 64], RandomProof);
 
-    /// The output that a replica's proof is of; `None` where it is no proof.
+    /// Verifies a replica's VRF proof and returns its output, or `None` if the proof is invalid.
     fn check_random(&self, replica: ReplicaId, input: &[u8], proof: &RandomProof) -> Option<[u8; 64]>;
 }
 
-/// Which of some signatures are good: all at once where they are, halves where not, so that one bad signature among
-/// many costs a logarithm and not the whole saving.
+/// Returns the validity of each signature. Verifies them as a batch and bisects on failure, so one bad signature costs
+/// a logarithmic number of extra checks.
 pub(crate) fn verify_each(crypto: &dyn Crypto, checks: &[Check<'_>]) -> Vec<bool> {
     if crypto.verify_all(checks) {
         return alloc::vec![true; checks.len()];
@@ -100,7 +100,7 @@ wire_struct! {
     /// One member's signature within a certificate.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub struct Signed list 128 {
-        /// Who signed.
+        /// The signer.
         pub signer: ReplicaId,
         /// The signature.
         pub signature: Signature,
@@ -108,7 +108,7 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// Signatures of one statement by distinct members, in the order of their numbers.
+    /// Signatures of one statement by distinct members, sorted by replica ID.
     #[derive(Debug, Clone, PartialEq, Eq, Default)]
     pub struct Certificate {
         /// The signatures.
@@ -118,7 +118,7 @@ wire_struct! {
 
 impl Certificate {
     /// Whether a quorum of the committee signed the statement, each once.
-    pub(crate) fn holds(&self, crypto: &dyn Crypto, committee: &Committee, statement: &[u8]) -> bool {
+    pub(crate) fn verifies(&self, crypto: &dyn Crypto, committee: &Committee, statement: &[u8]) -> bool {
         let rising = self.signatures.windows(2).all(|pair| pair[0].signer < pair[1].signer);
         let members = self.signatures.iter().all(|signed| committee.contains(signed.signer));
         if !rising || !members || self.signatures.len() < committee.quorum() {
@@ -133,13 +133,13 @@ impl Certificate {
     }
 }
 
-/// Keys for tests of what does not depend on keys: every signature is good.
+/// Test implementation that accepts every signature.
 #[cfg(test)]
 #[derive(Debug)]
-pub(crate) struct Trusting;
+pub(crate) struct AcceptAllCrypto;
 
 #[cfg(test)]
-impl Trusting {
+impl AcceptAllCrypto {
     /// A certificate of these members.
     pub(crate) fn certificate(signers: impl Iterator<Item = u16>) -> Certificate {
         let signed = |signer| Signed { signer: ReplicaId(signer), signature: Signature([0; 64]) };
@@ -148,7 +148,7 @@ impl Trusting {
 }
 
 #[cfg(test)]
-impl Crypto for Trusting {
+impl Crypto for AcceptAllCrypto {
     fn sign(&self, _statement: &[u8]) -> Signature {
         Signature([0; 64])
     }

@@ -1,5 +1,5 @@
-//! The real keys: Ed25519 signatures (RFC 8032) and the ristretto255 verifiable random function (RFC 9381). Made by the
-//! driver from keys that it keeps; no key is generated here, because that needs a random source.
+//! Production cryptography: Ed25519 signatures (RFC 8032) and the ristretto255 VRF (RFC 9381). The driver generates and
+//! stores the keys, because this crate has no source of randomness.
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
@@ -22,19 +22,19 @@ pub struct Ed25519 {
     admission: fn(&Batch) -> bool,
 }
 
-/// A key that is none.
+/// The bytes are not a valid key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BadKey;
 
-/// A replica's two public keys: for signatures and for random proofs.
+/// A replica's public signature key and public VRF key.
 pub type PublicKeys = ([u8; 32], [u8; 32]);
 
 impl Ed25519 {
-    /// Keys from their bytes. `members` has everybody's public keys; `admission` says whether a batch's
-    /// transactions are what their clients sent.
+    /// Creates the keys from their bytes. `members` holds all public keys, and `admission` checks that a batch's
+    /// transactions are authentic.
     ///
     /// # Errors
-    /// [`BadKey`] where bytes are no key, or a public key has a small order.
+    /// [`BadKey`] if a key is invalid or a public key has small order.
     pub fn new(
         signing: &[u8; 32],
         random: &[u8; 32],
@@ -56,13 +56,14 @@ impl Ed25519 {
         })
     }
 
-    /// Whether bytes are public keys. A member whose keys are none would make the keys of a whole epoch unusable.
+    /// Whether both public keys are valid. One member with an invalid key would make [`Self::new`] fail for the whole
+    /// epoch.
     #[must_use]
     pub fn are_keys(keys: &PublicKeys) -> bool {
         signature_key(&keys.0).is_some() && RandomPublicKey::from_bytes(keys.1).is_some()
     }
 
-    /// The public keys to tell the others.
+    /// Derives the public keys from the secret keys.
     #[must_use]
     pub fn public_keys(signing: &[u8; 32], random: &[u8; 32]) -> Option<PublicKeys> {
         let random: Option<RandomSecretKey> = RandomSecretKey::from_bytes(*random).into();
@@ -80,8 +81,8 @@ impl Crypto for Ed25519 {
         Signature(self.signing.sign(statement).to_bytes())
     }
 
-    /// By the rules of ZIP 215, under which a signature is good alone where it is good among others: a certificate that
-    /// one replica takes must be taken by all, whatever odd points a signer put in.
+    /// Follows ZIP 215, under which single and batch verification always agree. All replicas must reach the same result
+    /// for a certificate, even if a signer used non-canonical or small-order points.
     fn verify(&self, check: Check<'_>) -> bool {
         self.replica(check.signer)
             .is_some_and(|(key, _)| key.verify(&check.signature.0.into(), check.statement).is_ok())
@@ -105,7 +106,7 @@ impl Crypto for Ed25519 {
     fn random(&self, input: &[u8]) -> ([u8; 64], RandomProof) {
         let proof = self.random.prove(input);
         let output: Option<[u8; 64]> = RandomPublicKey::from(self.random).verify(input, &proof).into();
-        (output.expect("an own proof holds"), RandomProof(proof.to_bytes()))
+        (output.expect("a locally generated VRF proof verifies"), RandomProof(proof.to_bytes()))
     }
 
     fn check_random(&self, replica: ReplicaId, input: &[u8], proof: &RandomProof) -> Option<[u8; 64]> {
@@ -114,8 +115,8 @@ impl Crypto for Ed25519 {
     }
 }
 
-/// A key for which only its owner can sign: there are a few points for which everybody can. A few others can be written
-/// in two ways, of which one counts.
+/// Parses a public key. Rejects small-order points, for which anyone can forge a signature, and non-canonical
+/// encodings.
 fn signature_key(bytes: &[u8; 32]) -> Option<VerificationKey> {
     let written = CompressedEdwardsY(*bytes);
     let point = written.decompress()?;
@@ -149,10 +150,9 @@ mod tests {
         Ed25519::new(&[me as u8 + 1; 32], own, &members, |_| true).expect("keys")
     }
 
-    /// The published vector of ECVRF-RISTRETTO255-SHA512 (c2sp.org/vrf-r255), the suite of RFC 9381's construction that
-    /// is used here.
+    /// The published test vector of ECVRF-RISTRETTO255-SHA512 (c2sp.org/vrf-r255), the RFC 9381 suite used here.
     #[test]
-    fn random_outputs_are_those_of_the_published_vector() {
+    fn vrf_matches_the_published_vector() {
         let secret = bytes("3431c2b03533e280b23232e280b34e2c3132c2b03238e280b23131e280b34500");
         let keys = keys(&secret, 0);
         let public = Ed25519::public_keys(&[1; 32], &secret).expect("keys").1;
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_public_key_has_one_owner_and_is_written_in_one_way() {
+    fn small_order_and_non_canonical_keys_are_rejected() {
         let random = Ed25519::public_keys(&[1; 32], &[7; 32]).expect("keys").1;
         let is_key = |first: u8, middle: u8, last: u8| {
             let mut bytes = [middle; 32];
@@ -185,13 +185,13 @@ mod tests {
             Ed25519::are_keys(&(bytes, random))
         };
         assert!(is_key(3, 0, 0));
-        // The same point: three above the field's prime, which is 2^255 - 19.
+        // The same point, encoded as 3 plus the field prime 2^255 - 19.
         assert!(!is_key(0xed + 3, 0xff, 0x7f));
-        assert!(!is_key(1, 0, 0), "everybody can sign for the neutral point");
+        assert!(!is_key(1, 0, 0), "anyone can sign for the identity point");
     }
 
     #[test]
-    fn a_random_proof_is_of_one_key_and_one_input_and_cannot_be_bent() {
+    fn vrf_proof_is_bound_to_key_and_input_and_is_not_malleable() {
         let keys = keys(&[3; 32].map(|byte: u8| byte % 16), 0);
         let (output, proof) = keys.random(b"input");
         assert_eq!(keys.check_random(ReplicaId(0), b"input", &proof), Some(output));
@@ -199,9 +199,9 @@ mod tests {
         assert_eq!(keys.check_random(ReplicaId(1), b"input", &proof), None);
         assert_eq!(keys.check_random(ReplicaId(2), b"input", &proof), None);
         for bit in 0..proof.0.len() * 8 {
-            let mut bent = proof;
-            bent.0[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(keys.check_random(ReplicaId(0), b"input", &bent), None, "bit {bit}");
+            let mut corrupted = proof;
+            corrupted.0[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(keys.check_random(ReplicaId(0), b"input", &corrupted), None, "bit {bit}");
         }
     }
 }

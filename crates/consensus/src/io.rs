@@ -1,5 +1,4 @@
-//! The border of a replica: what goes in, what comes out, what is kept on disk. The driver's side of the contract
-//! stands here.
+//! The replica's interface: inputs, outputs and on-disk records. Also defines the rules that the driver must follow.
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -10,106 +9,105 @@ use crate::plan::Plan;
 use crate::types::{Digest, ReplicaId, Time, TransactionId};
 use crate::wire::{Reader, Wire, WireError};
 
-/// A replica of any protocol. One mutation, then a drain.
+/// A replica of any protocol. The driver passes one input, then drains the outputs.
 ///
-/// The driver carries outputs out in their order. One rule makes persistence safe: nothing that stands behind a
-/// [`Output::Persist`] may leave the machine before that record is durable. (It may go on handling inputs meanwhile,
-/// and make many records durable at once.)
+/// The driver must perform outputs in order, and must not send anything that follows an [`Output::Persist`] until that
+/// record is durable. It may keep handling inputs in the meantime, and may persist several records in one write.
 pub trait Replica: core::fmt::Debug {
-    /// Takes one input. Times never go back; a time that does is taken as the latest.
+    /// Handles one input. If `now` goes backwards, the latest time seen is used instead.
     fn handle(&mut self, now: Time, input: Input<'_>);
 
-    /// The next thing to do; drained to `None` after each [`handle`](Self::handle).
+    /// Returns the next output. Call until `None` after each [`handle`](Self::handle).
     fn poll_output(&mut self) -> Option<Output>;
 
     /// When [`Input::Tick`] is due.
     fn poll_timeout(&self) -> Time;
 
-    /// What is counted and what is bounded.
+    /// Counters and current sizes.
     fn figures(&self) -> Figures;
 }
 
-/// What a replica is told.
+/// An input to a replica.
 #[derive(Debug)]
 pub enum Input<'a> {
-    /// Bytes of an authenticated peer.
+    /// A message from an authenticated peer.
     Message {
-        /// Who sent them, by its connection's certificate.
+        /// The sender, as identified by the connection's certificate.
         from: ReplicaId,
-        /// One whole message. A batch within it is kept where it stands.
+        /// One complete message. A batch in it is stored without copying.
         bytes: &'a Bytes,
     },
     /// A transaction of a client of this replica.
     Submit {
-        /// Its name. The same name applies once, however often it is submitted and where.
+        /// The transaction's ID. Each ID is applied once, even if it is submitted repeatedly or to several replicas.
         transaction: TransactionId,
-        /// What the application will see.
+        /// The payload for the application.
         payload: &'a [u8],
     },
-    /// The application's state, as [`Output::TakeSnapshot`] asked for.
+    /// The application state requested by [`Output::TakeSnapshot`].
     Snapshot {
-        /// After which position it was taken.
+        /// The last position included in the state.
         position: u64,
-        /// The same bytes at every replica that applied the same.
+        /// The encoded state. It must be identical on all replicas at this position.
         state: Arc<[u8]>,
     },
-    /// This replica wants its epoch to end and the plan to follow. Happens when so many members of the committee want
-    /// the same that one of them is correct. Said until it does, or another is wanted.
+    /// Proposes to end the epoch and continue with this configuration. It takes effect once `f + 1` committee members
+    /// have proposed the same one. The replica resubmits the proposal until it is ordered or replaced.
     Succeed(Plan),
-    /// Time passed.
+    /// The timer expired.
     Tick,
 }
 
-/// What a replica wants done.
+/// An action for the driver to perform.
 #[derive(Debug, Clone)]
 pub enum Output {
     /// Send bytes to a peer. May be lost.
     Send {
-        /// To whom.
+        /// The recipient.
         to: ReplicaId,
-        /// One whole message.
+        /// One complete message.
         bytes: Bytes,
     },
-    /// Make a record durable, in place of the one of the same key. A barrier: see [`Replica`].
+    /// Persist a record, replacing any with the same key. This is a barrier: see [`Replica`].
     Persist {
-        /// Under which key.
+        /// The record's key.
         key: Key,
         /// The record.
         value: Bytes,
     },
-    /// The record of this key is of no more use.
+    /// Delete a record.
     Forget {
-        /// Which.
+        /// The record's key.
         key: Key,
     },
     /// Apply transactions to the application.
     Apply(Apply),
-    /// Answer with [`Input::Snapshot`] of the state after everything applied so far.
+    /// Respond with an [`Input::Snapshot`] of the state after everything applied so far.
     TakeSnapshot {
         /// The position that was applied last.
         position: u64,
     },
     /// Replace the application's whole state.
     Restore {
-        /// The position that it was taken after.
+        /// The last position included in the state.
         position: u64,
         /// `None` is the state before the first transaction.
         state: Option<Arc<[u8]>>,
     },
-    /// Something will be applied, in all likelihood. Nothing irreversible may follow from it.
+    /// A probabilistic ProBFT result. The driver must not take irreversible action on it.
     Probable(Probable),
-    /// An order came so far. For metrics only.
+    /// A proposal reached a stage. For metrics only.
     Reached(Reached),
-    /// A transaction was not taken.
+    /// A transaction was rejected.
     Refused {
-        /// Which.
+        /// The transaction's ID.
         transaction: TransactionId,
-        /// Why.
+        /// The reason.
         refusal: Refusal,
     },
-    /// A replica signed two statements that exclude each other.
+    /// A replica signed two conflicting statements.
     Evidence(Evidence),
-    /// The epoch is over. Said once, by a replica of one epoch; [`Epochs`](crate::Epochs) takes it and goes on.
+    /// The epoch has ended. Emitted once by the epoch's replica, and consumed by [`Epochs`](crate::Epochs).
     Ended(Ended),
     /// An epoch began. From [`Epochs`](crate::Epochs) only.
     Began(Began),
@@ -118,38 +116,38 @@ pub enum Output {
 /// The end of an epoch.
 #[derive(Debug, Clone)]
 pub struct Ended {
-    /// Its last checkpoint, with the plan of the next one.
+    /// The last checkpoint, including the next epoch's configuration.
     pub last: Stable,
-    /// The whole state after it.
+    /// The snapshot at that checkpoint.
     pub snapshot: Arc<[u8]>,
-    /// Transactions of own clients that were taken and not applied.
+    /// Transactions that this replica accepted but did not apply.
     pub left: Vec<(TransactionId, Vec<u8>)>,
-    /// Batches that members need who have not executed the epoch to its end.
+    /// Batches needed by members that have not finished executing the epoch.
     pub batches: Vec<Batch>,
 }
 
 /// The beginning of an epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Began {
-    /// What it is made of.
+    /// The epoch's configuration.
     pub plan: Plan,
-    /// The position before its first.
+    /// The last position of the previous epoch.
     pub position: u64,
-    /// Trust in each member, in millionths of the whole, by number; empty before anybody said anything.
+    /// Each member's share of global trust in millionths, sorted by ID. Empty without committee rotation or an initial
+    /// state.
     pub trust: Vec<(ReplicaId, u32)>,
-    /// Steps until trust had settled; 0 where there was none.
+    /// EigenTrust iterations until convergence, or 0 if trust was not computed.
     pub trust_rounds: u32,
 }
 
 /// Transactions at a position of the order.
 #[derive(Debug, Clone)]
 pub struct Apply {
-    /// Where in the order. Several batches may share a position; they come in order.
+    /// The position in the total order. Batches that share a position are emitted in order.
     pub position: u64,
     /// The batch.
     pub batch: Batch,
-    /// Which of its transactions must be passed over, by place, rising: they were applied before, or are not for the
-    /// application.
+    /// Ascending indices of the transactions to skip: duplicates and replica commands.
     pub passed_over: Vec<u32>,
 }
 
@@ -164,57 +162,57 @@ impl Apply {
     }
 }
 
-/// What a sampled quorum has decided: it stands but for an unlikely accident, or for leaders and networks that work
-/// together. What stands for certain is applied ([`Output::Apply`]), and only that.
+/// A piece decided by a sampled quorum. It can be wrong with low probability, or if the leader and the network collude.
+/// Only certain results are applied ([`Output::Apply`]).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Probable {
-    /// The position that it will have.
+    /// Its expected position.
     pub position: u64,
     /// Its batches, in order.
     pub batches: Vec<BatchName>,
-    /// Transactions in those that are here.
+    /// The transactions of those batches that are stored locally.
     pub transactions: Vec<TransactionId>,
-    /// The votes, for whoever wants to check them.
+    /// The encoded votes, for independent verification.
     pub proof: Vec<u8>,
 }
 
-/// How long a part of the order took at this replica, from when it accepted the proposal.
+/// Latency of a proposal at this replica, measured from when the replica accepted it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Reached {
-    /// How far it came.
+    /// The stage reached.
     pub stage: Stage,
-    /// What it took, in nanoseconds.
+    /// The latency in nanoseconds.
     pub took: Time,
 }
 
-/// A point on the way of a proposal.
+/// A stage in deciding a proposal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
-    /// A quorum stands behind it.
+    /// A quorum has voted for the proposal.
     Quorum,
-    /// It stands but for an unlikely accident.
+    /// The proposal is decided with high probability.
     Probable,
-    /// It stands.
+    /// The proposal is committed.
     Certain,
-    /// From one own certified vertex to the next; only of a DAG.
+    /// The interval between two of this replica's certified vertices. Bullshark only.
     Round,
 }
 
-/// Why a transaction was not taken.
+/// The reason for rejecting a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
-    /// Too much waits already. Try later, or another replica.
+    /// Too many transactions are pending. Retry later or on another replica.
     Busy,
     /// It does not fit into a batch.
     TooLarge,
-    /// It was applied before, or its number is below what is remembered.
+    /// The transaction was already applied, or its sequence number is below the deduplication window.
     Repeated,
 }
 
-/// Two statements of one signer that exclude each other. Anybody can check it.
+/// Proof of equivocation: two conflicting statements by one signer. Anyone with the public key can verify it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Evidence {
-    /// Who signed both.
+    /// The replica that signed both.
     pub culprit: ReplicaId,
     /// Statements and signatures.
     pub signed: [(Vec<u8>, Signature); 2],
@@ -223,20 +221,20 @@ pub struct Evidence {
 /// A checkpoint that a quorum signed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stable {
-    /// After which position.
+    /// The last position included.
     pub position: u64,
     /// Digest of the snapshot.
     pub digest: Digest,
-    /// What follows, where the epoch ended here.
+    /// The next epoch's configuration, if the epoch ended at this checkpoint.
     pub successor: Option<Plan>,
     /// The signatures.
     pub certificate: Certificate,
 }
 
-/// Counters for metrics, and sizes that have a bound.
+/// Counters for metrics, and the sizes of bounded data structures.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Figures {
-    /// Which epoch.
+    /// The current epoch.
     pub epoch: u64,
     /// Last position applied.
     pub position: u64,
@@ -244,53 +242,53 @@ pub struct Figures {
     pub stable: u64,
     /// View or round.
     pub mark: u64,
-    /// Messages that were refused: undecodable, of another epoch, out of bounds, falsely signed.
+    /// Rejected messages: undecodable, from another epoch, out of bounds, or with an invalid signature.
     pub refused: u64,
-    /// Leaders given up.
+    /// View changes or elections that this replica initiated because it suspected the leader.
     pub leaders_given_up: u64,
-    /// States taken from peers.
+    /// Completed state transfers.
     pub transfers: u64,
-    /// Two certificates that exclude each other were seen: more replicas are faulty than was assumed.
+    /// Conflicting certificates seen. Any means that more replicas are faulty than the protocol tolerates.
     pub conflicts: u64,
-    /// Slots or DAG rounds held.
+    /// Slots or DAG rounds in memory.
     pub log_length: usize,
-    /// Vertices held of a DAG.
+    /// DAG vertices in memory.
     pub vertices: usize,
-    /// Batches held.
+    /// Batches in memory.
     pub batches: usize,
-    /// Messages put aside for later.
+    /// Deferred messages.
     pub put_aside: usize,
 }
 
-/// Under which name a record is kept.
+/// The key of an on-disk record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Key {
     /// The last stable checkpoint and its snapshot.
     Stable,
-    /// A batch that this replica promised to keep.
+    /// A batch that this replica has acknowledged or fetched.
     Batch {
-        /// Who made it.
+        /// The batch's author.
         author: ReplicaId,
-        /// Its author's count.
+        /// The author's sequence number.
         sequence: u64,
     },
-    /// Of a protocol: what kind, and which.
+    /// A protocol-specific record.
     Protocol {
-        /// Told apart by the protocol.
+        /// The record kind, defined by the protocol.
         kind: u8,
         /// Slot, round or author.
         number: u64,
     },
-    /// Which epoch this is.
+    /// The current epoch.
     Epoch,
-    /// The state that an epoch began with.
+    /// An epoch's initial state.
     Origin {
-        /// Which epoch.
+        /// The epoch.
         epoch: u64,
     },
-    /// How an epoch ended.
+    /// An epoch's last checkpoint.
     Link {
-        /// Which epoch.
+        /// The epoch.
         epoch: u64,
     },
 }
@@ -329,19 +327,19 @@ impl Wire for Key {
     }
 }
 
-/// What a replica finds when it starts.
+/// The on-disk state at startup.
 #[derive(Debug)]
 pub enum Start {
-    /// It was never here: the cluster is new, or the replica is.
+    /// The replica has never run: the cluster or the replica is new.
     Fresh,
-    /// Its records as they were made durable.
+    /// The replica's durable records.
     Resume(Vec<(Key, Vec<u8>)>),
-    /// It was here before, and its records are gone or cannot be trusted. It votes again once nothing that it may have
-    /// forgotten can matter; until then it counts as faulty.
+    /// The replica has run before, but its records are lost or untrustworthy. It counts as faulty and does not vote
+    /// until no forgotten vote can affect safety.
     Lost,
 }
 
-/// A record that is not what was written. The driver starts the replica again with [`Start::Lost`].
+/// A record is corrupt. The driver must start the replica again with [`Start::Lost`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Corrupt;
 

@@ -1,17 +1,18 @@
-//! What was executed: the order's chain, and which batches and transactions count as done. The same at every correct
-//! replica at the same position, and part of every snapshot: it is what makes a transaction apply once.
+//! The execution record: a hash chain of the total order, and the sets of executed batches and transactions. It ensures
+//! that each transaction is applied once. It is identical on all correct replicas at the same position, and is part of
+//! every snapshot.
 //!
-//! Fed by the core with blocks in order; it holds no payload.
+//! The core adds ordered blocks. The ledger stores no payloads.
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use crate::batch::{Batch, BatchName, BatchRef, Run};
-use crate::commands::{Matters, REPLICA_CLIENTS_FIRST};
+use crate::commands::{CommandState, REPLICA_CLIENTS_FIRST};
 use crate::plan::Plan;
 use crate::types::{Digest, ReplicaId, TransactionId, domain};
 use crate::wire::{Reader, Wire, WireError, wire_struct};
 
-/// Everything executed so far, and what is ordered next.
+/// The execution record, and the ordered blocks that await execution.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     position: u64,
@@ -19,15 +20,15 @@ pub(crate) struct Ledger {
     authors: BTreeMap<ReplicaId, Window>,
     sessions: Sessions,
     ordered: BTreeMap<u64, Ordered>,
-    /// What the replicas' own commands came to.
-    pub(crate) matters: Matters,
+    /// The state produced by replica commands.
+    pub(crate) command_state: CommandState,
 }
 
 /// A block that is ordered and not yet executed.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Ordered {
     pub(crate) batches: Vec<BatchRef>,
-    /// The protocol's own state after this position, where that is a checkpoint's.
+    /// The protocol state after this position, if it is a checkpoint.
     pub(crate) order_state: Vec<u8>,
     /// How many of the batches are executed.
     pub(crate) done: usize,
@@ -41,27 +42,27 @@ wire_struct! {
         pub(crate) chain: Digest,
         authors: Vec<(ReplicaId, Window)>,
         sessions: Vec<Session>,
-        matters: Matters,
-        /// How long the protocol's part is, which follows.
+        command_state: CommandState,
+        /// Length of the protocol state that follows.
         pub(crate) order_state_length: u32,
     }
 }
 
 wire_struct! {
-    /// What is remembered of a client.
+    /// A client's deduplication state.
     #[derive(Debug, Clone, PartialEq, Eq)]
     struct Session list 65536 {
         client: u64,
         window: Window,
-        /// Whose batches had transactions of it, each with the position of the last one.
+        /// The authors whose batches contained this client's transactions, each with the last such position.
         heard: Vec<(ReplicaId, u64)>,
     }
 }
 
 impl Head {
-    /// What members think of each other.
+    /// The members' trust ratings.
     pub(crate) fn trust(&self) -> &crate::trust::Trust {
-        &self.matters.trust
+        &self.command_state.trust
     }
 
     #[cfg(feature = "mutations")]
@@ -83,7 +84,7 @@ impl Ledger {
         self.authors.get(&author).map_or(0, |window| window.high)
     }
 
-    /// Whether nothing will come of this batch any more.
+    /// Whether the batch has been executed or is too old to be executed.
     pub(crate) fn is_done(&self, name: &BatchName) -> bool {
         self.authors.get(&name.author).is_some_and(|window| window.contains(name.sequence))
     }
@@ -95,7 +96,7 @@ impl Ledger {
             .is_some_and(|session| session.window.contains(transaction.sequence))
     }
 
-    /// Takes a block in its place. Places already taken or executed are left alone.
+    /// Adds a block at a position, unless that position is already ordered or executed.
     pub(crate) fn order(&mut self, position: u64, ordered: Ordered) {
         if position > self.position {
             self.ordered.entry(position).or_insert(ordered);
@@ -107,14 +108,14 @@ impl Ledger {
         self.ordered.get(&(self.position + 1))
     }
 
-    /// Passes over the next block's next batch, which was executed before.
+    /// Advances past the next batch of the next block.
     pub(crate) fn pass_batch(&mut self) {
         if let Some(ordered) = self.ordered.get_mut(&(self.position + 1)) {
             ordered.done += 1;
         }
     }
 
-    /// Counts the next block's next batch as executed, and says which of its transactions were before.
+    /// Marks the next batch as executed. Returns the indices of its duplicate transactions.
     pub(crate) fn execute_batch(&mut self, batch: &Batch, clients_max: usize) -> Vec<u32> {
         let name = batch.name();
         let window = self.authors.entry(name.author).or_default();
@@ -122,10 +123,10 @@ impl Ledger {
         debug_assert!(fresh, "a batch is executed once");
         let position = self.position + 1;
         let mut repeated = Vec::new();
-        let mut place = 0;
+        let mut index = 0;
         for run in batch.runs() {
-            self.sessions.take((name.author, position), run, clients_max, |nth| repeated.push(place + nth));
-            place += run.count;
+            self.sessions.take((name.author, position), run, clients_max, |nth| repeated.push(index + nth));
+            index += run.count;
         }
         self.pass_batch();
         repeated
@@ -149,35 +150,35 @@ impl Ledger {
             chain: self.chain,
             authors: self.authors.iter().map(|(author, window)| (*author, *window)).collect(),
             sessions: self.sessions.clients.values().cloned().collect(),
-            matters: self.matters.clone(),
+            command_state: self.command_state.clone(),
             order_state_length: order_state_length as u32,
         }
     }
 
-    /// Begins again after a snapshot. What was ordered beyond it stays.
+    /// Restores the ledger from a snapshot, keeping blocks ordered after it.
     pub(crate) fn restore(&mut self, head: Head) {
         self.position = head.position;
         self.chain = head.chain;
         self.authors = head.authors.into_iter().collect();
-        self.matters = head.matters;
+        self.command_state = head.command_state;
         self.sessions = Sessions::of(head.sessions);
         self.ordered.retain(|position, _| *position > head.position);
         self.ordered.values_mut().for_each(|ordered| ordered.done = 0);
     }
 
-    /// Begins an epoch with what the last snapshot of the one before says. Batches and positions are counted anew;
-    /// transactions are not.
+    /// Starts an epoch from the previous epoch's last snapshot. Positions and batch sequence numbers restart; client
+    /// sequence numbers do not.
     pub(crate) fn begin_epoch(&mut self, head: Head, plan: &Plan) {
-        let matters = head.matters.inherited(plan);
-        // When a client was heard of last is told by positions, which begin again. Commands of replicas count in their
-        // own epoch only: who has a number next owes nothing for the one before.
+        let command_state = head.command_state.inherited(plan);
+        // Reset the sessions' last-use positions, because positions restart. Drop the sessions of replica commands,
+        // because a replica ID may be reassigned to another member.
         let mut sessions = head.sessions;
         sessions.retain(|session| session.client < REPLICA_CLIENTS_FIRST);
         sessions.iter_mut().flat_map(|session| &mut session.heard).for_each(|(_, position)| *position = 0);
-        self.restore(Head { position: 0, authors: Vec::new(), sessions, matters, ..head });
+        self.restore(Head { position: 0, authors: Vec::new(), sessions, command_state, ..head });
     }
 
-    /// Something that follows from everything executed so far.
+    /// A deterministic seed derived from the hash chain.
     pub(crate) fn seed(&self, domain: u8) -> Digest {
         Digest::of(domain, &self.chain.0)
     }
@@ -187,20 +188,20 @@ impl Ledger {
         self.sessions.clients.get(&client).map_or(0, |session| session.window.high)
     }
 
-    /// Forgets what is ordered beyond what was executed.
+    /// Discards the ordered blocks that have not been executed.
     pub(crate) fn forget_ordered(&mut self) {
         self.ordered.clear();
     }
 }
 
-/// What clients did. Each is remembered for the members whose batches had transactions of it: a member that makes up
-/// clients pushes out what is remembered for itself, and nothing else.
+/// Client sessions. Each is charged to the members whose batches contained its transactions, so a member that invents
+/// clients evicts only its own sessions.
 #[derive(Debug, Default)]
 struct Sessions {
     clients: BTreeMap<u64, Session>,
-    /// The clients of each member, behind the positions where they were heard of last.
+    /// Each member's clients as (last position, client), least recently used first.
     by_use: BTreeMap<ReplicaId, BTreeSet<(u64, u64)>>,
-    /// How many those are together.
+    /// The total number of entries in `by_use`.
     held: usize,
 }
 
@@ -217,7 +218,7 @@ impl Sessions {
         all
     }
 
-    /// Counts a client's transactions in a batch of that author, and says which of them were counted before.
+    /// Records a run from one of `author`'s batches, and calls `repeated` for each duplicate.
     fn take(
         &mut self,
         (author, position): (ReplicaId, u64),
@@ -251,23 +252,23 @@ impl Sessions {
         }
     }
 
-    /// Of the member with the most clients the one that was silent longest.
+    /// Evicts the least recently used session of the member with the most sessions.
     fn forget_one(&mut self) {
         let Some((author, by_use)) = self.by_use.iter_mut().max_by_key(|(_, by_use)| by_use.len()) else {
             return;
         };
-        let Some((_, silent)) = by_use.pop_first() else { return };
+        let Some((_, evicted)) = by_use.pop_first() else { return };
         self.held -= 1;
-        if let Some(session) = self.clients.get_mut(&silent) {
+        if let Some(session) = self.clients.get_mut(&evicted) {
             session.heard.retain(|(member, _)| member != author);
             if session.heard.is_empty() {
-                self.clients.remove(&silent);
+                self.clients.remove(&evicted);
             }
         }
     }
 }
 
-/// Which of the last 256 numbers below the highest were seen. Lower ones count as seen.
+/// A sliding window over the last 256 sequence numbers. Older numbers count as seen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Window {
     high: u64,
@@ -275,7 +276,7 @@ pub(crate) struct Window {
     seen: [u64; 4],
 }
 
-/// How many of a client's latest numbers are told apart. One that is so far below the highest counts as applied.
+/// Size of a client's deduplication window. A sequence number this far below the highest counts as applied.
 pub const WINDOW: u64 = 256;
 
 impl Window {
@@ -287,7 +288,7 @@ impl Window {
         back >= WINDOW || number == 0 || self.seen[(back / 64) as usize] & (1 << (back % 64)) != 0
     }
 
-    /// Marks a number; false where it was.
+    /// Marks a number as seen. Returns false if it already was.
     pub(crate) fn insert(&mut self, number: u64) -> bool {
         if self.contains(number) || number == 0 {
             return false;
@@ -335,7 +336,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_window_is_a_set_that_forgets_downwards() {
+    fn window_matches_a_set_model() {
         let mut window = Window::default();
         let mut model = BTreeSet::new();
         let mut state = 1_u64;
@@ -351,7 +352,7 @@ mod tests {
         assert!(window.insert(window.high - WINDOW + 1));
     }
 
-    /// Whether a client's only transaction is new, where so many clients are remembered.
+    /// Records a client's only transaction and returns whether it was new.
     fn is_new(sessions: &mut Sessions, heard: (u16, u64), client: u64, clients_max: usize) -> bool {
         let mut fresh = true;
         let run = Run { first: TransactionId { client, sequence: 1 }, count: 1, length: 0 };
@@ -360,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn the_client_silent_longest_is_forgotten() {
+    fn least_recently_used_session_is_evicted() {
         let mut sessions = Sessions::default();
         let mut take = |client, position| is_new(&mut sessions, (0, position), client, 2);
         assert!(take(1, 1) && take(2, 2));
@@ -370,19 +371,22 @@ mod tests {
     }
 
     #[test]
-    fn who_makes_up_clients_is_forgotten_its_own_and_nobody_elses() {
+    fn flooding_member_evicts_only_its_own_sessions() {
         let mut sessions = Sessions::default();
-        let (honest, liar) = (0, 1);
+        let (honest, byzantine) = (0, 1);
         assert!(is_new(&mut sessions, (honest, 1), 1, 8));
-        assert!(!is_new(&mut sessions, (liar, 2), 1, 8), "what others have said is not the liar's to forget");
+        assert!(
+            !is_new(&mut sessions, (byzantine, 2), 1, 8),
+            "the transaction is a duplicate for every member"
+        );
         for client in 2..100 {
-            assert!(is_new(&mut sessions, (liar, client + 1), client, 8));
-            // Who takes up the state here goes on in the same way.
+            assert!(is_new(&mut sessions, (byzantine, client + 1), client, 8));
+            // A replica restored from a snapshot must evict in the same order.
             let restored = Sessions::of(sessions.clients.values().cloned().collect());
             assert_eq!((restored.held, &restored.by_use), (sessions.held, &sessions.by_use));
         }
         assert!(!is_new(&mut sessions, (honest, 200), 1, 8));
-        assert!(is_new(&mut sessions, (liar, 201), 2, 8));
+        assert!(is_new(&mut sessions, (byzantine, 201), 2, 8));
         assert_eq!(sessions.clients.len(), 8);
     }
 }

@@ -1,8 +1,8 @@
-//! Replicas that agree on one order of transactions: the protocols, and what they share.
+//! Total ordering of transactions with PBFT, Bullshark, T-PBFT, ProBFT or Raft over a shared core.
 //!
-//! Sans-io: no clock, socket, file, thread or random source. The driver (or the simulator in `tests/`) feeds [`Input`]s
-//! and carries out [`Output`]s; [`Replica`] says which rule it must keep. All protocols order batches that a quorum
-//! keeps, so payload is sent once and the order never waits for it.
+//! The crate is sans-io: it uses no clock, socket, file, thread or source of randomness. The driver (or the simulator
+//! in `tests/`) supplies [`Input`]s and performs [`Output`]s, following the rule on [`Replica`]. All protocols order
+//! the IDs of batches that a quorum stores, so payload is sent once and ordering never waits for it.
 #![no_std]
 
 extern crate alloc;

@@ -1,68 +1,68 @@
-//! Deliberate protocol bugs for the mutation check: each must be found by the simulator. Compiled only with the
-//! `mutations` feature, which no product build has.
+//! Deliberate protocol bugs for mutation testing. The tests must detect each one. Compiled only with the `mutations`
+//! feature, which production builds do not enable.
 
 /// One bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mutation {
-    /// Batches are ordered without a quorum's promise to keep them.
+    /// Batches are ordered without an availability certificate.
     UncertifiedBatches,
     /// A transaction that was applied before is applied again.
     AppliesRepeated,
-    /// A stable checkpoint is taken without comparing it with the own state.
+    /// A stable checkpoint is accepted without comparing it with the local state.
     CheckpointUncompared,
-    /// A state is taken from a peer without comparing its digest.
+    /// A peer's snapshot is accepted without verifying its digest.
     SnapshotUnchecked,
-    /// One vote too few prepares.
+    /// The prepare quorum is one vote too small.
     PrepareQuorumSmall,
-    /// One vote too few commits.
+    /// The commit quorum is one vote too small.
     CommitQuorumSmall,
-    /// Votes leave before they are on disk, and never get there.
+    /// Votes are not persisted.
     VotesUnpersisted,
-    /// Proofs that something was prepared are not kept.
+    /// Prepared certificates (in Raft, a follower's log entries) are not persisted.
     PreparedUnpersisted,
-    /// Who lost its records votes at once.
+    /// A replica that lost its records votes immediately.
     LostVotesAtOnce,
-    /// An old copy of the records is taken for the latest.
+    /// A restore from a stale backup is not detected.
     CopyUnnoticed,
-    /// A view change says nothing about what was prepared.
+    /// A view change omits the prepared certificates.
     ViewChangeForgets,
-    /// A view change's claims are believed without proof.
+    /// The prepared certificates in a view change are not verified.
     PreparedUnchecked,
-    /// The new view takes what was prepared in the lowest view.
+    /// A new view selects the digest prepared in the lowest view.
     LowestViewWins,
-    /// The new view begins one slot short.
+    /// A new view omits the last prepared slot.
     NewViewDropsLast,
-    /// A leader is elected whatever its log lacks.
+    /// Votes are granted to a candidate whose log is out of date.
     ElectsAnybody,
-    /// Entries are taken whatever the log before them is.
+    /// Entries are appended without the log consistency check.
     AppendsBlindly,
-    /// A vote for a piece leaves before it is on disk, and never gets there.
+    /// Votes for pieces are not persisted.
     PieceUnpersisted,
-    /// A random proof is believed unseen, and so is whom it draws.
+    /// Neither the VRF proof nor the sample is verified.
     RandomProofUnchecked,
-    /// A vote counts also where it was not drawn to come here.
+    /// A vote counts even if the recipient is not in its sample.
     SampleUnchecked,
-    /// One vote too few makes a sampled quorum.
+    /// The sampled quorum is one vote too small.
     SampledQuorumSmall,
-    /// A report says nothing about prepared pieces.
+    /// A report omits the prepared pieces.
     ReportsNothing,
-    /// An own header leaves before it is on disk, and never gets there.
+    /// A replica's own header is not persisted.
     HeaderUnpersisted,
-    /// Every header is voted for, also the second of a round.
+    /// A replica votes for a second header of the same author and round.
     VotesTwice,
-    /// One vote too few certifies a header.
+    /// The quorum for a header is one vote too small.
     HeaderQuorumSmall,
-    /// A vertex enters the graph before its parents.
+    /// A vertex enters the DAG before its parents.
     ParentsUnawaited,
-    /// A vertex's certificate is believed unseen.
+    /// A vertex's certificate is not verified.
     VerticesUnchecked,
-    /// A header may follow fewer vertices than a quorum.
+    /// A header may have fewer than a quorum of parents.
     ParentsUncounted,
-    /// A leader is committed with one follower too few.
+    /// A leader is committed with one supporter too few.
     CommitSupportSmall,
     /// Earlier leaders are committed without a path to them.
     LeaderPathUnchecked,
-    /// Earlier leaders are passed over.
+    /// Earlier leaders are skipped.
     LeadersSkipped,
     /// Positions after the last one of an epoch are executed too.
     EndIgnored,
@@ -70,10 +70,10 @@ pub enum Mutation {
     EpochUnbound,
     /// A new epoch does not remember which transactions were applied before it.
     SessionsForgotten,
-    /// The end of an epoch is believed without a quorum's signatures.
+    /// An epoch end is accepted without verifying its certificate.
     EndUnproven,
-    /// A new epoch begins with any state that a peer gives.
+    /// An epoch's initial state is accepted without verifying its digest.
     OriginUnchecked,
-    /// The next committee follows from what a replica saw itself.
+    /// The next committee depends on the replica's local observations.
     TrustsItself,
 }

@@ -1,59 +1,59 @@
-//! A replica: the shared core and one protocol. Decodes what peers send, hands it to the right half, lets both act on
-//! the time, and executes what came out.
+//! A single-epoch replica: the shared core plus one protocol. It decodes messages, dispatches them to the core or the
+//! protocol, drives their timers, and executes ordered blocks.
 use alloc::vec::Vec;
 
 use crate::bytes::Bytes;
-use crate::checkpoint::News;
+use crate::checkpoint::CheckpointEvent;
 use crate::core::{Core, CoreMessage, MESSAGE_BYTES_MAX, Status, mutant};
 use crate::io::{Corrupt, Figures, Input, Key, Output, Replica, Start};
 use crate::types::{ReplicaId, Time};
 use crate::wire::{Reader, Wire, WireError};
 
-/// Decides the order of certified batches. Everything else is the core's.
+/// Decides the order of certified batches. The core does everything else.
 pub(crate) trait Protocol: Sized + core::fmt::Debug {
     type Message: Wire;
 
-    /// A protocol at its start, with its own records.
+    /// Creates the protocol state from its on-disk records.
     fn new(core: &mut Core, records: &[(Key, Vec<u8>)]) -> Result<Self, Corrupt>;
 
     fn handle_message(&mut self, core: &mut Core, from: ReplicaId, message: Self::Message);
 
-    /// A peer says how far it is.
+    /// Handles a peer's status.
     fn handle_status(&mut self, core: &mut Core, from: ReplicaId, status: &Status);
 
-    /// Something was handled, or time passed.
+    /// Makes any progress that the last input or the current time allows.
     fn advance(&mut self, core: &mut Core);
 
-    /// Time to say again what may be lost.
+    /// Retransmits messages that may have been lost.
     fn retry(&mut self, core: &mut Core);
 
-    /// A checkpoint is stable: what is before it can go.
+    /// Handles a new stable checkpoint. State up to `position` can be discarded.
     fn handle_stable(&mut self, core: &mut Core, position: u64);
 
-    /// The state was replaced.
+    /// Handles a restored snapshot.
     fn handle_restored(&mut self, core: &mut Core, position: u64, order_state: &[u8]);
 
     /// View or round.
     fn mark(&self) -> u64;
 
-    /// Who puts everybody's batches into the order at the moment, where one member does.
+    /// The current leader, if the protocol has a single leader.
     fn collector(&self, core: &Core) -> Option<ReplicaId>;
 
-    /// Whether something is under way.
+    /// Whether any work is in progress.
     fn is_busy(&self, core: &Core) -> bool;
 
     fn timeout(&self, core: &Core) -> Time;
 
-    /// Slots or rounds held, and messages put aside.
+    /// The number of slots or rounds in memory, and the number of deferred messages.
     fn sizes(&self) -> (usize, usize);
 
-    /// Vertices held, where the order is a graph.
+    /// The number of DAG vertices in memory.
     fn vertices(&self) -> usize {
         0
     }
 }
 
-/// Stands among the records from the loss of all others until nothing that was forgotten can matter.
+/// A marker record. It exists from a loss of records until recovery completes.
 pub(crate) const LOST: Key = Key::Protocol { kind: 0, number: 0 };
 
 /// A replica of one protocol.
@@ -64,10 +64,10 @@ pub(crate) struct Node<P> {
 }
 
 impl<P: Protocol> Node<P> {
-    /// A replica from what it finds on its disk. Outputs may already wait.
+    /// Starts a replica from its on-disk records. Outputs may be pending immediately.
     ///
     /// # Errors
-    /// [`Corrupt`] where a record is not what was written.
+    /// [`Corrupt`] if a record is corrupt.
     pub(crate) fn start(mut core: Core, now: Time, start: Start) -> Result<Self, Corrupt> {
         core.now = now;
         let records = match start {
@@ -79,14 +79,14 @@ impl<P: Protocol> Node<P> {
                 Vec::new()
             }
         };
-        // Records made after the loss are no memory of what was said before it.
+        // Records written after a loss do not contain the earlier votes, so recovery continues.
         core.lost |= records.iter().any(|(key, _)| *key == LOST);
         let stable = records.iter().find(|(key, _)| *key == Key::Stable);
         core.resume_checkpoint(stable.map(|(_, value)| value.as_slice()))?;
         for (_, value) in records.iter().filter(|(key, _)| matches!(key, Key::Batch { .. })) {
             core.resume_batch(value)?;
         }
-        core.count_own_sequences();
+        core.restore_own_sequence();
         let protocol = P::new(&mut core, &records)?;
         let mut node = Self { core, protocol };
         node.settle();
@@ -106,7 +106,7 @@ impl<P: Protocol> Node<P> {
     fn handle_bytes(&mut self, from: ReplicaId, bytes: &Bytes) {
         let known = self.core.config.plan.contains(from) && from != self.core.config.me;
         if !known || bytes.len() > MESSAGE_BYTES_MAX || self.decode(from, bytes).is_err() {
-            self.core.refuse();
+            self.core.count_rejected();
         }
     }
 
@@ -130,32 +130,32 @@ impl<P: Protocol> Node<P> {
         Ok(())
     }
 
-    /// Acts until nothing follows from what was handled.
+    /// Runs the core and the protocol until neither can make progress.
     fn settle(&mut self) {
-        self.take_news();
+        self.drain_checkpoint_events();
         let busy = self.protocol.is_busy(&self.core);
         if self.core.retry(self.protocol.mark(), busy) {
             self.protocol.retry(&mut self.core);
         }
-        self.core.rate_in_time();
-        self.core.close_batch_in_time();
+        self.core.submit_rating_if_due();
+        self.core.close_batch_if_due();
         self.protocol.advance(&mut self.core);
         self.core.execute();
-        while self.take_news() {
+        while self.drain_checkpoint_events() {
             self.protocol.advance(&mut self.core);
             self.core.execute();
         }
         self.core.collector = self.protocol.collector(&self.core);
     }
 
-    /// Lets the protocol see what happened to checkpoints; false where nothing did.
-    fn take_news(&mut self) -> bool {
-        let news = core::mem::take(&mut self.core.checkpoints.news);
-        let any = !news.is_empty();
-        for news in news {
-            match news {
-                News::Stable(position) => self.protocol.handle_stable(&mut self.core, position),
-                News::Restored(position, order_state) => {
+    /// Passes checkpoint events to the protocol. Returns false if there were none.
+    fn drain_checkpoint_events(&mut self) -> bool {
+        let events = core::mem::take(&mut self.core.checkpoints.events);
+        let any = !events.is_empty();
+        for events in events {
+            match events {
+                CheckpointEvent::Stable(position) => self.protocol.handle_stable(&mut self.core, position),
+                CheckpointEvent::Restored(position, order_state) => {
                     self.protocol.handle_restored(&mut self.core, position, &order_state);
                 }
             }
@@ -171,13 +171,14 @@ impl<P: Protocol> Replica for Node<P> {
             Input::Message { from, bytes } => self.handle_bytes(from, bytes),
             Input::Submit { transaction, payload } => {
                 self.core.handle_submit(transaction, payload);
-                // Nothing follows from a transaction until its batch is closed: thousands come in a turn.
+                // Fast path: a transaction has no effect until its batch closes, and thousands can arrive per loop
+                // iteration.
                 if !self.core.has_batch_to_close() {
                     return;
                 }
             }
             Input::Snapshot { position, state } => self.core.handle_snapshot(position, &state),
-            Input::Succeed(plan) => self.core.handle_wish(plan),
+            Input::Succeed(plan) => self.core.handle_epoch_proposal(plan),
             Input::Tick => {}
         }
         self.settle();
@@ -189,7 +190,7 @@ impl<P: Protocol> Replica for Node<P> {
 
     fn poll_timeout(&self) -> Time {
         let closes = self.core.mempool.closes_at().unwrap_or(Time::MAX);
-        // A batch that is due and cannot be closed waits for an earlier one, not for the time.
+        // An overdue batch that is still open is waiting for an earlier batch, not for a timer.
         let closes = if closes <= self.core.now { Time::MAX } else { closes };
         self.core.next_retry.min(closes).min(self.protocol.timeout(&self.core))
     }
@@ -204,7 +205,7 @@ impl<P: Protocol> Replica for Node<P> {
             log_length,
             vertices: self.protocol.vertices(),
             put_aside,
-            ..self.core.figures
+            ..self.core.stats
         }
     }
 }

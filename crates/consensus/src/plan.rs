@@ -1,5 +1,5 @@
-//! What an epoch is made of: protocol, members, whose votes count. The same at all replicas of the epoch; its digest is
-//! part of every signature. Made by whoever wants the next epoch to be another one, by rotation, or at the very start.
+//! An epoch's configuration: protocol, members and committee. It is identical on all replicas of the epoch, and every
+//! signature covers its digest. It comes from the initial setup, from a member's proposal, or from committee rotation.
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -15,11 +15,11 @@ pub enum ProtocolKind {
     Pbft,
     /// Bullshark over a certified DAG.
     Bullshark,
-    /// PBFT among a committee that trust chooses anew, epoch by epoch.
+    /// PBFT with a committee that is redrawn by trust for each epoch.
     TPbft,
-    /// PBFT over what samples of the members have decided beforehand.
+    /// PBFT with early probabilistic results from sampled quorums.
     ProBft,
-    /// Raft, for members that stop and never lie.
+    /// Raft, which tolerates only crash faults.
     Raft,
 }
 
@@ -27,7 +27,7 @@ impl ProtocolKind {
     /// All of them.
     pub const ALL: [Self; 5] = [Self::Pbft, Self::Bullshark, Self::TPbft, Self::ProBft, Self::Raft];
 
-    /// As configuration and metrics call it.
+    /// The name used in configuration and metrics.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -52,42 +52,42 @@ impl Wire for ProtocolKind {
 }
 
 wire_struct! {
-    /// The composition of one epoch.
+    /// The configuration of one epoch.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct Plan list 128 {
-        /// Which epoch, from 0.
+        /// The epoch number, starting at 0.
         pub epoch: u64,
-        /// Who decides the order.
+        /// The ordering protocol.
         pub protocol: ProtocolKind,
-        /// Everybody, by number, rising.
+        /// All members, sorted by ID.
         pub members: Vec<Member>,
-        /// Whose votes count, in the order in which they lead.
+        /// The voting members, in leader order.
         pub committee: Vec<ReplicaId>,
-        /// How the committee changes by itself; only for [`ProtocolKind::TPbft`], and there always.
+        /// Committee rotation. Required for [`ProtocolKind::TPbft`], and invalid for other protocols.
         pub rotation: Option<Rotation>,
     }
 }
 
 wire_struct! {
-    /// One replica of the cluster, whether its votes count or not.
+    /// A voting or non-voting replica of the cluster.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct Member list 128 {
-        /// Its number: its own while it is a member, somebody else's perhaps afterwards.
+        /// The member's ID, which may be reassigned after the member leaves.
         pub replica: ReplicaId,
         /// Its public keys.
         pub keys: PublicKeys,
-        /// What the driver must know to reach it. At most [`ABOUT_BYTES_MAX`] bytes.
+        /// Opaque contact information for the driver. At most [`ABOUT_BYTES_MAX`] bytes.
         pub about: Arc<[u8]>,
     }
 }
 
 wire_struct! {
-    /// How a committee changes by itself.
+    /// Parameters of automatic committee rotation.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub struct Rotation {
         /// Positions after which an epoch ends.
         pub positions: u64,
-        /// Seats in the committee, where there are so many members.
+        /// The committee size, if there are enough members.
         pub seats: u16,
     }
 }
@@ -96,8 +96,8 @@ wire_struct! {
 pub const ABOUT_BYTES_MAX: usize = 512;
 
 impl Plan {
-    /// An epoch in which everybody votes, or, with a rotation, a committee that lots choose: nobody is trusted more than
-    /// others yet. `None` where the members make no sound plan.
+    /// Creates a configuration in which all members vote. With rotation, the committee is instead drawn with equal
+    /// trust for all members. Returns `None` if the configuration is invalid.
     #[must_use]
     pub fn composed(
         epoch: u64,
@@ -112,13 +112,13 @@ impl Plan {
             return None;
         }
         if plan.rotation.is_some() {
-            let lots = Digest::of(domain::LOTS, &plan.encoded());
-            plan.committee = Trust::default().next_committee(&plan, &lots);
+            let rng = Digest::of(domain::LOTTERY, &plan.encoded());
+            plan.committee = Trust::default().next_committee(&plan, &rng);
         }
         Some(plan)
     }
 
-    /// Whether it describes an epoch that can be.
+    /// Whether the configuration is valid.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         let rising = self.members.windows(2).all(|pair| pair[0].replica < pair[1].replica);
@@ -140,20 +140,20 @@ impl Plan {
         self.members.binary_search_by_key(&replica, |member| member.replica).is_ok()
     }
 
-    /// Who votes, and how many of them may be faulty under its protocol. `None` where nobody does or one twice.
+    /// The committee, with this protocol's fault model. Returns `None` if it is empty or has duplicates.
     #[must_use]
     pub fn voters(&self) -> Option<Committee> {
         let committee = Committee::new(self.committee.clone())?;
         Some(if self.protocol == ProtocolKind::Raft { committee.that_never_lies() } else { committee })
     }
 
-    /// One above the highest number.
+    /// The highest replica ID plus one.
     #[must_use]
     pub fn numbers(&self) -> u16 {
         self.members.last().map_or(0, |member| member.replica.0 + 1)
     }
 
-    /// Of the plan and the state that its epoch begins with: what every signature of the epoch is bound to.
+    /// Digest of this configuration and the epoch's initial state. Every signature of the epoch is bound to it.
     #[must_use]
     pub fn binding(&self, origin: &Digest) -> Digest {
         let mut bytes = self.encoded();
@@ -169,11 +169,11 @@ mod tests {
     fn plan() -> Plan {
         let member =
             |number| Member { replica: ReplicaId(number), keys: ([1; 32], [2; 32]), about: [][..].into() };
-        Plan::composed(0, ProtocolKind::Pbft, (0..4).map(member).collect(), None).expect("sound")
+        Plan::composed(0, ProtocolKind::Pbft, (0..4).map(member).collect(), None).expect("valid")
     }
 
     #[test]
-    fn plans_that_cannot_be_are_refused() {
+    fn invalid_epoch_configs_are_rejected() {
         let sound = plan();
         let spoil = |change: fn(&mut Plan)| {
             let mut plan = sound.clone();
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_comes_back_from_its_bytes() {
+    fn epoch_config_round_trips() {
         let plan = plan();
         assert_eq!(Plan::decoded(&plan.encoded()), Ok(plan));
     }

@@ -1,4 +1,4 @@
-//! The one place where a protocol is chosen: the driver names it, and holds a [`Replica`] from then on.
+//! Creates a [`Replica`] for a protocol. The driver does not depend on the protocol after this call.
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 
@@ -14,23 +14,23 @@ use crate::probft::ProBft;
 use crate::raft::Raft;
 use crate::types::Time;
 
-/// What a replica is made of.
+/// Arguments of [`start`].
 #[derive(Debug)]
 pub struct Parts {
     /// Its settings.
     pub config: Config,
     /// Its keys.
     pub crypto: Box<dyn Crypto>,
-    /// What it finds on its disk.
+    /// The records found on disk.
     pub start: Start,
-    /// The last snapshot of the epoch before, which this one begins with. `None` in a cluster's first epoch.
+    /// The initial state: the previous epoch's last snapshot. `None` in a cluster's first epoch.
     pub origin: Option<Arc<[u8]>>,
 }
 
-/// A replica of a protocol.
+/// Starts a replica of the given protocol.
 ///
 /// # Errors
-/// [`Corrupt`] where a record is not what was written: start it again as [`Start::Lost`].
+/// [`Corrupt`] if a record is corrupt. Start the replica again with [`Start::Lost`].
 pub fn start(kind: ProtocolKind, parts: Parts, now: Time) -> Result<Box<dyn Replica>, Corrupt> {
     start_core(kind, Core::new(parts.config, parts.crypto, parts.origin), parts.start, now)
 }

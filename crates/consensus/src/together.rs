@@ -1,20 +1,20 @@
-//! Many Ed25519 signatures checked at once, of replicas and of clients.
+//! Batch verification of Ed25519 signatures from replicas and clients.
 use ed25519_zebra::batch::Verifier;
 use rand_core::{CryptoRng, Error, RngCore};
 
-/// What somebody is said to have signed.
+/// A signature to verify, with its key and message.
 #[derive(Debug, Clone, Copy)]
 pub struct SignedBytes<'a> {
-    /// The signer's public key. Whoever admits keys refuses points of small order: for those everybody can sign.
+    /// The signer's public key. The caller must reject small-order points, for which anyone can forge a signature.
     pub key: [u8; 32],
-    /// What.
+    /// The signed bytes.
     pub statement: &'a [u8],
     /// The signature.
     pub signature: [u8; 64],
 }
 
-/// Whether all signatures are good, by the rules of ZIP 215. A third of the work of one by one where a signer has many
-/// of them, a half where each has one.
+/// Whether all signatures are valid under ZIP 215. Compared with separate verification, this takes a third of the time
+/// if signers have many signatures each, and half if each has one.
 #[must_use]
 pub fn all_signed(signed: &[SignedBytes<'_>]) -> bool {
     let mut verifier = Verifier::new();
@@ -26,8 +26,8 @@ pub fn all_signed(signed: &[SignedBytes<'_>]) -> bool {
     verifier.verify(Coefficients(seen.finalize_xof())).is_ok()
 }
 
-/// The factors that keep false signatures from making up for each other. They follow from everything that is checked,
-/// so that nobody can choose a signature after them, and a replica needs no random source.
+/// The random coefficients that keep invalid signatures from cancelling out. They are derived from a hash of all
+/// inputs, so an attacker cannot choose signatures to fit them, and the replica needs no source of randomness.
 struct Coefficients(blake3::OutputReader);
 
 impl CryptoRng for Coefficients {}
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_false_signature_among_many_is_noticed_wherever_it_is() {
+    fn one_invalid_signature_fails_the_batch_at_any_index() {
         let keys: Vec<_> = (1..4).map(|number| SigningKey::from([number; 32])).collect();
         let statements: Vec<[u8; 2]> = (0..40).map(|number| [number, 7]).collect();
         let signed: Vec<_> = (0..40)
@@ -74,9 +74,9 @@ mod tests {
             .collect();
         assert!(all_signed(&signed));
         for at in 0..40 {
-            let mut bent = signed.clone();
-            bent[at].signature[at] ^= 1;
-            assert!(!all_signed(&bent), "{at}");
+            let mut corrupted = signed.clone();
+            corrupted[at].signature[at] ^= 1;
+            assert!(!all_signed(&corrupted), "{at}");
             let mut other = signed.clone();
             other[at].statement = b"other";
             assert!(!all_signed(&other), "{at}");

@@ -1,4 +1,4 @@
-//! Names of replicas and digests, and who forms a quorum. Used by everything here; decides nothing.
+//! Basic types: replica and transaction IDs, digests, and the committee with its quorum sizes.
 use alloc::vec::Vec;
 use core::fmt;
 
@@ -11,7 +11,7 @@ pub type Time = u64;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReplicaId(pub u16);
 
-/// Most replicas of an epoch.
+/// Maximum number of replicas in an epoch.
 pub const REPLICAS_MAX: usize = 128;
 
 impl Wire for ReplicaId {
@@ -27,12 +27,12 @@ impl Wire for ReplicaId {
     }
 }
 
-/// BLAKE3-256 of something, with a tag for what it is of.
+/// A domain-separated BLAKE3-256 digest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Digest(pub [u8; 32]);
 
 impl Digest {
-    /// The digest of bytes in a domain: the same bytes in two roles never have the same digest.
+    /// Hashes `bytes` with a domain tag, so that equal bytes in different roles have different digests.
     #[must_use]
     pub fn of(domain: u8, bytes: &[u8]) -> Self {
         let mut hasher = blake3::Hasher::new();
@@ -61,7 +61,7 @@ impl Wire for Digest {
     }
 }
 
-/// What a digest is of.
+/// Domain separation tags.
 pub(crate) mod domain {
     pub(crate) const BATCH: u8 = 1;
     pub(crate) const BLOCK: u8 = 2;
@@ -71,47 +71,48 @@ pub(crate) mod domain {
     pub(crate) const HEADER: u8 = 6;
     pub(crate) const NEW_VIEW: u8 = 7;
     pub(crate) const PLAN: u8 = 8;
-    pub(crate) const LOTS: u8 = 9;
+    pub(crate) const LOTTERY: u8 = 9;
     pub(crate) const BOUNDARY: u8 = 10;
     pub(crate) const SAMPLE: u8 = 11;
 }
 
-/// The replicas whose votes count, and how many of them are enough.
+/// The voting replicas and their quorum size.
 ///
-/// With `c` members of which at most `f = (c - 1) / 3` are faulty in any way, two quorums of
-/// `ceil((c + f + 1) / 2)` share a correct member (Castro and Liskov, OSDI 1999, for `c = 3f + 1`).
+/// With `c` members, of which at most `f = (c - 1) / 3` are Byzantine, any two quorums of `ceil((c + f + 1) / 2)` share
+/// a correct member (Castro and Liskov, OSDI 1999, for `c = 3f + 1`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Committee {
     members: Vec<ReplicaId>,
-    /// How many may do anything at all. Others may stop.
-    liars_max: usize,
+    /// The number of Byzantine members tolerated.
+    byzantine_max: usize,
 }
 
 impl Committee {
-    /// A committee of these members, in the order in which they lead. `None` where there are none, too many, or one twice.
+    /// Creates a committee from members in leader order. Returns `None` if the list is empty, too long or has
+    /// duplicates.
     #[must_use]
     pub fn new(members: Vec<ReplicaId>) -> Option<Self> {
         let mut sorted = members.clone();
         sorted.sort_unstable();
         sorted.dedup();
         let sound = !members.is_empty() && members.len() <= REPLICAS_MAX && sorted.len() == members.len();
-        let liars_max = members.len().saturating_sub(1) / 3;
-        sound.then_some(Self { members, liars_max })
+        let byzantine_max = members.len().saturating_sub(1) / 3;
+        sound.then_some(Self { members, byzantine_max })
     }
 
-    /// The same members, none of whom is assumed to lie: a majority is a quorum, and one member's word is enough.
+    /// The same members under a crash fault model: a majority is a quorum, and `f` is 0.
     #[must_use]
     pub fn that_never_lies(self) -> Self {
-        Self { liars_max: 0, ..self }
+        Self { byzantine_max: 0, ..self }
     }
 
-    /// All of replicas 0 to `count`, exclusive.
+    /// A committee of the replicas `0..count`.
     #[must_use]
     pub fn of_all(count: u16) -> Option<Self> {
         Self::new((0..count).map(ReplicaId).collect())
     }
 
-    /// Its members, in the order in which they lead.
+    /// The members, in leader order.
     #[must_use]
     pub fn members(&self) -> &[ReplicaId] {
         &self.members
@@ -123,10 +124,10 @@ impl Committee {
         self.members.contains(&replica)
     }
 
-    /// How many members may be faulty.
+    /// The number of Byzantine members tolerated, `f`.
     #[must_use]
     pub fn faulty_max(&self) -> usize {
-        self.liars_max
+        self.byzantine_max
     }
 
     /// How many votes make a quorum.
@@ -135,13 +136,13 @@ impl Committee {
         (self.members.len() + self.faulty_max() + 2) / 2
     }
 
-    /// So many votes that one of them is a correct member's.
+    /// `f + 1`: the smallest number of members that must include a correct one.
     #[must_use]
     pub fn one_correct(&self) -> usize {
         self.faulty_max() + 1
     }
 
-    /// Who leads the view or the wave of a number.
+    /// The leader of a view or wave.
     #[must_use]
     pub fn leader(&self, number: u64) -> ReplicaId {
         self.members[(number % self.members.len() as u64) as usize]
@@ -149,12 +150,12 @@ impl Committee {
 }
 
 wire_struct! {
-    /// A transaction's name: which client's, and which of its own. What makes it apply once.
+    /// A transaction's client and sequence number. Each ID is applied at most once.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
     pub struct TransactionId {
-        /// The client, as it was admitted by the driver.
+        /// The client ID assigned by the driver.
         pub client: u64,
-        /// The client's own count, from 1.
+        /// The client's sequence number, starting at 1.
         pub sequence: u64,
     }
 }
@@ -166,22 +167,22 @@ mod tests {
     #[test]
     fn quorums_intersect_in_a_correct_member() {
         for count in 1..=100_u16 {
-            let committee = Committee::of_all(count).expect("sound");
+            let committee = Committee::of_all(count).expect("valid");
             let (n, f, quorum) = (usize::from(count), committee.faulty_max(), committee.quorum());
-            assert!(2 * quorum > n + f, "{n}: two quorums share more than the faulty");
-            assert!(quorum <= n - f, "{n}: the correct alone are a quorum");
+            assert!(2 * quorum > n + f, "{n}: two quorums share more than f members");
+            assert!(quorum <= n - f, "{n}: the correct members form a quorum");
         }
-        assert_eq!(Committee::of_all(10).expect("sound").quorum(), 7);
+        assert_eq!(Committee::of_all(10).expect("valid").quorum(), 7);
     }
 
     #[test]
-    fn a_majority_is_enough_where_nobody_lies() {
-        let quorum = |count| Committee::of_all(count).expect("sound").that_never_lies().quorum();
+    fn crash_fault_quorum_is_a_majority() {
+        let quorum = |count| Committee::of_all(count).expect("valid").that_never_lies().quorum();
         assert_eq!([1, 2, 3, 4, 5, 7].map(quorum), [1, 2, 2, 3, 3, 4]);
     }
 
     #[test]
-    fn nobody_sits_twice() {
+    fn duplicate_or_empty_committee_is_rejected() {
         assert!(Committee::new(alloc::vec![ReplicaId(1), ReplicaId(1)]).is_none());
         assert!(Committee::new(Vec::new()).is_none());
     }

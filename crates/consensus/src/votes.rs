@@ -1,4 +1,5 @@
-//! Votes for one thing: at most one of each member, checked only when they are enough, and then all at once.
+//! Collects votes on one subject, at most one per member. Signatures are verified in a batch, and only once there are
+//! enough for a quorum.
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
@@ -18,7 +19,7 @@ struct Vote {
     checked: bool,
 }
 
-/// What became of a vote.
+/// The result of adding a vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Added {
     New,
@@ -28,7 +29,8 @@ pub(crate) enum Added {
 }
 
 impl Votes {
-    /// Adds a peer's vote, unchecked. Its connection is authenticated: a false one takes the place of its own sender's only.
+    /// Adds a peer's vote, unverified. The connection is authenticated, so an invalid vote occupies only its sender's
+    /// entry.
     pub(crate) fn add(&mut self, from: ReplicaId, digest: Digest, signature: Signature) -> Added {
         match self.votes.get(&from) {
             None => {
@@ -40,7 +42,7 @@ impl Votes {
         }
     }
 
-    /// Adds a vote that needs no check: the own one.
+    /// Adds this replica's vote, which needs no verification.
     pub(crate) fn add_own(&mut self, me: ReplicaId, digest: Digest, signature: Signature) {
         self.votes.insert(me, Vote { digest, signature, checked: true });
     }
@@ -58,7 +60,7 @@ impl Votes {
         self.votes.values().filter(|vote| vote.digest == *digest).count()
     }
 
-    /// A certificate, once `quorum` good votes are for the digest. Bad ones are dropped.
+    /// Returns a certificate if the digest has `quorum` valid votes. Drops invalid votes.
     pub(crate) fn certificate(
         &mut self,
         crypto: &dyn Crypto,

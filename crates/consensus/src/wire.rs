@@ -1,7 +1,7 @@
-//! The byte form of everything that leaves a replica: messages, records and what is signed. Fixed-width little
-//! endian, one encoding per value, every length bounded before anything is allocated.
+//! The encoding of messages, records and signed data. Integers are fixed-width little-endian, each value has exactly
+//! one encoding, and every length is checked before allocation.
 //!
-//! Used by every module that defines a message. It knows no protocol.
+//! This module is independent of the protocols.
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -9,34 +9,34 @@ use crate::bytes::Bytes;
 
 /// A value with exactly one encoding.
 pub trait Wire: Sized {
-    /// Most elements in a list of these; a longer list does not decode. 0: there are no lists of them.
+    /// Maximum length of a list of this type. Longer lists do not decode. The default of 0 allows only empty lists.
     const LIST_MAX: usize = 0;
 
     /// Appends the encoding.
     fn write(&self, out: &mut Vec<u8>);
 
-    /// Takes one value off the input's front.
+    /// Decodes one value from the front of the input.
     ///
     /// # Errors
-    /// [`WireError`] where the bytes are no encoding of a value.
+    /// [`WireError`] if the bytes are not a valid encoding.
     fn read(input: &mut Reader<'_>) -> Result<Self, WireError>;
 
-    /// The encoding alone.
+    /// Returns the encoding in a new buffer.
     fn encoded(&self) -> Vec<u8> {
         let mut out = Vec::new();
         self.write(&mut out);
         out
     }
 
-    /// A value from exactly these bytes.
+    /// Decodes a value from exactly these bytes.
     ///
     /// # Errors
-    /// [`WireError`] where the bytes are no encoding, or more than one.
+    /// [`WireError`] if the encoding is invalid or has trailing bytes.
     fn decoded(bytes: &[u8]) -> Result<Self, WireError> {
         Self::read_last(&mut Reader::new(bytes))
     }
 
-    /// A value from all that is left.
+    /// Decodes a value from all remaining input.
     ///
     /// # Errors
     /// As [`decoded`](Self::decoded).
@@ -46,40 +46,40 @@ pub trait Wire: Sized {
     }
 }
 
-/// Why bytes are refused.
+/// A decoding error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WireError {
-    /// They end within a value.
+    /// The input ends inside a value.
     Short,
-    /// There are more than the value needs.
+    /// Bytes remain after the value.
     Trailing,
-    /// A tag, a flag or an order that no encoder writes.
+    /// An invalid tag, flag or element order.
     Invalid,
-    /// A list or a blob beyond its bound.
+    /// A list or blob exceeds its limit.
     TooLong,
 }
 
-/// What is left to decode.
+/// A cursor over the bytes to decode.
 #[derive(Debug)]
 pub struct Reader<'a> {
     rest: &'a [u8],
-    /// What `rest` is the end of, where parts of it may be held on to.
+    /// The shared buffer that ends with `rest`, if slices may reference it.
     whole: Option<&'a Bytes>,
 }
 
 impl<'a> Reader<'a> {
-    /// A reader at the front of some bytes.
+    /// Creates a reader at the start of `bytes`.
     #[must_use]
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes, whole: None }
     }
 
-    /// A reader at the front of bytes whose parts are shared and not copied.
+    /// Creates a reader whose blobs share the buffer instead of being copied.
     pub(crate) fn shared(bytes: &'a Bytes) -> Self {
         Self { rest: bytes, whole: Some(bytes) }
     }
 
-    /// The next `count` bytes, to be held on to.
+    /// Takes the next `count` bytes, without copying if the buffer is shared.
     pub(crate) fn take_shared(&mut self, count: usize) -> Result<Bytes, WireError> {
         let taken = self.take(count)?;
         let Some(whole) = self.whole else { return Ok(taken.into()) };
@@ -87,17 +87,17 @@ impl<'a> Reader<'a> {
         Ok(whole.slice(end - count..end))
     }
 
-    /// The next `count` bytes.
+    /// Takes the next `count` bytes.
     ///
     /// # Errors
-    /// [`WireError::Short`] where there are fewer.
+    /// [`WireError::Short`] if fewer remain.
     pub fn take(&mut self, count: usize) -> Result<&'a [u8], WireError> {
         let (taken, rest) = self.rest.split_at_checked(count).ok_or(WireError::Short)?;
         self.rest = rest;
         Ok(taken)
     }
 
-    /// The next byte, which stays.
+    /// Returns the next byte without consuming it.
     pub(crate) fn peek(&self) -> Option<u8> {
         self.rest.first().copied()
     }
@@ -109,7 +109,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Longest blob: a batch, a snapshot's part, a value of a record that nests another.
+/// Maximum length of a blob, such as a batch, a snapshot part or a nested record.
 pub const BLOB_BYTES_MAX: usize = 1 << 20;
 
 macro_rules! integers {
@@ -171,14 +171,18 @@ impl Wire for Arc<[u8]> {
 
 impl<T: Wire> Wire for Vec<T> {
     fn write(&self, out: &mut Vec<u8>) {
-        debug_assert!(self.len() <= T::LIST_MAX, "a list of {} is more than its decoder takes", self.len());
+        debug_assert!(
+            self.len() <= T::LIST_MAX,
+            "a list of {} elements exceeds the decoder's limit",
+            self.len()
+        );
         (self.len() as u32).write(out);
         self.iter().for_each(|item| item.write(out));
     }
 
     fn read(input: &mut Reader<'_>) -> Result<Self, WireError> {
         let count = u32::read(input)? as usize;
-        // Each element takes a byte at least, so that a short message cannot ask for a large allocation.
+        // Each element takes at least one byte, so a short message cannot cause a large allocation.
         if count > T::LIST_MAX || count > input.left() {
             return Err(WireError::TooLong);
         }
@@ -216,7 +220,7 @@ impl<A: Wire, B: Wire> Wire for (A, B) {
     }
 }
 
-/// A structure whose encoding is its fields, one after the other.
+/// Defines a struct that is encoded as its fields in order.
 macro_rules! wire_struct {
     ($(#[$meta:meta])* $vis:vis struct $name:ident $(list $max:literal)? {
         $($(#[$field_meta:meta])* $field_vis:vis $field:ident: $type:ty),* $(,)?
@@ -243,7 +247,7 @@ macro_rules! wire_struct {
 }
 pub(crate) use wire_struct;
 
-/// An enumeration of structures: a tag, then the structure.
+/// Defines an enum that is encoded as a tag byte followed by the variant's value.
 macro_rules! wire_enum {
     ($(#[$meta:meta])* $vis:vis enum $name:ident {
         $($(#[$variant_meta:meta])* $tag:literal => $variant:ident($type:ty)),* $(,)?
@@ -291,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn only_one_encoding_is_taken() {
+    fn non_canonical_encodings_are_rejected() {
         assert_eq!(bool::decoded(&[2]), Err(WireError::Invalid));
         assert_eq!(bool::decoded(&[1, 0]), Err(WireError::Trailing));
         assert_eq!(u32::decoded(&[1, 0]), Err(WireError::Short));

@@ -1,39 +1,40 @@
-//! Stamps. Those that order writes respect cause: whoever has seen one makes greater ones, whatever its own clock says. That is
-//! a hybrid logical clock (Kulkarni, Demirbas, Madappa, Avva, Leone: Logical physical clocks, 2014) in one word. Those that
-//! name writes follow the writer's own clock only, so that a node that has lost its memory goes on above its former ones.
+//! Timestamps. Writes are ordered by a hybrid logical clock (HLC; Kulkarni, Demirbas, Madappa, Avva, Leone: Logical
+//! physical clocks, 2014) packed into 64 bits. It respects causality: a node that has seen a timestamp generates only
+//! greater ones, whatever its wall clock shows. The timestamps in dots follow only the writer's own clock, so a node
+//! that has lost its state continues above its earlier dots.
 
-/// A writer. A node that is admitted anew is another one.
+/// Identifies a writer. A node that is admitted again gets a new ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
 
-/// Milliseconds since 1970 in the upper 48 bits, a count below.
+/// An HLC timestamp: Unix time in milliseconds in the upper 48 bits, and a counter in the lower 16.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp(pub u64);
 
 impl Stamp {
-    /// The first of a millisecond since 1970.
+    /// The first timestamp of a Unix millisecond.
     #[must_use]
     pub fn of_ms(wall_ms: u64) -> Self {
         Self(wall_ms.min(u64::MAX >> COUNT_BITS) << COUNT_BITS)
     }
 
-    /// Its milliseconds since 1970.
+    /// The Unix time in milliseconds.
     #[must_use]
     pub fn ms(self) -> u64 {
         self.0 >> COUNT_BITS
     }
 }
 
-/// The name of one write.
+/// The unique ID of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Dot {
-    /// Greater than those of the writer before.
+    /// Increases with each write of the node.
     pub stamp: Stamp,
-    /// By whom.
+    /// The writer.
     pub node: NodeId,
 }
 
-/// Makes stamps.
+/// A hybrid logical clock.
 #[derive(Debug, Clone)]
 pub struct Clock {
     last: Stamp,
@@ -46,19 +47,19 @@ impl Clock {
         Self { last: Stamp::of_ms(wall_ms) }
     }
 
-    /// The last stamp that was made or seen.
+    /// The highest timestamp generated or observed.
     #[must_use]
     pub fn last(&self) -> Stamp {
         self.last
     }
 
-    /// A stamp above all before it.
+    /// Generates a timestamp greater than all earlier ones.
     pub fn next(&mut self, wall_ms: u64) -> Stamp {
         self.last = Stamp(self.last.0.saturating_add(1)).max(Stamp::of_ms(wall_ms));
         self.last
     }
 
-    /// Another node's stamp: what is written from now on is later.
+    /// Observes another node's timestamp, so that later timestamps exceed it.
     pub fn observe(&mut self, seen: Stamp) {
         self.last = self.last.max(seen);
     }
@@ -71,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stamps_grow_though_the_clock_stands_or_goes_back() {
+    fn timestamps_increase_if_the_wall_clock_stalls_or_goes_back() {
         let mut clock = Clock::new(1000);
         let first = clock.next(1000);
         let second = clock.next(900);

@@ -1,31 +1,32 @@
-//! What goes into a replica and what comes out, and how it is set up.
+//! A replica's settings, inputs and outputs.
 use alloc::vec::Vec;
 
 use dwcp_abi::codec::CodecError;
 
 use crate::{Limits, NodeId};
 
-/// What it is told about time.
+/// The current time, supplied by the driver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Now {
-    /// Since any moment; never goes back.
+    /// Monotonic time since an arbitrary origin.
     pub monotonic_ns: u64,
-    /// Since 1970, as this host believes.
+    /// Unix time on this host's wall clock.
     pub wall_ms: u64,
 }
 
-/// How it works.
+/// A replica's settings.
 #[derive(Debug, Clone)]
 pub struct Settings {
     /// This node.
     pub node: NodeId,
-    /// From one question to the next.
+    /// The interval between anti-entropy rounds.
     pub interval_ns: u64,
-    /// Stamps further ahead of this host's clock are refused. Clocks of members may differ by a quarter of it.
+    /// Timestamps further ahead of this host's clock are rejected. Members' clocks may differ by a quarter of this
+    /// value.
     pub skew_max_ms: u64,
-    /// Of each writer.
+    /// Per-writer limits.
     pub limits: Limits,
-    /// Of one answer, beside a last entry and what its sender offers; what is more is asked for again.
+    /// Size limit of a response, excluding its last entry and its offers. The requester asks again for the rest.
     pub answer_bytes: usize,
     /// A deliberate bug.
     #[cfg(feature = "mutations")]
@@ -33,7 +34,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// The usual ones.
+    /// The default settings.
     #[must_use]
     pub fn new(node: NodeId, interval_ns: u64) -> Self {
         Self {
@@ -48,51 +49,51 @@ impl Settings {
     }
 }
 
-/// What happens to it.
+/// An input to a replica.
 #[derive(Debug, Clone, Copy)]
 pub enum Input<'a> {
-    /// These are the members from now on, this node among them. What others wrote is forgotten.
+    /// Sets the members, including this node. Writes by other nodes are discarded.
     Members(&'a [NodeId]),
-    /// A message of a member, whoever that is being known for certain.
+    /// A message from an authenticated member.
     Message {
-        /// Who sent it.
+        /// The sender.
         from: NodeId,
-        /// Its bytes.
+        /// The encoded message.
         bytes: &'a [u8],
     },
-    /// The time of [`crate::Replica::poll_timeout`] has come.
+    /// The deadline from [`crate::Replica::poll_timeout`] has passed.
     Timeout,
 }
 
-/// What is to be done.
+/// An action or event for the driver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
-    /// Send this; it may be lost.
+    /// Send a message. It may be lost.
     Send {
-        /// To whom.
+        /// The recipient.
         to: NodeId,
-        /// What.
+        /// The encoded message.
         bytes: Vec<u8>,
     },
-    /// This node has now all that a member had to say.
+    /// An anti-entropy round with a member has completed.
     Synchronised {
         /// The member.
         with: NodeId,
-        /// From the question to the last answer.
+        /// The time from the first request to the last response.
         took_ns: u64,
     },
 }
 
-/// Why a message was not taken, or not wholly.
+/// The reason for rejecting all or part of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
-    /// No message of this version.
+    /// The message is malformed or has an unsupported version.
     Unsound(CodecError),
-    /// Its sender is no member.
+    /// The sender is not a member.
     Stranger,
-    /// Its stamps are too far ahead: a clock is wrong, here or there.
+    /// The message's timestamps are too far in the future, so one of the two clocks is wrong.
     Future,
-    /// It says more of one node than any may have.
+    /// The message exceeds the per-writer limits.
     TooMuch,
 }
 
@@ -100,24 +101,26 @@ impl core::fmt::Display for Refusal {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self {
             Self::Unsound(error) => error.fmt(f),
-            Self::Stranger => f.write_str("its sender is no member"),
-            Self::Future => f.write_str("it is ahead of this host's clock: one of the two clocks is wrong"),
-            Self::TooMuch => f.write_str("it says more of one node than any may have"),
+            Self::Stranger => f.write_str("the sender is not a cluster member"),
+            Self::Future => {
+                f.write_str("the message is timestamped in the future; check the clocks of both hosts")
+            }
+            Self::TooMuch => f.write_str("the message exceeds the per-node limit on replicated state"),
         }
     }
 }
 
 impl core::error::Error for Refusal {}
 
-/// Counted since the start.
+/// Counters since startup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Figures {
-    /// Questions that were answered in full.
+    /// Anti-entropy rounds that completed.
     pub answered: u64,
-    /// Questions that were not, before the next one.
+    /// Rounds that had not completed when the next one started.
     pub unanswered: u64,
-    /// Writers that were compared as a whole, because a sum differed.
+    /// Full comparisons of one writer's entries, caused by a checksum mismatch or an exceeded limit.
     pub compared: u64,
-    /// Messages that were refused.
+    /// Rejected messages.
     pub refused: u64,
 }

@@ -1,10 +1,11 @@
-//! State that needs no order: every node writes at once, nobody waits for anybody, and all come to the same.
+//! Eventually consistent state that needs no consensus. Every node writes locally without waiting, and all nodes
+//! converge.
 //!
-//! [`Store`] is one replicated map that is a register, a set and a counter, by how it is asked. [`Replica`] keeps such stores
-//! equal: it is told the time, messages and writes, and says what is to be sent. No clock, socket or chance in here.
+//! [`Store`] is a replicated map that can be used as registers, sets and counters. [`Replica`] synchronizes stores by
+//! anti-entropy. The crate is sans-io: the driver supplies the time, messages and writes, and sends the outputs.
 //!
-//! The model is that of delta-state types with causal contexts (Almeida, Shoker, Baquero: Delta state replicated data types,
-//! 2018). Whoever is a member is believed in what it says: nothing that must be safe from liars belongs here.
+//! The design follows delta-state CRDTs with causal contexts (Almeida, Shoker, Baquero: Delta state replicated data
+//! types, 2018). All members are trusted, so do not store anything here that must tolerate Byzantine members.
 #![no_std]
 extern crate alloc;
 
@@ -26,7 +27,7 @@ pub use replica::Replica;
 pub use spans::Spans;
 pub use store::{Entry, Full, KEY_BYTES_MAX, Limits, Store, VALUE_BYTES_MAX};
 
-/// Whether a deliberate bug is on; never in a product build.
+/// Whether a deliberate bug is enabled. Always false in production builds.
 macro_rules! mutant {
     ($mutation:expr, $name:ident) => {{
         #[cfg(feature = "mutations")]

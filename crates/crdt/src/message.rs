@@ -1,4 +1,5 @@
-//! What replicas say to each other. Little-endian; a version in front; every list is counted and bounded before it is read.
+//! Anti-entropy messages. They are little-endian and start with a version byte. Every list has a length prefix that is
+//! checked before the list is read.
 //!
 //! ```text
 //! Hello:  1 0 question:u32 n:u16 { node:u64 asks:u8 spans:u8 { from:u64 to:u64 } }
@@ -15,80 +16,81 @@ use crate::{Entry, KEY_BYTES_MAX, NodeId, Spans, Stamp, VALUE_BYTES_MAX};
 /// One message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Message {
-    /// Asks for what is new.
+    /// Requests the writes that the sender has not seen.
     Hello(Hello),
-    /// Says it.
+    /// Carries the requested writes.
     Answer(Answer),
 }
 
-/// Says what its sender has seen, and so asks for the rest.
+/// A sync request, containing the sender's causal context.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hello {
-    /// Comes back with the answer; never 0.
+    /// The request ID, echoed in the response. Never 0.
     pub question: u32,
-    /// By node.
+    /// The causal context, per writer.
     pub seen: Vec<Wanted>,
 }
 
-/// What the sender has seen of one node.
+/// The writes of one node that the sender has seen.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Wanted {
     /// The node.
     pub node: NodeId,
-    /// Everybody answers for itself; for others who is asked to.
+    /// Whether the recipient should relay this node's writes. It always sends its own.
     pub told: Told,
-    /// What need not be said.
+    /// The ranges that the sender has already seen.
     pub spans: Spans,
 }
 
-/// Who is to answer for a node.
+/// Selects the replica that should send a node's writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Told {
     /// Only the node itself.
     ByItself,
-    /// Whoever gets this.
+    /// The recipient of the request.
     ByYou,
 }
 
-/// What the asker lacks.
+/// A sync response, containing the deltas that the requester is missing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
-    /// Which it answers; 0 where nobody has asked.
+    /// The request ID, or 0 if the message is unsolicited.
     pub question: u32,
-    /// There is more: ask again.
+    /// The response is truncated, and the requester should ask again.
     pub more: bool,
-    /// How far its sender is.
+    /// The sender's progress, per writer.
     pub offers: Vec<Offer>,
-    /// What is new.
+    /// The deltas.
     pub sections: Vec<Section>,
 }
 
-/// How far the sender is with one node.
+/// A summary of one node's writes in the sender's store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Offer {
     /// The node.
     pub node: NodeId,
-    /// Its last write that was seen.
+    /// The latest write seen.
     pub end: Stamp,
-    /// Sum over those that stand.
+    /// Checksum of the live writes.
     pub sum: u64,
 }
 
-/// All writes of one node in a span that stand. Others in it are gone.
+/// A delta: all current entries of one node in a timestamp range. Any other write in the range has been replaced or
+/// removed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Section {
     /// The node.
     pub node: NodeId,
-    /// Begins after this one.
+    /// Start of the range, exclusive.
     pub from: Stamp,
-    /// Ends with this one.
+    /// End of the range, inclusive.
     pub to: Stamp,
-    /// In order.
+    /// The entries, sorted by timestamp.
     pub entries: Vec<(Stamp, Entry)>,
 }
 
 impl Message {
-    /// The latest stamp that it speaks of.
+    /// The highest timestamp in the message.
     pub(crate) fn end(&self) -> Stamp {
         let end = match self {
             Self::Hello(hello) => hello.seen.iter().map(|wanted| wanted.spans.end()).max(),
@@ -101,7 +103,7 @@ impl Message {
         end.unwrap_or_default()
     }
 
-    /// Its bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encoded(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(256);
@@ -136,10 +138,11 @@ impl Message {
         out
     }
 
-    /// From bytes of anybody.
+    /// Decodes untrusted bytes.
     ///
     /// # Errors
-    /// Any [`CodecError`]: another version, lists beyond their bounds, bytes too few or too many.
+    /// [`CodecError`] if the version is unknown, a list exceeds its limit, or the message is truncated or has trailing
+    /// bytes.
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let mut reader = Reader::new(bytes);
         let version = reader.u8()?;
@@ -222,13 +225,13 @@ impl Section {
             bounded("over", others, NODES_MAX)?;
             let over = (0..others).map(|_| Ok((NodeId(reader.u64()?), Stamp(reader.u64()?))));
             let over: Vec<(NodeId, Stamp)> = over.collect::<Result<_, CodecError>>()?;
-            // A write replaces what was before it: nobody can strike out what will be said.
+            // A write may replace only earlier writes, so that a peer cannot suppress future ones.
             if let Some((_, last)) = over.iter().find(|(_, last)| *last >= time) {
                 return Err(CodecError::Unknown { field: "over", value: last.0 });
             }
             Ok((stamp, Entry { time, key, value, over }))
         })?;
-        // In order and inside: what is built on it need not look again.
+        // The store relies on entries being sorted and inside the range.
         let stamps = core::iter::once(from).chain(entries.iter().map(|(stamp, _)| *stamp));
         if to <= from
             || !stamps.is_sorted_by(|a, b| a < b)
@@ -252,7 +255,7 @@ fn word(out: &mut Vec<u8>, value: u64) {
     out.extend(value.to_le_bytes());
 }
 
-/// Lists are bounded below that.
+/// Every list limit fits in a `u16`.
 fn count(out: &mut Vec<u8>, length: usize) {
     out.extend((length as u16).to_le_bytes());
 }
@@ -275,7 +278,7 @@ fn bounded(field: &'static str, length: usize, max: usize) -> Result<(), CodecEr
     if length > max { Err(CodecError::TooLarge { field, value, max: limit }) } else { Ok(()) }
 }
 
-/// Grown as it is read: a count alone allocates nothing.
+/// The vector grows as items are read, so a forged length allocates nothing.
 fn list<T>(
     reader: &mut Reader<'_>,
     field: &'static str,
@@ -294,9 +297,9 @@ fn list<T>(
 const VERSION: u8 = 1;
 const HELLO: u8 = 0;
 const ANSWER: u8 = 1;
-/// Most nodes of a cluster.
+/// Maximum number of nodes in a cluster.
 pub(crate) const NODES_MAX: usize = 128;
-/// A node may have more than one span.
+/// Larger than `NODES_MAX`, because a node can have several ranges.
 pub(crate) const SECTIONS_MAX: usize = 512;
 const ENTRIES_MAX: usize = 8192;
 
@@ -326,9 +329,9 @@ mod tests {
         ]
     }
 
-    /// Nodes of different builds speak with each other: these bytes stay as they are.
+    /// Different versions must interoperate, so these bytes must not change.
     #[test]
-    fn bytes_are_pinned_and_come_back() {
+    fn encoding_matches_golden_bytes() {
         let pinned: [&[u8]; 2] = [
             &[
                 1, 0, 1, 0, 0, 0, 1, 0, 3, 0, 0, 0, 0, 0, 0, 0, 1, 2, 2, 0, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0, 0,
@@ -349,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_and_lengthened_messages_are_refused() {
+    fn truncated_and_extended_messages_are_rejected() {
         for message in samples() {
             let mut bytes = message.encoded();
             for length in 0..bytes.len() {

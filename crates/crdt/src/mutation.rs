@@ -1,27 +1,27 @@
-//! Deliberate bugs for the mutation check: each must be found by the simulator. Compiled only with the `mutations` feature,
-//! which no product build has.
+//! Deliberate bugs for mutation testing. The simulator must detect each one. Compiled only with the `mutations`
+//! feature, which production builds do not enable.
 
 /// One bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mutation {
-    /// A write that was removed here is taken again from whoever still has it.
+    /// A removed write is accepted again from a peer that still has it.
     TakesAgain,
-    /// Traces of removals are kept for ever.
+    /// Tombstones are never deleted.
     KeepsTombstones,
-    /// What the sender has no more is kept.
+    /// Entries that the sender has dropped are kept.
     KeepsGone,
-    /// A write replaces what its writer had not seen.
+    /// A write replaces entries that its writer had not seen.
     ReplacesUnseen,
-    /// A node that lost its memory says that it remembers everything.
+    /// A node that lost its state claims to have seen all of its earlier writes.
     RemembersAll,
-    /// The clock does not follow what was seen.
+    /// The clock ignores observed timestamps.
     ClockAlone,
-    /// A section that was cut short says that it is whole.
+    /// A truncated section claims its full range.
     CutUnsaid,
-    /// Nobody speaks for those that are gone.
+    /// Writes of unreachable nodes are not relayed.
     NeverRelays,
-    /// Sums are not compared.
+    /// Checksums are not compared.
     SumsUncompared,
-    /// Stamps from the future are taken.
+    /// Timestamps from the future are accepted.
     FutureTaken,
 }

@@ -1,8 +1,9 @@
-//! Keeps a [`Store`] equal to those of the other members: every interval it tells each of them what it has seen, and gets
-//! what it lacks. Each node answers for itself; for one that is not reached whoever was heard to know more of it.
+//! Anti-entropy for a [`Store`]. In every interval, a replica sends each member its causal context and receives the
+//! writes that it is missing. Each node serves its own writes. The writes of an unreachable node are relayed by the
+//! member that has reported the most of them.
 //!
-//! Nothing of it needs order, or to arrive at all: what is lost is said again in the next interval. Where two have seen the
-//! same and hold something else, a sum tells, and everything of that writer is compared.
+//! Messages may be lost or reordered, because the next round repairs any gap. If two replicas have seen the same writes
+//! but their checksums differ, they compare all entries of that writer.
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
@@ -13,45 +14,45 @@ use crate::{
     Settings, Spans, Stamp, Store, Told, Wanted, mutant,
 };
 
-/// One node's part. One mutation, then a drain of [`Self::poll_output`].
+/// One node's replica. After each input or write, drain [`Self::poll_output`].
 #[derive(Debug, Clone)]
 pub struct Replica {
     settings: Settings,
     store: Store,
-    /// Orders writes.
+    /// The HLC that orders writes.
     clock: Clock,
-    /// Names them.
-    names: Clock,
-    /// Where this node's memory of its own writes begins.
-    born: Stamp,
+    /// Generates the timestamps of dots.
+    dot_clock: Clock,
+    /// The start of this incarnation. The node does not remember its writes from before it.
+    incarnation: Stamp,
     peers: BTreeMap<NodeId, Peer>,
-    /// Who knows most of a node that is further there than here.
-    news: BTreeMap<NodeId, (Stamp, NodeId)>,
-    /// When something new was last learned of a node.
+    /// For each writer that a peer has seen more of: the highest reported timestamp, and that peer.
+    relay_candidates: BTreeMap<NodeId, (Stamp, NodeId)>,
+    /// When a new write of each node last arrived.
     changed_ns: BTreeMap<NodeId, u64>,
     outputs: VecDeque<Output>,
     next_ns: u64,
-    /// Number of the last question; 0 is none.
+    /// The ID of the last request, or 0 if there was none.
     question: u32,
-    figures: Figures,
+    stats: Figures,
 }
 
 #[derive(Debug, Clone, Default)]
 struct Peer {
-    /// The question that has no answer yet.
+    /// The ID of the outstanding request.
     waits_for: Option<u32>,
-    /// When this interval's first one was asked, until all is answered.
-    asked_ns: Option<u64>,
-    /// How many there were in this interval.
-    questions: u32,
-    /// Of whom it is to tell though it is another one.
+    /// When the current round started. `None` once it has completed.
+    round_started_ns: Option<u64>,
+    /// Requests sent in the current round.
+    requests: u32,
+    /// The nodes whose writes this peer is asked to relay.
     relays: BTreeSet<NodeId>,
-    /// Whom it and this node disagree about, and what was compared already.
-    doubts: BTreeMap<NodeId, Spans>,
+    /// The writers being compared in full with this peer, each with the ranges compared so far.
+    full_syncs: BTreeMap<NodeId, Spans>,
 }
 
 impl Replica {
-    /// Knows nothing yet, and nobody.
+    /// Creates a replica with an empty store and no peers.
     #[must_use]
     pub fn new(settings: Settings, now: Now) -> Self {
         let clock = Clock::new(now.wall_ms);
@@ -63,21 +64,21 @@ impl Replica {
         }
         Self {
             store,
-            born: clock.last(),
-            names: clock.clone(),
+            incarnation: clock.last(),
+            dot_clock: clock.clone(),
             clock,
             peers: BTreeMap::new(),
-            news: BTreeMap::new(),
+            relay_candidates: BTreeMap::new(),
             changed_ns: BTreeMap::new(),
             outputs: VecDeque::new(),
             next_ns: now.monotonic_ns,
             question: 0,
-            figures: Figures::default(),
+            stats: Figures::default(),
             settings,
         }
     }
 
-    /// What this node knows.
+    /// The local store.
     #[must_use]
     pub fn store(&self) -> &Store {
         &self.store
@@ -86,43 +87,43 @@ impl Replica {
     /// Counters.
     #[must_use]
     pub fn figures(&self) -> Figures {
-        self.figures
+        self.stats
     }
 
-    /// When something new was last learned of a node, by the monotonic clock.
+    /// When a new write of `node` last arrived, on the monotonic clock.
     #[must_use]
     pub fn changed_ns(&self, node: NodeId) -> Option<u64> {
         self.changed_ns.get(&node).copied()
     }
 
-    /// Another time between questions, from the next one on.
+    /// Sets the anti-entropy interval, starting with the next round.
     pub fn set_interval(&mut self, interval_ns: u64) {
         self.settings.interval_ns = interval_ns;
     }
 
-    /// Gives a key this value. It wins over all that this node has seen, and among concurrent ones the latest.
+    /// Sets a key, replacing all values that this node has seen. Among concurrent writes, the latest wins.
     ///
     /// # Errors
-    /// [`Full`] beyond the limits.
+    /// [`Full`] if the write would exceed the limits.
     pub fn put(&mut self, now: Now, key: &[u8], value: &[u8]) -> Result<(), Full> {
         self.write(now, key, Some(value))
     }
 
-    /// Takes away a key and all of its values that this node has seen; a concurrent one stays.
+    /// Removes all values of a key that this node has seen. A concurrent write survives.
     pub fn remove(&mut self, now: Now, key: &[u8]) {
         if self.store.get(key).is_some() {
-            // A removal is never too much: it makes room.
+            // Removals are exempt from the limits.
             let removed = self.write(now, key, None);
             debug_assert!(removed.is_ok());
         }
     }
 
-    /// Adds to a counter, or takes off.
+    /// Increments or decrements a counter.
     ///
     /// # Errors
-    /// [`Full`] beyond the limits.
+    /// [`Full`] if the write would exceed the limits.
     pub fn add(&mut self, now: Now, name: &[u8], change: i64) -> Result<(), Full> {
-        let key = counter_key(name, self.settings.node, self.born);
+        let key = counter_key(name, self.settings.node, self.incarnation);
         let [mut up, mut down] =
             self.store.get(&key).and_then(|(_, part)| read_part(part)).unwrap_or_default();
         let side = if change < 0 { &mut down } else { &mut up };
@@ -134,14 +135,14 @@ impl Replica {
     }
 
     fn write(&mut self, now: Now, key: &[u8], value: Option<&[u8]>) -> Result<(), Full> {
-        let dot = Dot { stamp: self.names.next(now.wall_ms), node: self.settings.node };
-        self.store.write((dot, self.clock.next(now.wall_ms)), self.born, key, value)
+        let dot = Dot { stamp: self.dot_clock.next(now.wall_ms), node: self.settings.node };
+        self.store.write((dot, self.clock.next(now.wall_ms)), self.incarnation, key, value)
     }
 
-    /// Takes one input.
+    /// Handles one input.
     ///
     /// # Errors
-    /// [`Refusal`] of a message. What of it was sound may have been taken; the sender says the rest again.
+    /// [`Refusal`] if a message is rejected. Its valid parts may have been merged, and a later round fetches the rest.
     pub fn handle(&mut self, now: Now, input: Input<'_>) -> Result<(), Refusal> {
         let done = match input {
             Input::Members(members) => {
@@ -149,21 +150,21 @@ impl Replica {
                 Ok(())
             }
             Input::Timeout => {
-                self.ask_all(now);
+                self.start_round(now);
                 Ok(())
             }
             Input::Message { from, bytes } => self.message(now, from, bytes),
         };
-        self.figures.refused += u64::from(done.is_err());
+        self.stats.refused += u64::from(done.is_err());
         done
     }
 
-    /// What is to be done, until there is nothing more.
+    /// Returns the next output. Call until `None`.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
-    /// When [`Input::Timeout`] is due; never for a node that is alone.
+    /// When [`Input::Timeout`] is due, or `None` if there are no peers.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<u64> {
         (!self.peers.is_empty()).then_some(self.next_ns)
@@ -178,15 +179,15 @@ impl Replica {
         }
         self.store.retain(|node| node == me || self.peers.contains_key(&node));
         self.changed_ns.retain(|node, _| self.peers.contains_key(node));
-        self.news.clear();
+        self.relay_candidates.clear();
         self.next_ns = self.next_ns.min(now.monotonic_ns.saturating_add(self.settings.interval_ns));
     }
 
-    fn ask_all(&mut self, now: Now) {
+    fn start_round(&mut self, now: Now) {
         self.next_ns = now.monotonic_ns.saturating_add(self.settings.interval_ns);
-        for (node, (end, knows)) in core::mem::take(&mut self.news) {
+        for (node, (end, relay_peer)) in core::mem::take(&mut self.relay_candidates) {
             if self.store.seen_of(node).end() < end
-                && let Some(peer) = self.peers.get_mut(&knows)
+                && let Some(peer) = self.peers.get_mut(&relay_peer)
             {
                 peer.relays.insert(node);
             }
@@ -194,30 +195,30 @@ impl Replica {
         let peers: Vec<NodeId> = self.peers.keys().copied().collect();
         for node in peers {
             if let Some(peer) = self.peers.get_mut(&node) {
-                self.figures.unanswered += u64::from(peer.asked_ns.is_some());
-                (peer.asked_ns, peer.questions) = (Some(now.monotonic_ns), 0);
+                self.stats.unanswered += u64::from(peer.round_started_ns.is_some());
+                (peer.round_started_ns, peer.requests) = (Some(now.monotonic_ns), 0);
             }
-            self.ask(node);
+            self.send_request(node);
         }
     }
 
-    /// Tells a member what was seen, of itself and of everybody.
-    fn ask(&mut self, to: NodeId) {
+    /// Sends a member this node's causal context.
+    fn send_request(&mut self, to: NodeId) {
         self.question = self.question.wrapping_add(1).max(1);
         if let Some(peer) = self.peers.get_mut(&to) {
-            peer.questions += 1;
+            peer.requests += 1;
             peer.waits_for = Some(self.question);
         }
         let Some(peer) = self.peers.get(&to) else { return };
         let me = self.settings.node;
         let wanted = |node: NodeId| {
-            let doubt = peer.doubts.get(&node);
-            // Of this node's former lives only the others know.
-            let is_asked = node == me || doubt.is_some() || peer.relays.contains(&node);
+            let full_sync = peer.full_syncs.get(&node);
+            // Only peers have the writes of this node's earlier incarnations.
+            let relay = node == me || full_sync.is_some() || peer.relays.contains(&node);
             Wanted {
                 node,
-                told: if is_asked { Told::ByYou } else { Told::ByItself },
-                spans: doubt.cloned().unwrap_or_else(|| self.store.seen_of(node)),
+                told: if relay { Told::ByYou } else { Told::ByItself },
+                spans: full_sync.cloned().unwrap_or_else(|| self.store.seen_of(node)),
             }
         };
         let seen = core::iter::once(me).chain(self.peers.keys().copied()).map(wanted).collect();
@@ -238,45 +239,46 @@ impl Replica {
             Message::Hello(hello) => {
                 let me = hello.seen.iter().find(|wanted| wanted.node == self.settings.node);
                 if let Some(me) = me {
-                    self.outrun(now, &me.spans);
+                    self.handle_clock_regression(now, &me.spans);
                 }
-                self.answer(from, &hello);
+                self.respond(from, &hello);
                 Ok(())
             }
-            Message::Answer(answer) => self.learn(now, from, answer),
+            Message::Answer(answer) => self.handle_response(now, from, answer),
         }
     }
 
-    /// Others have seen the beginning of this node's memory in a span: its clock went back while it was away, or somebody
-    /// lied. What it has written since would count as known, so it is written anew.
-    fn outrun(&mut self, now: Now, seen: &Spans) {
-        if !seen.contains(self.born) {
+    /// Starts a new incarnation if a peer has already seen a range that contains the start of this one. That happens if
+    /// this node's clock went back while it was down, or if a member is faulty. Peers would ignore the writes made
+    /// since then, so they are rewritten with new dots.
+    fn handle_clock_regression(&mut self, now: Now, seen: &Spans) {
+        if !seen.contains(self.incarnation) {
             return;
         }
-        self.names.observe(seen.end());
-        self.born = self.names.next(now.wall_ms);
+        self.dot_clock.observe(seen.end());
+        self.incarnation = self.dot_clock.next(now.wall_ms);
         let me = self.settings.node;
         let mine = self.store.dots().filter(|dot| dot.node == me);
         let mine: Vec<_> = mine.filter_map(|dot| self.store.entry(dot).cloned()).collect();
         for entry in mine {
-            // It was within the limits before.
+            // The entry was within the limits before.
             let again = self.write(now, &entry.key, entry.value.as_deref());
             debug_assert!(again.is_ok());
         }
     }
 
-    fn answer(&mut self, to: NodeId, hello: &Hello) {
+    fn respond(&mut self, to: NodeId, hello: &Hello) {
         let me = self.settings.node;
         let mut left = self.settings.answer_bytes;
         let (mut sections, mut more) = (Vec::new(), false);
         let asked = hello.seen.iter().filter(|wanted| {
             wanted.node == me || wanted.told == Told::ByYou && !mutant!(self.settings.mutation, NeverRelays)
         });
-        let lacks = asked.flat_map(|wanted| {
+        let missing = asked.flat_map(|wanted| {
             let spans = self.store.seen_of(wanted.node).without(&wanted.spans);
             spans.into_iter().map(|span| (wanted.node, span))
         });
-        for (node, span) in lacks {
+        for (node, span) in missing {
             if left < Section::BYTES || sections.len() == SECTIONS_MAX {
                 more = true;
                 break;
@@ -298,15 +300,15 @@ impl Replica {
         self.outputs.push_back(Output::Send { to, bytes: answer.encoded() });
     }
 
-    fn learn(&mut self, now: Now, from: NodeId, answer: Answer) -> Result<(), Refusal> {
+    fn handle_response(&mut self, now: Now, from: NodeId, answer: Answer) -> Result<(), Refusal> {
         let me = self.settings.node;
         let mut is_full = false;
         for section in answer.sections {
             let (node, begin, end) = (section.node, section.from, section.to);
             let latest = section.end();
-            // Nobody knows of this node what it has not said yet.
+            // A peer cannot have writes that this node has not made yet.
             let is_wanted =
-                if node == me { end <= self.names.last() } else { self.peers.contains_key(&node) };
+                if node == me { end <= self.dot_clock.last() } else { self.peers.contains_key(&node) };
             if !is_wanted {
                 continue;
             }
@@ -316,9 +318,9 @@ impl Replica {
             }
             if self.store.merge(section).is_err() {
                 is_full = true;
-                self.doubt(from, node);
+                self.start_full_sync(from, node);
             } else if let Some(peer) = self.peers.get_mut(&from)
-                && let Some(compared) = peer.doubts.get_mut(&node)
+                && let Some(compared) = peer.full_syncs.get_mut(&node)
             {
                 compared.insert(begin, end);
             }
@@ -330,42 +332,42 @@ impl Replica {
             return Err(Refusal::TooMuch);
         }
         let Some(peer) = self.peers.get_mut(&from) else { return Ok(()) };
-        // An answer that comes twice, or late, is good to know, and no reason to go on asking.
+        // Merge a duplicate or late response, but do not continue the round from it.
         if peer.waits_for != Some(answer.question) {
             return Ok(());
         }
         peer.waits_for = None;
         if answer.more {
-            if peer.questions < QUESTIONS_MAX {
-                self.ask(from);
+            if peer.requests < REQUESTS_MAX {
+                self.send_request(from);
             }
             return Ok(());
         }
-        let (compared, mut is_told) = (core::mem::take(&mut peer.doubts), false);
+        let (compared, mut pushed) = (core::mem::take(&mut peer.full_syncs), false);
         peer.relays.clear();
         self.compare(from, &answer.offers);
-        // Where all was heard and the sums still differ, it is the other one that lacks a removal.
+        // If the checksums still differ after a full comparison, the peer has missed a removal.
         for node in compared.into_keys() {
-            if self.peers.get(&from).is_some_and(|peer| peer.doubts.contains_key(&node)) {
-                self.tell(from, node);
-                is_told = true;
+            if self.peers.get(&from).is_some_and(|peer| peer.full_syncs.contains_key(&node)) {
+                self.push_all(from, node);
+                pushed = true;
             }
         }
         let Some(peer) = self.peers.get_mut(&from) else { return Ok(()) };
-        if !peer.doubts.is_empty() && !is_told && peer.questions < QUESTIONS_MAX {
-            self.ask(from);
+        if !peer.full_syncs.is_empty() && !pushed && peer.requests < REQUESTS_MAX {
+            self.send_request(from);
             return Ok(());
         }
-        self.figures.answered += 1;
-        if let Some(asked_ns) = peer.asked_ns.take() {
-            let took_ns = now.monotonic_ns.saturating_sub(asked_ns);
+        self.stats.answered += 1;
+        if let Some(round_started_ns) = peer.round_started_ns.take() {
+            let took_ns = now.monotonic_ns.saturating_sub(round_started_ns);
             self.outputs.push_back(Output::Synchronised { with: from, took_ns });
         }
         Ok(())
     }
 
-    /// Tells a member all that stands of one node, though it has not asked.
-    fn tell(&mut self, to: NodeId, node: NodeId) {
+    /// Sends a member all entries of one writer, unsolicited.
+    fn push_all(&mut self, to: NodeId, node: NodeId) {
         for (mut from, end) in self.store.seen_of(node).pairs().to_vec() {
             while from < end {
                 let section = self.store.section(node, (from, end), self.settings.answer_bytes);
@@ -377,7 +379,7 @@ impl Replica {
         }
     }
 
-    /// Whether a member that has said everything knows more, or something else.
+    /// Checks a peer's final offers for newer writes to relay and for checksum mismatches.
     fn compare(&mut self, from: NodeId, offers: &[Offer]) {
         for offer in offers {
             if offer.node != self.settings.node && !self.peers.contains_key(&offer.node) {
@@ -385,24 +387,24 @@ impl Replica {
             }
             let end = self.store.seen_of(offer.node).end();
             if offer.end > end {
-                let best = self.news.entry(offer.node).or_insert((offer.end, from));
+                let best = self.relay_candidates.entry(offer.node).or_insert((offer.end, from));
                 *best = (*best).max((offer.end, from));
             } else if offer.end == end
                 && offer.sum != self.store.sum(offer.node)
                 && !mutant!(self.settings.mutation, SumsUncompared)
             {
-                self.doubt(from, offer.node);
+                self.start_full_sync(from, offer.node);
             }
         }
     }
 
-    fn doubt(&mut self, with: NodeId, about: NodeId) {
+    fn start_full_sync(&mut self, with: NodeId, about: NodeId) {
         if let Some(peer) = self.peers.get_mut(&with) {
-            peer.doubts.insert(about, Spans::default());
-            self.figures.compared += 1;
+            peer.full_syncs.insert(about, Spans::default());
+            self.stats.compared += 1;
         }
     }
 }
 
-/// To one member in one interval: more than a full store needs.
-const QUESTIONS_MAX: u32 = 512;
+/// Maximum number of requests per peer and round. A full store needs fewer.
+const REQUESTS_MAX: u32 = 512;

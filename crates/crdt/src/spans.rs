@@ -1,19 +1,20 @@
-//! Which writes of a node were seen: spans of stamps. One span is the rule; a node that has lost its memory begins another,
-//! because it does not know what it said before.
+//! One writer's part of the causal context: the timestamp ranges that have been seen. There is usually one range. A
+//! node that loses its state starts another, because it does not know its earlier writes.
 use alloc::vec::Vec;
 
 use crate::Stamp;
 
-/// Spans, each without its first stamp and with its last, in order and apart from each other.
+/// Sorted, non-adjacent ranges, each with an exclusive start and an inclusive end.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Spans(Vec<(Stamp, Stamp)>);
 
 impl Spans {
-    /// Most spans of a node. Beyond, the oldest gap is closed: what nobody has shown since its writer lost its memory that
-    /// many times counts as gone.
+    /// Maximum number of ranges per node. Above it, the oldest gap is closed, and any write in that gap counts as
+    /// removed.
     pub const MAX: usize = 8;
 
-    /// From decoded pairs; `None` where they are not what this type writes.
+    /// Validates decoded pairs. Returns `None` if they are not sorted, separate and non-empty, or if there are too
+    /// many.
     #[must_use]
     pub fn from_pairs(pairs: Vec<(Stamp, Stamp)>) -> Option<Self> {
         let is_sound = pairs.iter().all(|(from, to)| from < to)
@@ -22,7 +23,7 @@ impl Spans {
         is_sound.then_some(Self(pairs))
     }
 
-    /// All of them.
+    /// All ranges.
     #[must_use]
     pub fn pairs(&self) -> &[(Stamp, Stamp)] {
         &self.0
@@ -34,13 +35,13 @@ impl Spans {
         self.0.iter().any(|(from, to)| *from < stamp && stamp <= *to)
     }
 
-    /// The last stamp; zero before any.
+    /// The highest timestamp, or zero if there are no ranges.
     #[must_use]
     pub fn end(&self) -> Stamp {
         self.0.last().map_or(Stamp(0), |(_, to)| *to)
     }
 
-    /// Everything after `from` up to `to` was seen.
+    /// Marks `(from, to]` as seen.
     pub fn insert(&mut self, from: Stamp, to: Stamp) {
         if from >= to {
             return;
@@ -53,15 +54,15 @@ impl Spans {
             }
             !touches
         });
-        let place = self.0.partition_point(|span| span.0 < joined.0);
-        self.0.insert(place, joined);
+        let index = self.0.partition_point(|span| span.0 < joined.0);
+        self.0.insert(index, joined);
         if self.0.len() > Self::MAX {
             let (from, _) = self.0.remove(0);
             self.0[0].0 = from;
         }
     }
 
-    /// What is in here and not in `other`.
+    /// The ranges in `self` that are not in `other`.
     #[must_use]
     pub fn without(&self, other: &Self) -> Vec<(Stamp, Stamp)> {
         let mut left = Vec::new();
@@ -95,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn spans_join_where_they_touch() {
+    fn adjacent_ranges_merge() {
         assert_eq!(spans(&[(0, 5), (5, 9)]), spans(&[(0, 9)]));
         assert_eq!(spans(&[(7, 9), (0, 5), (4, 8)]), spans(&[(0, 9)]));
         let apart = spans(&[(7, 9), (0, 5)]);
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_is_what_only_the_first_has() {
+    fn without_computes_the_set_difference() {
         let ours = spans(&[(0, 10), (20, 30)]);
         let theirs = spans(&[(2, 4), (8, 22)]);
         let pairs =
@@ -115,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn there_are_never_more_than_the_bound() {
+    fn range_count_is_bounded() {
         let mut many = Spans::default();
         for number in 0..100 {
             many.insert(Stamp(10 * number), Stamp(10 * number + 5));

@@ -1,9 +1,10 @@
-//! The replicated map. Each write has a dot of its own and says which former writes of its key it replaces; a removal is a
-//! write without a value. So a concurrent addition survives a removal, and what was removed stays so.
+//! The replicated map, with observed-remove (add-wins) semantics. Each write has a unique dot and lists the earlier
+//! writes of its key that it replaces. A removal is a write without a value (a tombstone). A concurrent write therefore
+//! survives a removal, and a removed write never reappears.
 //!
-//! - A **register** is a key: [`Store::get`] has the latest of concurrent values.
-//! - A **map** or **set** is all keys [`Store::under`] a prefix; a set's values are empty.
-//! - A **counter** is the sum of what each life of each node has added ([`Store::count`]).
+//! - A **register** is one key. [`Store::get`] returns the latest of its concurrent values.
+//! - A **map** or **set** is all keys [`Store::under`] a prefix. A set's values are empty.
+//! - A **counter** is a PN-counter with one part per incarnation of each node ([`Store::count`]).
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::ops::Bound::{Excluded, Included, Unbounded};
@@ -13,24 +14,25 @@ use crate::{Dot, NodeId, Section, Spans, Stamp, mutant};
 /// One write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// When; of concurrent ones the latest counts, and at the same time the greater node's.
+    /// The HLC timestamp. Among concurrent writes the latest wins, and the higher node ID breaks ties.
     pub time: Stamp,
     /// At most [`KEY_BYTES_MAX`].
     pub key: Vec<u8>,
-    /// `None` removes. At most [`VALUE_BYTES_MAX`].
+    /// `None` is a tombstone. At most [`VALUE_BYTES_MAX`].
     pub value: Option<Vec<u8>>,
-    /// By other writers of the key: up to which stamp their writes are replaced. A writer's own former ones always are.
+    /// For each other writer of the key, the timestamp up to which its writes are replaced. A write always replaces its
+    /// own writer's earlier ones.
     pub over: Vec<(NodeId, Stamp)>,
 }
 
-/// What each writer may have, so that nobody fills the others' memory.
+/// Per-writer limits, so that one node cannot exhaust the others' memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Keys.
+    /// Maximum number of keys.
     pub entries: usize,
-    /// Bytes of keys and values.
+    /// Maximum total size of keys and values.
     pub bytes: usize,
-    /// Removals that are remembered. Who missed one that is forgotten finds out by a sum.
+    /// Maximum number of tombstones. A replica that missed a deleted tombstone detects that by a checksum mismatch.
     pub tombstones: usize,
 }
 
@@ -46,22 +48,22 @@ pub struct Full;
 
 impl core::fmt::Display for Full {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.write_str("this node has written as much common state as it may")
+        f.write_str("the write exceeds this node's limit on replicated state")
     }
 }
 
 impl core::error::Error for Full {}
 
-/// Longest key.
+/// Maximum key length.
 pub const KEY_BYTES_MAX: usize = 160;
-/// Longest value.
+/// Maximum value length.
 pub const VALUE_BYTES_MAX: usize = 2048;
 
-/// All that one node knows.
+/// One node's copy of the replicated map.
 #[derive(Debug, Clone, Default)]
 pub struct Store {
     writers: BTreeMap<NodeId, Writer>,
-    /// Writes that stand, also removals, by key.
+    /// The current writes of each key, including tombstones.
     keys: BTreeMap<Vec<u8>, Vec<Dot>>,
     limits: Limits,
     #[cfg(feature = "mutations")]
@@ -77,7 +79,7 @@ struct Writer {
 }
 
 impl Store {
-    /// Empty.
+    /// Creates an empty store.
     #[must_use]
     pub fn new(limits: Limits) -> Self {
         Self { limits, ..Self::default() }
@@ -89,7 +91,7 @@ impl Store {
         self.latest(self.keys.get(key)?)
     }
 
-    /// Keys that begin so and have a value, with the latest one.
+    /// The live keys that start with `prefix`, each with its latest value.
     pub fn under<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = (&'a [u8], Dot, &'a [u8])> + 'a {
         let range = self.keys.range::<[u8], _>((Included(prefix), Unbounded));
         let range = range.take_while(move |(key, _)| key.starts_with(prefix));
@@ -99,7 +101,7 @@ impl Store {
         })
     }
 
-    /// What was added to a counter, less what was taken off.
+    /// A counter's value: its increments minus its decrements.
     #[must_use]
     pub fn count(&self, name: &[u8]) -> i128 {
         let parts = counter_prefix(name);
@@ -109,7 +111,7 @@ impl Store {
         both.sum()
     }
 
-    /// Keys that stand, with and without a value, and their bytes.
+    /// The number of live entries, the number of tombstones, and their total size in bytes.
     #[must_use]
     pub fn size(&self) -> (usize, usize, usize) {
         let sum = |of: fn(&Writer) -> usize| self.writers.values().map(of).sum::<usize>();
@@ -125,19 +127,19 @@ impl Store {
         })
     }
 
-    /// Whom writes were seen of, and which.
+    /// The causal context: the ranges seen of each writer.
     pub fn seen(&self) -> impl Iterator<Item = (NodeId, &Spans)> {
         self.writers.iter().map(|(node, writer)| (*node, &writer.seen))
     }
 
-    /// What was seen of one node.
+    /// The ranges seen of one writer.
     #[must_use]
     pub fn seen_of(&self, node: NodeId) -> Spans {
         self.writers.get(&node).map_or_else(Spans::default, |writer| writer.seen.clone())
     }
 
-    /// Of the writes of one node that stand, so that two stores can be compared. Each stamp is stirred by the finish of
-    /// SplitMix64 (Steele, Lea, Flood 2014); no secret, and no proof against liars.
+    /// A checksum of one node's live writes, for comparing stores. Each timestamp is mixed with the SplitMix64
+    /// finalizer (Steele, Lea, Flood 2014). It is not cryptographic and does not protect against Byzantine members.
     #[must_use]
     pub fn sum(&self, node: NodeId) -> u64 {
         let entries = self.writers.get(&node).into_iter().flat_map(|writer| &writer.entries);
@@ -149,18 +151,18 @@ impl Store {
         })
     }
 
-    /// A write of this node, after `born`, when its memory begins.
+    /// Applies a local write in the incarnation that started at `incarnation`.
     pub(crate) fn write(
         &mut self,
         (dot, time): (Dot, Stamp),
-        born: Stamp,
+        incarnation: Stamp,
         key: &[u8],
         value: Option<&[u8]>,
     ) -> Result<(), Full> {
         let writer = self.writers.entry(dot.node).or_default();
         let bytes = key.len() + value.map_or(0, <[u8]>::len);
-        let former = self.keys.get(key).into_iter().flatten().find(|known| known.node == dot.node);
-        let is_more = former
+        let previous = self.keys.get(key).into_iter().flatten().find(|known| known.node == dot.node);
+        let is_more = previous
             .is_none_or(|known| writer.entries.get(&known.stamp).is_none_or(|entry| entry.value.is_none()));
         let is_beyond = writer.entries.len() - writer.tombstones + usize::from(is_more) > self.limits.entries
             || writer.bytes + bytes > self.limits.bytes;
@@ -169,14 +171,14 @@ impl Store {
             return Err(Full);
         }
         let over = self.replaced(dot, key);
-        let from = if mutant!(self.mutation, RemembersAll) { Stamp(0) } else { born };
+        let from = if mutant!(self.mutation, RemembersAll) { Stamp(0) } else { incarnation };
         writer_of(&mut self.writers, dot.node).seen.insert(from, dot.stamp);
         self.take(dot, Entry { time, key: key.to_vec(), value: value.map(<[u8]>::to_vec), over });
         self.trim(dot.node);
         Ok(())
     }
 
-    /// Up to where a new write of a key replaces the writes of others: what stands, and what that had replaced.
+    /// Computes [`Entry::over`] for a new write: the key's current writes, and those that they replaced.
     fn replaced(&self, dot: Dot, key: &[u8]) -> Vec<(NodeId, Stamp)> {
         let mut over = BTreeMap::<NodeId, Stamp>::new();
         for known in self.keys.get(key).into_iter().flatten() {
@@ -193,15 +195,15 @@ impl Store {
         over.into_iter().filter(|(node, _)| self.writers.contains_key(node)).collect()
     }
 
-    /// Takes what another store has of one node in a span. What it has seen there and has no more is gone.
+    /// Merges a delta. Live entries in its range that it does not contain are removed.
     ///
     /// # Errors
-    /// [`Full`] where the writer would have more than it may; what is over was not seen then.
+    /// [`Full`] if the writer would exceed its limits. The remaining entries are then not marked as seen.
     pub(crate) fn merge(&mut self, section: Section) -> Result<(), Full> {
         let Section { node, from, to, entries } = section;
         let writer = self.writers.entry(node).or_default();
-        let there = writer.entries.range((Excluded(from), Included(to)));
-        let gone = there.filter(|(stamp, entry)| {
+        let local = writer.entries.range((Excluded(from), Included(to)));
+        let gone = local.filter(|(stamp, entry)| {
             entry.value.is_some() && entries.binary_search_by_key(*stamp, |(stamp, _)| *stamp).is_err()
         });
         let gone: Vec<Stamp> = gone.map(|(stamp, _)| *stamp).collect();
@@ -212,7 +214,7 @@ impl Store {
         for (stamp, entry) in entries {
             let writer = writer_of(&mut self.writers, node);
             if !writer.seen.contains(stamp) || mutant!(self.mutation, TakesAgain) {
-                // While a removal is under way there may be more than the writer itself has.
+                // Allow twice the limit, because the writer's removals may not have arrived yet.
                 if writer.entries.len() - writer.tombstones >= 2 * self.limits.entries
                     || writer.bytes >= 2 * self.limits.bytes
                 {
@@ -228,7 +230,8 @@ impl Store {
         Ok(())
     }
 
-    /// Of one node's writes in a span those that stand, as far as `bytes` go; at least one.
+    /// Builds a delta of one node's entries in a range. It is truncated to `bytes`, but always includes the first
+    /// entry.
     pub(crate) fn section(&self, node: NodeId, (from, to): (Stamp, Stamp), bytes: usize) -> Section {
         let mut section = Section { node, from, to, entries: Vec::new() };
         let Some(writer) = self.writers.get(&node) else { return section };
@@ -249,7 +252,7 @@ impl Store {
         section
     }
 
-    /// Forgets all but these nodes, and what they wrote.
+    /// Discards the writes of all nodes that are not members.
     pub(crate) fn retain(&mut self, is_member: impl Fn(NodeId) -> bool) {
         self.writers.retain(|node, _| is_member(*node));
         self.keys.retain(|_, dots| {
@@ -269,20 +272,21 @@ impl Store {
         self.writers.get(&dot.node)?.entries.get(&dot.stamp)
     }
 
-    /// A write comes in: unless another one has replaced it, it stands, and what it replaces does not.
+    /// Inserts a write and removes the writes that it replaces, unless an existing write has already replaced it.
     fn take(&mut self, dot: Dot, entry: Entry) {
-        let here = self.keys.get(&entry.key).cloned().unwrap_or_default();
+        let existing = self.keys.get(&entry.key).cloned().unwrap_or_default();
         let replaces = |new: Dot, over: &[(NodeId, Stamp)], old: Dot| {
             new.node == old.node && new.stamp >= old.stamp
                 || over.iter().any(|(node, last)| *node == old.node && *last >= old.stamp)
         };
-        let is_over = here
+        let is_replaced = existing
             .iter()
             .any(|known| self.entry(*known).is_some_and(|entry| replaces(*known, &entry.over, dot)));
-        if is_over {
+        if is_replaced {
             return;
         }
-        here.into_iter()
+        existing
+            .into_iter()
             .filter(|known| replaces(dot, &entry.over, *known))
             .for_each(|known| self.forget(known));
         let writer = writer_of(&mut self.writers, dot.node);
@@ -305,7 +309,7 @@ impl Store {
         }
     }
 
-    /// Forgets the oldest removals beyond the bound: first those whose victims cannot come back here.
+    /// Deletes the oldest tombstones above the limit, preferring those whose removed writes cannot be accepted again.
     fn trim(&mut self, node: NodeId) {
         while let Some(writer) = self.writers.get(&node)
             && writer.tombstones > self.limits.tombstones
@@ -336,22 +340,23 @@ fn writer_of(writers: &mut BTreeMap<NodeId, Writer>, node: NodeId) -> &mut Write
     writers.entry(node).or_default()
 }
 
-/// Keys of a counter's parts: one for each life of each node, so that none overwrites what another added.
+/// The key prefix of a counter's parts. Each incarnation of each node has its own part, so increments never overwrite
+/// each other.
 fn counter_prefix(name: &[u8]) -> Vec<u8> {
     let mut key = name.to_vec();
     key.push(0);
     key
 }
 
-/// The key of one node's part, in its life since `born`.
-pub(crate) fn counter_key(name: &[u8], node: NodeId, born: Stamp) -> Vec<u8> {
+/// The key of the counter part for one incarnation of a node.
+pub(crate) fn counter_key(name: &[u8], node: NodeId, incarnation: Stamp) -> Vec<u8> {
     let mut key = counter_prefix(name);
     key.extend(node.0.to_be_bytes());
-    key.extend(born.0.to_be_bytes());
+    key.extend(incarnation.0.to_be_bytes());
     key
 }
 
-/// What was added and what was taken off.
+/// Decodes a counter part into its increment and decrement totals.
 pub(crate) fn read_part(value: &[u8]) -> Option<[u64; 2]> {
     let (up, down) = value.split_first_chunk::<8>()?;
     Some([u64::from_le_bytes(*up), u64::from_le_bytes(down.try_into().ok()?)])

@@ -1,4 +1,4 @@
-//! The order, read off the graph: which leaders are committed, and what each takes along.
+//! The Bullshark commit rule: selects the committed leaders and orders their causal histories.
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
@@ -15,7 +15,7 @@ impl Bullshark {
         self.ordered.get(&round).is_some_and(|authors| Authors(*authors).contains(author))
     }
 
-    /// Commits every leader that enough vertices of the next round follow, with the leaders before it that it follows.
+    /// Commits each leader with `f + 1` supporters in the next round, and the earlier leaders that it has a path to.
     pub(super) fn commit(&mut self, core: &mut Core) {
         // Every other round has a leader.
         let (first, end) = (self.committed.saturating_add(2), self.dag.highest_round());
@@ -24,8 +24,8 @@ impl Bullshark {
         for round in led {
             let author = leader(core, round);
             let enough = core.config.committee.one_correct() - usize::from(mutant!(core, CommitSupportSmall));
-            let followed = self.dag.has(round, author) && self.dag.followers(round, author) >= enough;
-            if followed {
+            let supported = self.dag.has(round, author) && self.dag.supporters(round, author) >= enough;
+            if supported {
                 self.commit_chain(core, round);
             }
         }
@@ -51,13 +51,13 @@ impl Bullshark {
                 break;
             }
         }
-        self.propose_given_up_again(core);
+        self.requeue_orphaned_batches(core);
     }
 
-    /// Orders a leader with all of its history that is not ordered yet and not too old, by round and author.
+    /// Orders a leader's causal history by round and author, skipping vertices that are already ordered or too old.
     ///
-    /// False where a part of that history is not here. Only a damaged disk can bring that about; leaving the part out
-    /// would make this replica's order another one than everybody's, so it orders nothing more until a snapshot.
+    /// Returns false if part of the history is missing, which only disk corruption can cause. Skipping that part would
+    /// diverge from the other replicas, so this replica orders nothing more until it restores a snapshot.
     fn order(&mut self, core: &mut Core, leader_round: u64) -> bool {
         let lowest = leader_round.saturating_sub(core.config.dag_rounds_kept) + 1;
         let mut reached = Authors(1 << leader(core, leader_round).0);
@@ -67,7 +67,7 @@ impl Bullshark {
             reached = Authors::default();
             for author in fresh {
                 let Some(vertex) = self.dag.get(round, author) else {
-                    core.figures.conflicts += 1;
+                    core.stats.conflicts += 1;
                     return false;
                 };
                 reached.0 |= vertex.header.parents.0;
@@ -92,7 +92,7 @@ impl Bullshark {
         true
     }
 
-    /// Own headers that are ordered now, or that no leader will take along any more.
+    /// Reports the latency of this replica's newly ordered headers, and drops headers too old to be ordered.
     fn note_ordered(&mut self, core: &mut Core, leader_round: u64) {
         let me = core.config.me;
         let floor = leader_round.saturating_sub(core.config.dag_rounds_kept);
@@ -113,8 +113,8 @@ impl Bullshark {
         OrderState { committed: self.committed, ordered: ordered.collect() }.encoded()
     }
 
-    /// Own batches in vertices that no leader will ever take along go back to the mempool.
-    pub(super) fn propose_given_up_again(&mut self, core: &mut Core) {
+    /// Returns this replica's batches to the mempool if no future leader can order their vertices.
+    pub(super) fn requeue_orphaned_batches(&mut self, core: &mut Core) {
         let me = core.config.me;
         let floor = self.floor(core);
         let own = self.dag.above(floor).filter(|vertex| vertex.header.author == me);
@@ -123,7 +123,7 @@ impl Bullshark {
             pending.chain(self.own.as_ref().filter(|own| own.header.round > floor).map(|own| &own.header));
         let proposed: BTreeSet<_> =
             pending.flat_map(|header| header.batches.iter().map(|batch| batch.name)).collect();
-        core.mempool.propose_again(|name| proposed.contains(name));
+        core.mempool.requeue_unless(|name| proposed.contains(name));
         self.waiting.retain(|(round, _), _| *round > floor);
         self.pending = self.pending.split_off(&(floor + 1, ReplicaId(0)));
     }
@@ -136,21 +136,21 @@ mod tests {
     use super::*;
     use crate::bullshark::messages::{Header, Vertex};
     use crate::config::Config;
-    use crate::crypto::{Signature, Trusting};
+    use crate::crypto::{AcceptAllCrypto, Signature};
     use crate::mutation::Mutation;
     use crate::node::Protocol;
     use crate::types::Digest;
 
-    /// Five rounds of four members; member 1 leads the second, member 2 the fourth. Sets are bits, the lowest for
-    /// member 0.
+    /// A DAG of five rounds and four members. Member 1 leads round 2 and member 2 leads round 4. Sets are bitmasks,
+    /// with bit 0 for member 0.
     struct Graph {
-        /// Whom of the second round each vertex of the third follows.
+        /// Parents of each vertex in round 3.
         third: [u128; 4],
-        /// Whom of the third round everybody follows in the fourth.
+        /// Parents of every vertex in round 4.
         fourth: u128,
-        /// What one replica hears of last.
+        /// Vertices that one of the two replicas receives last.
         late: &'static [(u64, u16)],
-        /// Rounds of the leaders that both commit.
+        /// Leader rounds that both replicas must commit.
         committed: &'static [u64],
     }
 
@@ -166,47 +166,47 @@ mod tests {
         }
     }
 
-    /// One vertex follows the first leader, and the second leader does not follow that one.
+    /// One vertex supports the first leader, and the second leader has no edge to that vertex.
     const LEFT_BEHIND: Graph = Graph {
         third: [0b1101, 0b0111, 0b1101, 0b1101],
         fourth: 0b1101,
         late: &[(2, 1), (3, 1)],
         committed: &[4],
     };
-    /// Two vertices follow the first leader, and the second leader one of them.
+    /// Two vertices support the first leader, and the second leader has an edge to one of them.
     const FOLLOWED: Graph = Graph {
         third: [0b1111, 0b1111, 0b1101, 0b1101],
         fourth: 0b1110,
         late: &[(3, 0)],
         committed: &[2, 4],
     };
-    /// The same, but the fourth round follows too few to meet either of them: nobody votes for it.
+    /// Like `FOLLOWED`, but round 4 has too few parents to include either supporter, so its headers get no votes.
     const THIN: Graph = Graph { fourth: 0b1100, late: &[(3, 0), (3, 1)], committed: &[2], ..FOLLOWED };
 
     fn replica(mutation: Option<Mutation>) -> (Core, Bullshark) {
-        let config = Config::new(ReplicaId(0), 4, Digest::default()).expect("sound");
-        let mut core = Core::new(config, Box::new(Trusting), None);
+        let config = Config::new(ReplicaId(0), 4, Digest::default()).expect("valid");
+        let mut core = Core::new(config, Box::new(AcceptAllCrypto), None);
         core.mutate(mutation);
         let bullshark = Bullshark::new(&mut core, &[]).expect("no records");
         (core, bullshark)
     }
 
-    /// Whether members vote for a header, so that there is a vertex.
+    /// Whether members vote for the header, which makes it a vertex.
     fn is_voted_for(mutation: Option<Mutation>, header: &Header) -> bool {
         let (mut core, mut bullshark) = replica(mutation);
         bullshark.handle_header(&mut core, header.author, header.clone(), Signature([0; 64]));
-        core.figures.refused == 0
+        core.stats.refused == 0
     }
 
-    /// The leaders that a replica commits, in its order.
+    /// The leader rounds that a replica commits, in order.
     fn committed(mutation: Option<Mutation>, graph: &Graph, late: &[(u64, u16)]) -> Vec<u64> {
         let (mut core, mut bullshark) = replica(mutation);
-        let places = (1..=5).flat_map(|round| (0..4).map(move |author| (round, author)));
-        let (last, first): (Vec<_>, Vec<_>) = places.partition(|place| late.contains(place));
+        let keys = (1..=5).flat_map(|round| (0..4).map(move |author| (round, author)));
+        let (last, first): (Vec<_>, Vec<_>) = keys.partition(|key| late.contains(key));
         for (round, author) in first.into_iter().chain(last) {
             let header = graph.header(round, author);
             if is_voted_for(mutation, &header) {
-                let certificate = Trusting::certificate(0..3);
+                let certificate = AcceptAllCrypto::certificate(0..3);
                 bullshark.handle_vertex(&mut core, Vertex { header, certificate });
                 bullshark.commit(&mut core);
             }
@@ -214,9 +214,9 @@ mod tests {
         bullshark.leaders.into_values().collect()
     }
 
-    /// Bugs that sweeps hardly ever meet: graphs like these are rare.
+    /// The simulation sweeps rarely generate the DAGs that expose these bugs.
     #[test]
-    fn who_hears_late_commits_the_same_leaders_and_with_each_bug_others() {
+    fn delivery_order_changes_committed_leaders_only_in_mutants() {
         let cases: [(&Graph, &[Mutation]); 3] = [
             (&LEFT_BEHIND, &[Mutation::CommitSupportSmall, Mutation::LeaderPathUnchecked]),
             (&FOLLOWED, &[Mutation::LeadersSkipped]),
@@ -227,7 +227,7 @@ mod tests {
             assert_eq!(both(None), [graph.committed, graph.committed]);
             for bug in bugs {
                 let [in_time, late] = both(Some(*bug));
-                assert_ne!(in_time, late, "{bug:?} does not show");
+                assert_ne!(in_time, late, "{bug:?} was not detected");
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The graph: certified vertices by round and author. Holds them and answers about them; decides nothing.
+//! The DAG: stores certified vertices by round and author, and answers queries. It makes no protocol decisions.
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
@@ -8,7 +8,7 @@ use crate::types::ReplicaId;
 #[derive(Debug, Default)]
 pub(super) struct Dag {
     rounds: BTreeMap<u64, BTreeMap<ReplicaId, Vertex>>,
-    /// The highest round with a quorum.
+    /// The highest round with a quorum of vertices.
     complete: u64,
 }
 
@@ -18,12 +18,12 @@ impl Dag {
         round.insert(vertex.header.author, vertex);
     }
 
-    /// What is below counts as complete: no leader to come reaches it.
+    /// Treats all rounds up to `round` as complete, because no future leader can order them.
     pub(super) fn skip_to(&mut self, round: u64) {
         self.complete = self.complete.max(round);
     }
 
-    /// Notes a quorum in a round.
+    /// Marks the round complete if it has a quorum of vertices.
     pub(super) fn note_complete(&mut self, round: u64, quorum: usize) {
         if self.count(round) >= quorum {
             self.complete = self.complete.max(round);
@@ -38,8 +38,8 @@ impl Dag {
         self.rounds.last_key_value().map_or(0, |(round, _)| *round)
     }
 
-    /// Rounds from `start` on, and below `end`, that have a vertex. Never a count over what a number claims: one that
-    /// was damaged on disk would take for ever.
+    /// The non-empty rounds in `start..end`. Iterates over stored rounds, not over the numeric range, which could be
+    /// huge if a round number was corrupted on disk.
     pub(super) fn rounds_between(&self, start: u64, end: u64) -> impl DoubleEndedIterator<Item = u64> {
         self.rounds.range(start.min(end)..end).map(|(round, _)| *round)
     }
@@ -64,12 +64,12 @@ impl Dag {
         Authors(self.round(round).fold(0, |bits, vertex| bits | 1 << vertex.header.author.0))
     }
 
-    /// How many vertices of the next round follow a vertex.
-    pub(super) fn followers(&self, round: u64, author: ReplicaId) -> usize {
+    /// The number of vertices in the next round with an edge to this vertex.
+    pub(super) fn supporters(&self, round: u64, author: ReplicaId) -> usize {
         self.round(round + 1).filter(|vertex| vertex.header.parents.contains(author)).count()
     }
 
-    /// Whether a vertex has another, of an earlier round, in its history.
+    /// Whether `to`, in an earlier round, is in the causal history of `from`.
     pub(super) fn has_path(&self, from: (u64, ReplicaId), to: (u64, ReplicaId)) -> bool {
         let mut reached = Authors(1 << from.1.0);
         for round in (to.0..from.0).rev() {
@@ -87,7 +87,7 @@ impl Dag {
         self.rounds.values().map(BTreeMap::len).sum()
     }
 
-    /// Lets go of rounds below one; returns which vertices that were.
+    /// Removes the rounds below `end` and returns the keys of the removed vertices.
     pub(super) fn forget_below(&mut self, end: u64) -> Vec<(u64, ReplicaId)> {
         let kept = self.rounds.split_off(&end);
         let forgotten = core::mem::replace(&mut self.rounds, kept);
@@ -97,7 +97,7 @@ impl Dag {
         vertices.collect()
     }
 
-    /// All vertices above a round, by round.
+    /// All vertices above `round`, in round order.
     pub(super) fn above(&self, round: u64) -> impl Iterator<Item = &Vertex> {
         self.rounds.range(round + 1..).flat_map(|(_, vertices)| vertices.values())
     }

@@ -1,4 +1,4 @@
-//! What Bullshark replicas say to each other and keep, with its bounds.
+//! Bullshark messages and on-disk records, with their size limits.
 use alloc::vec::Vec;
 
 use crate::batch::BatchRef;
@@ -7,25 +7,25 @@ use crate::types::{Digest, ReplicaId, domain};
 use crate::wire::{Reader, Wire, WireError, wire_enum, wire_struct};
 
 wire_enum! {
-    /// Everything that Bullshark says.
+    /// A Bullshark message.
     #[derive(Debug, Clone)]
     pub(crate) enum Message {
         0 => Propose(Propose),
         1 => Vote(Vote),
         2 => Vertex(Vertex),
-        3 => Fetch(Wish),
+        3 => Fetch(FetchVertices),
     }
 }
 
 wire_struct! {
-    /// What an author puts into a round.
+    /// An author's proposal for one round.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub(crate) struct Header {
         pub(crate) author: ReplicaId,
         pub(crate) round: u64,
         pub(crate) batches: Vec<BatchRef>,
-        /// Authors of the round before whose vertices it follows. With one certified vertex per author and round, the
-        /// bit names the vertex.
+        /// Authors of the parent vertices in the previous round. An author has at most one certified vertex per round,
+        /// so a bit identifies the vertex.
         pub(crate) parents: Authors,
     }
 }
@@ -36,7 +36,7 @@ impl Header {
     }
 }
 
-/// A set of authors, a bit for each number.
+/// A set of authors, as a bitmask of replica IDs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Authors(pub(crate) u128);
 
@@ -65,7 +65,7 @@ impl Wire for Authors {
 }
 
 wire_struct! {
-    /// A header on its way to votes. The signature is its author's own vote.
+    /// A request to vote for a header. The signature is the author's vote.
     #[derive(Debug, Clone)]
     pub(crate) struct Propose {
         pub(crate) header: Header,
@@ -74,7 +74,7 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// A vote for a header, to its author.
+    /// A vote for a header, sent to its author.
     #[derive(Debug, Clone, Copy)]
     pub(crate) struct Vote {
         pub(crate) round: u64,
@@ -84,7 +84,7 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// A header that a quorum voted for.
+    /// A header certified by a quorum.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub(crate) struct Vertex {
         pub(crate) header: Header,
@@ -93,24 +93,24 @@ wire_struct! {
 }
 
 impl Vertex {
-    pub(crate) fn place(&self) -> (u64, ReplicaId) {
+    pub(crate) fn key(&self) -> (u64, ReplicaId) {
         (self.header.round, self.header.author)
     }
 }
 
 wire_struct! {
-    /// Asks for vertices of a round, and for all of the rounds between `complete` and it.
+    /// Requests some vertices of `round`, and all vertices of the rounds between `complete` and `round`.
     #[derive(Debug, Clone, Copy)]
-    pub(crate) struct Wish {
+    pub(crate) struct FetchVertices {
         pub(crate) round: u64,
         pub(crate) authors: Authors,
-        /// The highest round that the asking replica has a quorum of.
+        /// The requester's highest complete round.
         pub(crate) complete: u64,
     }
 }
 
 wire_struct! {
-    /// Kept: the last vote for an author.
+    /// On-disk record of the last vote for an author.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub(crate) struct VoteRecord {
         pub(crate) round: u64,
@@ -119,7 +119,7 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// Bullshark's part of a snapshot: what is ordered of the rounds that later leaders still reach.
+    /// Bullshark's part of a snapshot: the ordered vertices of the rounds that later leaders can still reach.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub(crate) struct OrderState {
         pub(crate) committed: u64,

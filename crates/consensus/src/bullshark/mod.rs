@@ -1,18 +1,20 @@
-//! Bullshark (Spiegelman et al., CCS 2022; the partially synchronous rule of arXiv 2209.05633) over the shared mempool,
-//! with Narwhal's certified DAG (Danezis et al., EuroSys 2022): every member proposes in every round, and the order is
-//! read off the graph without another message.
+//! Bullshark (Spiegelman et al., CCS 2022; the partially synchronous version of arXiv 2209.05633) over the shared
+//! mempool, with Narwhal's certified DAG (Danezis et al., EuroSys 2022). Every member proposes in every round, and each
+//! replica derives the order from the DAG without further messages.
 //!
-//! Proof obligations, and where they are met:
-//! - One certified vertex per author and round: a member votes for one header of each, restarts included, as [`vertices`]
-//!   persists votes before it sends them; and for its own header likewise.
-//! - Whoever has a vertex has its history: [`dag`] inserts no vertex before its parents, down to a round that no leader
-//!   to come reaches.
-//! - All commit the same leaders in the same order: `one_correct` vertices of the next round name a committed leader, and
-//!   any quorum of parents after that meets one of them, so every later leader has a path to it ([`commit`]).
-//! - What a leader takes along depends on nothing but the leader's history and the rounds kept, which all have.
-//! - Rounds held are bounded: beyond `dag_rounds_max` above its stable checkpoint a member proposes as slowly as the
-//!   longest patience, beyond twice that not at all. It must not stop at the first bound: with no leader committed so far,
-//!   only more rounds commit one.
+//! Invariants, and the modules that enforce them:
+//! - An author has at most one certified vertex per round. A member votes for one header per author and round, even
+//!   across restarts: [`vertices`] persists votes and headers before it sends them.
+//! - A replica that has a vertex also has its causal history. A vertex enters the [`dag`] only after its parents, down
+//!   to the oldest round that a future leader can order.
+//! - All replicas commit the same leaders in the same order. A committed leader has `f + 1` supporters in the next
+//!   round, and every later quorum of parents includes one of them, so every later leader has a path to it
+//!   ([`commit`]).
+//! - The vertices ordered with a leader depend only on its causal history and the retained rounds, which all replicas
+//!   share.
+//! - Memory is bounded. More than `dag_rounds_max` rounds above its stable checkpoint, a member proposes once per
+//!   maximum leader timeout; at twice that distance it stops. It must not stop at the first limit, because if no leader
+//!   has been committed yet, only further rounds can commit one.
 mod commit;
 mod dag;
 pub(crate) mod messages;
@@ -32,41 +34,41 @@ use crate::wire::Wire;
 use dag::Dag;
 use messages::{Header, Message, OrderState, Vertex, VoteRecord};
 
-/// The order by Bullshark.
+/// Bullshark protocol state.
 #[derive(Debug)]
 pub(crate) struct Bullshark {
     dag: Dag,
-    /// The own header of the latest round.
+    /// This replica's latest header.
     own: Option<Own>,
-    /// The round that the own header is for; 0 before the first.
+    /// The round of that header, or 0 before the first.
     round: u64,
-    /// Since when the round before the next header has a quorum.
+    /// The highest complete round, and when it became complete.
     complete_since: Option<(u64, Time)>,
     proposed_at: Time,
-    /// When the own vertex before was certified; 0 before the first.
+    /// When this replica's previous vertex was certified, or 0 before the first.
     certified_at: Time,
-    /// When own headers were made that are not ordered, by round.
+    /// Creation times of this replica's unordered headers, by round.
     own_since: BTreeMap<u64, Time>,
-    /// The last vote for each author: never one for the same round or an earlier one.
+    /// The last vote for each author. Later votes must be for a higher round.
     voted: BTreeMap<ReplicaId, VoteRecord>,
-    /// Headers that wait for their parents, the latest of each author.
+    /// The latest header of each author that is waiting for its parents.
     held: BTreeMap<ReplicaId, (Header, Signature)>,
     /// Certified vertices that wait for their parents.
     waiting: BTreeMap<(u64, ReplicaId), Vertex>,
     /// The last committed leader's round.
     committed: u64,
-    /// How many leaders were committed.
+    /// The number of committed leaders.
     position: u64,
-    /// Rounds of leaders that are committed and not stable yet.
+    /// Rounds of the committed leaders above the stable checkpoint, by position.
     leaders: BTreeMap<u64, u64>,
     /// The round of the leader at the stable checkpoint.
     stable_round: u64,
-    /// Vertices that are ordered, by round.
+    /// Bitmask of the ordered vertices in each round.
     ordered: BTreeMap<u64, u128>,
-    /// Vertices with batches that are not ordered.
+    /// Unordered vertices that contain batches.
     pending: BTreeSet<(u64, ReplicaId)>,
-    /// After a loss: where others were when they were asked.
-    heard: BTreeMap<ReplicaId, u64>,
+    /// During recovery from lost records: the round that each peer first reported.
+    peer_rounds: BTreeMap<ReplicaId, u64>,
     attempts: usize,
 }
 
@@ -74,13 +76,13 @@ pub(crate) struct Bullshark {
 struct Own {
     header: Header,
     digest: Digest,
-    /// The author's own vote.
+    /// This replica's vote for its header.
     signature: Signature,
     votes: Votes,
     certified: bool,
 }
 
-/// Kinds of records.
+/// Record kinds.
 const RECORD_HEADER: u8 = 1;
 const RECORD_VOTE: u8 = 2;
 const RECORD_VERTEX: u8 = 3;
@@ -106,7 +108,7 @@ impl Protocol for Bullshark {
             stable_round: 0,
             ordered: BTreeMap::new(),
             pending: BTreeSet::new(),
-            heard: BTreeMap::new(),
+            peer_rounds: BTreeMap::new(),
             attempts: 0,
         };
         bullshark.resume(core, records)?;
@@ -118,13 +120,13 @@ impl Protocol for Bullshark {
             Message::Propose(propose) => self.handle_header(core, from, propose.header, propose.signature),
             Message::Vote(vote) => self.handle_vote(core, from, vote),
             Message::Vertex(vertex) => self.handle_vertex(core, vertex),
-            Message::Fetch(wish) => self.handle_fetch(core, from, wish),
+            Message::Fetch(request) => self.handle_fetch(core, from, request),
         }
     }
 
     fn handle_status(&mut self, core: &mut Core, from: ReplicaId, status: &Status) {
-        self.learn_after_loss(core, from, status);
-        self.help(core, from, status);
+        self.handle_recovery_status(core, from, status);
+        self.send_missing(core, from, status);
     }
 
     fn advance(&mut self, core: &mut Core) {
@@ -149,8 +151,8 @@ impl Protocol for Bullshark {
 
     fn handle_restored(&mut self, core: &mut Core, position: u64, order_state: &[u8]) {
         let Ok(state) = OrderState::decoded(order_state) else {
-            // A quorum signed what is no state of this protocol.
-            core.figures.conflicts += 1;
+            // A quorum signed a snapshot without a valid Bullshark state.
+            core.stats.conflicts += 1;
             return;
         };
         self.position = position;
@@ -163,11 +165,11 @@ impl Protocol for Bullshark {
             .dag
             .above(self.floor(core))
             .filter(|vertex| self.is_pending(vertex))
-            .map(Vertex::place)
+            .map(Vertex::key)
             .collect();
         core.ledger.forget_ordered();
         self.insert_waiting(core);
-        self.propose_given_up_again(core);
+        self.requeue_orphaned_batches(core);
         self.commit(core);
     }
 
@@ -202,13 +204,13 @@ impl Bullshark {
         core.is_member() && !core.lost
     }
 
-    /// Rounds up to this one are of no use to any leader to come.
+    /// No future leader can order this round or an earlier one.
     fn floor(&self, core: &Core) -> u64 {
         self.committed.saturating_sub(core.config.dag_rounds_kept)
     }
 
-    /// The highest round that is looked at. Beyond it this replica is so far behind that it needs a snapshot.
-    fn ceiling(&self, core: &Core) -> u64 {
+    /// The highest round accepted. A replica that is further behind needs a snapshot.
+    fn round_max(&self, core: &Core) -> u64 {
         self.stable_round + 2 * core.config.dag_rounds_max + core.config.dag_rounds_kept
     }
 
@@ -216,7 +218,7 @@ impl Bullshark {
         Key::Protocol { kind: RECORD_VERTEX, number: round << 16 | u64::from(author.0) }
     }
 
-    /// Lets go of rounds that neither this replica needs nor one that begins at the stable checkpoint.
+    /// Garbage-collects the rounds that neither this replica nor one restored from the stable checkpoint needs.
     fn forget_rounds(&mut self, core: &mut Core) {
         let kept = core.config.dag_rounds_kept;
         let end = self.stable_round.min(self.committed).saturating_sub(kept) + 1;
@@ -246,7 +248,7 @@ impl Bullshark {
                 Key::Protocol { kind: RECORD_VERTEX, .. } => {
                     let vertex = Vertex::decoded(value)?;
                     let round = vertex.header.round;
-                    self.pending.extend(self.is_pending(&vertex).then(|| vertex.place()));
+                    self.pending.extend(self.is_pending(&vertex).then(|| vertex.key()));
                     self.dag.insert(vertex);
                     self.dag.note_complete(round, core.config.committee.quorum());
                 }

@@ -1,7 +1,7 @@
-//! Catching up with the graph, and the way back of a replica that lost its records.
+//! DAG catch-up, and recovery of a replica that lost its records.
 use alloc::vec::Vec;
 
-use super::messages::{Authors, Message, VoteRecord, Wish};
+use super::messages::{Authors, FetchVertices, Message, VoteRecord};
 use super::{Bullshark, RECORD_VOTE};
 use crate::core::{Core, Status, mutant};
 use crate::io::{Key, Output};
@@ -9,7 +9,7 @@ use crate::types::{Digest, ReplicaId};
 use crate::wire::Wire;
 
 impl Bullshark {
-    /// Asks a peer for the parents that a waiting vertex or a held header of a round lacks.
+    /// Requests the missing parents of a waiting vertex or header from `peer`.
     pub(super) fn fetch_parents_of(&self, core: &mut Core, round: u64, author: ReplicaId, peer: ReplicaId) {
         let waiting = self.waiting.get(&(round, author)).map(|vertex| &vertex.header);
         let held = self.held.get(&author).map(|(header, _)| header).filter(|header| header.round == round);
@@ -19,27 +19,28 @@ impl Bullshark {
             missing.0 &= !(1 << parent.0);
         }
         if missing.0 != 0 && peer != core.config.me {
-            let wish = Wish { round: round - 1, authors: missing, complete: self.dag.complete_round() };
-            core.send_protocol(peer, &Message::Fetch(wish));
+            let request =
+                FetchVertices { round: round - 1, authors: missing, complete: self.dag.complete_round() };
+            core.send_protocol(peer, &Message::Fetch(request));
         }
     }
 
-    /// Asks again, each time somebody else.
+    /// Retries the requests for missing parents, using a different peer each time.
     pub(super) fn fetch_parents(&mut self, core: &mut Core) {
         self.attempts += 1;
         let members = core.config.committee.members();
         let peer = members[(usize::from(core.config.me.0) + self.attempts) % members.len()];
-        let mut wanting: Vec<_> = self.waiting.keys().copied().collect();
-        wanting.extend(self.held.iter().map(|(author, (header, _))| (header.round, *author)));
-        wanting.sort_unstable();
-        for (round, author) in wanting.into_iter().take(FETCHED_AT_ONCE_MAX) {
+        let mut incomplete: Vec<_> = self.waiting.keys().copied().collect();
+        incomplete.extend(self.held.iter().map(|(author, (header, _))| (header.round, *author)));
+        incomplete.sort_unstable();
+        for (round, author) in incomplete.into_iter().take(FETCHED_AT_ONCE_MAX) {
             self.fetch_parents_of(core, round, author, peer);
         }
     }
 
-    pub(super) fn handle_fetch(&mut self, core: &mut Core, from: ReplicaId, wish: Wish) {
-        self.send_round(core, from, wish.round, wish.authors);
-        let between = wish.complete + 1..wish.round;
+    pub(super) fn handle_fetch(&mut self, core: &mut Core, from: ReplicaId, request: FetchVertices) {
+        self.send_round(core, from, request.round, request.authors);
+        let between = request.complete + 1..request.round;
         for round in between.take(ROUNDS_AT_ONCE_MAX as usize) {
             self.send_round(core, from, round, Authors(u128::MAX));
         }
@@ -48,18 +49,18 @@ impl Bullshark {
     fn send_round(&self, core: &mut Core, to: ReplicaId, round: u64, authors: Authors) {
         let vertices = self.dag.round(round).filter(|vertex| authors.contains(vertex.header.author));
         for vertex in vertices {
-            // Enough of a size to bound what one question costs.
-            if core.may_serve(to, VERTEX_BYTES) {
+            // A nominal size is enough to limit the cost of one request.
+            if core.try_charge_serve_budget(to, VERTEX_BYTES) {
                 core.send_protocol(to, &Message::Vertex(vertex.clone()));
             }
         }
     }
 
-    /// Sends a peer that is behind the next rounds, and everybody the latest of its own.
-    pub(super) fn help(&mut self, core: &mut Core, peer: ReplicaId, status: &Status) {
+    /// Sends a lagging peer its next rounds, and sends every peer this replica's latest vertices.
+    pub(super) fn send_missing(&mut self, core: &mut Core, peer: ReplicaId, status: &Status) {
         let complete = self.dag.complete_round();
         if status.mark < complete {
-            let share = self.helped_with(core);
+            let share = self.assigned_authors(core);
             for round in status.mark + 1..=complete.min(status.mark + ROUNDS_AT_ONCE_MAX) {
                 self.send_round(core, peer, round, share);
             }
@@ -70,27 +71,28 @@ impl Bullshark {
         }
     }
 
-    /// Whose vertices this replica sends to those who are behind: everybody hears their status, and a hundred times the
-    /// same would help nobody. With each attempt others.
-    fn helped_with(&self, core: &Core) -> Authors {
+    /// The authors whose vertices this replica sends to lagging peers. Every member receives a peer's status, so
+    /// members split the work to avoid duplicates. The assignment rotates with each retry.
+    fn assigned_authors(&self, core: &Core) -> Authors {
         let members = core.config.committee.members();
         let first = usize::from(core.config.me.0) + self.attempts;
-        let some = members.iter().cycle().skip(first % members.len()).take(HELPERS.min(members.len()));
+        let some =
+            members.iter().cycle().skip(first % members.len()).take(SENDERS_PER_VERTEX.min(members.len()));
         Authors(some.fold(0, |set, member| set | 1 << member.0))
     }
 
-    /// A replica that lost its records votes for no header of a round that it may have voted in.
+    /// Prevents a replica that lost its records from voting in a round in which it may already have voted.
     ///
-    /// Whatever it voted for had a quorum of parents, and each of those a quorum of voters who had the round before
-    /// them complete. A quorum of others, asked now, has one of these. So no forgotten vote is more than two rounds
-    /// above what they have, once that is here too.
-    pub(super) fn learn_after_loss(&mut self, core: &mut Core, from: ReplicaId, status: &Status) {
+    /// Every header it voted for had a quorum of parents, and each parent had a quorum of voters that had completed the
+    /// round before. Any quorum of peers includes one of those voters. So once this replica has caught up with a
+    /// quorum, no forgotten vote is more than two rounds above its complete round.
+    pub(super) fn handle_recovery_status(&mut self, core: &mut Core, from: ReplicaId, status: &Status) {
         if !core.lost || !core.is_member() || status.lost || !core.config.committee.contains(from) {
             return;
         }
-        self.heard.entry(from).or_insert(status.mark);
+        self.peer_rounds.entry(from).or_insert(status.mark);
         let complete = self.dag.complete_round();
-        let counted = self.heard.values().filter(|mark| **mark <= complete).count();
+        let counted = self.peer_rounds.values().filter(|mark| **mark <= complete).count();
         let members = core.config.committee.members().len();
         let enough = core.config.committee.quorum().min(members - 1);
         if counted < enough && !mutant!(core, LostVotesAtOnce) {
@@ -107,13 +109,13 @@ impl Bullshark {
     }
 }
 
-/// Rounds that one question or status is answered with.
+/// Maximum number of rounds sent in response to one request or status.
 const ROUNDS_AT_ONCE_MAX: u64 = 8;
-/// So many replicas send a vertex to one who asks everybody.
-const HELPERS: usize = 8;
-/// Vertices whose parents are asked for at a time.
+/// The number of replicas that send each vertex to a lagging peer.
+const SENDERS_PER_VERTEX: usize = 8;
+/// Maximum number of vertices whose parents are requested per retry.
 const FETCHED_AT_ONCE_MAX: usize = 32;
-/// What a vertex counts against a peer's share.
+/// Nominal size of a vertex, charged to the peer's serve budget.
 const VERTEX_BYTES: usize = 4096;
-/// Rounds above what a quorum has in which a forgotten vote may have been cast, and one to spare.
+/// Rounds above a quorum's complete round that may contain a forgotten vote, plus one as a margin.
 const ROUNDS_AFTER_LOSS: u64 = 3;

@@ -1,4 +1,4 @@
-//! From a header to a vertex: proposing, voting, certifying, inserting.
+//! Builds the DAG: proposes headers, votes for them, certifies them and inserts the vertices.
 use alloc::vec::Vec;
 
 use super::messages::{Authors, Header, Message, Propose, Vertex, Vote, VoteRecord};
@@ -11,33 +11,34 @@ use crate::votes::Votes;
 use crate::wire::Wire;
 
 impl Bullshark {
-    /// Whether payload is under way that only more rounds can order.
+    /// Whether there are batches that need more rounds to be ordered.
     pub(super) fn has_work(&self, core: &Core) -> bool {
-        !self.pending.is_empty() || core.has_own_unproposed(&|author| self.is_gone(author))
+        !self.pending.is_empty() || core.has_own_unproposed(&|author| self.is_inactive(author))
     }
 
-    /// Whether nothing came of an author in the last rounds.
-    fn is_gone(&self, author: ReplicaId) -> bool {
+    /// Whether the author has no vertex in the recent rounds.
+    fn is_inactive(&self, author: ReplicaId) -> bool {
         let complete = self.dag.complete_round();
-        (complete.saturating_sub(GONE_ROUNDS)..=complete).all(|round| !self.dag.has(round, author))
+        (complete.saturating_sub(INACTIVE_ROUNDS)..=complete).all(|round| !self.dag.has(round, author))
     }
 
     pub(super) fn is_pending(&self, vertex: &Vertex) -> bool {
         !vertex.header.batches.is_empty() && !self.is_ordered(vertex.header.round, vertex.header.author)
     }
 
-    /// When the next header is due, should nothing else happen.
+    /// When the next header is due if no other event occurs.
     pub(super) fn proposes_at(&self, core: &Core) -> Time {
         let Some((round, since)) = self.complete_since.filter(|_| self.votes(core)) else { return Time::MAX };
         if round < self.round || round >= self.stable_round + 2 * core.config.dag_rounds_max {
             return Time::MAX;
         }
-        let leader = if self.leader_is_in(core, round) { 0 } else { since + self.patience(core, round) };
+        let leader =
+            if self.leader_wait_is_over(core, round) { 0 } else { since + self.leader_timeout(core, round) };
         let pace = if round >= self.stable_round + core.config.dag_rounds_max {
             self.proposed_at + core.config.leader_timeout_max
         } else if self.has_work(core) || self.dag.highest_round() > round {
-            // A round costs each member the same, whatever is in it: where messages take no time, no more rounds are made
-            // than there are batches for.
+            // A round has a fixed cost for each member. On a very fast network, limit rounds to the rate at which
+            // batches are created.
             self.proposed_at + core.config.batch_delay
         } else {
             self.proposed_at + core.config.idle_delay
@@ -45,31 +46,32 @@ impl Bullshark {
         leader.max(pace)
     }
 
-    /// Longer the longer no leader was committed: how long messages take is not known beforehand.
-    fn patience(&self, core: &Core, round: u64) -> Time {
+    /// The timeout grows while no leader is committed, because the network delay is unknown.
+    fn leader_timeout(&self, core: &Core, round: u64) -> Time {
         let doublings = (round.saturating_sub(self.committed) / 4).min(8);
         (core.config.leader_timeout << doublings).min(core.config.leader_timeout_max)
     }
 
-    /// Whether a round has what its leader needs: in an even round the leader's vertex, in an odd one enough that follow
-    /// the leader before, or too few ever to come.
-    fn leader_is_in(&self, core: &Core, round: u64) -> bool {
+    /// Whether this replica can leave the round without waiting for the timeout. An even round needs the leader's
+    /// vertex. An odd round needs `f + 1` supporters of the previous leader, or a quorum of vertices that do not
+    /// support it.
+    fn leader_wait_is_over(&self, core: &Core, round: u64) -> bool {
         let committee = &core.config.committee;
         if round == 0 {
             return true;
         }
         if round.is_multiple_of(2) {
             let leader = leader(core, round);
-            // Nobody waits for a leader of whom nothing came for long: each of its turns would cost a timeout.
-            return self.dag.has(round, leader) || self.is_gone(leader);
+            // Do not wait for an inactive leader: each of its rounds would cost a timeout.
+            return self.dag.has(round, leader) || self.is_inactive(leader);
         }
         let author = leader(core, round - 1);
-        let followers = self.dag.followers(round - 1, author);
-        let others = self.dag.count(round) - followers;
-        round == 1 || followers >= committee.one_correct() || others >= committee.quorum()
+        let supporters = self.dag.supporters(round - 1, author);
+        let others = self.dag.count(round) - supporters;
+        round == 1 || supporters >= committee.one_correct() || others >= committee.quorum()
     }
 
-    /// Proposes the next header when it is its time; true where it did.
+    /// Proposes the next header if it is due. Returns whether it did.
     pub(super) fn propose(&mut self, core: &mut Core) -> bool {
         let before = self.dag.complete_round();
         if self.complete_since.is_none_or(|(round, _)| round < before) {
@@ -85,7 +87,7 @@ impl Bullshark {
             return false;
         }
         let mut batches =
-            core.take_own_unproposed(core.config.block_batches_max, &|author| self.is_gone(author));
+            core.take_own_unproposed(core.config.block_batches_max, &|author| self.is_inactive(author));
         batches.retain(|batch| !core.ledger.is_done(&batch.name));
         let header = Header { author: core.config.me, round: before + 1, batches, parents };
         self.round = header.round;
@@ -103,7 +105,7 @@ impl Bullshark {
         true
     }
 
-    /// Counts the own vote for an own header.
+    /// Starts collecting votes for this replica's header, beginning with its own vote.
     pub(super) fn begin_own(&mut self, core: &mut Core, header: Header) {
         let digest = header.digest();
         let me = core.config.me;
@@ -133,7 +135,7 @@ impl Bullshark {
         self.send_header(core, Some(&silent));
     }
 
-    /// A header of its author: vote for it, once its history is here, if it is the first of its round.
+    /// Votes for a header if it is the author's first in that round, as soon as its parents are in the DAG.
     pub(super) fn handle_header(
         &mut self,
         core: &mut Core,
@@ -141,9 +143,9 @@ impl Bullshark {
         header: Header,
         signature: Signature,
     ) {
-        let in_reach = header.round > self.floor(core) && header.round <= self.ceiling(core);
+        let in_reach = header.round > self.floor(core) && header.round <= self.round_max(core);
         if header.author != from || !core.config.committee.contains(from) {
-            return core.refuse();
+            return core.count_rejected();
         }
         if !in_reach || !self.votes(core) {
             return;
@@ -157,8 +159,8 @@ impl Bullshark {
         if is_late && !mutant!(core, VotesTwice) {
             return;
         }
-        if !is_sound(core, &header) {
-            return core.refuse();
+        if !is_valid(core, &header) {
+            return core.count_rejected();
         }
         if self.missing_parents(core, &header).0 != 0 {
             let round = header.round;
@@ -187,11 +189,11 @@ impl Bullshark {
 
     pub(super) fn handle_vote(&mut self, core: &mut Core, from: ReplicaId, vote: Vote) {
         if !core.config.committee.contains(from) {
-            return core.refuse();
+            return core.count_rejected();
         }
         let Some(own) = self.own.as_mut().filter(|own| own.header.round == vote.round) else { return };
         if own.digest != vote.digest {
-            return core.refuse();
+            return core.count_rejected();
         }
         own.votes.add(from, vote.digest, vote.signature);
         self.certify_own(core);
@@ -221,11 +223,11 @@ impl Bullshark {
     pub(super) fn handle_vertex(&mut self, core: &mut Core, vertex: Vertex) {
         let (round, author) = (vertex.header.round, vertex.header.author);
         let known = self.dag.has(round, author) || self.waiting.contains_key(&(round, author));
-        if known || round <= self.floor(core) || round > self.ceiling(core) {
+        if known || round <= self.floor(core) || round > self.round_max(core) {
             return;
         }
         if !self.is_certified(core, &vertex) {
-            return core.refuse();
+            return core.count_rejected();
         }
         if self.missing_parents(core, &vertex.header).0 == 0 || mutant!(core, ParentsUnawaited) {
             self.insert(core, vertex);
@@ -244,10 +246,10 @@ impl Bullshark {
             return vertex.certificate.signatures.len() + 1 >= core.config.committee.quorum();
         }
         mutant!(core, VerticesUnchecked)
-            || vertex.certificate.holds(&*core.crypto, &core.config.committee, &statement)
+            || vertex.certificate.verifies(&*core.crypto, &core.config.committee, &statement)
     }
 
-    /// Parents that are not in the graph. Those that no leader to come reaches are not missed.
+    /// The parents that are not in the DAG, ignoring rounds that no future leader can order.
     pub(super) fn missing_parents(&self, core: &Core, header: &Header) -> Authors {
         let before = header.round - 1;
         if before == 0 || before <= self.floor(core) {
@@ -260,15 +262,15 @@ impl Bullshark {
         let (round, author) = (vertex.header.round, vertex.header.author);
         core.put(Output::Persist { key: Self::vertex_key(round, author), value: vertex.encoded().into() });
         self.waiting.remove(&(round, author));
-        self.pending.extend(self.is_pending(&vertex).then(|| vertex.place()));
+        self.pending.extend(self.is_pending(&vertex).then(|| vertex.key()));
         self.dag.insert(vertex);
         self.dag.note_complete(round, core.config.committee.quorum());
     }
 
-    /// Inserts what waited for parents that are here now, and votes for headers that did.
+    /// Inserts the waiting vertices, and votes for the waiting headers, whose parents have arrived.
     pub(super) fn insert_waiting(&mut self, core: &mut Core) {
-        while let Some(place) = self.next_complete(core) {
-            if let Some(vertex) = self.waiting.remove(&place) {
+        while let Some(key) = self.next_complete(core) {
+            if let Some(vertex) = self.waiting.remove(&key) {
                 self.insert(core, vertex);
             }
         }
@@ -288,20 +290,20 @@ impl Bullshark {
     fn next_complete(&self, core: &Core) -> Option<(u64, ReplicaId)> {
         let complete =
             self.waiting.iter().find(|(_, vertex)| self.missing_parents(core, &vertex.header).0 == 0);
-        complete.map(|(place, _)| *place)
+        complete.map(|(key, _)| *key)
     }
 }
 
-/// Rounds without a vertex after which others propose an author's batches.
-const GONE_ROUNDS: u64 = 4;
+/// Rounds without a vertex after which other members may propose an author's batches.
+const INACTIVE_ROUNDS: u64 = 4;
 
-/// Who leads an even round.
+/// The leader of an even round.
 pub(super) fn leader(core: &Core, round: u64) -> ReplicaId {
     core.config.committee.leader(round / 2)
 }
 
-/// Whether a header may be voted for, its parents aside.
-fn is_sound(core: &Core, header: &Header) -> bool {
+/// Whether a header is valid. Does not check that its parents are in the DAG.
+fn is_valid(core: &Core, header: &Header) -> bool {
     let committee = &core.config.committee;
     let members = header.parents.iter().all(|author| committee.contains(author));
     let parents =

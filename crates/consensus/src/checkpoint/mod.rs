@@ -1,6 +1,7 @@
-//! Checkpoints of all protocols: every so many positions each replica signs the digest of its state; a quorum of the same
-//! makes it stable, lets the log go, and lets a replica that is behind take the state in place of the log ([`transfer`]).
-//! The digest covers the ledger, the protocol's own state and the application's.
+//! Checkpoints, shared by all protocols. At a fixed interval of positions, each replica signs the digest of its state.
+//! A quorum of matching signatures makes the checkpoint stable. Replicas then truncate their logs, and a lagging
+//! replica can fetch the snapshot instead of the log ([`transfer`]). The digest covers the ledger, the protocol state
+//! and the application state.
 mod transfer;
 
 use alloc::collections::{BTreeMap, btree_map::Entry};
@@ -16,43 +17,43 @@ use crate::types::{Digest, ReplicaId, Time, domain};
 use crate::votes::Votes;
 use crate::wire::{Reader, Wire, WireError, wire_struct};
 use transfer::Transfer;
-pub(crate) use transfer::{PART_BYTES, PATIENCE_DOUBLINGS_MAX, SnapshotPart, SnapshotWish};
+pub(crate) use transfer::{BACKOFF_DOUBLINGS_MAX, PART_BYTES, SnapshotPart, SnapshotRequest};
 
-/// Checkpoints under way, the stable one, and the state being taken from a peer.
+/// Pending checkpoints, the stable checkpoint, and any state transfer in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Checkpoints {
-    /// Ledger and protocol state at positions whose application state was asked for.
+    /// Ledger and protocol state of checkpoints that are waiting for the application state.
     begun: BTreeMap<u64, Vec<u8>>,
-    /// Own snapshots that are not stable yet.
+    /// Local snapshots that are not stable yet.
     own: BTreeMap<u64, (Digest, Arc<[u8]>)>,
     votes: BTreeMap<u64, Votes>,
     stable: Option<(Stable, Arc<[u8]>)>,
-    /// The epoch's last position, and what follows.
+    /// The epoch's last position, and the next epoch's configuration.
     last: Option<(u64, Plan)>,
-    /// The best certificate beyond what is stable here.
+    /// The highest certified checkpoint above the local stable one.
     known: Option<Stable>,
-    /// Where execution stood, and since when, while it was behind `known`.
+    /// While execution is behind `known`: its position, and when it reached that position.
     behind: Option<(u64, Time)>,
     transfer: Option<Transfer>,
-    /// For the protocol to look at.
-    pub(crate) news: Vec<News>,
+    /// Events that the protocol has not handled yet.
+    pub(crate) events: Vec<CheckpointEvent>,
 }
 
-/// What happened to checkpoints.
+/// A checkpoint event for the protocol.
 #[derive(Debug)]
-pub(crate) enum News {
+pub(crate) enum CheckpointEvent {
     /// This position is stable.
     Stable(u64),
-    /// The state was replaced by the one after this position; with it comes the protocol's own state.
+    /// A snapshot of this position was restored. Carries the protocol state.
     Restored(u64, Vec<u8>),
 }
 
 wire_struct! {
-    /// A replica's state after a position.
+    /// A replica's signed digest of its state after a position.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub(crate) struct CheckpointVote {
         position: u64,
-        /// What is signed: of the snapshot, and at the end of the epoch of what follows too.
+        /// The snapshot digest. At the end of an epoch it also covers the next epoch's configuration.
         digest: Digest,
         is_last: bool,
         signature: Signature,
@@ -78,13 +79,14 @@ impl Wire for Stable {
 }
 
 impl Stable {
-    /// What its signatures are of.
+    /// The digest that the certificate signs.
     pub(crate) fn signed(&self) -> Digest {
         signed_digest(&self.digest, self.successor.as_ref())
     }
 }
 
-/// What a checkpoint's signature is of: the snapshot's digest, at the end of an epoch together with what follows.
+/// The digest that a checkpoint vote signs: the snapshot digest, combined at the end of an epoch with the next epoch's
+/// configuration.
 fn signed_digest(digest: &Digest, successor: Option<&Plan>) -> Digest {
     let Some(plan) = successor else { return *digest };
     let mut bytes = digest.encoded();
@@ -106,7 +108,7 @@ impl Checkpoints {
         self.last.is_some()
     }
 
-    /// What follows a position, where the epoch ends there.
+    /// The next epoch's configuration, if the epoch ends at `position`.
     fn successor_of(&self, position: u64) -> Option<&Plan> {
         self.last.as_ref().filter(|(last, _)| *last == position).map(|(_, plan)| plan)
     }
@@ -116,14 +118,14 @@ impl Checkpoints {
         self.known.as_ref().map_or(0, |known| known.position).max(self.stable_position())
     }
 
-    /// Whether a quorum is known to be further than a position.
+    /// Whether a certified checkpoint above `position` is known.
     pub(crate) fn is_behind(&self, position: u64) -> bool {
         self.known.as_ref().is_some_and(|known| known.position > position)
     }
 }
 
 impl Core {
-    /// The position executed last is a checkpoint's: remember the ledger as it is, ask for the application's state.
+    /// Starts a checkpoint at the last executed position: captures the ledger and requests the application state.
     pub(crate) fn begin_checkpoint(&mut self, order_state: &[u8]) {
         let position = self.ledger.position();
         let mut bytes = self.ledger.head(order_state.len()).encoded();
@@ -132,13 +134,13 @@ impl Core {
         self.put(Output::TakeSnapshot { position });
     }
 
-    /// The position executed last is the epoch's last: its checkpoint says what follows.
+    /// Starts the epoch's last checkpoint, which includes the next epoch's configuration.
     pub(crate) fn begin_last_checkpoint(&mut self, order_state: &[u8], successor: Plan) {
         self.checkpoints.last = Some((self.ledger.position(), successor));
         self.begin_checkpoint(order_state);
     }
 
-    /// The application's state at a checkpoint: sign the whole.
+    /// Completes a snapshot with the application state, and votes for it.
     pub(crate) fn handle_snapshot(&mut self, position: u64, state: &[u8]) {
         let Some(mut bytes) = self.checkpoints.begun.remove(&position) else { return };
         bytes.extend_from_slice(state);
@@ -155,7 +157,7 @@ impl Core {
         self.settle();
     }
 
-    /// The own vote for a state.
+    /// This replica's vote for a snapshot.
     fn checkpoint_vote(&self, position: u64, digest: &Digest) -> CheckpointVote {
         let successor = self.checkpoints.successor_of(position);
         let (digest, is_last) = (signed_digest(digest, successor), successor.is_some());
@@ -169,10 +171,10 @@ impl Core {
 
     pub(crate) fn handle_checkpoint(&mut self, from: ReplicaId, vote: CheckpointVote) {
         let CheckpointVote { position, digest, is_last, signature } = vote;
-        let may_be = is_last || position.is_multiple_of(self.config.checkpoint_interval);
-        let sound = self.config.committee.contains(from) && may_be;
+        let is_valid_position = is_last || position.is_multiple_of(self.config.checkpoint_interval);
+        let sound = self.config.committee.contains(from) && is_valid_position;
         if !sound {
-            return self.refuse();
+            return self.count_rejected();
         }
         if position <= self.checkpoints.stable_position() {
             return;
@@ -187,19 +189,21 @@ impl Core {
         self.count_checkpoint(position, digest, is_last);
     }
 
-    /// A peer's votes are kept for few positions: a flood of votes for far ones costs nothing.
+    /// Limits the positions for which one peer's votes are stored, so that a flood of votes cannot exhaust memory.
     fn forget_older_votes(&mut self, from: ReplicaId, position: u64) {
-        let standing = self
+        let voted_positions = self
             .checkpoints
             .votes
             .iter()
             .filter(|(other, votes)| **other != position && votes.contains(from));
-        let standing: Vec<u64> = standing.map(|(other, _)| *other).collect();
-        if standing.len() < VOTES_PER_PEER_MAX {
+        let voted_positions: Vec<u64> = voted_positions.map(|(other, _)| *other).collect();
+        if voted_positions.len() < VOTES_PER_PEER_MAX {
             return;
         }
-        // The highest is given up, not the lowest: what is near is needed first, and what is real comes again.
-        if let Some(votes) = standing.last().and_then(|highest| self.checkpoints.votes.get_mut(highest)) {
+        // Drop the highest vote: the lowest is needed first, and a correct peer retransmits its votes.
+        if let Some(votes) =
+            voted_positions.last().and_then(|highest| self.checkpoints.votes.get_mut(highest))
+        {
             votes.remove(from);
         }
         self.checkpoints.votes.retain(|_, votes| !votes.is_empty());
@@ -210,7 +214,8 @@ impl Core {
         let quorum = self.config.committee.quorum();
         let Some(votes) = self.checkpoints.votes.get_mut(&position) else { return };
         let Some(certificate) = votes.certificate(&*self.crypto, quorum, &digest, &statement) else { return };
-        // What follows the epoch is not in the votes: who has not executed its last position hears it from others.
+        // Votes do not carry the next epoch's configuration. A replica that has not executed the last position gets it
+        // from a peer's stable checkpoint.
         let (digest, successor) = match (is_last, self.checkpoints.own.get(&position)) {
             (false, _) => (digest, None),
             (true, Some((own, _)))
@@ -220,31 +225,31 @@ impl Core {
             }
             (true, _) => return,
         };
-        self.know(Stable { position, digest, successor, certificate });
+        self.record_stable(Stable { position, digest, successor, certificate });
     }
 
-    /// A checkpoint that a peer says is stable.
+    /// Handles a stable checkpoint reported by a peer.
     pub(crate) fn handle_stable(&mut self, stable: Stable) {
         let known = self.checkpoints.known.as_ref().map_or(0, |known| known.position);
         if stable.position <= self.checkpoints.stable_position().max(known) {
             return;
         }
-        if self.is_stable(&stable) { self.know(stable) } else { self.refuse() }
+        if self.is_stable(&stable) { self.record_stable(stable) } else { self.count_rejected() }
     }
 
     /// Whether a quorum signed a checkpoint.
     pub(crate) fn is_stable(&self, stable: &Stable) -> bool {
         let is_last = stable.successor.is_some();
         let statement = self.checkpoint_statement(stable.position, is_last, &stable.signed());
-        let may_be = match &stable.successor {
+        let is_valid_position = match &stable.successor {
             None => stable.position.is_multiple_of(self.config.checkpoint_interval),
-            Some(plan) => self.may_follow(plan),
+            Some(plan) => self.is_valid_successor(plan),
         };
-        may_be && stable.certificate.holds(&*self.crypto, &self.config.committee, &statement)
+        is_valid_position && stable.certificate.verifies(&*self.crypto, &self.config.committee, &statement)
     }
 
-    /// Takes note of a certificate that holds.
-    pub(crate) fn know(&mut self, stable: Stable) {
+    /// Records a checkpoint whose certificate has been verified.
+    pub(crate) fn record_stable(&mut self, stable: Stable) {
         let known = self.checkpoints.known.as_ref().map_or(0, |known| known.position);
         if stable.position > known.max(self.checkpoints.stable_position()) {
             self.checkpoints.known = Some(stable);
@@ -252,7 +257,8 @@ impl Core {
         }
     }
 
-    /// Compares what a quorum has with what is here.
+    /// Compares the certified checkpoint with the local state, then marks it stable or starts a state transfer if
+    /// needed.
     pub(crate) fn settle(&mut self) {
         let Some(known) = self.checkpoints.known.clone() else { return };
         if known.position <= self.checkpoints.stable_position() {
@@ -266,8 +272,8 @@ impl Core {
                 self.checkpoints.transfer = None;
                 self.become_stable(known, snapshot);
             } else {
-                // What was executed here is not what the quorum executed.
-                self.figures.conflicts += 1;
+                // The local state has diverged from the quorum's.
+                self.stats.conflicts += 1;
                 self.begin_transfer(known);
             }
             return;
@@ -278,7 +284,9 @@ impl Core {
         }
         let far = known.position >= position + self.config.window();
         let stuck = match self.checkpoints.behind {
-            Some((stood, since)) if stood == position => self.now >= since + 2 * self.config.retry,
+            Some((stalled_position, since)) if stalled_position == position => {
+                self.now >= since + 2 * self.config.retry
+            }
             _ => {
                 self.checkpoints.behind = Some((position, self.now));
                 false
@@ -292,7 +300,7 @@ impl Core {
     fn become_stable(&mut self, stable: Stable, snapshot: Arc<[u8]>) {
         let position = stable.position;
         if stable.successor.is_some() {
-            let (left, batches) = (self.take_left(), self.mempool.batches());
+            let (left, batches) = (self.take_unapplied(), self.mempool.batches());
             let (last, snapshot) = (stable.clone(), snapshot.clone());
             self.put(Output::Ended(Ended { last, snapshot, left, batches }));
         }
@@ -306,11 +314,11 @@ impl Core {
         self.checkpoints.begun.retain(|other, _| *other > position);
         self.checkpoints.votes.retain(|other, _| *other > position);
         self.forget_batches(position);
-        self.figures.stable = position;
-        self.checkpoints.news.push(News::Stable(position));
+        self.stats.stable = position;
+        self.checkpoints.events.push(CheckpointEvent::Stable(position));
     }
 
-    /// Replaces the ledger's and the application's state; returns the protocol's.
+    /// Replaces the ledger and the application state. Returns the protocol state.
     fn install(&mut self, snapshot: &[u8]) -> Result<Vec<u8>, WireError> {
         let mut input = Reader::new(snapshot);
         let head = Head::read(&mut input)?;
@@ -324,7 +332,7 @@ impl Core {
         Ok(order_state)
     }
 
-    /// Takes up the last stable checkpoint from the records.
+    /// Restores the last stable checkpoint from its on-disk record.
     pub(crate) fn resume_checkpoint(&mut self, record: Option<&[u8]>) -> Result<(), Corrupt> {
         let Some(record) = record else {
             let state = self.begin_epoch()?;
@@ -338,19 +346,19 @@ impl Core {
             return Err(Corrupt);
         }
         let order_state = self.install(&snapshot)?;
-        self.figures.stable = stable.position;
+        self.stats.stable = stable.position;
         if let Some(successor) = stable.successor.clone() {
             self.checkpoints.last = Some((stable.position, successor));
             let (left, batches) = (Vec::new(), Vec::new());
             self.put(Output::Ended(Ended { last: stable, snapshot, left, batches }));
             return Ok(());
         }
-        self.checkpoints.news.push(News::Restored(stable.position, order_state));
+        self.checkpoints.events.push(CheckpointEvent::Restored(stable.position, order_state));
         self.checkpoints.stable = Some((stable, snapshot));
         Ok(())
     }
 
-    /// Takes over what the last snapshot of the epoch before says; returns the application's state.
+    /// Initializes the ledger from the previous epoch's last snapshot. Returns the application state.
     fn begin_epoch(&mut self) -> Result<Option<Arc<[u8]>>, Corrupt> {
         let Some(origin) = self.origin.take() else { return Ok(None) };
         let mut input = Reader::new(&origin);
@@ -378,12 +386,12 @@ impl Core {
     }
 }
 
-/// Checkpoints that are not stable for which one peer's votes are kept.
+/// Maximum number of unstable checkpoints for which one peer's votes are stored.
 const VOTES_PER_PEER_MAX: usize = 4;
 
 #[cfg(feature = "mutations")]
 impl CheckpointVote {
-    /// Another digest, well signed.
+    /// Returns a correctly signed vote for a different digest.
     pub(crate) fn falsified(mut self, core: &Core) -> Self {
         self.digest.0[0] ^= 1;
         self.signature =

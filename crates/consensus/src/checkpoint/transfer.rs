@@ -1,37 +1,37 @@
-//! A replica that is far behind takes the state from one of those who signed it, part by part. The digest of the whole is
-//! what counts, whoever sends it.
+//! State transfer: a lagging replica fetches a snapshot in parts from one of its signers. It does not trust the sender,
+//! and verifies the digest of the complete snapshot.
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::News;
+use super::CheckpointEvent;
 use crate::batch::BatchName;
 use crate::core::{Core, CoreMessage, mutant};
 use crate::io::Stable;
 use crate::types::{Digest, ReplicaId, Time, domain};
 use crate::wire::wire_struct;
 
-/// A state on its way from a peer.
+/// A state transfer in progress.
 #[derive(Debug)]
 pub(super) struct Transfer {
     target: Stable,
     attempts: usize,
     bytes: Vec<u8>,
-    asked: Time,
-    /// The part that is missing was asked for twice.
-    is_asked_again: bool,
+    requested_at: Time,
+    /// Whether the request for the next part has already been retried.
+    is_retried: bool,
 }
 
 wire_struct! {
-    /// Asks for a part of a snapshot.
+    /// Requests a part of a snapshot.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub(crate) struct SnapshotWish {
+    pub(crate) struct SnapshotRequest {
         position: u64,
         offset: u32,
     }
 }
 
 wire_struct! {
-    /// A part of a snapshot. Proven by the digest of the whole.
+    /// A part of a snapshot. Only the complete snapshot can be verified.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub(crate) struct SnapshotPart {
         position: u64,
@@ -41,7 +41,7 @@ wire_struct! {
     }
 }
 
-/// Bytes of one part.
+/// Size of one part in bytes.
 pub(crate) const PART_BYTES: usize = 256 << 10;
 
 impl Core {
@@ -49,9 +49,10 @@ impl Core {
         if self.checkpoints.transfer.as_ref().is_some_and(|transfer| transfer.target == target) {
             return;
         }
-        let (bytes, is_asked_again) = Default::default();
-        self.checkpoints.transfer = Some(Transfer { target, attempts: 0, bytes, asked: 0, is_asked_again });
-        self.ask_for_part();
+        let (bytes, is_retried) = Default::default();
+        self.checkpoints.transfer =
+            Some(Transfer { target, attempts: 0, bytes, requested_at: 0, is_retried });
+        self.request_part();
     }
 
     fn server(&self) -> Option<ReplicaId> {
@@ -62,29 +63,34 @@ impl Core {
         servers.get((usize::from(me.0) + transfer.attempts) % servers.len().max(1)).copied()
     }
 
-    fn ask_for_part(&mut self) {
+    fn request_part(&mut self) {
         let Some(server) = self.server() else { return };
         let now = self.now;
         let Some(transfer) = self.checkpoints.transfer.as_mut() else { return };
-        transfer.asked = now;
-        let wish = SnapshotWish { position: transfer.target.position, offset: transfer.bytes.len() as u32 };
-        self.send(server, &CoreMessage::FetchSnapshot(wish));
+        transfer.requested_at = now;
+        let request =
+            SnapshotRequest { position: transfer.target.position, offset: transfer.bytes.len() as u32 };
+        self.send(server, &CoreMessage::FetchSnapshot(request));
     }
 
-    pub(crate) fn handle_fetch_snapshot(&mut self, from: ReplicaId, wish: &SnapshotWish) {
+    pub(crate) fn handle_fetch_snapshot(&mut self, from: ReplicaId, request: &SnapshotRequest) {
         let Some((stable, snapshot)) = self.checkpoints.stable.clone() else { return };
-        if stable.position > wish.position {
+        if stable.position > request.position {
             return self.send(from, &CoreMessage::Stable(stable));
         }
-        let offset = wish.offset as usize;
-        if stable.position < wish.position || offset > snapshot.len() {
+        let offset = request.offset as usize;
+        if stable.position < request.position || offset > snapshot.len() {
             return;
         }
         let bytes = &snapshot[offset..snapshot.len().min(offset + PART_BYTES)];
-        if self.may_serve(from, bytes.len()) {
+        if self.try_charge_serve_budget(from, bytes.len()) {
             let total = snapshot.len() as u32;
-            let part =
-                SnapshotPart { position: wish.position, offset: wish.offset, total, bytes: bytes.into() };
+            let part = SnapshotPart {
+                position: request.position,
+                offset: request.offset,
+                total,
+                bytes: bytes.into(),
+            };
             self.send(from, &CoreMessage::Snapshot(part));
         }
     }
@@ -101,53 +107,53 @@ impl Core {
             return;
         }
         transfer.bytes.extend_from_slice(&part.bytes);
-        transfer.is_asked_again = false;
+        transfer.is_retried = false;
         let (have, total) = (transfer.bytes.len(), part.total as usize);
         if total > snapshot_bytes_max || have > total || (part.bytes.is_empty() && have < total) {
-            self.refuse();
-            return self.ask_next_server();
+            self.count_rejected();
+            return self.try_next_server();
         }
         if have < total {
-            return self.ask_for_part();
+            return self.request_part();
         }
         let digest = Digest::of(domain::SNAPSHOT, &transfer.bytes);
         if digest != transfer.target.digest && !mutant!(self, SnapshotUnchecked) {
-            self.refuse();
-            return self.ask_next_server();
+            self.count_rejected();
+            return self.try_next_server();
         }
         self.finish_transfer();
     }
 
-    /// Who sent parts and is silent has sent as much as a peer gets at a time: it goes on when it is asked once more.
-    fn ask_again(&mut self) {
+    /// A server that stops after some parts has probably used up its serve budget, so retry it once before switching.
+    fn retry_part(&mut self) {
         match &mut self.checkpoints.transfer {
-            Some(transfer) if !transfer.bytes.is_empty() && !transfer.is_asked_again => {
-                transfer.is_asked_again = true;
-                self.ask_for_part();
+            Some(transfer) if !transfer.bytes.is_empty() && !transfer.is_retried => {
+                transfer.is_retried = true;
+                self.request_part();
             }
-            _ => self.ask_next_server(),
+            _ => self.try_next_server(),
         }
     }
 
-    fn ask_next_server(&mut self) {
+    fn try_next_server(&mut self) {
         if let Some(transfer) = self.checkpoints.transfer.as_mut() {
             transfer.attempts += 1;
             transfer.bytes.clear();
         }
-        self.ask_for_part();
+        self.request_part();
     }
 
     fn finish_transfer(&mut self) {
         let Some(transfer) = self.checkpoints.transfer.take() else { return };
         let snapshot: Arc<[u8]> = transfer.bytes.into();
-        self.figures.transfers += 1;
+        self.stats.transfers += 1;
         let Ok(order_state) = self.install(&snapshot) else {
-            // A quorum signed what is no snapshot.
-            self.figures.conflicts += 1;
+            // A quorum signed a snapshot that does not decode.
+            self.stats.conflicts += 1;
             return;
         };
         let (author, sequence) = (self.config.me, self.ledger.author_high(self.config.me));
-        self.recall(&BatchName { author, sequence, digest: Digest::default() });
+        self.detect_stale_restore(&BatchName { author, sequence, digest: Digest::default() });
         if let Some(successor) = transfer.target.successor.clone() {
             self.checkpoints.last = Some((transfer.target.position, successor));
             return self.become_stable(transfer.target, snapshot);
@@ -155,27 +161,26 @@ impl Core {
         self.become_stable(transfer.target, snapshot);
         self.forget_done_batches();
         let position = self.ledger.position();
-        self.checkpoints.news.push(News::Restored(position, order_state));
+        self.checkpoints.events.push(CheckpointEvent::Restored(position, order_state));
     }
 
-    /// Asks again where no answer came in time.
+    /// Retries a request that has timed out.
     pub(super) fn retry_transfer(&mut self) {
-        // Longer each time: on a long path no answer comes within one retry.
-        let patience =
-            |transfer: &Transfer| self.config.retry << transfer.attempts.min(PATIENCE_DOUBLINGS_MAX);
-        let is_late = |transfer: &Transfer| transfer.asked + patience(transfer) <= self.now;
+        // Back off exponentially, because the RTT may exceed the retry interval.
+        let timeout = |transfer: &Transfer| self.config.retry << transfer.attempts.min(BACKOFF_DOUBLINGS_MAX);
+        let is_late = |transfer: &Transfer| transfer.requested_at + timeout(transfer) <= self.now;
         if self.checkpoints.transfer.as_ref().is_some_and(is_late) {
-            self.ask_again();
+            self.retry_part();
         }
     }
 }
 
-/// Patience with whoever is asked for a state doubles so often.
-pub(crate) const PATIENCE_DOUBLINGS_MAX: usize = 5;
+/// Maximum number of times the state transfer timeout doubles.
+pub(crate) const BACKOFF_DOUBLINGS_MAX: usize = 5;
 
 #[cfg(feature = "mutations")]
 impl SnapshotPart {
-    /// Other bytes of the same length.
+    /// Returns a corrupted part of the same length.
     pub(crate) fn falsified(mut self) -> Self {
         let mut bytes = self.bytes.to_vec();
         if let Some(last) = bytes.last_mut() {

@@ -1,35 +1,35 @@
-//! A state on its way from a peer: its digest is what counts.
+//! Tests of state transfer.
 use alloc::boxed::Box;
 
 use super::*;
 use crate::config::{Config, MILLISECOND};
 use crate::core::{ENVELOPE_BYTES, SERVED_BYTES_MAX};
-use crate::crypto::Trusting;
+use crate::crypto::AcceptAllCrypto;
 use crate::io::Output;
 use crate::mutation::Mutation;
 use crate::wire::Wire;
 
-/// Whether a replica that is far behind takes a state from a peer that changes it on the way.
-fn takes(mutation: Option<Mutation>, change: fn(SnapshotPart) -> SnapshotPart) -> bool {
-    let config = Config::new(ReplicaId(0), 4, Digest::default()).expect("sound");
+/// Whether a lagging replica accepts a snapshot that the peer modifies with `change`.
+fn accepts(mutation: Option<Mutation>, change: fn(SnapshotPart) -> SnapshotPart) -> bool {
+    let config = Config::new(ReplicaId(0), 4, Digest::default()).expect("valid");
     let position = config.window();
-    let mut core = Core::new(config, Box::new(Trusting), None);
+    let mut core = Core::new(config, Box::new(AcceptAllCrypto), None);
     core.mutate(mutation);
     let mut state = core.ledger.head(0).encoded();
     state.extend_from_slice(b"the application's");
     let digest = Digest::of(domain::SNAPSHOT, &state);
-    let certificate = Trusting::certificate(1..4);
+    let certificate = AcceptAllCrypto::certificate(1..4);
     core.handle_stable(Stable { position, digest, successor: None, certificate });
-    let server = core.server().expect("it asks for the state");
+    let server = core.server().expect("a state transfer has started");
     let total = state.len() as u32;
     core.handle_snapshot_part(
         server,
         &change(SnapshotPart { position, offset: 0, total, bytes: state.into() }),
     );
-    core.figures.transfers > 0
+    core.stats.transfers > 0
 }
 
-/// What a replica sends now.
+/// Drains the messages that a replica sends.
 fn sent(replica: &mut Core) -> Vec<(ReplicaId, CoreMessage)> {
     let messages = replica.outputs.drain(..).filter_map(|output| match output {
         Output::Send { to, bytes } => Some((to, CoreMessage::decoded(&bytes[ENVELOPE_BYTES..]).ok()?)),
@@ -39,19 +39,20 @@ fn sent(replica: &mut Core) -> Vec<(ReplicaId, CoreMessage)> {
 }
 
 #[test]
-fn a_state_arrives_that_is_larger_than_what_a_peer_gets_at_a_time() {
+fn snapshot_larger_than_the_serve_budget_is_transferred() {
     let replica = |me| {
-        let config = Config::new(ReplicaId(me), 4, Digest::default()).expect("sound");
-        Core::new(config, Box::new(Trusting), None)
+        let config = Config::new(ReplicaId(me), 4, Digest::default()).expect("valid");
+        Core::new(config, Box::new(AcceptAllCrypto), None)
     };
     let (mut behind, mut ahead) = (replica(0), replica(1));
     let mut state = ahead.ledger.head(0).encoded();
     state.resize(3 * SERVED_BYTES_MAX, 0);
     let (position, digest) = (ahead.config.window(), Digest::of(domain::SNAPSHOT, &state));
-    let stable = Stable { position, digest, successor: None, certificate: Trusting::certificate(1..4) };
+    let stable =
+        Stable { position, digest, successor: None, certificate: AcceptAllCrypto::certificate(1..4) };
     ahead.checkpoints.stable = Some((stable.clone(), state.into()));
     behind.handle_stable(stable);
-    // One answers for all who have it, at once.
+    // One replica responds immediately on behalf of all signers.
     for millisecond in 1..2000_u64 {
         behind.now = millisecond * MILLISECOND;
         ahead.now = behind.now;
@@ -59,22 +60,22 @@ fn a_state_arrives_that_is_larger_than_what_a_peer_gets_at_a_time() {
             behind.retry_checkpoints();
         }
         for (server, message) in sent(&mut behind) {
-            if let CoreMessage::FetchSnapshot(wish) = message {
-                ahead.handle_fetch_snapshot(behind.config.me, &wish);
+            if let CoreMessage::FetchSnapshot(request) = message {
+                ahead.handle_fetch_snapshot(behind.config.me, &request);
             }
-            for (_, answer) in sent(&mut ahead) {
-                if let CoreMessage::Snapshot(part) = answer {
+            for (_, response) in sent(&mut ahead) {
+                if let CoreMessage::Snapshot(part) = response {
                     behind.handle_snapshot_part(server, &part);
                 }
             }
         }
     }
-    assert_eq!(behind.figures.transfers, 1);
+    assert_eq!(behind.stats.transfers, 1);
 }
 
 #[test]
-fn a_state_is_taken_as_the_quorum_signed_it_and_with_the_bug_any() {
-    assert!(takes(None, |part| part));
-    assert!(!takes(None, SnapshotPart::falsified));
-    assert!(takes(Some(Mutation::SnapshotUnchecked), SnapshotPart::falsified), "the bug shows");
+fn corrupted_snapshot_is_accepted_only_by_the_mutant() {
+    assert!(accepts(None, |part| part));
+    assert!(!accepts(None, SnapshotPart::falsified));
+    assert!(accepts(Some(Mutation::SnapshotUnchecked), SnapshotPart::falsified), "the mutant is detected");
 }

@@ -1,58 +1,61 @@
-//! How a replica gets into an epoch that others are in already: it hears how its own ended, and takes the state that
-//! the next one began with from a member. The end has a quorum's signatures, the state its digest in there.
+//! Catch-up across epochs. A lagging replica receives the last checkpoint of its epoch, then fetches the next epoch's
+//! initial state from a member. A quorum has signed the checkpoint, which contains the digest of that state.
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::Epochs;
-use super::messages::{Message, OriginPart, OriginWish};
-use crate::checkpoint::{PART_BYTES, PATIENCE_DOUBLINGS_MAX};
+use super::messages::{Message, OriginPart, OriginRequest};
+use crate::checkpoint::{BACKOFF_DOUBLINGS_MAX, PART_BYTES};
 use crate::core::{Core, CoreMessage, SERVED_BYTES_MAX, mutant};
 use crate::io::{Input, Key, Output, Stable, Start};
 use crate::types::{Digest, ReplicaId, Time, domain};
 use crate::wire::Wire;
 
-/// The state that an epoch began with, on its way here.
+/// A transfer of the epoch's initial state.
 #[derive(Debug)]
 pub(super) struct Transfer {
     bytes: Vec<u8>,
     attempts: usize,
-    asked: Time,
-    /// The part that is missing was asked for twice.
-    is_asked_again: bool,
+    requested_at: Time,
+    /// Whether the request for the next part has already been retried.
+    is_retried: bool,
 }
 
-/// So many retries a replica has to reach the end of its epoch itself, once it is known.
-const PATIENCE_RETRIES: u64 = 8;
+/// Retry intervals that a replica gets to reach a known epoch end by execution, before it skips ahead.
+const EPOCH_END_RETRIES: u64 = 8;
 
 impl Epochs {
-    /// Says to a peer in an earlier epoch how that one ended.
-    pub(super) fn tell_end(&mut self, to: ReplicaId, epoch: u64) {
+    /// Sends a peer in an earlier epoch the last checkpoint of that epoch.
+    pub(super) fn send_epoch_end(&mut self, to: ReplicaId, epoch: u64) {
         if let Some(link) = self.links.get(&epoch).cloned()
-            && self.may_tell(to)
+            && self.try_pass_rate_limit(to)
         {
-            self.send_of(epoch, to, &Message::Link(link));
+            self.send_in_epoch(epoch, to, &Message::Link(link));
         }
     }
 
-    /// A peer is in a later epoch: it knows how this one ended.
-    pub(super) fn ask_epoch(&mut self, of: ReplicaId) {
-        if self.may_tell(of) {
-            self.send(of, &Message::Ask(0));
+    /// Requests this epoch's last checkpoint from a peer in a later epoch.
+    pub(super) fn request_epoch_end(&mut self, of: ReplicaId) {
+        if self.try_pass_rate_limit(of) {
+            self.send(of, &Message::QueryEpoch(0));
         }
     }
 
-    /// Whether a peer may hear about epochs again already.
-    fn may_tell(&mut self, to: ReplicaId) -> bool {
+    /// Rate-limits epoch messages per peer. Returns whether one may be sent now.
+    fn try_pass_rate_limit(&mut self, to: ReplicaId) -> bool {
         let now = self.now;
-        let may = self.told.get(&to).is_none_or(|told| *told + self.config.retry / 4 <= now);
-        if may {
-            self.told.insert(to, now);
+        let allowed = self
+            .last_notified
+            .get(&to)
+            .is_none_or(|last_notified| *last_notified + self.config.retry / 4 <= now);
+        if allowed {
+            self.last_notified.insert(to, now);
         }
-        may
+        allowed
     }
 
-    /// As of the epoch that the peer is in: it would not listen otherwise.
-    fn send_of(&mut self, epoch: u64, to: ReplicaId, message: &Message) {
+    /// Labels the message with the peer's epoch, because the peer would ignore any other.
+    fn send_in_epoch(&mut self, epoch: u64, to: ReplicaId, message: &Message) {
         let mut bytes = Vec::new();
         epoch.write(&mut bytes);
         super::PLANE.write(&mut bytes);
@@ -63,20 +66,22 @@ impl Epochs {
     pub(super) fn handle_epoch_message(&mut self, from: ReplicaId, epoch: u64, message: Message) {
         match message {
             Message::Link(link) if epoch == self.epoch() => self.handle_link(from, link),
-            Message::FetchOrigin(_) | Message::Ask(_) if epoch < self.epoch() => self.tell_end(from, epoch),
-            Message::FetchOrigin(wish) => self.handle_fetch_origin(from, &wish),
+            Message::FetchOrigin(_) | Message::QueryEpoch(_) if epoch < self.epoch() => {
+                self.send_epoch_end(from, epoch)
+            }
+            Message::FetchOrigin(request) => self.handle_fetch_origin(from, &request),
             Message::Origin(part) if epoch == self.epoch() => self.handle_origin_part(from, &part),
-            Message::Link(_) | Message::Origin(_) | Message::Ask(_) => {}
+            Message::Link(_) | Message::Origin(_) | Message::QueryEpoch(_) => {}
         }
     }
 
-    /// How this epoch ended, says a peer.
+    /// Handles this epoch's last checkpoint, sent by a peer.
     fn handle_link(&mut self, from: ReplicaId, link: Stable) {
         if self.behind.is_some() {
             return;
         }
-        let judge = Core::new(self.config.clone(), self.maker.crypto(&self.anchor.plan), None);
-        let proven = judge.is_stable(&link) || mutant!(self, EndUnproven);
+        let verifier = Core::new(self.config.clone(), self.maker.crypto(&self.anchor.plan), None);
+        let proven = verifier.is_stable(&link) || mutant!(self, EndUnproven);
         if link.successor.is_none() || !proven {
             self.refused += 1;
             return;
@@ -85,14 +90,14 @@ impl Epochs {
             return self.enter(link, None);
         }
         self.behind = Some((link.clone(), self.now));
-        // Who has the same state here needs nothing more.
+        // If the replica already has the same state, the certificate is enough to end the epoch.
         let mut bytes = self.epoch().encoded();
         bytes.push(0);
         CoreMessage::Stable(link).write(&mut bytes);
         self.handle_inner(Input::Message { from, bytes: &bytes.into() });
     }
 
-    /// Asks again, and stops waiting for the own replica.
+    /// On timeout, stops waiting for the local replica to finish the epoch, or retries the state transfer.
     pub(super) fn catch_up(&mut self) {
         if self.catch_up_at() > self.now {
             return;
@@ -101,69 +106,70 @@ impl Epochs {
             return self.enter(link, None);
         }
         if let Some(transfer) = &mut self.transfer {
-            // Who sent parts and is silent has sent as much as a peer gets at a time: it goes on when it is asked once
-            // more.
-            transfer.is_asked_again = !transfer.bytes.is_empty() && !transfer.is_asked_again;
-            if !transfer.is_asked_again {
+            // A server that stops after some parts has probably used up its serve budget, so retry it once before
+            // switching.
+            transfer.is_retried = !transfer.bytes.is_empty() && !transfer.is_retried;
+            if !transfer.is_retried {
                 transfer.attempts += 1;
                 transfer.bytes.clear();
             }
-            self.ask_for_part();
+            self.request_part();
         }
     }
 
     pub(super) fn catch_up_at(&self) -> Time {
-        let behind = self.behind.as_ref().map(|(_, since)| since + PATIENCE_RETRIES * self.config.retry);
-        // Longer each time: how long an answer takes is not known beforehand.
-        let patience =
-            |transfer: &Transfer| self.config.retry << transfer.attempts.min(PATIENCE_DOUBLINGS_MAX);
-        let asks = self.transfer.as_ref().map(|transfer| transfer.asked + patience(transfer));
-        behind.unwrap_or(Time::MAX).min(asks.unwrap_or(Time::MAX))
+        let behind = self.behind.as_ref().map(|(_, since)| since + EPOCH_END_RETRIES * self.config.retry);
+        // Back off exponentially, because the RTT is unknown.
+        let timeout = |transfer: &Transfer| self.config.retry << transfer.attempts.min(BACKOFF_DOUBLINGS_MAX);
+        let retry_at = self.transfer.as_ref().map(|transfer| transfer.requested_at + timeout(transfer));
+        behind.unwrap_or(Time::MAX).min(retry_at.unwrap_or(Time::MAX))
     }
 
     pub(super) fn begin_transfer(&mut self) {
-        let (bytes, is_asked_again) = Default::default();
-        self.transfer = Some(Transfer { bytes, attempts: 0, asked: self.now, is_asked_again });
-        self.ask_for_part();
+        let (bytes, is_retried) = Default::default();
+        self.transfer = Some(Transfer { bytes, attempts: 0, requested_at: self.now, is_retried });
+        self.request_part();
     }
 
-    /// The member that is asked now.
+    /// The member that the state is currently fetched from.
     fn server(&self) -> Option<ReplicaId> {
         let transfer = self.transfer.as_ref()?;
         let members: Vec<_> = self.config.peers().collect();
         members.get((usize::from(self.me.0) + transfer.attempts) % members.len().max(1)).copied()
     }
 
-    fn ask_for_part(&mut self) {
+    fn request_part(&mut self) {
         let Some(server) = self.server() else { return };
         let digest = self.anchor.origin;
         let now = self.now;
         let Some(transfer) = self.transfer.as_mut() else { return };
-        transfer.asked = now;
+        transfer.requested_at = now;
         let offset = transfer.bytes.len() as u32;
-        self.send(server, &Message::FetchOrigin(OriginWish { digest, offset }));
+        self.send(server, &Message::FetchOrigin(OriginRequest { digest, offset }));
     }
 
-    fn handle_fetch_origin(&mut self, from: ReplicaId, wish: &OriginWish) {
-        let Some(origin) = self.origin.clone().filter(|_| wish.digest == self.anchor.origin) else { return };
-        let offset = wish.offset as usize;
-        if offset >= origin.len() || !self.may_serve(from, PART_BYTES) {
+    fn handle_fetch_origin(&mut self, from: ReplicaId, request: &OriginRequest) {
+        let Some(origin) = self.origin.clone().filter(|_| request.digest == self.anchor.origin) else {
+            return;
+        };
+        let offset = request.offset as usize;
+        if offset >= origin.len() || !self.try_charge_serve_budget(from, PART_BYTES) {
             return;
         }
         let bytes: Arc<[u8]> = origin[offset..origin.len().min(offset + PART_BYTES)].into();
-        let part = OriginPart { digest: wish.digest, offset: wish.offset, total: origin.len() as u32, bytes };
+        let part =
+            OriginPart { digest: request.digest, offset: request.offset, total: origin.len() as u32, bytes };
         self.send(from, &Message::Origin(part));
     }
 
-    /// Whoever executes the last positions of an epoch after the others asks for batches when these have gone on
-    /// already.
-    pub(super) fn serve_former(&mut self, to: ReplicaId, epoch: u64, message: &[u8]) {
-        if self.former.is_empty() {
+    /// Serves a batch of the previous epoch to a peer that is still executing its last positions.
+    pub(super) fn serve_previous_batch(&mut self, to: ReplicaId, epoch: u64, message: &[u8]) {
+        if self.previous_batches.is_empty() {
             return;
         }
         let Ok(CoreMessage::FetchBatch(digest)) = CoreMessage::decoded(message) else { return };
-        let batch = self.former.iter().find(|batch| batch.name().digest == digest).cloned();
-        if let Some(batch) = batch.filter(|batch| self.may_serve(to, batch.bytes().len())) {
+        let batch = self.previous_batches.iter().find(|batch| batch.name().digest == digest).cloned();
+        if let Some(batch) = batch.filter(|batch| self.try_charge_serve_budget(to, batch.bytes().len())) {
             let mut bytes = epoch.encoded();
             bytes.push(0);
             CoreMessage::FetchedBatch(batch).write(&mut bytes);
@@ -171,8 +177,8 @@ impl Epochs {
         }
     }
 
-    /// Whether a peer may have so many more bytes on demand already.
-    fn may_serve(&mut self, to: ReplicaId, bytes: usize) -> bool {
+    /// Charges `bytes` to the peer's serve budget and returns whether they fit.
+    fn try_charge_serve_budget(&mut self, to: ReplicaId, bytes: usize) -> bool {
         let (since, served) = self.served.entry(to).or_default();
         if *since + self.config.retry <= self.now {
             (*since, *served) = (self.now, 0);
@@ -184,23 +190,23 @@ impl Epochs {
     fn handle_origin_part(&mut self, from: ReplicaId, part: &OriginPart) {
         let expected = self.server() == Some(from) && part.digest == self.anchor.origin;
         let snapshot_bytes_max = self.config.snapshot_bytes_max;
-        let believes = mutant!(self, OriginUnchecked);
+        let skips_check = mutant!(self, OriginUnchecked);
         let Some(transfer) = self.transfer.as_mut().filter(|transfer| {
             expected && part.offset as usize == transfer.bytes.len() && !part.bytes.is_empty()
         }) else {
             return;
         };
         transfer.bytes.extend_from_slice(&part.bytes);
-        transfer.is_asked_again = false;
+        transfer.is_retried = false;
         let (have, total) = (transfer.bytes.len(), part.total as usize);
         if have < total && total <= snapshot_bytes_max {
-            return self.ask_for_part();
+            return self.request_part();
         }
         let sound = have == total && Digest::of(domain::SNAPSHOT, &transfer.bytes) == self.anchor.origin;
-        if !sound && !believes {
+        if !sound && !skips_check {
             self.refused += 1;
             transfer.bytes.clear();
-            transfer.asked = 0;
+            transfer.requested_at = 0;
             return;
         }
         let Some(transfer) = self.transfer.take() else { return };
@@ -209,7 +215,7 @@ impl Epochs {
         self.outputs.push_back(Output::Persist { key, value: origin[..].into() });
         self.origin = Some(origin);
         if self.begin(Start::Fresh).is_err() {
-            // A quorum signed what is no state.
+            // A quorum signed a state that does not decode.
             self.refused += 1;
         }
     }
@@ -223,7 +229,7 @@ mod tests {
     use crate::batch::Builder;
     use crate::config::Config;
     use crate::core::ENVELOPE_BYTES;
-    use crate::crypto::{Crypto, Trusting};
+    use crate::crypto::{AcceptAllCrypto, Crypto};
     use crate::epochs::{Anchor, EpochParts, Maker};
     use crate::io::Replica;
     use crate::mutation::Mutation;
@@ -231,32 +237,32 @@ mod tests {
     use crate::types::TransactionId;
 
     #[derive(Debug)]
-    struct Seat;
+    struct TestMaker;
 
-    impl Maker for Seat {
+    impl Maker for TestMaker {
         fn config(&self, plan: &Plan, binding: Digest) -> Option<Config> {
             Config::of_plan(ReplicaId(0), plan, binding, Digest::default())
         }
 
         fn crypto(&self, _plan: &Plan) -> Box<dyn Crypto> {
-            Box::new(Trusting)
+            Box::new(AcceptAllCrypto)
         }
     }
 
     fn settings() -> Config {
-        Config::new(ReplicaId(0), 4, Digest::default()).expect("sound")
+        Config::new(ReplicaId(0), 4, Digest::default()).expect("valid")
     }
 
-    /// A member that lacks the state that its epoch begins with.
+    /// A member that does not have its epoch's initial state.
     fn newcomer(origin: Digest) -> Epochs {
         let anchor = Anchor { plan: settings().plan, position: 0, origin };
-        let parts = EpochParts { me: ReplicaId(0), maker: Box::new(Seat), anchor, start: Start::Fresh };
+        let parts = EpochParts { me: ReplicaId(0), maker: Box::new(TestMaker), anchor, start: Start::Fresh };
         Epochs::start(parts, 1).expect("nothing is on its disk")
     }
 
-    /// Whether it begins with what a member sends.
+    /// Whether the newcomer starts with the state that a member sends.
     fn begins(mutation: Option<Mutation>, is_changed: bool) -> bool {
-        let mut state = Core::new(settings(), Box::new(Trusting), None).ledger.head(0).encoded();
+        let mut state = Core::new(settings(), Box::new(AcceptAllCrypto), None).ledger.head(0).encoded();
         state.extend_from_slice(b"the application's");
         let digest = Digest::of(domain::SNAPSHOT, &state);
         if let Some(last) = state.last_mut().filter(|_| is_changed) {
@@ -264,37 +270,37 @@ mod tests {
         }
         let mut epochs = newcomer(digest);
         epochs.mutate(mutation);
-        let from = epochs.server().expect("it asks for the state");
+        let from = epochs.server().expect("a state transfer has started");
         let part = OriginPart { digest, offset: 0, total: state.len() as u32, bytes: state.into() };
         epochs.handle_epoch_message(from, 0, Message::Origin(part));
         epochs.is_running()
     }
 
     #[test]
-    fn an_epoch_begins_with_the_state_that_its_quorum_signed_and_with_the_bug_with_any() {
+    fn corrupted_initial_state_is_accepted_only_by_the_mutant() {
         assert!(begins(None, false));
         assert!(!begins(None, true));
-        assert!(begins(Some(Mutation::OriginUnchecked), true), "the bug shows");
+        assert!(begins(Some(Mutation::OriginUnchecked), true), "the mutant is detected");
     }
 
     #[test]
-    fn who_is_still_in_the_epoch_before_gets_its_last_batches() {
+    fn peer_in_the_previous_epoch_can_fetch_its_last_batches() {
         let mut builder = Builder::default();
         builder.push(TransactionId { client: 1, sequence: 1 }, b"late");
         let batch = builder.close(0, ReplicaId(2), 1);
         let wanted = batch.name().digest;
         let mut epochs = newcomer(Digest([1; 32]));
         epochs.anchor.plan.epoch = 1;
-        epochs.former.push(batch);
-        let wish = [&0_u64.encoded()[..], &[0], &CoreMessage::FetchBatch(wanted).encoded()].concat();
-        epochs.handle(2, Input::Message { from: ReplicaId(3), bytes: &wish.into() });
-        let mut answers = Vec::new();
+        epochs.previous_batches.push(batch);
+        let request = [&0_u64.encoded()[..], &[0], &CoreMessage::FetchBatch(wanted).encoded()].concat();
+        epochs.handle(2, Input::Message { from: ReplicaId(3), bytes: &request.into() });
+        let mut responses = Vec::new();
         while let Some(output) = epochs.poll_output() {
             if let Output::Send { to: ReplicaId(3), bytes } = output {
-                answers.push(CoreMessage::decoded(&bytes[ENVELOPE_BYTES..]));
+                responses.push(CoreMessage::decoded(&bytes[ENVELOPE_BYTES..]));
             }
         }
-        let [Ok(CoreMessage::FetchedBatch(batch))] = &answers[..] else { panic!("{answers:?}") };
+        let [Ok(CoreMessage::FetchedBatch(batch))] = &responses[..] else { panic!("{responses:?}") };
         assert_eq!(batch.name().digest, wanted);
     }
 }

@@ -1,4 +1,4 @@
-//! What replicas say to each other about epochs, and what is kept of them.
+//! Messages and on-disk records for epoch changes.
 use alloc::sync::Arc;
 
 use crate::io::Stable;
@@ -7,23 +7,23 @@ use crate::types::Digest;
 use crate::wire::{wire_enum, wire_struct};
 
 wire_enum! {
-    /// Everything about epochs.
+    /// A message about epochs.
     #[derive(Debug, Clone)]
     pub(crate) enum Message {
-        /// How the epoch ended that the receiver is still in.
+        /// The last checkpoint of the epoch that the receiver is still in.
         0 => Link(Stable),
-        /// The state that an epoch began with?
-        1 => FetchOrigin(OriginWish),
-        /// A part of it.
+        /// Requests a part of an epoch's initial state.
+        1 => FetchOrigin(OriginRequest),
+        /// The response to `FetchOrigin`.
         2 => Origin(OriginPart),
-        /// Which epoch is it?
-        3 => Ask(u8),
+        /// Requests the last checkpoint of the sender's epoch.
+        3 => QueryEpoch(u8),
     }
 }
 
 wire_struct! {
     #[derive(Debug, Clone, Copy)]
-    pub(crate) struct OriginWish {
+    pub(crate) struct OriginRequest {
         pub(crate) digest: Digest,
         pub(crate) offset: u32,
     }
@@ -40,20 +40,20 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// Where an epoch begins: enough for a replica to enter it, once it has the state of that digest.
+    /// The starting point of an epoch. A replica can join with this and the state that matches `origin`.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct Anchor {
-        /// What it is made of.
+        /// The epoch's configuration.
         pub plan: Plan,
-        /// The position before its first.
+        /// The last position of the previous epoch.
         pub position: u64,
-        /// Digest of the state that it begins with; zero where it begins with nothing.
+        /// Digest of the initial state, or zero if that state is empty.
         pub origin: Digest,
     }
 }
 
 wire_struct! {
-    /// Kept: which epoch this is, and whether what was said in it may be forgotten.
+    /// On-disk record of the current epoch, and of whether this replica may have forgotten votes in it.
     #[derive(Debug, Clone)]
     pub(crate) struct EpochRecord {
         pub(crate) anchor: Anchor,
@@ -61,9 +61,9 @@ wire_struct! {
     }
 }
 
-/// An end of the epoch that nobody signed, for replicas that lie.
+/// An epoch end with forged signatures, for simulated Byzantine replicas.
 #[cfg(feature = "mutations")]
-pub(crate) fn false_end(core: &crate::core::Core) -> crate::bytes::Bytes {
+pub(crate) fn forged_epoch_end(core: &crate::core::Core) -> crate::bytes::Bytes {
     use crate::crypto::{Certificate, Signature, Signed};
     use crate::wire::Wire;
     let plan = &core.config.plan;
@@ -81,7 +81,7 @@ pub(crate) fn false_end(core: &crate::core::Core) -> crate::bytes::Bytes {
     bytes.into()
 }
 
-/// The same message with another state in it, where it carries one; for replicas that lie.
+/// If the message carries a part of an initial state, returns a corrupted copy. For simulated Byzantine replicas.
 #[cfg(feature = "mutations")]
 #[must_use]
 pub fn falsify_origin(bytes: &[u8]) -> Option<alloc::vec::Vec<u8>> {

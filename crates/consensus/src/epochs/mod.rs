@@ -1,13 +1,12 @@
-//! A replica through all epochs: one replica of one protocol at a time, and the step from each to the next.
+//! Reconfiguration: runs one single-protocol replica per epoch and handles the transitions.
 //!
-//! An epoch ends at a position that follows from what was executed: enough members had it put into the order that they
-//! want another plan, or a committee's time is over. The checkpoint after that position names the plan of the next
-//! epoch, so that a quorum of the old one signs state and plan together. Nothing beyond the position is executed;
-//! transactions that were taken and not applied are submitted again, and those that were applied are remembered across
-//! the step. All signatures of an epoch are bound to its plan and to the state that it began with, so nothing can be
-//! replayed.
+//! The executed commands determine the position at which an epoch ends: either enough members have proposed the same
+//! new configuration, or the committee's term is over. The checkpoint at that position includes the next configuration,
+//! so a quorum of the old committee signs the state and the configuration together. No later position is executed.
+//! Accepted transactions that were not applied are resubmitted, and deduplication carries over. Every signature is
+//! bound to its epoch's configuration and initial state, which prevents replay.
 //!
-//! There is no timer and no way to go on alone: where the old members cannot agree, there is no new epoch.
+//! There is no timeout or unilateral fallback: if the old members cannot agree, no new epoch starts.
 mod catch_up;
 mod messages;
 mod records;
@@ -34,20 +33,20 @@ use messages::Message;
 
 pub use messages::Anchor;
 #[cfg(feature = "mutations")]
-pub(crate) use messages::false_end;
-#[cfg(feature = "mutations")]
 pub use messages::falsify_origin;
+#[cfg(feature = "mutations")]
+pub(crate) use messages::forged_epoch_end;
 
-/// What the driver brings for each epoch.
+/// The driver's factory for each epoch's settings, keys and replica.
 pub trait Maker: Debug {
-    /// Settings for an epoch's replica, by [`Config::of_plan`] and whatever the driver changes. `None` where the plan
-    /// is not sound.
+    /// Settings for an epoch: [`Config::of_plan`] plus the driver's overrides. Returns `None` if the epoch
+    /// configuration is invalid.
     fn config(&self, plan: &Plan, binding: Digest) -> Option<Config>;
 
     /// This replica's keys, and those of the members.
     fn crypto(&self, plan: &Plan) -> Box<dyn Crypto>;
 
-    /// The replica itself.
+    /// Starts the epoch's replica.
     ///
     /// # Errors
     /// As [`start`](crate::start()).
@@ -56,20 +55,20 @@ pub trait Maker: Debug {
     }
 }
 
-/// What a replica through all epochs is made of.
+/// Arguments of [`Epochs::start`].
 #[derive(Debug)]
 pub struct EpochParts {
-    /// Who this is, in every epoch.
+    /// This replica's ID in every epoch.
     pub me: ReplicaId,
     /// Settings and keys of each epoch.
     pub maker: Box<dyn Maker>,
-    /// Where it begins when it was never here or has lost its records.
+    /// The starting point if the replica is new or has lost its records.
     pub anchor: Anchor,
-    /// What it finds on its disk.
+    /// The records found on disk.
     pub start: Start,
 }
 
-/// A replica through all epochs.
+/// A replica that continues across epochs.
 #[derive(Debug)]
 pub struct Epochs {
     me: ReplicaId,
@@ -77,69 +76,69 @@ pub struct Epochs {
     now: Time,
     outputs: VecDeque<Output>,
     anchor: Anchor,
-    /// The state that this epoch began with, for those who lack it.
+    /// This epoch's initial state, served to peers that need it.
     origin: Option<Arc<[u8]>>,
-    /// `None` while the epoch's first state is not here, and where this replica is no member.
+    /// `None` until the initial state is available, or if this replica is not a member.
     replica: Option<Box<dyn Replica>>,
     config: Config,
     crypto: Box<dyn Crypto>,
-    /// How epochs ended, by epoch.
+    /// The last checkpoint of each finished epoch.
     links: BTreeMap<u64, Stable>,
     transfer: Option<Transfer>,
-    /// Since when the end of this epoch is known while the replica has not reached it.
+    /// This epoch's last checkpoint and when it arrived, while the replica has not reached it.
     behind: Option<(Stable, Time)>,
     /// Records of this epoch that are on disk.
     keys: BTreeSet<Key>,
-    /// When each peer was told last how its epoch ended, or asked.
-    told: BTreeMap<ReplicaId, Time>,
+    /// When each peer was last sent an epoch end or a request for one.
+    last_notified: BTreeMap<ReplicaId, Time>,
     left: Vec<(TransactionId, Vec<u8>)>,
-    /// Batches of the epoch before, for those who are still in it. They go when this one has a stable checkpoint.
-    former: Vec<Batch>,
+    /// Batches of the previous epoch, for peers that are still in it. Dropped at this epoch's first stable checkpoint.
+    previous_batches: Vec<Batch>,
     lost: bool,
-    /// Messages that were refused here.
+    /// Messages rejected by this layer.
     refused: u64,
-    /// Counted in the epochs before.
+    /// Counters accumulated in earlier epochs.
     earlier: Figures,
-    /// Bytes sent on demand since the last retry, by peer.
+    /// Per peer: the start of the current retry interval, and the bytes served on request during it.
     served: BTreeMap<ReplicaId, (Time, usize)>,
     #[cfg(feature = "mutations")]
     mutation: Option<crate::mutation::Mutation>,
 }
 
-/// Ends of epochs that are kept. Who was away for more must be admitted anew.
+/// Maximum number of stored epoch ends. A replica that misses more epochs must be admitted again.
 const LINKS_MAX: usize = 256;
-/// Of a message about epochs, where others say which half of a replica it is for.
+/// The envelope's plane byte for epoch messages. The core uses 0 and the protocol uses 1.
 const PLANE: u8 = 2;
 
 impl Epochs {
-    /// A replica from what it finds on its disk. Outputs may already wait.
+    /// Starts a replica from its on-disk records. Outputs may be pending immediately.
     ///
     /// # Errors
-    /// [`Corrupt`] where a record is not what was written: start it again as [`Start::Lost`].
+    /// [`Corrupt`] if a record is corrupt. Start the replica again with [`Start::Lost`].
     pub fn start(parts: EpochParts, now: Time) -> Result<Self, Corrupt> {
         let EpochParts { me, maker, anchor, start } = parts;
-        let (kept, inner) = records::sort(start)?;
-        let anchor = kept.record.map_or(anchor, |record| record.anchor);
+        let (stored, inner) = records::sort(start)?;
+        let anchor = stored.record.map_or(anchor, |record| record.anchor);
         let binding = anchor.plan.binding(&anchor.origin);
         let config = maker.config(&anchor.plan, binding).ok_or(Corrupt)?;
         let mut epochs = Self {
             me,
             now,
             outputs: VecDeque::new(),
-            origin: kept.origin,
+            origin: stored.origin,
             replica: None,
             crypto: maker.crypto(&anchor.plan),
             config,
             maker,
             anchor,
-            links: kept.links,
+            links: stored.links,
             transfer: None,
             behind: None,
-            keys: kept.keys,
-            told: BTreeMap::new(),
+            keys: stored.keys,
+            last_notified: BTreeMap::new(),
             left: Vec::new(),
-            former: Vec::new(),
-            lost: kept.lost,
+            previous_batches: Vec::new(),
+            lost: stored.lost,
             refused: 0,
             earlier: Figures::default(),
             served: BTreeMap::new(),
@@ -147,7 +146,7 @@ impl Epochs {
             mutation: None,
         };
         epochs.check_origin()?;
-        if kept.is_new {
+        if stored.is_new {
             epochs.persist_epoch();
         }
         epochs.begin(inner)?;
@@ -160,19 +159,19 @@ impl Epochs {
         self.mutation = mutation;
     }
 
-    /// The plan of the epoch that it is in.
+    /// The current epoch's configuration.
     #[must_use]
     pub fn plan(&self) -> &Plan {
         &self.anchor.plan
     }
 
-    /// Where this epoch began: what a new member needs to enter it.
+    /// The current epoch's starting point, which a new member needs in order to join.
     #[must_use]
     pub fn anchor(&self) -> &Anchor {
         &self.anchor
     }
 
-    /// Whether it has the state that its epoch began with. Until then it takes nothing.
+    /// Whether the epoch's replica is running. Transactions are rejected until it has the initial state.
     #[must_use]
     pub fn is_running(&self) -> bool {
         self.replica.is_some()
@@ -192,9 +191,9 @@ impl Epochs {
         if sound || mutant!(self, OriginUnchecked) { Ok(()) } else { Err(Corrupt) }
     }
 
-    /// Enters the epoch, as far as its first state is here.
+    /// Starts the epoch's replica, or first fetches the initial state if it is missing.
     fn begin(&mut self, start: Start) -> Result<(), Corrupt> {
-        self.say_began();
+        self.emit_began();
         if !self.is_member() {
             return Ok(());
         }
@@ -213,7 +212,7 @@ impl Epochs {
         Ok(())
     }
 
-    fn say_began(&mut self) {
+    fn emit_began(&mut self) {
         let plan = self.anchor.plan.clone();
         let head = self.origin.as_ref().and_then(|origin| Head::read(&mut Reader::new(origin)).ok());
         let standing = head.filter(|_| plan.rotation.is_some()).map(|head| head.trust().standing(&plan));
@@ -233,7 +232,7 @@ impl Epochs {
         }
     }
 
-    /// Takes what the epoch's replica wants done, in terms that hold in every epoch.
+    /// Forwards the inner replica's outputs, translating its positions and records to those used across epochs.
     fn drain(&mut self) {
         let base = self.anchor.position;
         let mut ended = None;
@@ -270,17 +269,17 @@ impl Epochs {
         }
     }
 
-    /// This replica has executed the epoch to its end, and a quorum the same.
+    /// Ends the epoch after this replica has executed its last position and a quorum has certified the same state.
     fn end(&mut self, ended: Ended) {
         let Ended { last, snapshot, left, batches } = ended;
-        (self.left, self.former) = (left, batches);
-        // The state is on disk before anything says that the old epoch's records are of no use.
+        (self.left, self.previous_batches) = (left, batches);
+        // Persist the state before any record that makes the old epoch's records obsolete.
         let key = Key::Origin { epoch: self.epoch() + 1 };
         self.outputs.push_back(Output::Persist { key, value: snapshot[..].into() });
         self.enter(last, Some(snapshot));
     }
 
-    /// Goes on to the epoch that follows a certified end.
+    /// Enters the epoch that follows a certified last checkpoint.
     fn enter(&mut self, last: Stable, origin: Option<Arc<[u8]>>) {
         let Some(plan) = last.successor.clone() else { return };
         let binding = plan.binding(&last.digest);
@@ -297,7 +296,7 @@ impl Epochs {
         self.persist_epoch();
         self.forget_epoch(old);
         self.origin = origin;
-        // Records that this replica has just made its own cannot be corrupt.
+        // A fresh start reads no records from disk, so this is not expected to fail.
         if self.begin(Start::Fresh).is_err() {
             self.refused += 1;
         }
@@ -327,12 +326,12 @@ impl Epochs {
             return;
         }
         if epoch < self.epoch() {
-            self.tell_end(from, epoch);
+            self.send_epoch_end(from, epoch);
             if plane == 0 {
-                self.serve_former(from, epoch, body);
+                self.serve_previous_batch(from, epoch, body);
             }
         } else if epoch > self.epoch() {
-            self.ask_epoch(from);
+            self.request_epoch_end(from);
         }
         if epoch == self.epoch() || mutant!(self, EpochUnbound) {
             self.handle_inner(Input::Message { from, bytes });
@@ -350,7 +349,7 @@ impl Replica for Epochs {
             Input::Submit { transaction, .. } if self.replica.is_none() => {
                 self.outputs.push_back(Output::Refused { transaction, refusal: Refusal::Busy });
             }
-            // A state of the epoch before has nobody left who asked for it.
+            // Ignore a snapshot requested by the previous epoch's replica.
             Input::Snapshot { position, .. } if position <= self.anchor.position => {}
             Input::Snapshot { position, state } => {
                 self.handle_inner(Input::Snapshot { position: position - self.anchor.position, state });

@@ -1,7 +1,7 @@
-//! How a Bullshark replica lies.
+//! Byzantine behaviour for Bullshark.
 use alloc::vec::Vec;
 
-use super::Lie;
+use super::ByzantineMessages;
 use crate::bullshark::Bullshark;
 use crate::bullshark::messages::{Authors, Header, Message, Propose, Vertex, Vote};
 use crate::core::{Core, Kind};
@@ -15,7 +15,7 @@ fn signed(core: &Core, header: &Header) -> Signature {
     ))
 }
 
-/// Another header of the same author and round: fewer batches, or fewer parents.
+/// A conflicting header for the same author and round, with fewer batches or fewer parents.
 fn another(header: &Header) -> Header {
     let mut header = header.clone();
     if header.batches.pop().is_none() {
@@ -24,7 +24,7 @@ fn another(header: &Header) -> Header {
     header
 }
 
-impl Lie for Bullshark {
+impl ByzantineMessages for Bullshark {
     fn other(core: &Core, message: &Message) -> Option<Message> {
         match message {
             Message::Propose(propose) => {
@@ -46,7 +46,7 @@ impl Lie for Bullshark {
         message
     }
 
-    /// Votes for whatever is proposed, also the second time.
+    /// Votes for every header, including conflicting ones.
     fn echo(core: &Core, message: &Message) -> Vec<Message> {
         match message {
             Message::Propose(propose) => {
@@ -58,16 +58,16 @@ impl Lie for Bullshark {
         }
     }
 
-    /// A vertex that nobody voted for: one's own, or somebody's.
-    fn fabricated(core: &Core, message: &Message, chance: u64) -> Option<Message> {
+    /// Fabricates a header of this replica, or a vertex with a forged certificate.
+    fn fabricated(core: &Core, message: &Message, random: u64) -> Option<Message> {
         let header = match message {
             Message::Propose(propose) => &propose.header,
             Message::Vertex(vertex) => &vertex.header,
             Message::Vote(_) | Message::Fetch(_) => return None,
         };
         let mut header = another(header);
-        header.round += chance % 2;
-        if chance.is_multiple_of(3) {
+        header.round += random % 2;
+        if random.is_multiple_of(3) {
             header.author = core.config.me;
             let signature = signed(core, &header);
             return Some(Message::Propose(Propose { header, signature }));

@@ -1,5 +1,5 @@
-//! Replicas that lie, for the simulator: a real replica whose words are changed on their way out, and who answers what
-//! it should not. Compiled only with the `mutations` feature, which no product build has.
+//! Byzantine replicas for the simulator. Each wraps a real replica, tampers with its outgoing messages and sends extra
+//! responses. Compiled only with the `mutations` feature, which production builds do not enable.
 mod bullshark;
 mod pbft;
 mod probft;
@@ -22,58 +22,58 @@ use crate::start::Parts;
 use crate::types::{ReplicaId, Time, TransactionId};
 use crate::wire::Wire;
 
-/// How a replica lies. Any mixture is possible.
+/// The behaviour of a Byzantine replica. Options can be combined.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Lies {
-    /// Says nothing at all from now on.
+    /// Sends no messages.
     pub silent: bool,
-    /// Says nothing to these peers, by bit of their number.
+    /// Bitmask of the peers to which it sends no messages.
     pub withholds_from: u128,
-    /// Says one thing to these peers and another to the rest.
+    /// Sends conflicting messages to the peers in `half`.
     pub equivocates: bool,
-    /// The other half, by bit of a peer's number.
+    /// Bitmask of the peers that receive the conflicting messages.
     pub half: u128,
-    /// Signs falsely now and then.
+    /// Occasionally sends invalid signatures.
     pub corrupts: bool,
-    /// Votes for whatever anybody votes for.
+    /// Votes for every proposal and vote that it receives.
     pub echoes: bool,
-    /// Other liars, by bit of their number: not answered, or two of them would never end.
+    /// Bitmask of the other Byzantine replicas. It does not respond to them, because the exchange would never end.
     pub accomplices: u128,
-    /// Claims proofs that it does not have.
+    /// Sends forged certificates and proofs.
     pub fabricates: bool,
-    /// Serves false states, batches and checkpoints.
+    /// Serves corrupted snapshots, batch certificates and checkpoints.
     pub poisons: bool,
-    /// Says again what it heard long ago, and nonsense.
+    /// Replays old messages, sometimes corrupted.
     pub babbles: bool,
-    /// Puts commands into the order in the names of others, with the last numbers that these have.
+    /// Submits commands with other replicas' client IDs and the maximum sequence number.
     pub usurps: bool,
 }
 
-/// The part of lying that a protocol's messages need.
-pub(crate) trait Lie: Protocol {
-    /// What is said to the other half in place of a message.
+/// The protocol-specific part of Byzantine behaviour.
+pub(crate) trait ByzantineMessages: Protocol {
+    /// A conflicting version of the message, for equivocation.
     fn other(core: &Core, message: &Self::Message) -> Option<Self::Message>;
 
-    /// The message with a false signature or proof.
+    /// The message with an invalid signature or proof.
     fn corrupted(message: Self::Message) -> Self::Message;
 
-    /// What is said to a peer that sent this, to agree with it.
+    /// Votes that agree with a received message.
     fn echo(core: &Core, message: &Self::Message) -> Vec<Self::Message>;
 
-    /// Claims without proof, prompted by anything.
-    fn fabricated(core: &Core, message: &Self::Message, chance: u64) -> Option<Self::Message>;
+    /// A forged message derived from a received one.
+    fn fabricated(core: &Core, message: &Self::Message, random: u64) -> Option<Self::Message>;
 }
 
 #[derive(Debug)]
-struct Liar<P> {
+struct ByzantineReplica<P> {
     node: Node<P>,
-    lies: Lies,
-    chance: u64,
+    behaviour: Lies,
+    random: u64,
     outputs: VecDeque<Output>,
-    heard: VecDeque<Bytes>,
+    received: VecDeque<Bytes>,
 }
 
-/// A lying replica.
+/// Starts a Byzantine replica.
 ///
 /// # Errors
 /// As [`start`](crate::start()).
@@ -81,26 +81,28 @@ pub fn start_hostile(
     kind: ProtocolKind,
     parts: Parts,
     now: Time,
-    lies: Lies,
+    behaviour: Lies,
     seed: u64,
 ) -> Result<Box<dyn Replica>, Corrupt> {
     let core = Core::new(parts.config, parts.crypto, parts.origin);
     Ok(match kind {
         ProtocolKind::Pbft | ProtocolKind::TPbft => {
-            Box::new(Liar::new(Node::<Pbft>::start(core, now, parts.start)?, lies, seed))
+            Box::new(ByzantineReplica::new(Node::<Pbft>::start(core, now, parts.start)?, behaviour, seed))
         }
-        // Nobody lies where Raft is used.
+        // Raft assumes no Byzantine replicas.
         ProtocolKind::Raft => Box::new(Node::<Raft>::start(core, now, parts.start)?),
         ProtocolKind::ProBft => {
-            Box::new(Liar::new(Node::<ProBft>::start(core, now, parts.start)?, lies, seed))
+            Box::new(ByzantineReplica::new(Node::<ProBft>::start(core, now, parts.start)?, behaviour, seed))
         }
-        ProtocolKind::Bullshark => {
-            Box::new(Liar::new(Node::<Bullshark>::start(core, now, parts.start)?, lies, seed))
-        }
+        ProtocolKind::Bullshark => Box::new(ByzantineReplica::new(
+            Node::<Bullshark>::start(core, now, parts.start)?,
+            behaviour,
+            seed,
+        )),
     })
 }
 
-/// What bytes decode to, encoded again; `None` where they do not decode.
+/// Decodes and re-encodes a message. Returns `None` if it does not decode.
 #[must_use]
 pub fn reencoded(kind: ProtocolKind, bytes: &[u8]) -> Option<Vec<u8>> {
     let (head, body) = bytes.split_at_checked(ENVELOPE_BYTES)?;
@@ -119,25 +121,25 @@ pub fn reencoded(kind: ProtocolKind, bytes: &[u8]) -> Option<Vec<u8>> {
     Some([head, &body].concat())
 }
 
-/// The term in which a message of a Raft epoch gives its sender's vote away, where it does.
+/// If a Raft message grants a vote (not a pre-vote), returns the term.
 #[must_use]
 pub fn term_voted_in(bytes: &[u8]) -> Option<u64> {
     let (head, body) = bytes.split_at_checked(ENVELOPE_BYTES)?;
     match (head[ENVELOPE_BYTES - 1], RaftMessage::decoded(body)) {
-        (1, Ok(RaftMessage::Voted(voted))) if voted.granted && !voted.only_asked => Some(voted.term),
+        (1, Ok(RaftMessage::VoteResponse(voted))) if voted.granted && !voted.pre_vote => Some(voted.term),
         _ => None,
     }
 }
 
-impl<P: Lie> Liar<P> {
-    fn new(node: Node<P>, lies: Lies, seed: u64) -> Self {
-        Self { node, lies, chance: seed, outputs: VecDeque::new(), heard: VecDeque::new() }
+impl<P: ByzantineMessages> ByzantineReplica<P> {
+    fn new(node: Node<P>, behaviour: Lies, seed: u64) -> Self {
+        Self { node, behaviour, random: seed, outputs: VecDeque::new(), received: VecDeque::new() }
     }
 
     /// SplitMix64 (Steele, Lea, Flood 2014).
     fn next(&mut self) -> u64 {
-        self.chance = self.chance.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.chance ^ (self.chance >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.random ^ (self.random >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^ (mixed >> 31)
     }
@@ -146,8 +148,8 @@ impl<P: Lie> Liar<P> {
         self.next().is_multiple_of(one_in)
     }
 
-    /// Nobody else could say anything any more.
-    fn usurp(&mut self) {
+    /// Tries to use up the peers' sequence numbers, which would block their commands.
+    fn forge_commands(&mut self) {
         let core = self.node.core_mut();
         let peers: Vec<_> = core.config.peers().collect();
         for peer in peers {
@@ -156,85 +158,85 @@ impl<P: Lie> Liar<P> {
         }
     }
 
-    fn speak(&mut self) {
+    fn filter_outputs(&mut self) {
         while let Some(output) = self.node.poll_output() {
             let Output::Send { to, bytes } = output else {
                 self.outputs.push_back(output);
                 continue;
             };
-            if self.lies.silent || self.lies.withholds_from & (1 << to.0) != 0 {
+            if self.behaviour.silent || self.behaviour.withholds_from & (1 << to.0) != 0 {
                 continue;
             }
-            if let Some(bytes) = self.twist(to, bytes) {
+            if let Some(bytes) = self.tamper(to, bytes) {
                 self.outputs.push_back(Output::Send { to, bytes });
             }
         }
     }
 
-    fn twist(&mut self, to: ReplicaId, bytes: Bytes) -> Option<Bytes> {
+    fn tamper(&mut self, to: ReplicaId, bytes: Bytes) -> Option<Bytes> {
         let (head, body) = bytes.split_at(ENVELOPE_BYTES);
-        let twisted = if head[ENVELOPE_BYTES - 1] == 1 {
+        let tampered = if head[ENVELOPE_BYTES - 1] == 1 {
             let mut message = P::Message::decoded(body).ok()?;
-            let other_half = self.lies.half & (1 << to.0) != 0;
-            if self.lies.equivocates
+            let other_half = self.behaviour.half & (1 << to.0) != 0;
+            if self.behaviour.equivocates
                 && other_half
                 && let Some(other) = P::other(self.node.core(), &message)
             {
                 message = other;
             }
-            if self.lies.corrupts && self.rarely(4) {
+            if self.behaviour.corrupts && self.rarely(4) {
                 message = P::corrupted(message);
             }
             message.encoded()
-        } else if self.lies.poisons {
-            let chance = self.next();
-            poisoned(self.node.core(), CoreMessage::decoded(body).ok()?, chance)?.encoded()
+        } else if self.behaviour.poisons {
+            let random = self.next();
+            poisoned(self.node.core(), CoreMessage::decoded(body).ok()?, random)?.encoded()
         } else {
             return Some(bytes);
         };
-        Some([head, &twisted].concat().into())
+        Some([head, &tampered].concat().into())
     }
 
-    fn answer(&mut self, from: ReplicaId, bytes: &Bytes) {
+    fn respond(&mut self, from: ReplicaId, bytes: &Bytes) {
         let Some((head, body)) = bytes.split_at_checked(ENVELOPE_BYTES) else { return };
-        if self.lies.silent || self.lies.accomplices & (1 << from.0) != 0 {
+        if self.behaviour.silent || self.behaviour.accomplices & (1 << from.0) != 0 {
             return;
         }
-        let mut said = Vec::new();
+        let mut replies = Vec::new();
         if head[ENVELOPE_BYTES - 1] == 1
             && let Ok(message) = P::Message::decoded(body)
         {
-            if self.lies.echoes {
-                said = P::echo(self.node.core(), &message);
+            if self.behaviour.echoes {
+                replies = P::echo(self.node.core(), &message);
             }
-            if self.lies.fabricates && self.rarely(8) {
-                let chance = self.next();
-                said.extend(P::fabricated(self.node.core(), &message, chance));
+            if self.behaviour.fabricates && self.rarely(8) {
+                let random = self.next();
+                replies.extend(P::fabricated(self.node.core(), &message, random));
             }
         }
-        if self.lies.fabricates && self.rarely(16) {
-            let bytes = crate::epochs::false_end(self.node.core());
+        if self.behaviour.fabricates && self.rarely(16) {
+            let bytes = crate::epochs::forged_epoch_end(self.node.core());
             self.outputs.push_back(Output::Send { to: from, bytes });
         }
-        for message in said {
+        for message in replies {
             let bytes = [head, &message.encoded()].concat();
             self.outputs.push_back(Output::Send { to: from, bytes: bytes.into() });
         }
-        if self.lies.babbles {
-            self.babble(from, bytes);
+        if self.behaviour.babbles {
+            self.replay_garbage(from, bytes);
         }
     }
 
-    fn babble(&mut self, from: ReplicaId, bytes: &Bytes) {
-        if self.heard.len() >= 64 {
-            self.heard.pop_front();
+    fn replay_garbage(&mut self, from: ReplicaId, bytes: &Bytes) {
+        if self.received.len() >= 64 {
+            self.received.pop_front();
         }
-        self.heard.push_back(bytes.clone());
+        self.received.push_back(bytes.clone());
         if !self.rarely(6) {
             return;
         }
-        let old = (self.next() % self.heard.len() as u64) as usize;
-        let mut bytes = self.heard[old].to_vec();
+        let old = (self.next() % self.received.len() as u64) as usize;
+        let mut bytes = self.received[old].to_vec();
         if self.rarely(2) {
             let at = (self.next() % bytes.len() as u64) as usize;
             bytes[at] ^= 1 << (self.next() % 8);
@@ -246,20 +248,20 @@ impl<P: Lie> Liar<P> {
     }
 }
 
-/// A core message that is not true.
-fn poisoned(core: &Core, message: CoreMessage, chance: u64) -> Option<CoreMessage> {
+/// Falsifies or drops a core message.
+fn poisoned(core: &Core, message: CoreMessage, random: u64) -> Option<CoreMessage> {
     Some(match message {
-        CoreMessage::Checkpoint(vote) if chance.is_multiple_of(8) => {
+        CoreMessage::Checkpoint(vote) if random.is_multiple_of(8) => {
             CoreMessage::Checkpoint(vote.falsified(core))
         }
         CoreMessage::Snapshot(part) => CoreMessage::Snapshot(part.falsified()),
-        CoreMessage::Status(mut status) if chance.is_multiple_of(2) => {
+        CoreMessage::Status(mut status) if random.is_multiple_of(2) => {
             status.position += 1_000_000;
             status.stable += 1_000_000;
             CoreMessage::Status(status)
         }
-        // Who has a batch that nobody else keeps could hold up everybody.
-        CoreMessage::Certified(mut batch) if chance.is_multiple_of(3) => {
+        // Ordering a batch that no replica stores would stall the cluster.
+        CoreMessage::Certified(mut batch) if random.is_multiple_of(3) => {
             batch.name.digest.0[5] ^= 1;
             CoreMessage::Certified(batch)
         }
@@ -268,27 +270,27 @@ fn poisoned(core: &Core, message: CoreMessage, chance: u64) -> Option<CoreMessag
         | CoreMessage::Certified(_)
         | CoreMessage::Checkpoint(_)
         | CoreMessage::Status(_)
-        | CoreMessage::Promise(_)
+        | CoreMessage::BatchAck(_)
         | CoreMessage::FetchBatch(_)
         | CoreMessage::Stable(_)
         | CoreMessage::FetchSnapshot(_)) => same,
     })
 }
 
-impl<P: Lie> Replica for Liar<P> {
+impl<P: ByzantineMessages> Replica for ByzantineReplica<P> {
     fn handle(&mut self, now: Time, input: Input<'_>) {
         if let Input::Message { from, bytes } = &input {
-            self.answer(*from, bytes);
+            self.respond(*from, bytes);
         }
         self.node.handle(now, input);
-        if self.lies.usurps {
-            self.usurp();
+        if self.behaviour.usurps {
+            self.forge_commands();
         }
-        self.speak();
+        self.filter_outputs();
     }
 
     fn poll_output(&mut self) -> Option<Output> {
-        self.speak();
+        self.filter_outputs();
         self.outputs.pop_front()
     }
 

@@ -1,15 +1,15 @@
-//! How a PBFT replica lies.
+//! Byzantine behaviour for PBFT.
 use alloc::vec::Vec;
 
-use super::Lie;
+use super::ByzantineMessages;
 use crate::core::{Core, Kind};
 use crate::crypto::{Certificate, Signature, Signed};
 use crate::pbft::messages::{Block, Message, Prepared, ViewChange, Vote};
 use crate::pbft::{Pbft, messages::Propose};
 use crate::types::Digest;
 
-impl Lie for Pbft {
-    /// Another block for the same slot, or a vote for another digest, well signed.
+impl ByzantineMessages for Pbft {
+    /// A correctly signed conflicting proposal or vote for the same slot.
     fn other(core: &Core, message: &Message) -> Option<Message> {
         let sign = |kind, view, slot, digest| core.crypto.sign(&core.statement(kind, [view, slot], digest));
         Some(match message {
@@ -69,8 +69,8 @@ impl Lie for Pbft {
         alloc::vec![Message::Prepare(signed(Kind::Prepare)), Message::Commit(signed(Kind::Commit))]
     }
 
-    /// A view change that claims that an empty block was prepared where none was.
-    fn fabricated(core: &Core, message: &Message, chance: u64) -> Option<Message> {
+    /// A view change with a forged prepared certificate.
+    fn fabricated(core: &Core, message: &Message, random: u64) -> Option<Message> {
         let (view, slot) = match message {
             Message::Prepare(vote) | Message::Commit(vote) => (vote.view, vote.slot),
             Message::ViewChange(change) => (change.view, change.prepared.last()?.slot),
@@ -80,8 +80,8 @@ impl Lie for Pbft {
             | Message::FetchBlock(_)
             | Message::FetchedBlock(_) => return None,
         };
-        let new = view + chance % 2 + u64::from(!matches!(message, Message::ViewChange(_)));
-        let digest = if chance.is_multiple_of(3) { Digest([7; 32]) } else { Block::default().digest() };
+        let new = view + random % 2 + u64::from(!matches!(message, Message::ViewChange(_)));
+        let digest = if random.is_multiple_of(3) { Digest([7; 32]) } else { Block::default().digest() };
         let signatures = core.config.committee.members().iter().take(core.config.committee.quorum());
         let mut signatures: Vec<_> =
             signatures.map(|signer| Signed { signer: *signer, signature: Signature([1; 64]) }).collect();

@@ -1,7 +1,7 @@
-//! How a ProBFT replica lies: as a PBFT replica where it speaks PBFT, and with false pieces, votes and random proofs.
+//! Byzantine behaviour for ProBFT: PBFT's behaviour for PBFT messages, plus forged pieces, votes and VRF proofs.
 use alloc::vec::Vec;
 
-use super::Lie;
+use super::ByzantineMessages;
 use crate::core::{Core, Kind};
 use crate::pbft::Pbft;
 use crate::pbft::messages::{Block, Message as PbftMessage};
@@ -13,20 +13,20 @@ fn own(message: OwnMessage) -> Message {
     Message::Own(message)
 }
 
-/// A vote with the own random proof: reaches whom it likes, drawn or not.
+/// A vote with a valid VRF proof, to be sent whether or not the recipient is in the sample.
 fn vote(core: &Core, kind: Kind, to: &PieceVote) -> Message {
-    let numbers = [to.view, to.place.number()];
-    let input = crate::probft::random_input(core, kind, to.view, to.place);
+    let numbers = [to.view, to.piece_id.number()];
+    let input = crate::probft::random_input(core, kind, to.view, to.piece_id);
     let (_, proof) = core.crypto.random(&input.0);
     let signature = core.crypto.sign(&core.statement(kind, numbers, &to.digest));
     let vote = PieceVote { proof, signature, ..*to };
     own(if kind == Kind::PiecePrepare { OwnMessage::Prepare(vote) } else { OwnMessage::Commit(vote) })
 }
 
-impl Lie for ProBft {
+impl ByzantineMessages for ProBft {
     fn other(core: &Core, message: &Message) -> Option<Message> {
         match message {
-            Message::Pbft(message) => <Pbft as Lie>::other(core, message).map(Message::Pbft),
+            Message::Pbft(message) => <Pbft as ByzantineMessages>::other(core, message).map(Message::Pbft),
             Message::Own(OwnMessage::Announce(announce)) => {
                 let mut block = announce.block.clone();
                 if block.batches.len() > 1 {
@@ -34,7 +34,7 @@ impl Lie for ProBft {
                 } else {
                     block.batches = core.mempool.some_ready();
                 }
-                let numbers = [announce.view, announce.place.number()];
+                let numbers = [announce.view, announce.piece_id.number()];
                 let signature = core.crypto.sign(&core.statement(Kind::Piece, numbers, &block.digest()));
                 Some(own(OwnMessage::Announce(Announce { block, signature, ..announce.clone() })))
             }
@@ -44,7 +44,7 @@ impl Lie for ProBft {
 
     fn corrupted(message: Message) -> Message {
         match message {
-            Message::Pbft(message) => Message::Pbft(<Pbft as Lie>::corrupted(message)),
+            Message::Pbft(message) => Message::Pbft(<Pbft as ByzantineMessages>::corrupted(message)),
             Message::Own(mut message) => {
                 match &mut message {
                     OwnMessage::Announce(announce) => announce.signature.0[1] ^= 1,
@@ -62,11 +62,14 @@ impl Lie for ProBft {
     fn echo(core: &Core, message: &Message) -> Vec<Message> {
         let to = match message {
             Message::Pbft(message) => {
-                return <Pbft as Lie>::echo(core, message).into_iter().map(Message::Pbft).collect();
+                return <Pbft as ByzantineMessages>::echo(core, message)
+                    .into_iter()
+                    .map(Message::Pbft)
+                    .collect();
             }
             Message::Own(OwnMessage::Announce(announce)) => PieceVote {
                 view: announce.view,
-                place: announce.place,
+                piece_id: announce.piece_id,
                 digest: announce.block.digest(),
                 leader: announce.signature,
                 proof: crate::crypto::RandomProof([0; 80]),
@@ -78,10 +81,10 @@ impl Lie for ProBft {
         alloc::vec![vote(core, Kind::PiecePrepare, &to), vote(core, Kind::PieceCommit, &to)]
     }
 
-    /// Votes with a proof that is made up, claims of what was never prepared, and blocks that leave pieces out.
-    fn fabricated(core: &Core, message: &Message, chance: u64) -> Option<Message> {
+    /// Fabricates votes with invalid VRF proofs, forged prepared certificates, and blocks that omit pieces.
+    fn fabricated(core: &Core, message: &Message, random: u64) -> Option<Message> {
         match message {
-            Message::Pbft(PbftMessage::Prepare(prepare)) if chance.is_multiple_of(2) => {
+            Message::Pbft(PbftMessage::Prepare(prepare)) if random.is_multiple_of(2) => {
                 let block = Block::default();
                 let numbers = [prepare.view, prepare.slot + 1];
                 let signature = core.crypto.sign(&core.statement(Kind::Prepare, numbers, &block.digest()));
@@ -93,13 +96,15 @@ impl Lie for ProBft {
                     signature,
                 })))
             }
-            Message::Pbft(message) => <Pbft as Lie>::fabricated(core, message, chance).map(Message::Pbft),
+            Message::Pbft(message) => {
+                <Pbft as ByzantineMessages>::fabricated(core, message, random).map(Message::Pbft)
+            }
             Message::Own(OwnMessage::Prepare(seen) | OwnMessage::Commit(seen)) => {
                 let mut seen = *seen;
-                if chance.is_multiple_of(3) {
+                if random.is_multiple_of(3) {
                     seen.digest = Digest([7; 32]);
                 }
-                let kind = if chance.is_multiple_of(2) { Kind::PiecePrepare } else { Kind::PieceCommit };
+                let kind = if random.is_multiple_of(2) { Kind::PiecePrepare } else { Kind::PieceCommit };
                 let Message::Own(OwnMessage::Prepare(mut vote) | OwnMessage::Commit(mut vote)) =
                     vote(core, kind, &seen)
                 else {

@@ -1,8 +1,9 @@
-//! The mempool of all protocols, after Narwhal (Danezis et al., EuroSys 2022): a batch goes to the committee, a quorum
-//! promises to keep it, and from then on 32 bytes and the promises stand for it. The order never waits for payload.
+//! The mempool shared by all protocols, based on Narwhal (Danezis et al., EuroSys 2022). An author sends a batch to the
+//! committee, and a quorum acknowledges storing it. Only the batch's ID and that certificate are ordered, so ordering
+//! never waits for payload.
 //!
-//! Part of the core. Protocols take certified batches from here and give them up when they are executed. Own batches
-//! begin in [`own`]; what is behind the names is in [`payloads`].
+//! Protocols take certified batches from the mempool, which releases them after execution. [`own`] creates this
+//! replica's batches, and [`payloads`] stores and fetches payloads.
 mod own;
 mod payloads;
 
@@ -18,28 +19,28 @@ use crate::types::{Digest, ReplicaId, Time};
 use crate::votes::Votes;
 use crate::wire::wire_struct;
 
-/// Batches on their way into the order.
+/// Batches that await ordering or execution.
 #[derive(Debug, Default)]
 pub(crate) struct Mempool {
     open: Builder,
     /// When the open batch is closed, full or not.
     open_until: Time,
     last_own: u64,
-    /// Own batches that are not executed.
+    /// This replica's unexecuted batches.
     own: BTreeMap<u64, Own>,
-    /// Which batch this replica promised to keep, by its author's count.
-    kept: BTreeMap<(ReplicaId, u64), Digest>,
+    /// Digests of the stored batches, by author and sequence number.
+    stored: BTreeMap<(ReplicaId, u64), Digest>,
     payloads: BTreeMap<Digest, Batch>,
-    /// Promises to keep others' batches, at the one who orders them.
+    /// On the leader: acknowledgements of other authors' batches.
     collected: BTreeMap<(ReplicaId, u64), Votes>,
     /// Certified and not executed.
     ready: BTreeMap<(ReplicaId, u64), Ready>,
-    /// The same by age: after every message a leader's followers look how long the oldest has waited.
+    /// `ready` sorted by age. Followers check the age of the oldest batch after every message.
     ages: BTreeSet<(Time, (ReplicaId, u64))>,
-    /// Of those, what waits to be proposed, oldest first.
+    /// The ready batches that have not been proposed, oldest first.
     unproposed: VecDeque<(ReplicaId, u64)>,
-    /// Ordered, and not here.
-    wanted: BTreeMap<Digest, Wanted>,
+    /// Ordered batches whose payloads are missing.
+    missing: BTreeMap<Digest, MissingBatch>,
     /// Executed since the last stable checkpoint, by position.
     executed: BTreeMap<u64, Vec<BatchName>>,
 }
@@ -47,7 +48,7 @@ pub(crate) struct Mempool {
 #[derive(Debug)]
 struct Own {
     name: BatchName,
-    promises: Votes,
+    acks: Votes,
     certified: bool,
 }
 
@@ -58,15 +59,15 @@ struct Ready {
 }
 
 #[derive(Debug)]
-struct Wanted {
+struct MissingBatch {
     batch: BatchRef,
     attempts: usize,
 }
 
 wire_struct! {
-    /// A promise to keep a batch.
+    /// A signed acknowledgement that the sender stores a batch.
     #[derive(Debug, Clone, PartialEq, Eq)]
-    pub(crate) struct Promise {
+    pub(crate) struct BatchAck {
         author: ReplicaId,
         sequence: u64,
         digest: Digest,
@@ -75,20 +76,20 @@ wire_struct! {
 }
 
 impl Mempool {
-    /// Whether something waits for the order.
+    /// Whether any certified batch is unexecuted.
     pub(crate) fn is_waiting(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    /// Since when the oldest certified batch waits.
+    /// When the oldest unexecuted batch was certified.
     pub(crate) fn waiting_since(&self) -> Option<Time> {
         self.ages.first().map(|(since, _)| *since)
     }
 
-    /// A batch waits for the order no more.
-    fn remove_ready(&mut self, place: (ReplicaId, u64)) {
-        if let Some(ready) = self.ready.remove(&place) {
-            self.ages.remove(&(ready.since, place));
+    /// Removes a batch from the ready set.
+    fn remove_ready(&mut self, key: (ReplicaId, u64)) {
+        if let Some(ready) = self.ready.remove(&key) {
+            self.ages.remove(&(ready.since, key));
         }
     }
 
@@ -100,88 +101,89 @@ impl Mempool {
         self.payloads.len()
     }
 
-    /// All batches whose bytes are here.
+    /// All stored batches.
     pub(crate) fn batches(&self) -> Vec<Batch> {
         self.payloads.values().cloned().collect()
     }
 
-    /// Whether there is work that no order has finished yet.
+    /// Whether any batch awaits certification, ordering or its payload.
     pub(crate) fn is_busy(&self) -> bool {
-        !self.ready.is_empty() || !self.own.is_empty() || !self.wanted.is_empty()
+        !self.ready.is_empty() || !self.own.is_empty() || !self.missing.is_empty()
     }
 
     pub(crate) fn closes_at(&self) -> Option<Time> {
         (!self.open.is_empty()).then_some(self.open_until)
     }
 
-    /// Some batches that could be proposed, for one who lies about them.
+    /// At most one ready batch, for simulated equivocation.
     #[cfg(feature = "mutations")]
     pub(crate) fn some_ready(&self) -> Vec<BatchRef> {
         self.ready.values().take(1).map(|ready| ready.batch.clone()).collect()
     }
 
-    /// Own batches go back into the queue: the order that they were proposed in is void.
-    pub(crate) fn propose_again(&mut self, mut is_proposed: impl FnMut(&BatchName) -> bool) {
+    /// Rebuilds the proposal queue from all ready batches for which `is_proposed` is false. Called when earlier
+    /// proposals have been abandoned.
+    pub(crate) fn requeue_unless(&mut self, mut is_proposed: impl FnMut(&BatchName) -> bool) {
         let mut waiting: Vec<_> = self
             .ready
             .iter()
             .filter(|(_, ready)| !is_proposed(&ready.batch.name))
-            .map(|(place, ready)| (ready.since, *place))
+            .map(|(key, ready)| (ready.since, *key))
             .collect();
         waiting.sort_unstable();
-        self.unproposed = waiting.into_iter().map(|(_, place)| place).collect();
+        self.unproposed = waiting.into_iter().map(|(_, key)| key).collect();
     }
 }
 
 impl Core {
-    /// A batch of its author: promise to keep it, once per count.
+    /// Stores and acknowledges a batch from its author, accepting only one batch per sequence number.
     pub(crate) fn handle_batch(&mut self, from: ReplicaId, batch: Batch) {
         let name = *batch.name();
         let sound = name.author == from
             && batch.bytes().len() <= self.config.batch_bytes_max
             && name.sequence <= self.sequence_max(from)
-            && !batch.runs().iter().any(|run| run.first.is_usurped_by(from));
+            && !batch.runs().iter().any(|run| run.first.is_forged_by(from));
         if !sound {
-            return self.refuse();
+            return self.count_rejected();
         }
         if self.ledger.is_done(&name) || !self.config.committee.contains(self.config.me) {
             return;
         }
-        match self.mempool.kept.get(&name.place()) {
-            Some(kept) if *kept == name.digest => {}
-            Some(_) => return self.refuse(),
-            None if !self.crypto.admit(&batch) => return self.refuse(),
-            None => self.keep(&batch),
+        match self.mempool.stored.get(&name.key()) {
+            Some(stored) if *stored == name.digest => {}
+            Some(_) => return self.count_rejected(),
+            None if !self.crypto.admit(&batch) => return self.count_rejected(),
+            None => self.store_batch(&batch),
         }
-        self.mempool.wanted.remove(&name.digest);
+        self.mempool.missing.remove(&name.digest);
         let statement = self.statement(Kind::Batch, [u64::from(from.0), name.sequence], &name.digest);
         let signature = self.crypto.sign(&statement);
-        let promise = Promise { author: from, sequence: name.sequence, digest: name.digest, signature };
-        // Who orders the batch hears it as early as its author does, and not two hops later.
+        let ack = BatchAck { author: from, sequence: name.sequence, digest: name.digest, signature };
+        // Acknowledge to the leader too, so that it has the certificate as early as the author does.
         match self.collector.filter(|collector| *collector != from) {
-            Some(me) if me == self.config.me => self.collect(me, &promise),
-            Some(collector) => self.send(collector, &CoreMessage::Promise(promise.clone())),
+            Some(me) if me == self.config.me => self.collect(me, &ack),
+            Some(collector) => self.send(collector, &CoreMessage::BatchAck(ack.clone())),
             None => {}
         }
-        self.send(from, &CoreMessage::Promise(promise));
+        self.send(from, &CoreMessage::BatchAck(ack));
     }
 
-    /// The highest sequence of an author that is worth keeping.
+    /// The highest sequence number accepted from an author.
     fn sequence_max(&self, author: ReplicaId) -> u64 {
         self.ledger.author_high(author) + (2 * self.config.batches_in_flight_max).min(WINDOW / 2)
     }
 
-    /// Counts a promise to keep another's batch. Only for batches that are here: peers cannot fill this up.
-    fn collect(&mut self, from: ReplicaId, promise: &Promise) {
-        let Promise { author, sequence, digest, signature } = *promise;
-        let (name, place) = (BatchName { author, sequence, digest }, (author, sequence));
-        let is_here = self.mempool.kept.get(&place) == Some(&digest);
-        if !is_here || self.ledger.is_done(&name) || self.mempool.ready.contains_key(&place) {
+    /// Counts an acknowledgement of another author's batch. Only stored batches count, so peers cannot exhaust memory.
+    fn collect(&mut self, from: ReplicaId, ack: &BatchAck) {
+        let BatchAck { author, sequence, digest, signature } = *ack;
+        let (name, key) = (BatchName { author, sequence, digest }, (author, sequence));
+        let is_stored = self.mempool.stored.get(&key) == Some(&digest);
+        if !is_stored || self.ledger.is_done(&name) || self.mempool.ready.contains_key(&key) {
             return;
         }
         let statement = self.statement(Kind::Batch, [u64::from(author.0), sequence], &digest);
         let quorum = self.config.committee.quorum();
-        let votes = self.mempool.collected.entry(place).or_default();
+        let votes = self.mempool.collected.entry(key).or_default();
         if from == self.config.me {
             votes.add_own(from, digest, signature);
         } else {
@@ -192,19 +194,19 @@ impl Core {
         }
     }
 
-    pub(crate) fn handle_promise(&mut self, from: ReplicaId, promise: Promise) {
+    pub(crate) fn handle_batch_ack(&mut self, from: ReplicaId, ack: BatchAck) {
         if !self.config.committee.contains(from) {
-            return self.refuse();
+            return self.count_rejected();
         }
-        if promise.author != self.config.me {
-            return self.collect(from, &promise);
+        if ack.author != self.config.me {
+            return self.collect(from, &ack);
         }
-        let Some(own) = self.mempool.own.get_mut(&promise.sequence) else { return };
-        if own.name.digest != promise.digest {
-            return self.refuse();
+        let Some(own) = self.mempool.own.get_mut(&ack.sequence) else { return };
+        if own.name.digest != ack.digest {
+            return self.count_rejected();
         }
-        own.promises.add(from, promise.digest, promise.signature);
-        self.certify_own(promise.sequence);
+        own.acks.add(from, ack.digest, ack.signature);
+        self.certify_own(ack.sequence);
     }
 
     fn certify_own(&mut self, sequence: u64) {
@@ -215,8 +217,7 @@ impl Core {
         let statement = self.statement(Kind::Batch, [u64::from(name.author.0), name.sequence], &name.digest);
         let quorum = self.config.committee.quorum();
         let Some(own) = self.mempool.own.get_mut(&sequence) else { return };
-        let Some(certificate) = own.promises.certificate(&*self.crypto, quorum, &name.digest, &statement)
-        else {
+        let Some(certificate) = own.acks.certificate(&*self.crypto, quorum, &name.digest, &statement) else {
             return;
         };
         own.certified = true;
@@ -226,87 +227,86 @@ impl Core {
     }
 
     fn add_ready(&mut self, batch: BatchRef) {
-        let place = batch.name.place();
-        self.recall(&batch.name);
-        self.mempool.collected.remove(&place);
-        if !self.ledger.is_done(&batch.name) && !self.mempool.ready.contains_key(&place) {
-            self.mempool.ready.insert(place, Ready { batch, since: self.now });
-            self.mempool.ages.insert((self.now, place));
-            self.mempool.unproposed.push_back(place);
+        let key = batch.name.key();
+        self.detect_stale_restore(&batch.name);
+        self.mempool.collected.remove(&key);
+        if !self.ledger.is_done(&batch.name) && !self.mempool.ready.contains_key(&key) {
+            self.mempool.ready.insert(key, Ready { batch, since: self.now });
+            self.mempool.ages.insert((self.now, key));
+            self.mempool.unproposed.push_back(key);
             if self.mempool.unproposed.len() > 2 * self.mempool.ready.len() + 64 {
                 let ready = &self.mempool.ready;
-                self.mempool.unproposed.retain(|place| ready.contains_key(place));
+                self.mempool.unproposed.retain(|key| ready.contains_key(key));
             }
         }
     }
 
     pub(crate) fn handle_certified(&mut self, batch: BatchRef) {
-        let known = self.ledger.is_done(&batch.name) || self.mempool.ready.contains_key(&batch.name.place());
+        let known = self.ledger.is_done(&batch.name) || self.mempool.ready.contains_key(&batch.name.key());
         if known {
             return;
         }
-        if self.is_certified(&batch) { self.add_ready(batch) } else { self.refuse() }
+        if self.is_certified(&batch) { self.add_ready(batch) } else { self.count_rejected() }
     }
 
-    /// Whether a quorum promised to keep a batch. What was checked once is not checked again.
+    /// Whether the batch has a valid availability certificate. Certificates in the ready set are not verified again.
     pub(crate) fn is_certified(&self, batch: &BatchRef) -> bool {
         let name = &batch.name;
-        let known = self.mempool.ready.get(&name.place()).is_some_and(|ready| ready.batch == *batch);
+        let known = self.mempool.ready.get(&name.key()).is_some_and(|ready| ready.batch == *batch);
         if known || mutant!(self, UncertifiedBatches) {
             return true;
         }
         let in_reach = name.sequence > 0 && self.config.plan.contains(name.author);
         let statement = self.statement(Kind::Batch, [u64::from(name.author.0), name.sequence], &name.digest);
-        in_reach && batch.certificate.holds(&*self.crypto, &self.config.committee, &statement)
+        in_reach && batch.certificate.verifies(&*self.crypto, &self.config.committee, &statement)
     }
 
     /// Up to `count` batches that wait to be proposed, oldest first.
     pub(crate) fn take_unproposed(&mut self, count: usize) -> Vec<BatchRef> {
         let mut taken = Vec::new();
         while taken.len() < count
-            && let Some(place) = self.mempool.unproposed.pop_front()
+            && let Some(key) = self.mempool.unproposed.pop_front()
         {
-            if let Some(ready) = self.mempool.ready.get(&place) {
+            if let Some(ready) = self.mempool.ready.get(&key) {
                 taken.push(ready.batch.clone());
             }
         }
         taken
     }
 
-    /// Whether [`take_own_unproposed`](Self::take_own_unproposed) has something.
-    pub(crate) fn has_own_unproposed(&self, is_gone: &dyn Fn(ReplicaId) -> bool) -> bool {
-        self.mempool.unproposed.iter().any(|place| self.is_own_to_propose(*place, is_gone))
+    /// Whether [`take_own_unproposed`](Self::take_own_unproposed) would return any batch.
+    pub(crate) fn has_own_unproposed(&self, is_inactive: &dyn Fn(ReplicaId) -> bool) -> bool {
+        self.mempool.unproposed.iter().any(|key| self.is_own_to_propose(*key, is_inactive))
     }
 
-    /// Up to `count` batches that wait to be proposed and are this replica's own, or old and of an author that is gone.
-    /// While their author lives others leave them alone: everybody proposing everything that is late would make all of
-    /// it later still.
+    /// Takes up to `count` unproposed batches: this replica's, and old ones from inactive authors. An active author's
+    /// batches are left to it, because duplicate proposals of late batches would delay them further.
     pub(crate) fn take_own_unproposed(
         &mut self,
         count: usize,
-        is_gone: &dyn Fn(ReplicaId) -> bool,
+        is_inactive: &dyn Fn(ReplicaId) -> bool,
     ) -> Vec<BatchRef> {
         let mut taken = Vec::new();
         let unproposed = core::mem::take(&mut self.mempool.unproposed);
-        for place in unproposed {
-            if taken.len() < count && self.is_own_to_propose(place, is_gone) {
-                taken.extend(self.mempool.ready.get(&place).map(|ready| ready.batch.clone()));
-            } else if self.mempool.ready.contains_key(&place) {
-                self.mempool.unproposed.push_back(place);
+        for key in unproposed {
+            if taken.len() < count && self.is_own_to_propose(key, is_inactive) {
+                taken.extend(self.mempool.ready.get(&key).map(|ready| ready.batch.clone()));
+            } else if self.mempool.ready.contains_key(&key) {
+                self.mempool.unproposed.push_back(key);
             }
         }
         taken
     }
 
-    fn is_own_to_propose(&self, place: (ReplicaId, u64), is_gone: &dyn Fn(ReplicaId) -> bool) -> bool {
+    fn is_own_to_propose(&self, key: (ReplicaId, u64), is_inactive: &dyn Fn(ReplicaId) -> bool) -> bool {
         let orphaned = ORPHANED_TIMEOUTS * self.config.leader_timeout;
-        let ready = self.mempool.ready.get(&place);
+        let ready = self.mempool.ready.get(&key);
         ready.is_some_and(|ready| {
-            place.0 == self.config.me || (ready.since + orphaned <= self.now && is_gone(place.0))
+            key.0 == self.config.me || (ready.since + orphaned <= self.now && is_inactive(key.0))
         })
     }
 
-    /// Says again what was not answered.
+    /// Retransmits unacknowledged batches, old certificates and fetch requests.
     pub(crate) fn retry_batches(&mut self) {
         let unanswered: Vec<_> = self
             .mempool
@@ -314,13 +314,11 @@ impl Core {
             .values()
             .filter(|own| !own.certified)
             .take(RESENT_MAX)
-            .filter_map(|own| {
-                Some((self.mempool.payloads.get(&own.name.digest)?.clone(), own.promises.clone()))
-            })
+            .filter_map(|own| Some((self.mempool.payloads.get(&own.name.digest)?.clone(), own.acks.clone())))
             .collect();
-        for (batch, promises) in unanswered {
+        for (batch, acks) in unanswered {
             let message = self.batch_message(&batch);
-            let silent = self.config.committee.members().iter().filter(|peer| !promises.contains(**peer));
+            let silent = self.config.committee.members().iter().filter(|peer| !acks.contains(**peer));
             let silent = silent.copied().filter(|peer| *peer != self.config.me);
             self.outputs.extend(silent.map(|to| Output::Send { to, bytes: message.clone() }));
         }
@@ -333,12 +331,12 @@ impl Core {
             });
         let old: Vec<_> = old.take(RESENT_MAX).map(|(_, ready)| ready.batch.clone()).collect();
         old.into_iter().for_each(|batch| self.broadcast(&CoreMessage::Certified(batch)));
-        let wanted: Vec<_> = self.mempool.wanted.keys().take(4 * RESENT_MAX).copied().collect();
-        wanted.iter().for_each(|digest| self.fetch(digest));
+        let missing: Vec<_> = self.mempool.missing.keys().take(4 * RESENT_MAX).copied().collect();
+        missing.iter().for_each(|digest| self.fetch(digest));
     }
 }
 
-/// So many times the patience for a leader waits a batch for its author, before others propose it.
+/// Leader timeouts after which other members may propose an inactive author's batch.
 const ORPHANED_TIMEOUTS: u64 = 4;
-/// Batches of one kind that are sent again at a time.
+/// Maximum number of batches, and of certificates, retransmitted per retry.
 const RESENT_MAX: usize = 8;

@@ -1,5 +1,6 @@
-//! A replica's own batches: clients' transactions are gathered in one until it is full or its time is over, then it
-//! goes to the committee under the next count. None is used twice, whatever became of the records. Part of the core.
+//! Creates this replica's batches. Client transactions accumulate until the batch is full or its delay expires. The
+//! batch is then sent to the committee with the next sequence number. Sequence numbers are never reused, even after a
+//! loss of records.
 use alloc::vec::Vec;
 
 use super::Own;
@@ -10,7 +11,7 @@ use crate::types::{Time, TransactionId};
 use crate::votes::Votes;
 
 impl Core {
-    /// Takes a client's transaction into the open batch.
+    /// Adds a client's transaction to the open batch, or rejects it.
     pub(crate) fn handle_submit(&mut self, transaction: TransactionId, payload: &[u8]) {
         let needed = TRANSACTION_HEAD_BYTES + payload.len();
         let refusal = if HEAD_BYTES + needed > self.config.batch_bytes_max || transaction.is_command() {
@@ -29,14 +30,14 @@ impl Core {
         self.take_transaction(transaction, payload);
     }
 
-    /// Puts a transaction into the open batch, or closes that first where it does not fit.
+    /// Adds a transaction to the open batch, first closing the batch if the transaction does not fit.
     pub(crate) fn take_transaction(&mut self, transaction: TransactionId, payload: &[u8]) {
         let needed = TRANSACTION_HEAD_BYTES + payload.len();
         if self.mempool.open.len() + needed > self.config.batch_bytes_max {
             self.close_batch();
         }
         if self.mempool.open.len() + needed > self.config.batch_bytes_max {
-            // Only a command comes here so; it is said again.
+            // Only a replica command can get here. It is dropped and resubmitted later.
             return;
         }
         if self.mempool.open.is_empty() {
@@ -45,22 +46,21 @@ impl Core {
         self.mempool.open.push(transaction, payload);
     }
 
-    /// How long a batch that begins with a transaction stays open. A delay makes fewer batches of much work; a client's
-    /// first transaction of a while has nothing to wait for but the rest of its burst. Commands can wait, and at the
-    /// start of an epoch others may not be in it yet.
+    /// How long a batch stays open after its first transaction. Under load, the full delay yields fewer, larger
+    /// batches. An idle replica waits only for the rest of the client's burst. Commands are not urgent, and at the
+    /// start of an epoch the peers may not have entered it yet, so both get the full delay.
     fn delay_of(&self, first: TransactionId) -> Time {
         let is_alone = self.mempool.own.is_empty() && self.ledger.position() > 0 && !first.is_command();
         if is_alone { self.config.batch_delay / 8 } else { self.config.batch_delay }
     }
 
-    /// Closes the open batch when it is its time.
-    pub(crate) fn close_batch_in_time(&mut self) {
+    pub(crate) fn close_batch_if_due(&mut self) {
         if self.has_batch_to_close() {
             self.close_batch();
         }
     }
 
-    /// Whether the open batch is full, or its time is over.
+    /// Whether the open batch is nearly full or its delay has expired.
     pub(crate) fn has_batch_to_close(&self) -> bool {
         let full = self.mempool.open.len() >= self.config.batch_bytes_max * 7 / 8;
         full || self.mempool.closes_at().is_some_and(|due| due <= self.now)
@@ -77,26 +77,26 @@ impl Core {
         }
         self.mempool.last_own = sequence;
         let batch = self.mempool.open.close(self.config.epoch, self.config.me, sequence);
-        self.keep(&batch);
+        self.store_batch(&batch);
         self.add_own(*batch.name());
         let message = self.batch_message(&batch);
         self.put_to_members(&message);
         self.certify_own(sequence);
     }
 
-    /// Counts an own batch as under way, with the own promise to keep it.
+    /// Tracks one of this replica's batches as in flight, with its own acknowledgement.
     pub(super) fn add_own(&mut self, name: BatchName) {
-        let mut promises = Votes::default();
+        let mut acks = Votes::default();
         let me = self.config.me;
         if self.config.committee.contains(me) {
             let statement = self.statement(Kind::Batch, [u64::from(me.0), name.sequence], &name.digest);
-            promises.add_own(me, name.digest, self.crypto.sign(&statement));
+            acks.add_own(me, name.digest, self.crypto.sign(&statement));
         }
-        self.mempool.own.insert(name.sequence, Own { name, promises, certified: false });
+        self.mempool.own.insert(name.sequence, Own { name, acks, certified: false });
     }
 
-    /// Transactions of own clients that were taken and not applied, for the next epoch.
-    pub(crate) fn take_left(&mut self) -> Vec<(TransactionId, Vec<u8>)> {
+    /// Returns the client transactions that were accepted but not applied, for resubmission in the next epoch.
+    pub(crate) fn take_unapplied(&mut self) -> Vec<(TransactionId, Vec<u8>)> {
         let me = self.config.me;
         let open =
             (!self.mempool.open.is_empty()).then(|| self.mempool.open.close(self.config.epoch, me, u64::MAX));
@@ -106,16 +106,16 @@ impl Core {
         left.map(|(id, payload)| (id, payload.to_vec())).collect()
     }
 
-    /// After a start: all own batches of the epoch up to this count are known.
-    pub(crate) fn count_own_sequences(&mut self) {
+    /// At startup, raises the last used sequence number to the highest one executed.
+    pub(crate) fn restore_own_sequence(&mut self) {
         self.mempool.last_own = self.mempool.last_own.max(self.ledger.author_high(self.config.me));
     }
 
-    /// Looks at a batch that a quorum keeps. Each own one is durable before it leaves, so one that this replica does
-    /// not remember was sent after its records were copied: somebody put an old copy back. What was voted for since
-    /// then is forgotten, as after the loss of all records. Who never submits anything notices nothing, so drivers do
-    /// now and then.
-    pub(crate) fn recall(&mut self, name: &BatchName) {
+    /// Detects that this replica was restored from a stale backup. A replica persists each of its batches before
+    /// sending it, so a certified batch of its own that it does not know must be newer than its records. Its later
+    /// votes are then lost too, and it recovers as if it had lost all records. Detection requires submitted batches, so
+    /// drivers submit a transaction periodically.
+    pub(crate) fn detect_stale_restore(&mut self, name: &BatchName) {
         let is_forgotten = name.author == self.config.me && name.sequence > self.mempool.last_own;
         if is_forgotten && !self.lost && !mutant!(self, CopyUnnoticed) {
             self.lost = true;
@@ -123,8 +123,8 @@ impl Core {
         }
     }
 
-    /// After the loss of all records: own counts begin above all that may have been used, and where peers still take
-    /// them.
+    /// After a loss of records, skips all sequence numbers that may have been used, staying in the range that peers
+    /// accept.
     pub(crate) fn skip_own_sequences(&mut self) {
         self.mempool.last_own = self.ledger.author_high(self.config.me) + self.config.batches_in_flight_max;
     }

@@ -1,8 +1,8 @@
-//! The bytes of batches: kept from the promise until a stable checkpoint stands for them, and fetched from those who
-//! promised where they are ordered and not here. Part of the core.
+//! Batch payloads. A payload is stored from its acknowledgement until a stable checkpoint covers it. A missing payload
+//! of an ordered batch is fetched from the signers of its certificate.
 use alloc::vec::Vec;
 
-use super::Wanted;
+use super::MissingBatch;
 use crate::batch::{Batch, BatchName, BatchRef};
 use crate::core::{Core, CoreMessage};
 use crate::io::{Key, Output};
@@ -11,28 +11,28 @@ use crate::types::{Digest, ReplicaId};
 use crate::wire::Wire;
 
 impl Core {
-    pub(super) fn keep(&mut self, batch: &Batch) {
+    pub(super) fn store_batch(&mut self, batch: &Batch) {
         let name = *batch.name();
-        self.mempool.kept.insert(name.place(), name.digest);
+        self.mempool.stored.insert(name.key(), name.digest);
         self.mempool.payloads.insert(name.digest, batch.clone());
-        let (author, sequence) = name.place();
+        let (author, sequence) = name.key();
         self.put(Output::Persist { key: Key::Batch { author, sequence }, value: batch.message() });
     }
 
-    /// Asks for a batch that is ordered and not here.
-    pub(crate) fn want(&mut self, batch: &BatchRef) {
-        if self.mempool.wanted.contains_key(&batch.name.digest) {
+    /// Starts fetching the payload of an ordered batch.
+    pub(crate) fn request_batch(&mut self, batch: &BatchRef) {
+        if self.mempool.missing.contains_key(&batch.name.digest) {
             return;
         }
-        self.mempool.wanted.insert(batch.name.digest, Wanted { batch: batch.clone(), attempts: 0 });
+        self.mempool.missing.insert(batch.name.digest, MissingBatch { batch: batch.clone(), attempts: 0 });
         self.fetch(&batch.name.digest.clone());
     }
 
-    /// Asks the next of those who promised to keep it.
+    /// Requests the batch from the next signer of its certificate.
     pub(super) fn fetch(&mut self, digest: &Digest) {
         let me = self.config.me;
-        let Some(wanted) = self.mempool.wanted.get_mut(digest) else { return };
-        let keepers: Vec<_> = wanted
+        let Some(missing) = self.mempool.missing.get_mut(digest) else { return };
+        let signers: Vec<_> = missing
             .batch
             .certificate
             .signatures
@@ -40,41 +40,41 @@ impl Core {
             .map(|signed| signed.signer)
             .filter(|peer| *peer != me)
             .collect();
-        if keepers.is_empty() {
+        if signers.is_empty() {
             return;
         }
-        // Everybody begins elsewhere, so that one keeper does not serve all.
-        let keeper = keepers[(usize::from(me.0) + wanted.attempts) % keepers.len()];
-        wanted.attempts += 1;
-        self.send(keeper, &CoreMessage::FetchBatch(*digest));
+        // Each replica starts at a different signer, to spread the load.
+        let signer = signers[(usize::from(me.0) + missing.attempts) % signers.len()];
+        missing.attempts += 1;
+        self.send(signer, &CoreMessage::FetchBatch(*digest));
     }
 
     pub(crate) fn handle_fetch_batch(&mut self, from: ReplicaId, digest: &Digest) {
         let Some(batch) = self.mempool.payloads.get(digest).cloned() else { return };
-        if self.may_serve(from, batch.bytes().len()) {
+        if self.try_charge_serve_budget(from, batch.bytes().len()) {
             self.send(from, &CoreMessage::FetchedBatch(batch));
         }
     }
 
-    /// Taken only where it was asked for: its digest is its proof.
+    /// Accepts only a requested batch. Its digest authenticates it.
     pub(crate) fn handle_fetched_batch(&mut self, batch: Batch) {
-        if self.mempool.wanted.remove(&batch.name().digest).is_none() {
+        if self.mempool.missing.remove(&batch.name().digest).is_none() {
             return;
         }
-        self.keep(&batch);
+        self.store_batch(&batch);
     }
 
-    /// A batch was executed: nothing waits for it any more. Its bytes stay for those who are behind.
+    /// Marks a batch as executed. Its payload stays available for lagging peers.
     pub(crate) fn batch_is_done(&mut self, position: u64, name: &BatchName) {
         self.mempool.executed.entry(position).or_default().push(*name);
-        self.mempool.remove_ready(name.place());
+        self.mempool.remove_ready(name.key());
         if name.author == self.config.me {
             self.mempool.own.remove(&name.sequence);
         }
     }
 
-    /// Lets go of batches that a stable checkpoint stands for. Who only follows hears of the last positions when it is
-    /// stable already, and asks for their batches then: for such members these stay until the next one.
+    /// Deletes the batches covered by a stable checkpoint. Followers may fetch the last batches only after the
+    /// checkpoint is stable, so if there are followers, batches are kept for one more checkpoint interval.
     pub(crate) fn forget_batches(&mut self, stable: u64) {
         let is_followed = self.config.plan.members.len() > self.config.committee.members().len();
         let stays = if is_followed { self.config.checkpoint_interval } else { 0 };
@@ -82,58 +82,58 @@ impl Core {
         let executed = core::mem::replace(&mut self.mempool.executed, later);
         for name in executed.into_values().flatten() {
             self.mempool.payloads.remove(&name.digest);
-            self.forget_kept(name.place());
+            self.remove_stored(name.key());
         }
-        // What its author has left far behind can never be executed.
+        // A batch below its author's sequence window can never be executed.
         let ledger = &self.ledger;
         let left = self
             .mempool
-            .kept
+            .stored
             .keys()
             .filter(|(author, sequence)| sequence + WINDOW <= ledger.author_high(*author));
-        left.copied().collect::<Vec<_>>().into_iter().for_each(|place| self.forget_kept(place));
+        left.copied().collect::<Vec<_>>().into_iter().for_each(|key| self.remove_stored(key));
     }
 
-    /// Lets go of all batches that count as executed: a snapshot was taken in place of executing them.
+    /// After a state transfer, deletes all batches that the snapshot covers.
     pub(crate) fn forget_done_batches(&mut self) {
         self.mempool.executed.clear();
         let ledger = &self.ledger;
-        let done = |place: (ReplicaId, u64)| {
-            ledger.is_done(&BatchName { author: place.0, sequence: place.1, digest: Digest::default() })
+        let done = |key: (ReplicaId, u64)| {
+            ledger.is_done(&BatchName { author: key.0, sequence: key.1, digest: Digest::default() })
         };
         let mempool = &mut self.mempool;
-        mempool.payloads.retain(|_, batch| !done(batch.name().place()));
-        mempool.wanted.retain(|_, wanted| !done(wanted.batch.name.place()));
-        mempool.ready.retain(|place, _| !done(*place));
-        mempool.ages.retain(|(_, place)| !done(*place));
+        mempool.payloads.retain(|_, batch| !done(batch.name().key()));
+        mempool.missing.retain(|_, missing| !done(missing.batch.name.key()));
+        mempool.ready.retain(|key, _| !done(*key));
+        mempool.ages.retain(|(_, key)| !done(*key));
         let me = self.config.me;
         mempool.own.retain(|sequence, _| !done((me, *sequence)));
-        let forgotten: Vec<_> = mempool.kept.keys().copied().filter(|place| done(*place)).collect();
-        forgotten.into_iter().for_each(|place| self.forget_kept(place));
+        let forgotten: Vec<_> = mempool.stored.keys().copied().filter(|key| done(*key)).collect();
+        forgotten.into_iter().for_each(|key| self.remove_stored(key));
     }
 
-    fn forget_kept(&mut self, place: (ReplicaId, u64)) {
-        self.mempool.collected.remove(&place);
-        if let Some(digest) = self.mempool.kept.remove(&place) {
+    fn remove_stored(&mut self, key: (ReplicaId, u64)) {
+        self.mempool.collected.remove(&key);
+        if let Some(digest) = self.mempool.stored.remove(&key) {
             self.mempool.payloads.remove(&digest);
-            let (author, sequence) = place;
+            let (author, sequence) = key;
             self.put(Output::Forget { key: Key::Batch { author, sequence } });
         }
     }
 
-    /// Takes up batches from the records: each is the message that it came in.
+    /// Restores a batch from its record, which is the message that carried it.
     pub(crate) fn resume_batch(&mut self, bytes: &[u8]) -> Result<(), crate::io::Corrupt> {
         let (0, CoreMessage::Batch(batch)) = <(u8, CoreMessage)>::decoded(bytes)? else {
             return Err(crate::io::Corrupt);
         };
         let name = *batch.name();
-        self.mempool.kept.insert(name.place(), name.digest);
+        self.mempool.stored.insert(name.key(), name.digest);
         self.mempool.payloads.insert(name.digest, batch);
         if name.author == self.config.me {
             self.mempool.last_own = self.mempool.last_own.max(name.sequence);
         }
         if self.ledger.is_done(&name) {
-            // It goes with the next checkpoint.
+            // The next checkpoint deletes it.
             self.mempool.executed.entry(self.ledger.position()).or_default().push(name);
         } else if name.author == self.config.me {
             self.add_own(name);

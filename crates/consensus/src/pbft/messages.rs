@@ -1,4 +1,4 @@
-//! What PBFT replicas say to each other and keep, with its bounds.
+//! PBFT messages and on-disk records, with their size limits.
 use alloc::vec::Vec;
 
 use crate::batch::BatchRef;
@@ -8,7 +8,7 @@ use crate::types::{Digest, ReplicaId, domain};
 use crate::wire::{Wire, wire_enum, wire_struct};
 
 wire_enum! {
-    /// Everything that PBFT says.
+    /// A PBFT message.
     #[derive(Debug, Clone)]
     pub(crate) enum Message {
         0 => Propose(Propose),
@@ -17,13 +17,13 @@ wire_enum! {
         3 => Decided(Decided),
         4 => ViewChange(ViewChange),
         5 => NewView(NewView),
-        6 => FetchBlock(BlockWish),
+        6 => FetchBlock(BlockRequest),
         7 => FetchedBlock(FetchedBlock),
     }
 }
 
 wire_struct! {
-    /// Batches that are ordered together. None at all is the block of a slot that a change of view left empty.
+    /// Batches that are ordered together. An empty block is PBFT's null request, which fills a gap after a view change.
     #[derive(Debug, Clone, PartialEq, Eq, Default)]
     pub(crate) struct Block list 64 {
         pub(crate) batches: Vec<BatchRef>,
@@ -37,7 +37,7 @@ impl Block {
 }
 
 wire_struct! {
-    /// The leader's block for a slot. The signature is the leader's vote to prepare it.
+    /// The leader's block for a slot (PBFT's pre-prepare). The signature is the leader's prepare vote.
     #[derive(Debug, Clone)]
     pub(crate) struct Propose {
         pub(crate) view: u64,
@@ -58,13 +58,13 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// A block and the proof that it is its slot's for good.
+    /// A committed block with its commit certificate.
     #[derive(Debug, Clone)]
     pub(crate) struct Decided {
         pub(crate) slot: u64,
         pub(crate) view: u64,
         pub(crate) block: Block,
-        /// A quorum's votes to commit.
+        /// A quorum of commit votes.
         pub(crate) certificate: Certificate,
     }
 }
@@ -81,14 +81,14 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// Gives a view up, and says what may have been decided in it and before.
+    /// A vote to leave the current view, listing everything that may have been committed so far.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub(crate) struct ViewChange list 128 {
         pub(crate) sender: ReplicaId,
         /// The view to change to.
         pub(crate) view: u64,
         pub(crate) stable: Option<Stable>,
-        /// One for each slot above the stable checkpoint that was prepared, of the highest view, by slot.
+        /// For each prepared slot above the stable checkpoint, the certificate of the highest view. Sorted by slot.
         pub(crate) prepared: Vec<Prepared>,
         pub(crate) signature: Signature,
     }
@@ -99,7 +99,7 @@ impl ViewChange {
         self.stable.as_ref().map_or(0, |stable| stable.position)
     }
 
-    /// Of all that is signed.
+    /// Digest of the signed content.
     pub(crate) fn digest(&self) -> Digest {
         let mut bytes = Vec::new();
         self.sender.write(&mut bytes);
@@ -110,7 +110,7 @@ impl ViewChange {
 }
 
 wire_struct! {
-    /// The leader's proof that a quorum gave the former views up. What it proposes follows from it.
+    /// The new leader's proof that a quorum has left the earlier views. It determines the view's first proposals.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub(crate) struct NewView {
         pub(crate) view: u64,
@@ -132,7 +132,7 @@ impl NewView {
 
 wire_struct! {
     #[derive(Debug, Clone, Copy)]
-    pub(crate) struct BlockWish {
+    pub(crate) struct BlockRequest {
         pub(crate) slot: u64,
         pub(crate) digest: Digest,
     }
@@ -147,7 +147,7 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// Kept: the view, and whether it was entered.
+    /// On-disk record of the view, and of whether it has been entered.
     #[derive(Debug, Clone, Copy)]
     pub(crate) struct ViewRecord {
         pub(crate) view: u64,

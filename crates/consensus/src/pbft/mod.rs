@@ -1,11 +1,12 @@
-//! Practical Byzantine Fault Tolerance (Castro and Liskov, OSDI 1999 and TOCS 2002) over the shared mempool: blocks of
-//! certified batches in slots, three hops to commit, checkpoints, view change.
+//! Practical Byzantine Fault Tolerance (Castro and Liskov, OSDI 1999 and TOCS 2002) over the shared mempool. It assigns
+//! blocks of certified batches to slots and commits them in three message delays, with checkpoints and view changes.
 //!
-//! Proof obligations, and where they are met:
-//! - A correct replica prepares one digest per view and slot, restarts included: [`normal`] persists before it votes.
-//! - A prepared digest survives every change of view: [`view_change`] carries the certificates of all slots above the
-//!   stable checkpoint and computes the new view's proposals from a quorum of them, as every replica checks.
-//! - Who forgot its records votes for nothing that it may have voted for before: [`recovery`].
+//! Invariants, and the modules that enforce them:
+//! - A correct replica prepares one digest per view and slot, even across restarts: [`normal`] persists before it
+//!   votes.
+//! - A committed digest survives every view change: [`view_change`] carries the prepared certificates of all slots
+//!   above the stable checkpoint, and every replica computes the new view's proposals from a quorum of them.
+//! - A replica that lost its records does not vote in any slot in which it may already have voted: [`recovery`].
 pub(crate) mod messages;
 pub(crate) mod normal;
 mod recovery;
@@ -24,39 +25,39 @@ use messages::{Message, NewView, ViewChange, ViewRecord};
 use recovery::Recovery;
 use slots::{Slot, SlotRecord};
 
-/// The order by PBFT.
+/// PBFT protocol state.
 #[derive(Debug)]
 pub(crate) struct Pbft {
     view: u64,
-    /// Whether the view is entered; otherwise it is being changed to.
+    /// False while the change to `view` is in progress.
     active: bool,
     entered: Time,
     slots: BTreeMap<u64, Slot>,
-    /// The highest slot whose block is handed to the ledger, with all before it.
+    /// All slots up to this one have been delivered to the ledger.
     delivered: u64,
     /// The leader's next slot.
     next_slot: u64,
     /// The latest view change of each member.
     changes: BTreeMap<ReplicaId, ViewChange>,
-    /// What the current view began with.
+    /// The message that started the current view.
     new_view: Option<NewView>,
-    /// When the leader is given up.
+    /// When the view timer expires.
     deadline: Option<Time>,
-    /// Leaders given up since something was delivered.
-    given_up: u32,
-    /// Where delivery stood when the deadline was set.
+    /// View timeouts since the last delivery.
+    failed_views: u32,
+    /// The delivered position when progress was last observed.
     progress: u64,
-    /// Messages of views to come, by sender.
-    aside: BTreeMap<ReplicaId, VecDeque<Message>>,
+    /// Messages for future views, by sender.
+    deferred: BTreeMap<ReplicaId, VecDeque<Message>>,
     recovery: Recovery,
 }
 
-/// Messages of one peer that are put aside for a view to come.
-const ASIDE_MAX: usize = 64;
-/// Slots that a leader has under way; more work goes into larger blocks.
+/// Maximum number of deferred messages per peer.
+const DEFERRED_MAX: usize = 64;
+/// Maximum number of slots in flight. Under higher load, blocks grow instead.
 const PIPELINE_SLOTS_MAX: u64 = 8;
 
-/// Kinds of records.
+/// Record kinds.
 const RECORD_VIEW: u8 = 1;
 const RECORD_SLOT: u8 = 2;
 
@@ -74,9 +75,9 @@ impl Protocol for Pbft {
             changes: BTreeMap::new(),
             new_view: None,
             deadline: None,
-            given_up: 0,
+            failed_views: 0,
             progress: 0,
-            aside: BTreeMap::new(),
+            deferred: BTreeMap::new(),
             recovery: Recovery::default(),
         };
         pbft.resume(core, records)?;
@@ -84,8 +85,8 @@ impl Protocol for Pbft {
     }
 
     fn handle_message(&mut self, core: &mut Core, from: ReplicaId, message: Message) {
-        if !self.is_for_everybody(&message) && !core.config.committee.contains(from) {
-            return core.refuse();
+        if !self.is_allowed_from_follower(&message) && !core.config.committee.contains(from) {
+            return core.count_rejected();
         }
         match message {
             Message::Propose(propose) => self.handle_propose(core, from, propose),
@@ -94,14 +95,14 @@ impl Protocol for Pbft {
             Message::Decided(decided) => self.handle_decided(core, decided),
             Message::ViewChange(change) => self.handle_view_change(core, from, change),
             Message::NewView(new_view) => self.handle_new_view(core, new_view),
-            Message::FetchBlock(wish) => self.handle_fetch_block(core, from, wish),
+            Message::FetchBlock(request) => self.handle_fetch_block(core, from, request),
             Message::FetchedBlock(block) => self.handle_fetched_block(core, block),
         }
     }
 
     fn handle_status(&mut self, core: &mut Core, from: ReplicaId, status: &Status) {
         self.handle_recovery_status(core, from, status);
-        self.help(core, from, status);
+        self.send_missing(core, from, status);
     }
 
     fn advance(&mut self, core: &mut Core) {
@@ -140,15 +141,15 @@ impl Protocol for Pbft {
 
     fn timeout(&self, core: &Core) -> Time {
         let deadline = self.deadline.unwrap_or(Time::MAX);
-        deadline.min(self.patience_ends(core).unwrap_or(Time::MAX))
+        deadline.min(self.censorship_deadline(core).unwrap_or(Time::MAX))
     }
 
     fn sizes(&self) -> (usize, usize) {
-        (self.slots.len(), self.aside.values().map(VecDeque::len).sum())
+        (self.slots.len(), self.deferred.values().map(VecDeque::len).sum())
     }
 }
 
-/// For a protocol that decides beforehand what PBFT is to propose.
+/// The interface for ProBFT, which chooses the blocks that PBFT proposes.
 impl Pbft {
     pub(crate) fn view(&self) -> u64 {
         self.view
@@ -158,12 +159,12 @@ impl Pbft {
         self.active
     }
 
-    /// The highest slot that is decided with all before it.
+    /// The highest slot up to which all slots have been delivered.
     pub(crate) fn delivered(&self) -> u64 {
         self.delivered
     }
 
-    /// The slot that the next block goes into. Of use at the leader.
+    /// The slot for the leader's next block.
     pub(crate) fn next_slot(&self) -> u64 {
         self.next_slot
     }
@@ -173,7 +174,7 @@ impl Pbft {
         self.active && self.is_leader(core) && self.votes(core)
     }
 
-    /// Batches that stand in blocks above what is delivered.
+    /// The batches proposed in this view and not yet delivered.
     pub(crate) fn proposed(&self) -> impl Iterator<Item = BatchName> {
         let open = self.slots.range(self.delivered + 1..);
         let view = self.view;
@@ -183,18 +184,18 @@ impl Pbft {
             .flat_map(|block| block.batches.iter().map(|batch| batch.name))
     }
 
-    /// The leader was shown to lie: it is given up at once.
-    pub(crate) fn give_up(&mut self, core: &mut Core) {
+    /// Starts a view change immediately, because the leader has equivocated.
+    pub(crate) fn suspect_leader(&mut self, core: &mut Core) {
         if self.active && self.votes(core) {
-            core.figures.leaders_given_up += 1;
+            core.stats.leaders_given_up += 1;
             self.begin_view_change(core, self.view + 1);
         }
     }
 }
 
 impl Pbft {
-    /// Messages that prove themselves, or ask.
-    fn is_for_everybody(&self, message: &Message) -> bool {
+    /// Requests and self-authenticating messages are also accepted from non-voting members.
+    fn is_allowed_from_follower(&self, message: &Message) -> bool {
         match message {
             Message::Decided(_) | Message::NewView(_) | Message::FetchBlock(_) | Message::FetchedBlock(_) => {
                 true
@@ -212,18 +213,18 @@ impl Pbft {
         core.config.committee.leader(self.view) == core.config.me
     }
 
-    /// Whether a slot is one that is worked on.
+    /// Whether a slot is between the low and high watermarks.
     pub(crate) fn is_open(&self, core: &Core, slot: u64) -> bool {
         let low = core.checkpoints.stable_position();
         slot > low && slot <= low + core.config.window()
     }
 
-    fn put_aside(&mut self, from: ReplicaId, message: Message) {
-        let aside = self.aside.entry(from).or_default();
-        if aside.len() >= ASIDE_MAX {
-            aside.pop_front();
+    fn defer(&mut self, from: ReplicaId, message: Message) {
+        let deferred = self.deferred.entry(from).or_default();
+        if deferred.len() >= DEFERRED_MAX {
+            deferred.pop_front();
         }
-        aside.push_back(message);
+        deferred.push_back(message);
     }
 
     fn resume(&mut self, core: &mut Core, records: &[(Key, Vec<u8>)]) -> Result<(), Corrupt> {
@@ -250,7 +251,7 @@ impl Pbft {
                 | Key::Link { .. } => {}
             }
         }
-        self.vote_again(core);
+        self.restore_own_votes(core);
         if !self.active {
             self.announce_view_change(core);
         }

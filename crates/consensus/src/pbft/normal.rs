@@ -1,7 +1,7 @@
-//! The normal case: propose, prepare, commit, and help for those who missed some of it.
+//! PBFT's normal case: propose, prepare and commit, plus retransmission to lagging peers.
 use alloc::vec::Vec;
 
-use super::messages::{Block, BlockWish, Decided, FetchedBlock, Message, Propose, Vote};
+use super::messages::{Block, BlockRequest, Decided, FetchedBlock, Message, Propose, Vote};
 use super::slots::{Proof, Proposal, Slot};
 use super::{PIPELINE_SLOTS_MAX, Pbft};
 use crate::core::{Core, Kind, Status, mutant};
@@ -26,7 +26,7 @@ impl Pbft {
         }
     }
 
-    /// Whether an empty block is due, which moves the order on for one who waits for it.
+    /// Whether to propose an empty block, which advances the log for a recovering peer.
     pub(crate) fn take_filler(&mut self, core: &Core) -> bool {
         let is_next = self.next_slot == self.delivered + 1 && self.is_open(core, self.next_slot);
         is_next && self.recovery.take_filler(core)
@@ -41,7 +41,8 @@ impl Pbft {
         self.check_prepared(core, slot);
     }
 
-    /// Accepts a digest for a slot of the current view and votes to prepare it. On disk before anything leaves.
+    /// Accepts a digest for a slot in the current view, and returns the prepare vote's signature. The slot is persisted
+    /// before the vote is sent.
     pub(super) fn accept(
         &mut self,
         core: &mut Core,
@@ -69,15 +70,15 @@ impl Pbft {
     }
 
     pub(super) fn handle_propose(&mut self, core: &mut Core, from: ReplicaId, propose: Propose) {
-        if self.is_for_later(propose.view) {
-            return self.put_aside(from, Message::Propose(propose));
+        if self.is_future_view(propose.view) {
+            return self.defer(from, Message::Propose(propose));
         }
         let Propose { view, slot: number, block, signature } = propose;
         if view != self.view || !self.active || !self.is_open(core, number) {
             return;
         }
         if from != core.config.committee.leader(view) {
-            return core.refuse();
+            return core.count_rejected();
         }
         let digest = block.digest();
         let slot = self.slots.entry(number).or_default();
@@ -92,9 +93,9 @@ impl Pbft {
         if slot.proposed_in(view).is_some() {
             return;
         }
-        if !is_sound(core, &block) {
+        if !is_valid(core, &block) {
             slot.prepares.remove(from);
-            return core.refuse();
+            return core.count_rejected();
         }
         let signature = self.accept(core, number, digest, Some(block));
         if self.votes(core) {
@@ -105,8 +106,8 @@ impl Pbft {
     }
 
     pub(super) fn handle_prepare(&mut self, core: &mut Core, from: ReplicaId, vote: Vote) {
-        if self.is_for_later(vote.view) {
-            return self.put_aside(from, Message::Prepare(vote));
+        if self.is_future_view(vote.view) {
+            return self.defer(from, Message::Prepare(vote));
         }
         if vote.view != self.view || !self.active || !self.is_open(core, vote.slot) {
             return;
@@ -122,7 +123,7 @@ impl Pbft {
         }
     }
 
-    /// With a quorum's votes to prepare what this replica accepted, it votes to commit. The proof is on disk first.
+    /// Sends a commit vote once a quorum has prepared the accepted digest. The certificate is persisted first.
     pub(super) fn check_prepared(&mut self, core: &mut Core, number: u64) {
         let view = self.view;
         let quorum = prepare_quorum(core);
@@ -150,8 +151,8 @@ impl Pbft {
     }
 
     pub(super) fn handle_commit(&mut self, core: &mut Core, from: ReplicaId, vote: Vote) {
-        if self.is_for_later(vote.view) {
-            return self.put_aside(from, Message::Commit(vote));
+        if self.is_future_view(vote.view) {
+            return self.defer(from, Message::Commit(vote));
         }
         if vote.view != self.view || !self.active || !self.is_open(core, vote.slot) {
             return;
@@ -178,28 +179,28 @@ impl Pbft {
         let is_new = slot.decided.is_none();
         self.decide(core, number, Proof { view, digest, certificate });
         if is_new {
-            self.tell_followers(core, number);
+            self.notify_followers(core, number);
         }
     }
 
-    /// Who follows hears of each block from one of those who decided it, each time from another one: clients wait
-    /// there, too. What gets lost comes with the answer to a status.
-    fn tell_followers(&self, core: &mut Core, number: u64) {
+    /// Sends a committed block to the followers assigned to this replica, because they also have waiting clients. The
+    /// assignment rotates with the slot. Status messages repair any loss.
+    fn notify_followers(&self, core: &mut Core, number: u64) {
         let (plan, members) = (&core.config.plan, core.config.committee.members());
         if plan.members.len() == members.len() {
             return;
         }
-        let Some(place) = members.iter().position(|member| *member == core.config.me) else { return };
+        let Some(index) = members.iter().position(|member| *member == core.config.me) else { return };
         let following =
             plan.members.iter().map(|member| member.replica).filter(|peer| !members.contains(peer));
-        let mine = following.zip(number..).filter(|(_, turn)| turn % members.len() as u64 == place as u64);
+        let mine = following.zip(number..).filter(|(_, turn)| turn % members.len() as u64 == index as u64);
         let mine: Vec<_> = mine.map(|(peer, _)| peer).collect();
         if let Some(decided) = self.decided(number) {
             core.send_protocol_to_each(&mine, &Message::Decided(decided));
         }
     }
 
-    /// A decided block with its proof.
+    /// A committed block with its certificate.
     fn decided(&self, number: u64) -> Option<Decided> {
         let slot = self.slots.get(&number)?;
         let Proof { view, digest, certificate } = slot.decided.clone()?;
@@ -209,7 +210,7 @@ impl Pbft {
     fn decide(&mut self, core: &mut Core, number: u64, proof: Proof) {
         let slot = self.slots.entry(number).or_default();
         match &slot.decided {
-            Some(decided) if decided.digest != proof.digest => core.figures.conflicts += 1,
+            Some(decided) if decided.digest != proof.digest => core.stats.conflicts += 1,
             Some(_) => {}
             None => {
                 slot.decided = Some(proof);
@@ -222,7 +223,7 @@ impl Pbft {
         }
     }
 
-    /// A block with its proof, from anybody.
+    /// Handles a committed block from any peer.
     pub(super) fn handle_decided(&mut self, core: &mut Core, decided: Decided) {
         let Decided { slot: number, view, block, certificate } = decided;
         let known = self.slots.get(&number).is_some_and(|slot| slot.decided.is_some());
@@ -232,21 +233,21 @@ impl Pbft {
         }
         let digest = block.digest();
         let statement = core.statement(Kind::Commit, [view, number], &digest);
-        if !certificate.holds(&*core.crypto, &core.config.committee, &statement) {
-            return core.refuse();
+        if !certificate.verifies(&*core.crypto, &core.config.committee, &statement) {
+            return core.count_rejected();
         }
         self.slots.entry(number).or_default().blocks.insert(digest, block);
         self.decide(core, number, Proof { view, digest, certificate });
         self.deliver(core);
     }
 
-    fn is_for_later(&self, view: u64) -> bool {
+    fn is_future_view(&self, view: u64) -> bool {
         view > self.view || (view == self.view && !self.active)
     }
 
-    /// Sends a peer what it lacks of what this replica has. Those who vote help each other: the many who follow would
-    /// all send the same.
-    pub(super) fn help(&mut self, core: &mut Core, peer: ReplicaId, status: &Status) {
+    /// Sends a peer the messages that its status shows to be missing. Followers do not respond to committee members,
+    /// because many of them would send the same data.
+    pub(super) fn send_missing(&mut self, core: &mut Core, peer: ReplicaId, status: &Status) {
         let committee = &core.config.committee;
         if committee.contains(peer) && !committee.contains(core.config.me) {
             return;
@@ -254,7 +255,7 @@ impl Pbft {
         if status.mark < self.mark() && self.active {
             self.send_new_view(core, peer);
         }
-        for number in status.position + 1..=status.position + HELPED_SLOTS_MAX {
+        for number in status.position + 1..=status.position + RESENT_SLOTS_MAX {
             if let Some(decided) = self.decided(number) {
                 core.send_protocol(peer, &Message::Decided(decided));
             } else if self.active && status.mark == self.mark() && self.votes(core) {
@@ -263,7 +264,7 @@ impl Pbft {
         }
     }
 
-    /// What this replica said about a slot in this view, once more.
+    /// Retransmits this replica's votes for a slot in the current view.
     fn send_votes(&self, core: &mut Core, peer: ReplicaId, number: u64) {
         let view = self.view;
         let Some(slot) = self.slots.get(&number) else { return };
@@ -282,8 +283,8 @@ impl Pbft {
         }
     }
 
-    /// After a restart: the own votes of the current view count again.
-    pub(super) fn vote_again(&mut self, core: &mut Core) {
+    /// After a restart or recovery, counts this replica's votes in the current view again.
+    pub(super) fn restore_own_votes(&mut self, core: &mut Core) {
         if !self.votes(core) {
             return;
         }
@@ -301,37 +302,37 @@ impl Pbft {
         }
     }
 
-    /// Asks for the block that delivery waits for.
+    /// Requests the next block to deliver, if it is committed but missing.
     pub(super) fn fetch_missing_block(&mut self, core: &mut Core) {
         let number = self.delivered + 1;
         let Some(slot) = self.slots.get(&number) else { return };
         if let Some(proof) = &slot.decided
             && !slot.blocks.contains_key(&proof.digest)
         {
-            let wish = BlockWish { slot: number, digest: proof.digest };
-            core.broadcast_protocol(&Message::FetchBlock(wish));
+            let request = BlockRequest { slot: number, digest: proof.digest };
+            core.broadcast_protocol(&Message::FetchBlock(request));
         }
     }
 
-    pub(super) fn handle_fetch_block(&mut self, core: &mut Core, from: ReplicaId, wish: BlockWish) {
-        let slot = self.slots.get(&wish.slot);
-        if let Some(block) = slot.and_then(|slot| slot.blocks.get(&wish.digest)).cloned() {
-            core.send_protocol(from, &Message::FetchedBlock(FetchedBlock { slot: wish.slot, block }));
+    pub(super) fn handle_fetch_block(&mut self, core: &mut Core, from: ReplicaId, request: BlockRequest) {
+        let slot = self.slots.get(&request.slot);
+        if let Some(block) = slot.and_then(|slot| slot.blocks.get(&request.digest)).cloned() {
+            core.send_protocol(from, &Message::FetchedBlock(FetchedBlock { slot: request.slot, block }));
         }
     }
 
-    /// Taken only where its digest is wanted.
+    /// Accepts a block only if its digest was committed for the slot.
     pub(super) fn handle_fetched_block(&mut self, core: &mut Core, fetched: FetchedBlock) {
         let Some(slot) = self.slots.get_mut(&fetched.slot) else { return };
         let digest = fetched.block.digest();
         let wanted = slot.decided.as_ref().is_some_and(|proof| proof.digest == digest);
-        // Everybody was asked: all answers but the first are of no use.
+        // The request was broadcast, so only the first response matters.
         if wanted && slot.blocks.insert(digest, fetched.block).is_none() {
             self.deliver(core);
         }
     }
 
-    /// Starts the slots of a new view with what it begins with.
+    /// Discards the previous view's votes, and the slots that held only votes.
     pub(super) fn clear_votes(&mut self) {
         for slot in self.slots.values_mut() {
             (slot.prepares, slot.commits) = Default::default();
@@ -341,17 +342,17 @@ impl Pbft {
 }
 
 impl Slot {
-    /// Nothing but votes ever came for it.
+    /// Whether the slot holds nothing except votes.
     fn is_empty(&self) -> bool {
         self.proposal.is_none() && self.prepared.is_none() && self.decided.is_none() && self.blocks.is_empty()
     }
 }
 
-/// Whether every batch of a block is kept by a quorum, and none stands in it twice.
-pub(crate) fn is_sound(core: &Core, block: &Block) -> bool {
-    let mut places: Vec<_> = block.batches.iter().map(|batch| batch.name.place()).collect();
-    places.sort_unstable();
-    let distinct = places.windows(2).all(|pair| pair[0] != pair[1]);
+/// Whether the block is within the size limit, and its batches are certified and distinct.
+pub(crate) fn is_valid(core: &Core, block: &Block) -> bool {
+    let mut keys: Vec<_> = block.batches.iter().map(|batch| batch.name.key()).collect();
+    keys.sort_unstable();
+    let distinct = keys.windows(2).all(|pair| pair[0] != pair[1]);
     distinct
         && block.batches.len() <= core.config.block_batches_max
         && block.batches.iter().all(|batch| core.is_certified(batch))
@@ -365,5 +366,5 @@ fn commit_quorum(core: &Core) -> usize {
     core.config.committee.quorum() - usize::from(mutant!(core, CommitQuorumSmall))
 }
 
-/// Slots that one status is answered with.
-const HELPED_SLOTS_MAX: u64 = 8;
+/// Maximum number of slots retransmitted in response to one status.
+const RESENT_SLOTS_MAX: u64 = 8;

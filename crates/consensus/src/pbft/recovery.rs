@@ -1,9 +1,10 @@
-//! The way back of a replica that lost its records (after the proactive recovery of Castro and Liskov, TOCS 2002): it
-//! follows, and votes again only when the stable checkpoint has passed every slot that it may have voted for.
+//! Recovery of a replica that lost its records, based on proactive recovery (Castro and Liskov, TOCS 2002). The replica
+//! follows without voting until the stable checkpoint has passed every slot in which it may have voted.
 //!
-//! Let `s` be the last stable checkpoint it knew before. A quorum signed `s`, so among any quorum of others at least one
-//! correct replica executed `s`, and its own stable checkpoint is at most one window below. Votes reached one window
-//! above `s`. So two windows above the highest stable checkpoint of a quorum is beyond all that was forgotten.
+//! Let `s` be its last stable checkpoint before the loss. A quorum signed `s`, so any quorum of peers includes a
+//! correct replica that executed `s`, and whose stable checkpoint is at most one window below `s`. The lost votes reach
+//! at most one window above `s`. Therefore no lost vote is more than two windows above a quorum's highest stable
+//! checkpoint.
 use alloc::collections::BTreeMap;
 
 use super::Pbft;
@@ -12,11 +13,11 @@ use crate::types::{ReplicaId, Time};
 
 #[derive(Debug, Default)]
 pub(super) struct Recovery {
-    /// Stable checkpoints of others, as they say.
-    heard: BTreeMap<ReplicaId, u64>,
-    /// Votes begin when this position is stable.
+    /// The stable checkpoint that each peer reports.
+    peer_checkpoints: BTreeMap<ReplicaId, u64>,
+    /// Voting resumes when this position is stable.
     votes_after: Option<u64>,
-    /// Until when somebody else's recovery is helped with empty blocks.
+    /// Until this time, the leader proposes empty blocks to advance a peer's recovery.
     helps_until: Time,
     /// Empty blocks that may still be proposed before the next retry.
     fillers: u64,
@@ -53,10 +54,10 @@ impl Pbft {
         if self.recovery.votes_after.is_some() || status.lost {
             return;
         }
-        self.recovery.heard.insert(from, status.stable);
-        // What a peer says counts once there is a certificate for it; until then somebody may be boasting.
+        self.recovery.peer_checkpoints.insert(from, status.stable);
+        // Count a reported checkpoint only once a certificate covers it, because a Byzantine peer could inflate it.
         let proven = core.checkpoints.best_position();
-        let counted = self.recovery.heard.values().filter(|stable| **stable <= proven).count();
+        let counted = self.recovery.peer_checkpoints.values().filter(|stable| **stable <= proven).count();
         if counted >= core.config.committee.quorum().min(core.config.committee.members().len() - 1) {
             self.recovery.votes_after = Some(proven + 2 * core.config.window());
         }
@@ -67,14 +68,14 @@ impl Pbft {
             self.recovery.votes_after.is_some_and(|after| core.checkpoints.stable_position() >= after);
         if core.lost && passed {
             core.recover();
-            // What was accepted without a vote is kept from here on, and voted for.
+            // Persist and vote for the proposals that were accepted during recovery.
             for number in self.slots.keys().copied().collect::<alloc::vec::Vec<_>>() {
                 self.persist_slot(core, number);
             }
-            self.vote_again(core);
+            self.restore_own_votes(core);
         }
     }
 }
 
-/// How long one cry for help is answered, in retries.
+/// Retry intervals for which one status from a recovering peer triggers empty blocks.
 const HELP_RETRIES: u64 = 20;

@@ -1,4 +1,4 @@
-//! A slot of the order: what was proposed, prepared and decided for it, and what of that is kept on disk.
+//! Per-slot PBFT state: the proposal, the prepared and commit certificates, and the on-disk record.
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
@@ -13,11 +13,11 @@ use crate::wire::{Wire, wire_struct};
 
 #[derive(Debug, Default)]
 pub(super) struct Slot {
-    /// What this replica accepted, in the highest view it did.
+    /// The most recently accepted proposal.
     pub(super) proposal: Option<Proposal>,
-    /// When it did; 0 where that was before a restart.
+    /// When it was accepted, or 0 if that was before a restart.
     pub(super) accepted_at: Time,
-    /// Blocks by digest: the proposal's, the prepared one's, the decided one's.
+    /// The proposed, prepared and committed blocks, by digest.
     pub(super) blocks: BTreeMap<Digest, Block>,
     /// Votes of the current view.
     pub(super) prepares: Votes,
@@ -42,7 +42,7 @@ pub(super) struct Proof {
 }
 
 wire_struct! {
-    /// What is kept of a slot. On disk before a vote for it leaves.
+    /// A slot's on-disk record. It is persisted before any vote for the slot is sent.
     #[derive(Debug, Clone)]
     pub(super) struct SlotRecord {
         proposal: Option<Proposal>,
@@ -80,12 +80,12 @@ impl Slot {
         self.proposal.filter(|proposal| proposal.view == view).map(|proposal| proposal.digest)
     }
 
-    /// Whether a view's proposal was prepared, so that a vote to commit it was cast.
+    /// The digest prepared in `view`, for which this replica has sent a commit vote.
     pub(super) fn prepared_in(&self, view: u64) -> Option<Digest> {
         self.prepared.as_ref().filter(|prepared| prepared.view == view).map(|prepared| prepared.digest)
     }
 
-    /// Keeps only blocks that are still of use.
+    /// Drops blocks that are no longer referenced.
     pub(super) fn forget_blocks(&mut self) {
         let used = [
             self.proposal.as_ref().map(|proposal| proposal.digest),
@@ -96,7 +96,8 @@ impl Slot {
     }
 }
 
-/// Who of the committee voted for what was decided in time, and who not, for a slot that this replica saw the votes of.
+/// Rates each committee member by whether its commit vote arrived in time. Skips slots for which this replica saw no
+/// commit votes.
 fn observe(core: &mut Core, slot: &Slot) {
     let Some(decided) = slot.decided.as_ref().filter(|_| !slot.commits.is_empty()) else { return };
     let me = core.config.me;
@@ -112,7 +113,7 @@ impl Pbft {
         core.put(Output::Persist { key, value: slot.record().encoded().into() });
     }
 
-    /// A checkpoint stands for slots up to here.
+    /// Deletes the slots covered by a checkpoint at `position`.
     pub(super) fn forget_slots(&mut self, core: &mut Core, position: u64) {
         let later = self.slots.split_off(&(position + 1));
         let forgotten = core::mem::replace(&mut self.slots, later);
@@ -132,7 +133,7 @@ impl Pbft {
                 return self.fetch_missing_block(core);
             };
             self.delivered += 1;
-            // What others decided in a later view is not proposed for once more.
+            // Never propose for a slot that was already committed in a later view.
             self.next_slot = self.next_slot.max(self.delivered + 1);
             core.order(self.delivered, block.batches, Vec::new());
         }

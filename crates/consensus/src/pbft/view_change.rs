@@ -1,4 +1,4 @@
-//! Change of view: when a leader is given up, what is said then, and what the next view begins with.
+//! PBFT view change: the leader timeouts, the view-change and new-view messages, and the new view's initial proposals.
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
@@ -16,25 +16,25 @@ impl Pbft {
             || self.slots.iter().any(|(number, slot)| *number > self.delivered && slot.proposal.is_some())
     }
 
-    fn patience(&self, core: &Core) -> Time {
-        (core.config.leader_timeout << self.given_up.min(16)).min(core.config.leader_timeout_max)
+    fn view_timeout(&self, core: &Core) -> Time {
+        (core.config.leader_timeout << self.failed_views.min(16)).min(core.config.leader_timeout_max)
     }
 
-    /// A leader that orders some batches and never a certain one is given up too, later.
-    pub(super) fn patience_ends(&self, core: &Core) -> Option<Time> {
+    /// The deadline for the oldest waiting batch. It replaces a leader that makes progress but censors a batch.
+    pub(super) fn censorship_deadline(&self, core: &Core) -> Option<Time> {
         if !self.active || !self.votes(core) {
             return None;
         }
         let since = core.mempool.waiting_since()?.max(self.entered);
-        Some(since + UNFAIR_TIMEOUTS * self.patience(core))
+        Some(since + CENSORSHIP_TIMEOUTS * self.view_timeout(core))
     }
 
-    /// Gives the leader up when nothing got done in its time.
+    /// Starts a view change if the leader has timed out.
     pub(crate) fn watch_leader(&mut self, core: &mut Core) {
         let done = self.delivered.max(core.ledger.position());
         if done > self.progress {
             self.progress = done;
-            self.given_up = if self.active { 0 } else { self.given_up };
+            self.failed_views = if self.active { 0 } else { self.failed_views };
             self.deadline = self.deadline.filter(|_| !self.active);
         }
         if !self.votes(core) {
@@ -43,13 +43,14 @@ impl Pbft {
         }
         if self.active {
             let waits = self.is_waiting(core);
-            self.deadline = if waits { self.deadline.or(Some(core.now + self.patience(core))) } else { None };
+            self.deadline =
+                if waits { self.deadline.or(Some(core.now + self.view_timeout(core))) } else { None };
         }
         let late = self.deadline.is_some_and(|deadline| deadline <= core.now);
-        let unfair = self.patience_ends(core).is_some_and(|end| end <= core.now);
-        if late || unfair {
-            self.given_up += 1;
-            core.figures.leaders_given_up += 1;
+        let censored = self.censorship_deadline(core).is_some_and(|end| end <= core.now);
+        if late || censored {
+            self.failed_views += 1;
+            core.stats.leaders_given_up += 1;
             let leader = core.config.committee.leader(self.view);
             (0..FAILED_LEADER_WEIGHT).for_each(|_| core.observe(leader, false));
             self.begin_view_change(core, self.view + 1);
@@ -62,11 +63,11 @@ impl Pbft {
         core.put(Output::Persist { key, value: record.encoded().into() });
     }
 
-    /// Stops voting in the current view. Never goes back.
+    /// Permanently stops voting in the current view.
     pub(super) fn begin_view_change(&mut self, core: &mut Core, view: u64) {
         (self.view, self.active) = (view, false);
         self.new_view = None;
-        // The next leader's time begins when a quorum waits for it: who is alone does not run ahead.
+        // The next timer starts only when a quorum has joined, so an isolated replica does not run ahead.
         self.deadline = None;
         self.persist_view(core);
         self.announce_view_change(core);
@@ -107,15 +108,16 @@ impl Pbft {
         if !newer {
             return;
         }
-        if change.sender != from || !is_sound(core, &change) {
-            return core.refuse();
+        if change.sender != from || !is_valid(core, &change) {
+            return core.count_rejected();
         }
         self.changes.insert(from, change);
         self.check_view_changes(core);
     }
 
     fn check_view_changes(&mut self, core: &mut Core) {
-        // So many gave this view up that one of them is correct: join them, in the lowest view that they can mean.
+        // If `f + 1` members are in higher views, at least one is correct. Join the lowest view among the highest `f +
+        // 1`.
         let mut beyond: Vec<u64> =
             self.changes.values().map(|change| change.view).filter(|view| *view > self.view).collect();
         beyond.sort_unstable_by(|a, b| b.cmp(a));
@@ -129,14 +131,14 @@ impl Pbft {
         }
         let waiting = self.changes.values().filter(|change| change.view >= self.view).count();
         if waiting >= core.config.committee.quorum() && self.deadline.is_none() {
-            self.deadline = Some(core.now + self.patience(core));
+            self.deadline = Some(core.now + self.view_timeout(core));
         }
         if self.is_leader(core) && self.votes(core) {
             self.open_view(core);
         }
     }
 
-    /// The next leader has a quorum behind it: it opens its view.
+    /// As the next leader, starts the view once a quorum of view changes has arrived.
     fn open_view(&mut self, core: &mut Core) {
         let view = self.view;
         let changes = self.changes.values().filter(|change| change.view == view);
@@ -157,7 +159,7 @@ impl Pbft {
         }
     }
 
-    /// Anybody may hand it on; the leader of the view has signed it.
+    /// Any peer may forward a new-view message, because the leader has signed it.
     pub(super) fn handle_new_view(&mut self, core: &mut Core, new_view: NewView) {
         let view = new_view.view;
         if view < self.view || (view == self.view && self.active) {
@@ -174,14 +176,14 @@ impl Pbft {
             && core.verify(leader, &statement, &new_view.signature)
             && new_view.changes.iter().all(|change| {
                 let known = self.changes.get(&change.sender) == Some(change);
-                change.view == view && (known || is_sound(core, change))
+                change.view == view && (known || is_valid(core, change))
             });
-        if sound { self.enter(core, new_view) } else { core.refuse() }
+        if sound { self.enter(core, new_view) } else { core.count_rejected() }
     }
 
-    /// Enters a view with what a quorum says may have been decided before.
+    /// Enters a view, and re-accepts every digest that may have been committed earlier.
     fn enter(&mut self, core: &mut Core, new_view: NewView) {
-        let (stable, digests) = beginning(core, &new_view);
+        let (stable, digests) = new_view_start(core, &new_view);
         let view = new_view.view;
         (self.view, self.active) = (view, true);
         self.entered = core.now;
@@ -191,7 +193,7 @@ impl Pbft {
         self.clear_votes();
         let low = stable.as_ref().map_or(0, |stable| stable.position);
         if let Some(stable) = stable {
-            core.know(stable);
+            core.record_stable(stable);
         }
         let highest = digests.last_key_value().map_or(low, |(slot, _)| *slot);
         for slot in low + 1..=highest {
@@ -203,15 +205,15 @@ impl Pbft {
             .flat_map(|(_, slot)| slot.blocks.values())
             .flat_map(|block| block.batches.iter().map(|batch| batch.name))
             .collect();
-        core.mempool.propose_again(|name| proposed.contains(name));
-        for (from, messages) in core::mem::take(&mut self.aside) {
+        core.mempool.requeue_unless(|name| proposed.contains(name));
+        for (from, messages) in core::mem::take(&mut self.deferred) {
             for message in messages {
                 crate::node::Protocol::handle_message(self, core, from, message);
             }
         }
     }
 
-    /// Accepts what the new view proposes for a slot: what was prepared, or nothing.
+    /// Accepts the new view's proposal for a slot: the prepared digest, or else an empty block.
     fn accept_again(&mut self, core: &mut Core, slot: u64, digest: Option<Digest>) {
         if !self.is_open(core, slot) {
             return;
@@ -232,7 +234,7 @@ impl Pbft {
 }
 
 /// The latest stable checkpoint of a quorum, and for each slot above it the digest prepared in the highest view.
-fn beginning(core: &Core, new_view: &NewView) -> (Option<Stable>, BTreeMap<u64, Digest>) {
+fn new_view_start(core: &Core, new_view: &NewView) -> (Option<Stable>, BTreeMap<u64, Digest>) {
     let stable = new_view.changes.iter().filter_map(|change| change.stable.clone());
     let stable = stable.max_by_key(|stable| stable.position);
     let low = stable.as_ref().map_or(0, |stable| stable.position);
@@ -256,11 +258,11 @@ fn beginning(core: &Core, new_view: &NewView) -> (Option<Stable>, BTreeMap<u64, 
     (stable, best.into_iter().map(|(slot, prepared)| (slot, prepared.digest)).collect())
 }
 
-/// A leader that was given up counts like so many votes that were missing.
+/// A leader timeout lowers the leader's rating by as much as this many missing votes.
 const FAILED_LEADER_WEIGHT: usize = 8;
 
-/// Whether a view change is its sender's, and all that it claims is proven.
-fn is_sound(core: &Core, change: &ViewChange) -> bool {
+/// Verifies a view change's signature and all of its certificates.
+fn is_valid(core: &Core, change: &ViewChange) -> bool {
     let committee = &core.config.committee;
     let statement = core.statement(Kind::ViewChange, [change.view, 0], &change.digest());
     let low = change.stable_position();
@@ -271,7 +273,7 @@ fn is_sound(core: &Core, change: &ViewChange) -> bool {
             && prepared.slot > low
             && prepared.slot <= low + core.config.window()
             && (mutant!(core, PreparedUnchecked)
-                || prepared.certificate.holds(&*core.crypto, committee, &statement))
+                || prepared.certificate.verifies(&*core.crypto, committee, &statement))
     };
     committee.contains(change.sender)
         && rising
@@ -280,5 +282,5 @@ fn is_sound(core: &Core, change: &ViewChange) -> bool {
         && change.prepared.iter().all(proven)
 }
 
-/// So many times the patience for a leader that does nothing has one who leaves a batch out.
-const UNFAIR_TIMEOUTS: u64 = 4;
+/// The censorship deadline, as a multiple of the view timeout.
+const CENSORSHIP_TIMEOUTS: u64 = 4;

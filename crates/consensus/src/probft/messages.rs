@@ -1,4 +1,4 @@
-//! What ProBFT replicas say beside PBFT's own messages, and what they keep.
+//! ProBFT's messages in addition to PBFT's, and its on-disk records.
 use alloc::vec::Vec;
 
 use super::sampled::SampledVote;
@@ -7,10 +7,10 @@ use crate::pbft::messages::{Block, Message as PbftMessage};
 use crate::types::{Digest, ReplicaId, domain};
 use crate::wire::{Reader, Wire, WireError, wire_enum, wire_struct};
 
-/// Everything that ProBFT says.
+/// A ProBFT message.
 #[derive(Debug, Clone)]
 pub(crate) enum Message {
-    /// The order that stands for certain is PBFT's.
+    /// A message of the PBFT instance that decides the final order.
     Pbft(PbftMessage),
     Own(OwnMessage),
 }
@@ -27,7 +27,7 @@ wire_enum! {
     }
 }
 
-/// Tags from here on are ProBFT's own.
+/// The first tag used by ProBFT's own messages.
 const OWN_TAGS: u8 = 16;
 
 impl Wire for Message {
@@ -47,19 +47,19 @@ impl Wire for Message {
 }
 
 wire_struct! {
-    /// Where a piece stands: the slot of PBFT's that will make it certain, and its place among that slot's pieces.
+    /// Identifies a piece by its range (the PBFT slot that will commit it) and its index in that range.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-    pub(crate) struct Place {
+    pub(crate) struct PieceId {
         pub(crate) range: u64,
         pub(crate) index: u16,
     }
 }
 
-/// Pieces of a range.
+/// Maximum number of pieces in a range.
 pub(crate) const PIECES_MAX: u16 = 16;
 
-impl Place {
-    /// One number for both.
+impl PieceId {
+    /// Combines the range and the index into one number.
     pub(crate) fn number(self) -> u64 {
         self.range.saturating_mul(u64::from(PIECES_MAX)).saturating_add(u64::from(self.index))
     }
@@ -70,20 +70,20 @@ wire_struct! {
     #[derive(Debug, Clone)]
     pub(crate) struct Announce {
         pub(crate) view: u64,
-        pub(crate) place: Place,
+        pub(crate) piece_id: PieceId,
         pub(crate) block: Block,
         pub(crate) signature: Signature,
     }
 }
 
 wire_struct! {
-    /// A vote to one member of a sample.
+    /// A vote, sent to each member of the voter's sample.
     #[derive(Debug, Clone, Copy)]
     pub(crate) struct PieceVote {
         pub(crate) view: u64,
-        pub(crate) place: Place,
+        pub(crate) piece_id: PieceId,
         pub(crate) digest: Digest,
-        /// The leader's for this digest: two different ones show a leader that lies.
+        /// The leader's signature of this digest. Signatures of two different digests prove equivocation.
         pub(crate) leader: Signature,
         pub(crate) proof: RandomProof,
         pub(crate) signature: Signature,
@@ -94,14 +94,14 @@ wire_struct! {
     /// The claim that a piece was prepared.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub(crate) struct Claim list 64 {
-        pub(crate) place: Place,
+        pub(crate) piece_id: PieceId,
         pub(crate) view: u64,
         pub(crate) digest: Digest,
     }
 }
 
 wire_struct! {
-    /// Its proof: votes that were drawn to reach whoever claims it.
+    /// A claim with its proof: a quorum of votes whose samples include `owner`.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub(crate) struct Proven list 64 {
         pub(crate) claim: Claim,
@@ -111,7 +111,7 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// All claims of a replica at the change to a view.
+    /// A replica's signed claims at a view change.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub(crate) struct Claims list 128 {
         pub(crate) sender: ReplicaId,
@@ -129,7 +129,7 @@ impl Claims {
 }
 
 wire_struct! {
-    /// To the leader of a view: claims, their proofs and the pieces themselves.
+    /// Sent to a new leader: the claims, their proofs and the pieces.
     #[derive(Debug, Clone)]
     pub(crate) struct Report {
         pub(crate) view: u64,
@@ -140,7 +140,7 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// What the pieces of a view begin with: a quorum's claims, and proofs of those that count.
+    /// The new leader's proof of which pieces carry over: a quorum's claims, and the proofs of the winning ones.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub(crate) struct Resume {
         pub(crate) view: u64,
@@ -159,11 +159,11 @@ impl Resume {
 }
 
 wire_struct! {
-    /// Two pieces that a leader signed for one place.
+    /// Two different pieces that a leader signed with the same piece ID.
     #[derive(Debug, Clone, Copy)]
     pub(crate) struct Equivocation {
         pub(crate) view: u64,
-        pub(crate) place: Place,
+        pub(crate) piece_id: PieceId,
         pub(crate) first: (Digest, Signature),
         pub(crate) second: (Digest, Signature),
     }
@@ -174,16 +174,16 @@ wire_struct! {
     pub(crate) struct Accepted {
         pub(crate) view: u64,
         pub(crate) digest: Digest,
-        /// The leader's.
+        /// The leader's signature.
         pub(crate) signature: Signature,
     }
 }
 
 wire_struct! {
-    /// What is kept of a piece. On disk before a vote for it leaves.
+    /// A piece's on-disk record. It is persisted before any vote for the piece is sent.
     #[derive(Debug, Clone)]
     pub(crate) struct PieceRecord {
-        pub(crate) place: Place,
+        pub(crate) piece_id: PieceId,
         pub(crate) accepted: Option<Accepted>,
         pub(crate) block: Option<Block>,
         pub(crate) prepared: Option<Proven>,

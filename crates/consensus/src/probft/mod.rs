@@ -1,20 +1,22 @@
 //! ProBFT (Avelãs, Heydari, Alchieri, Distler and Bessani, PODC 2024, arXiv 2405.04606) over the shared mempool, with
-//! two finalities.
+//! two levels of finality.
 //!
-//! A leader announces blocks piece by piece. Votes for a piece go to samples of the members, drawn by a verifiable random
-//! function that nobody can steer, and `l * sqrt(n)` of them decide: *probable*. Samples alone are not enough for
-//! anything that cannot be taken back: where the leader and the network work together, two halves may decide two things.
-//! So the pieces of a while become one block of PBFT's, and what that decides is applied: *certain*. PBFT is not
-//! changed by anything here; a fault of the samples can make a forecast false, and never the order.
+//! The leader announces each block in pieces. A vote for a piece goes to a sample of members drawn by a verifiable
+//! random function (VRF), and `l * sqrt(n)` votes make the piece *probable*. That is not enough for irreversible
+//! actions: if the leader and the network collude, two groups can decide different pieces. So the pieces of an interval
+//! (a *range*) then form one PBFT block, which makes them *certain*, and only that block is applied. PBFT itself is
+//! unchanged, so a sampling failure can make a probable result wrong but cannot affect the order.
 //!
-//! Below [`SamplingRule::members_min`] members full quorums count, and this is PBFT.
+//! Below [`SamplingRule::members_min`] members, ProBFT uses full quorums and is the same as PBFT.
 //!
-//! Obligations towards the forecasts, and where they are met:
-//! - A correct member votes for one piece of each place and view, restarts included: [`pieces`] persists before it votes.
-//! - What was prepared is announced again in the next view: [`views`] shows a full quorum's claims, and every member
-//!   computes from them what the new leader must announce.
-//! - What a member has voted for is in the block that makes it certain, in its order: [`seals`] refuses other blocks.
-//! - A leader that signs two pieces for one place is given up by everybody who sees it: every vote carries its signature.
+//! Invariants for probable results, and the modules that enforce them:
+//! - A correct member votes for one piece per piece ID and view, even across restarts: [`pieces`] persists before it
+//!   votes.
+//! - Prepared pieces are announced again in the next view: in [`views`], the new leader presents a full quorum's
+//!   claims, from which every member computes the pieces that it must announce.
+//! - A range's block contains, in order, the pieces that a member voted for: [`seals`] rejects any other block.
+//! - A member that sees the leader equivocate starts a view change. Every vote carries the leader's signature, so
+//!   conflicting votes are proof.
 pub(crate) mod messages;
 mod pieces;
 mod sampled;
@@ -32,45 +34,45 @@ use crate::pbft::Pbft;
 use crate::pbft::messages::{Block, Message as PbftMessage, Propose};
 use crate::types::{Digest, ReplicaId, Time};
 use crate::wire::Wire;
-use messages::{Announce, Message, OwnMessage, PieceRecord, Place, Report, Resume};
+use messages::{Announce, Message, OwnMessage, PieceId, PieceRecord, Report, Resume};
 use pieces::Piece;
 pub use sampling::{Sampling, SamplingRule};
 
-/// The order by ProBFT.
+/// ProBFT protocol state.
 #[derive(Debug)]
 pub(crate) struct ProBft {
     pbft: Pbft,
-    /// `None`: full quorums, and nothing of this here happens.
+    /// `None` disables sampling, leaving plain PBFT.
     sampling: Option<Sampling>,
-    pieces: BTreeMap<Place, Piece>,
-    /// Numbers of places that a record is kept of.
-    kept: BTreeSet<u64>,
-    /// PBFT's view, as far as pieces follow it.
+    pieces: BTreeMap<PieceId, Piece>,
+    /// The numbers of the pieces that have on-disk records.
+    persisted: BTreeSet<u64>,
+    /// The view of the piece state, which tracks PBFT's view.
     view: u64,
-    /// What this view must begin with, once that is known.
-    carried: Option<BTreeMap<Place, Digest>>,
-    /// The leader's proof of it.
+    /// The pieces carried over into this view, once they are known.
+    carried: Option<BTreeMap<PieceId, Digest>>,
+    /// On the leader: the proof of `carried`.
     resume: Option<Resume>,
-    /// To the leader: what members have to say at the beginning of a view.
+    /// On the leader: the members' reports for a new view.
     reports: BTreeMap<ReplicaId, Report>,
-    /// The leader's: pieces that it must announce again.
-    queue: BTreeMap<Place, Block>,
-    /// This view's leader was seen to lie.
+    /// On the leader: carried-over pieces that it has not announced yet.
+    queue: BTreeMap<PieceId, Block>,
+    /// This view's leader has equivocated.
     blocked: bool,
-    /// Came before its time.
+    /// Announcements for a future view or range.
     early: VecDeque<Announce>,
     early_resume: Option<Resume>,
-    /// A block of PBFT's that waits for the one before it.
+    /// A PBFT proposal that is waiting for the previous slot.
     held: Option<(ReplicaId, Propose)>,
-    /// The next place of the range that is told of.
-    told: Place,
+    /// The next piece to emit as probable.
+    next_probable: PieceId,
 }
 
-/// Records of pieces; beside PBFT's own.
+/// The record kind for pieces, distinct from PBFT's kinds.
 const RECORD_PIECE: u8 = 3;
-/// Ranges above what is certain in which anything is kept.
+/// The number of ranges above the last delivered slot for which pieces are accepted.
 const RANGES_MAX: u64 = 4;
-/// Announcements that are put aside.
+/// Maximum number of deferred announcements.
 const EARLY_MAX: usize = 32;
 
 impl Protocol for ProBft {
@@ -84,7 +86,7 @@ impl Protocol for ProBft {
             pbft,
             sampling,
             pieces: BTreeMap::new(),
-            kept: BTreeSet::new(),
+            persisted: BTreeSet::new(),
             view,
             carried: (view == 0).then(BTreeMap::new),
             resume: None,
@@ -94,13 +96,13 @@ impl Protocol for ProBft {
             early: VecDeque::new(),
             early_resume: None,
             held: None,
-            told: Place { range: 0, index: 0 },
+            next_probable: PieceId { range: 0, index: 0 },
         };
         for (key, value) in records {
             if let Key::Protocol { kind: RECORD_PIECE, number } = key {
                 let record = PieceRecord::decoded(value)?;
-                probft.kept.insert(*number);
-                probft.pieces.insert(record.place, Piece::resumed(record));
+                probft.persisted.insert(*number);
+                probft.pieces.insert(record.piece_id, Piece::resumed(record));
             }
         }
         Ok(probft)
@@ -132,7 +134,7 @@ impl Protocol for ProBft {
         self.begin_view(core);
         self.announce(core);
         self.seal(core);
-        self.tell(core);
+        self.emit_probable(core);
     }
 
     fn retry(&mut self, core: &mut Core) {
@@ -145,8 +147,8 @@ impl Protocol for ProBft {
 
     fn handle_stable(&mut self, core: &mut Core, position: u64) {
         self.pbft.handle_stable(core, position);
-        let later = self.kept.split_off(&Place { range: position + 1, index: 0 }.number());
-        for number in core::mem::replace(&mut self.kept, later) {
+        let later = self.persisted.split_off(&PieceId { range: position + 1, index: 0 }.number());
+        for number in core::mem::replace(&mut self.persisted, later) {
             core.put(Output::Forget { key: Key::Protocol { kind: RECORD_PIECE, number } });
         }
     }
@@ -154,7 +156,7 @@ impl Protocol for ProBft {
     fn handle_restored(&mut self, core: &mut Core, position: u64, order_state: &[u8]) {
         self.pbft.handle_restored(core, position, order_state);
         self.forget_certain();
-        self.propose_rest_again(core);
+        self.requeue_unproposed_batches(core);
     }
 
     fn mark(&self) -> u64 {
@@ -182,7 +184,7 @@ impl Protocol for ProBft {
 impl ProBft {
     fn handle_own(&mut self, core: &mut Core, from: ReplicaId, message: OwnMessage) {
         if self.sampling.is_none() || !core.config.committee.contains(from) {
-            return core.refuse();
+            return core.count_rejected();
         }
         match message {
             OwnMessage::Announce(announce) => self.handle_announce(core, from, announce),
@@ -199,43 +201,43 @@ impl ProBft {
         self.pbft.is_active() && self.carried.is_some() && !self.blocked
     }
 
-    fn is_in_reach(&self, core: &Core, place: Place) -> bool {
+    fn is_in_reach(&self, core: &Core, piece_id: PieceId) -> bool {
         let delivered = self.pbft.delivered();
-        place.index < pieces::pieces_max(core)
-            && place.range > delivered
-            && place.range <= delivered + RANGES_MAX
-            && self.pbft.is_open(core, place.range)
+        piece_id.index < pieces::pieces_max(core)
+            && piece_id.range > delivered
+            && piece_id.range <= delivered + RANGES_MAX
+            && self.pbft.is_open(core, piece_id.range)
     }
 
-    /// Pieces whose range is decided are of no more use; their records are, to a replica that starts again.
+    /// Drops the pieces of delivered ranges from memory. Their records stay, because a restart needs them.
     fn forget_certain(&mut self) {
-        let first = Place { range: self.pbft.delivered() + 1, index: 0 };
-        if self.pieces.first_key_value().is_some_and(|(place, _)| *place < first) {
+        let first = PieceId { range: self.pbft.delivered() + 1, index: 0 };
+        if self.pieces.first_key_value().is_some_and(|(piece_id, _)| *piece_id < first) {
             self.pieces = self.pieces.split_off(&first);
         }
         self.queue = self.queue.split_off(&first);
-        self.told = self.told.max(first);
+        self.next_probable = self.next_probable.max(first);
     }
 
-    /// Batches that no block and no piece has go back to the mempool's queue.
-    fn propose_rest_again(&self, core: &mut Core) {
+    /// Returns the batches that are in no block or piece to the proposal queue.
+    fn requeue_unproposed_batches(&self, core: &mut Core) {
         let view = self.view;
         let pieces = self.pieces.values().filter(|piece| piece.accepted_in(view).is_some());
         let blocks = pieces.filter_map(|piece| piece.block.as_ref()).chain(self.queue.values());
         let names = blocks.flat_map(|block| block.batches.iter().map(|batch| batch.name));
         let proposed: BTreeSet<_> = names.chain(self.pbft.proposed()).collect();
-        core.mempool.propose_again(|name| proposed.contains(name));
+        core.mempool.requeue_unless(|name| proposed.contains(name));
     }
 }
 
-/// What a member's random output for a vote is made of.
+/// The VRF input for a vote.
 #[cfg(feature = "mutations")]
-pub(crate) fn random_input(core: &Core, kind: crate::core::Kind, view: u64, place: Place) -> Digest {
-    sampling::input(&core.statement(kind, [view, place.number()], &Digest::default()))
+pub(crate) fn random_input(core: &Core, kind: crate::core::Kind, view: u64, piece_id: PieceId) -> Digest {
+    sampling::input(&core.statement(kind, [view, piece_id.number()], &Digest::default()))
 }
 
-/// Whether a forecast comes with the votes that it claims, and each was drawn to reach the replica that made it. For a
-/// checker that knows nothing but keys and settings.
+/// Verifies a probable result: it must carry a quorum of valid votes whose samples include `owner`. Needs only keys and
+/// settings, so an external checker can call it.
 #[cfg(feature = "mutations")]
 #[must_use]
 pub fn is_probable(
@@ -250,5 +252,5 @@ pub fn is_probable(
     let core = Core::new(config.clone(), crypto, None);
     let Ok(proven) = messages::Proven::decoded(&probable.proof) else { return false };
     let kind = crate::core::Kind::PieceCommit;
-    proven.owner == owner && sampled::holds(&core, &sampling, kind, &proven.claim, owner, &proven.votes)
+    proven.owner == owner && sampled::verifies(&core, &sampling, kind, &proven.claim, owner, &proven.votes)
 }

@@ -1,9 +1,9 @@
-//! Votes that reached this replica because their senders drew it. Checked only when they may be enough, and no more of
-//! them than are: a random proof costs three signatures.
+//! Votes whose samples include this replica. A VRF proof costs about three signature verifications, so votes are
+//! verified only when they could form a quorum, and only as many as the quorum needs.
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::messages::{Claim, PieceVote, Place};
+use super::messages::{Claim, PieceId, PieceVote};
 use super::sampling::{Sampling, input};
 use crate::core::{Core, Kind, mutant};
 use crate::crypto::{RandomProof, Signature};
@@ -20,27 +20,27 @@ wire_struct! {
     }
 }
 
-/// Votes of one phase for one place in one view.
+/// The votes of one phase for one piece in one view.
 #[derive(Debug, Default)]
 pub(super) struct SampledVotes {
     votes: BTreeMap<ReplicaId, (Digest, SampledVote, bool)>,
 }
 
-/// What a vote is for.
+/// The phase, view and piece of a vote.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Subject {
     pub(super) kind: Kind,
     pub(super) view: u64,
-    pub(super) place: Place,
+    pub(super) piece_id: PieceId,
 }
 
 impl Subject {
     fn statement(&self, core: &Core, digest: &Digest) -> [u8; 81] {
-        core.statement(self.kind, [self.view, self.place.number()], digest)
+        core.statement(self.kind, [self.view, self.piece_id.number()], digest)
     }
 
-    /// Who hears a member's vote, whatever it is for. `None` where the proof is not the member's.
-    fn hearers(
+    /// The sample for a member's vote, which does not depend on the digest. `None` if the VRF proof is invalid.
+    fn recipients(
         &self,
         core: &Core,
         sampling: &Sampling,
@@ -52,7 +52,7 @@ impl Subject {
         Some(sampling.draw(&output, &core.config.committee))
     }
 
-    /// The own vote, and who hears it.
+    /// Creates this replica's vote and draws its sample.
     pub(super) fn cast(
         &self,
         core: &Core,
@@ -74,15 +74,17 @@ impl Subject {
         digest: &Digest,
         vote: &SampledVote,
     ) -> bool {
-        let hears = |hearers: Vec<ReplicaId>| hearers.contains(&owner) || mutant!(core, SampleUnchecked);
-        let drawn = self.hearers(core, sampling, vote.signer, &vote.proof).is_some_and(hears);
+        let is_recipient =
+            |recipients: Vec<ReplicaId>| recipients.contains(&owner) || mutant!(core, SampleUnchecked);
+        let drawn = self.recipients(core, sampling, vote.signer, &vote.proof).is_some_and(is_recipient);
         (drawn || mutant!(core, RandomProofUnchecked))
             && core.verify(vote.signer, &self.statement(core, digest), &vote.signature)
     }
 }
 
 impl SampledVotes {
-    /// The first vote of a peer stands; another one is dropped. A false one takes the place of its own sender's only.
+    /// Stores a peer's first vote, unverified, and ignores later ones. An invalid vote occupies only its sender's
+    /// entry.
     pub(super) fn add(&mut self, from: ReplicaId, vote: &PieceVote) {
         let sampled = SampledVote { signer: from, proof: vote.proof, signature: vote.signature };
         self.votes.entry(from).or_insert((vote.digest, sampled, false));
@@ -96,7 +98,7 @@ impl SampledVotes {
         self.votes.clear();
     }
 
-    /// The votes of a quorum for a digest, once they are enough. Bad ones are dropped.
+    /// Returns a quorum of valid votes for a digest, if there is one. Drops invalid votes.
     pub(super) fn quorum(
         &mut self,
         core: &Core,
@@ -123,8 +125,8 @@ impl SampledVotes {
     }
 }
 
-/// Whether votes make a sampled quorum for what is claimed, at the replica that they were drawn to reach.
-pub(super) fn holds(
+/// Whether `votes` are a valid sampled quorum for `claim`, with `owner` in every sample.
+pub(super) fn verifies(
     core: &Core,
     sampling: &Sampling,
     kind: Kind,
@@ -132,7 +134,7 @@ pub(super) fn holds(
     owner: ReplicaId,
     votes: &[SampledVote],
 ) -> bool {
-    let subject = Subject { kind, view: claim.view, place: claim.place };
+    let subject = Subject { kind, view: claim.view, piece_id: claim.piece_id };
     let rising = votes.windows(2).all(|pair| pair[0].signer < pair[1].signer);
     let good = |vote: &SampledVote| {
         core.config.committee.contains(vote.signer)

@@ -1,20 +1,20 @@
-//! Who hears a vote, and how many votes are enough: the sizes of samples and quorums, and the draw itself. Pure.
+//! Computes sample and quorum sizes, and draws samples. All functions are pure.
 use alloc::vec::Vec;
 
 use crate::types::{Committee, Digest, ReplicaId, domain};
 
-/// How sizes follow from the number of members. `l` and `o` are the paper's (Avelãs et al., PODC 2024, arXiv
-/// 2405.04606): a quorum is `l * sqrt(n)` votes, a vote goes to a sample of `o` quorums.
+/// Derives the sizes from the number of members `n`. As in the paper (Avelãs et al., PODC 2024, arXiv 2405.04606), a
+/// quorum is `l * sqrt(n)` votes, and a sample is `o` times a quorum.
 ///
-/// The paper draws its figures with `l = 2` and `o` up to 1.8. With a third of the members silent that does not do: of
-/// 100 members, each decides with a probability of 0.29 only. `o = 2.4` makes it 0.998 (samples of 48).
+/// The paper evaluates `l = 2` and `o` up to 1.8. That is not enough if a third of the members are silent: with 100
+/// members, each decides with a probability of only 0.29. `o = 2.4` (samples of 48) raises it to 0.998.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SamplingRule {
     /// `l`, in hundredths.
     pub quorum_per_root: u32,
     /// `o`, in hundredths.
     pub sample_per_quorum: u32,
-    /// Below so many members there is nothing to gain: everybody hears every vote and full quorums count.
+    /// Minimum committee size for sampling. Smaller committees gain nothing from it and use full quorums.
     pub members_min: usize,
 }
 
@@ -27,14 +27,14 @@ impl Default for SamplingRule {
 /// Sizes for a committee.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sampling {
-    /// Votes that decide, in all likelihood.
+    /// The number of votes that decide with high probability.
     pub quorum: usize,
-    /// Members that hear a vote.
+    /// The number of members that receive each vote.
     pub sample: usize,
 }
 
 impl Sampling {
-    /// Sizes for so many members; `None` where sampling saves nothing, and full quorums are the rule.
+    /// Sizes for a committee of `members`. Returns `None` if sampling would save nothing, so that full quorums apply.
     #[must_use]
     pub fn of(members: usize, rule: &SamplingRule) -> Option<Self> {
         let squared = (rule.quorum_per_root as u128).pow(2) * members as u128;
@@ -46,8 +46,8 @@ impl Sampling {
         (members >= rule.members_min && sample < members && quorum < full).then_some(Self { quorum, sample })
     }
 
-    /// The members that a verifiable random output chooses: a shuffle that stops after as many as are wanted. Draws take
-    /// 64 bits of a BLAKE3 stream each, so that the bias of the remainder is below 2^-56.
+    /// Draws the sample for a VRF output with a partial Fisher-Yates shuffle. Each draw takes 64 bits of a BLAKE3
+    /// stream, which keeps the modulo bias below 2^-56.
     #[must_use]
     pub fn draw(&self, output: &[u8; 64], committee: &Committee) -> Vec<ReplicaId> {
         let mut members = committee.members().to_vec();
@@ -56,18 +56,18 @@ impl Sampling {
         hasher.update(output);
         let mut stream = hasher.finalize_xof();
         let size = self.sample.min(members.len());
-        for place in 0..size {
+        for index in 0..size {
             let mut bytes = [0; 8];
             stream.fill(&mut bytes);
-            let left = (members.len() - place) as u64;
-            members.swap(place, place + (u64::from_le_bytes(bytes) % left) as usize);
+            let left = (members.len() - index) as u64;
+            members.swap(index, index + (u64::from_le_bytes(bytes) % left) as usize);
         }
         members.truncate(size);
         members
     }
 }
 
-/// What a member's random output is made of: one for each phase, view and place.
+/// The VRF input, which is unique to a phase, view and piece.
 pub(super) fn input(statement: &[u8; 81]) -> Digest {
     Digest::of(domain::SAMPLE, statement)
 }
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_those_that_a_third_of_silent_members_leaves_live() {
+    fn default_sizes_stay_live_with_a_third_silent() {
         let of =
             |members| Sampling::of(members, &SamplingRule::default()).map(|size| (size.quorum, size.sample));
         assert_eq!(of(100), Some((20, 48)));
@@ -89,21 +89,21 @@ mod tests {
     }
 
     #[test]
-    fn a_draw_has_no_member_twice_and_every_member_in_turn() {
-        let committee = Committee::of_all(40).expect("sound");
+    fn samples_are_distinct_and_uniform() {
+        let committee = Committee::of_all(40).expect("valid");
         let sampling = Sampling { quorum: 13, sample: 20 };
         let mut drawn = [0_u32; 40];
         for round in 0..4000_u32 {
             let mut output = [0; 64];
             output[..4].copy_from_slice(&round.to_le_bytes());
             let mut sample = sampling.draw(&output, &committee);
-            assert_eq!(sample, sampling.draw(&output, &committee), "the same for everybody");
+            assert_eq!(sample, sampling.draw(&output, &committee), "the draw is deterministic");
             sample.sort_unstable();
             sample.dedup();
             assert_eq!(sample.len(), 20);
             sample.iter().for_each(|member| drawn[usize::from(member.0)] += 1);
         }
-        // Each is drawn in half of the rounds: 2000 times with a deviation of 32.
+        // Each member is drawn in half of the rounds: a mean of 2000 with a standard deviation of 32.
         assert!(drawn.iter().all(|count| count.abs_diff(2000) < 160), "{drawn:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! From pieces to a block of PBFT's: when the leader makes one of them, and which the others take.
+//! Finalizes a range: the leader combines its pieces into a PBFT block, and the other members validate that block.
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
@@ -11,7 +11,7 @@ use crate::pbft::messages::{Block, Message as PbftMessage, Propose};
 use crate::types::{ReplicaId, Time};
 
 impl ProBft {
-    /// When the leader's open range is due; `None` where nothing waits in it.
+    /// When the leader must propose the open range as a block. `None` if there is nothing to propose.
     pub(super) fn seals_at(&self, core: &Core) -> Option<Time> {
         if !self.pbft.leads(core) || !self.is_open() {
             return None;
@@ -20,30 +20,30 @@ impl ProBft {
         if range != self.pbft.delivered() + 1 || !self.pbft.is_open(core, range) {
             return None;
         }
-        let places: Vec<_> = self.range(range).map(|(place, _)| place).collect();
-        let pieces = || places.iter().filter_map(|place| self.pieces.get(place));
+        let piece_ids: Vec<_> = self.range(range).map(|(piece_id, _)| piece_id).collect();
+        let pieces = || piece_ids.iter().filter_map(|piece_id| self.pieces.get(piece_id));
         let Some(since) = pieces().map(|piece| piece.since).min() else {
-            // What must be announced again stands in a later range: this one stays empty.
+            // The carried-over pieces are in a later range, so propose this one as an empty block.
             return (!self.queue.is_empty()).then_some(core.now);
         };
-        let full = places.len() == usize::from(pieces_max(core));
+        let full = piece_ids.len() == usize::from(pieces_max(core));
         let decided = pieces().all(|piece| piece.decided.is_some());
         Some(match (decided, full) {
             (true, true) => since,
             (true, false) => since + core.config.seal_delay,
-            // A sample may never be enough. Nothing waits for it for long.
+            // A piece may never reach a sampled quorum, so limit the wait.
             (false, _) => since + 2 * core.config.seal_delay,
         })
     }
 
-    /// The leader makes a block of the open range when it is due.
+    /// As leader, proposes the open range as a block if it is due.
     pub(super) fn seal(&mut self, core: &mut Core) {
         if self.seals_at(core).is_some_and(|due| due <= core.now) {
             let range = self.pbft.next_slot();
             let batches = self.range(range).flat_map(|(_, block)| &block.batches);
             let mut seen = BTreeSet::new();
-            // A batch may stand in pieces of two views; the first place counts.
-            let batches = batches.filter(|batch| seen.insert(batch.name.place())).cloned().collect();
+            // A batch can appear in pieces from two views. Keep its first occurrence.
+            let batches = batches.filter(|batch| seen.insert(batch.name.key())).cloned().collect();
             self.pbft.propose_block(core, Block { batches });
         } else if self.pbft.leads(core)
             && self.is_open()
@@ -54,7 +54,7 @@ impl ProBft {
         }
     }
 
-    /// A block of the leader's: taken after the one before it, and only with all that this replica has voted for.
+    /// Passes the leader's block to PBFT once the previous slot is delivered, if it includes every piece accepted here.
     pub(super) fn handle_block(&mut self, core: &mut Core, from: ReplicaId, propose: Propose) {
         let follows = propose.slot == self.pbft.delivered() + 1;
         let is_now = propose.view == self.pbft.view() && self.pbft.is_active();
@@ -62,33 +62,34 @@ impl ProBft {
             let in_reach = propose.slot <= self.pbft.delivered() + super::RANGES_MAX;
             let is_next =
                 propose.view >= self.pbft.view() && propose.slot > self.pbft.delivered() && in_reach;
-            // One place for a block before its time; what is pushed out comes again with the leader's next status.
+            // Hold only one early block. If it is overwritten, the leader retransmits it in response to a status.
             if is_next && from == core.config.committee.leader(propose.view) {
                 self.held = Some((from, propose));
             }
             return;
         }
-        if !self.keeps(&propose) {
-            return core.refuse();
+        if !self.includes_accepted_pieces(&propose) {
+            return core.count_rejected();
         }
         self.pbft.handle_message(core, from, PbftMessage::Propose(propose));
     }
 
-    /// Whether a block has everything that was accepted in its range; and in its order, up to the first piece that this
-    /// replica did not see.
-    fn keeps(&self, propose: &Propose) -> bool {
+    /// Whether a block contains all pieces accepted in its range. Their order is checked up to the first piece that
+    /// this replica missed.
+    fn includes_accepted_pieces(&self, propose: &Propose) -> bool {
         let names = |block: &Block| block.batches.iter().map(|batch| batch.name).collect::<Vec<BatchName>>();
         let sealed = names(&propose.block);
-        let pieces: Vec<_> = self.range(propose.slot).map(|(place, block)| (place, names(block))).collect();
-        let seen = pieces.iter().zip(0..).take_while(|((place, _), index)| place.index == *index);
+        let pieces: Vec<_> =
+            self.range(propose.slot).map(|(piece_id, block)| (piece_id, names(block))).collect();
+        let seen = pieces.iter().zip(0..).take_while(|((piece_id, _), index)| piece_id.index == *index);
         let mut known = BTreeSet::new();
-        let ordered = seen.flat_map(|((_, names), _)| names).filter(|name| known.insert(name.place()));
+        let ordered = seen.flat_map(|((_, names), _)| names).filter(|name| known.insert(name.key()));
         let mut rest = sealed.iter();
         let in_order = ordered.into_iter().all(|name| rest.any(|other| other == name));
         in_order && pieces.iter().flat_map(|(_, names)| names).all(|name| sealed.contains(name))
     }
 
-    /// Looks again at what came before its time.
+    /// Retries the deferred messages.
     pub(super) fn take_early(&mut self, core: &mut Core) {
         if let Some(resume) = self.early_resume.take() {
             self.handle_resume(core, resume);

@@ -1,17 +1,17 @@
-//! Pieces across a change of view: members report what was prepared, the new leader shows a full quorum's reports, and
-//! what follows from them is announced again, as everybody checks.
+//! Carries pieces across a view change. Members report their prepared pieces, and the new leader broadcasts a full
+//! quorum's reports. Every member derives from them the pieces that the leader must announce again.
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::ProBft;
-use super::messages::{Claim, Claims, OwnMessage, Place, Proven, Report, Resume};
-use super::sampled::holds;
+use super::messages::{Claim, Claims, OwnMessage, PieceId, Proven, Report, Resume};
+use super::sampled::verifies;
 use crate::core::{Core, Kind, mutant};
 use crate::pbft::messages::Block;
 use crate::types::{Digest, ReplicaId};
 
 impl ProBft {
-    /// PBFT gave a view up or entered another: so do pieces.
+    /// Resets the piece state if PBFT's view has changed.
     pub(super) fn follow_view(&mut self, core: &mut Core) {
         let view = self.pbft.view();
         if self.sampling.is_none() || view == self.view {
@@ -26,7 +26,7 @@ impl ProBft {
         self.report(core);
     }
 
-    /// Says what was prepared to the leader of the view.
+    /// Reports the prepared pieces to the view's leader.
     pub(super) fn report(&mut self, core: &mut Core) {
         let leader = core.config.committee.leader(self.view);
         if !self.pbft.votes(core) {
@@ -42,7 +42,7 @@ impl ProBft {
 
     fn own_report(&self, core: &Core) -> Report {
         let delivered = self.pbft.delivered();
-        let reach = Place { range: delivered + 1, index: 0 }..Place {
+        let reach = PieceId { range: delivered + 1, index: 0 }..PieceId {
             range: delivered + 1 + super::RANGES_MAX,
             index: 0,
         };
@@ -71,13 +71,13 @@ impl ProBft {
         if self.reports.get(&from).is_some_and(|known| known.view >= report.view) {
             return;
         }
-        if report.claims.sender != from || !self.is_sound(core, &report) {
-            return core.refuse();
+        if report.claims.sender != from || !self.is_valid(core, &report) {
+            return core.count_rejected();
         }
         self.reports.insert(from, report);
     }
 
-    fn is_sound(&self, core: &Core, report: &Report) -> bool {
+    fn is_valid(&self, core: &Core, report: &Report) -> bool {
         let claims = &report.claims.claims;
         let from = report.claims.sender;
         let shown = claims.len() == report.proven.len() && claims.len() == report.blocks.len();
@@ -93,10 +93,11 @@ impl ProBft {
 
     fn is_proven(&self, core: &Core, proven: &Proven) -> bool {
         let Proven { claim, owner, votes } = proven;
-        self.sampling.is_some_and(|sampling| holds(core, &sampling, Kind::PiecePrepare, claim, *owner, votes))
+        self.sampling
+            .is_some_and(|sampling| verifies(core, &sampling, Kind::PiecePrepare, claim, *owner, votes))
     }
 
-    /// A leader with a quorum's reports shows what its view begins with.
+    /// As the new leader, broadcasts the carried-over pieces and their proof once a quorum has reported.
     pub(super) fn begin_view(&mut self, core: &mut Core) {
         if self.carried.is_some() || !self.pbft.leads(core) {
             return;
@@ -107,24 +108,24 @@ impl ProBft {
         let claims: Vec<_> = reports.iter().map(|report| report.claims.clone()).collect();
         let mut proven = Vec::new();
         let mut queue = BTreeMap::new();
-        for (place, (view, digest)) in winners(&claims) {
-            let claim = Claim { place, view, digest };
+        for (piece_id, (view, digest)) in winners(&claims) {
+            let claim = Claim { piece_id, view, digest };
             let pairs = reports.iter().flat_map(|report| report.proven.iter().zip(&report.blocks));
             let Some((proof, block)) = pairs.clone().find(|(proof, _)| proof.claim == claim) else {
                 continue;
             };
             proven.push(proof.clone());
-            queue.insert(place, block.clone());
+            queue.insert(piece_id, block.clone());
         }
         let digest = Resume::digest(&claims, &proven);
         let signature = core.crypto.sign(&core.statement(Kind::Resume, [self.view, 0], &digest));
         let resume = Resume { view: self.view, claims, proven, signature };
         core.broadcast_protocol(&OwnMessage::Resume(resume.clone()));
-        self.carried = Some(queue.iter().map(|(place, block)| (*place, block.digest())).collect());
+        self.carried = Some(queue.iter().map(|(piece_id, block)| (*piece_id, block.digest())).collect());
         self.resume = Some(resume);
-        let first = Place { range: self.pbft.next_slot(), index: 0 };
+        let first = PieceId { range: self.pbft.next_slot(), index: 0 };
         self.queue = queue.split_off(&first);
-        self.propose_rest_again(core);
+        self.requeue_unproposed_batches(core);
     }
 
     pub(super) fn handle_resume(&mut self, core: &mut Core, resume: Resume) {
@@ -137,14 +138,14 @@ impl ProBft {
             }
             return;
         }
-        match self.begins_with(core, &resume) {
+        match self.verify_resume(core, &resume) {
             Some(carried) => self.carried = Some(carried),
-            None => core.refuse(),
+            None => core.count_rejected(),
         }
     }
 
-    /// What a view must begin with, as its leader's proof shows; `None` where it shows nothing.
-    fn begins_with(&self, core: &Core, resume: &Resume) -> Option<BTreeMap<Place, Digest>> {
+    /// Verifies the leader's proof and returns the carried-over pieces, or `None` if the proof is invalid.
+    fn verify_resume(&self, core: &Core, resume: &Resume) -> Option<BTreeMap<PieceId, Digest>> {
         let Resume { view, claims, proven, signature } = resume;
         let rising = claims.windows(2).all(|pair| pair[0].sender < pair[1].sender);
         let leader = core.config.committee.leader(*view);
@@ -158,35 +159,35 @@ impl ProBft {
         }
         let carried: BTreeMap<_, _> = winners(claims);
         let same = carried.len() == proven.len()
-            && carried.iter().zip(proven).all(|((place, (view, digest)), proven)| {
-                proven.claim == Claim { place: *place, view: *view, digest: *digest }
+            && carried.iter().zip(proven).all(|((piece_id, (view, digest)), proven)| {
+                proven.claim == Claim { piece_id: *piece_id, view: *view, digest: *digest }
                     && self.is_proven(core, proven)
             });
-        same.then(|| carried.into_iter().map(|(place, (_, digest))| (place, digest)).collect())
+        same.then(|| carried.into_iter().map(|(piece_id, (_, digest))| (piece_id, digest)).collect())
     }
 }
 
 fn are_signed(core: &Core, view: u64, claims: &Claims) -> bool {
     let digest = Claims::digest(claims.sender, &claims.claims);
-    let rising = claims.claims.windows(2).all(|pair| pair[0].place < pair[1].place);
+    let rising = claims.claims.windows(2).all(|pair| pair[0].piece_id < pair[1].piece_id);
     rising
         && core.config.committee.contains(claims.sender)
         && claims.claims.iter().all(|claim| claim.view < view)
         && core.verify(claims.sender, &core.statement(Kind::Report, [view, 0], &digest), &claims.signature)
 }
 
-/// For each place the digest that was prepared in the highest view; where an earlier leader had two prepared in one
-/// view, the one that more members claim.
-fn winners(claims: &[Claims]) -> BTreeMap<Place, (u64, Digest)> {
-    let mut counts: BTreeMap<(Place, u64, Digest), usize> = BTreeMap::new();
+/// For each piece ID, the digest prepared in the highest view. If two were prepared in that view, the one with more
+/// claims wins.
+fn winners(claims: &[Claims]) -> BTreeMap<PieceId, (u64, Digest)> {
+    let mut counts: BTreeMap<(PieceId, u64, Digest), usize> = BTreeMap::new();
     for claim in claims.iter().flat_map(|claims| &claims.claims) {
-        *counts.entry((claim.place, claim.view, claim.digest)).or_default() += 1;
+        *counts.entry((claim.piece_id, claim.view, claim.digest)).or_default() += 1;
     }
-    let mut best: BTreeMap<Place, (u64, usize, Digest)> = BTreeMap::new();
-    for ((place, view, digest), count) in counts {
+    let mut best: BTreeMap<PieceId, (u64, usize, Digest)> = BTreeMap::new();
+    for ((piece_id, view, digest), count) in counts {
         let candidate = (view, count, digest);
-        let entry = best.entry(place).or_insert(candidate);
+        let entry = best.entry(piece_id).or_insert(candidate);
         *entry = candidate.max(*entry);
     }
-    best.into_iter().map(|(place, (view, _, digest))| (place, (view, digest))).collect()
+    best.into_iter().map(|(piece_id, (view, _, digest))| (piece_id, (view, digest))).collect()
 }

@@ -1,88 +1,90 @@
-//! Who leads: votes for a term, asked for when no leader was heard of.
+//! Raft leader election, with pre-vote.
 use alloc::collections::BTreeSet;
 
-use super::messages::{AskVote, Message, Voted};
+use super::messages::{Message, RequestVote, VoteResponse};
 use super::replication::Follower;
 use super::{Raft, Role};
 use crate::core::{Core, mutant};
 use crate::types::ReplicaId;
 
 impl Raft {
-    /// Stands for leader when it is time; a leader that hears of no majority steps down.
-    pub(super) fn watch(&mut self, core: &mut Core) {
+    /// Starts a pre-vote when the election timer expires. A leader steps down if it has lost contact with a majority.
+    pub(super) fn check_election_timer(&mut self, core: &mut Core) {
         if !self.votes(core) {
             return;
         }
         if let Role::Leader { followers, .. } = &self.role {
-            let patience = self.patience(core);
-            let heard = |member: &ReplicaId| {
-                followers.get(member).is_none_or(|follower| follower.heard + 2 * patience > core.now)
+            let election_timeout = self.election_timeout(core);
+            let last_seen = |member: &ReplicaId| {
+                followers
+                    .get(member)
+                    .is_none_or(|follower| follower.last_seen + 2 * election_timeout > core.now)
             };
-            let reached = core.config.committee.members().iter().filter(|member| heard(member)).count();
+            let reached = core.config.committee.members().iter().filter(|member| last_seen(member)).count();
             if reached < core.config.committee.quorum() {
-                self.follow(core, None);
+                self.become_follower(core, None);
             }
-        } else if self.stands_at <= core.now {
-            self.tries += 1;
-            core.figures.leaders_given_up += 1;
-            self.stand(core, true);
+        } else if self.election_deadline <= core.now {
+            self.failed_elections += 1;
+            core.stats.leaders_given_up += 1;
+            self.campaign(core, true);
         }
     }
 
-    /// Asks whether it would be voted for, and then for votes: who is cut off does not drive terms up.
-    fn stand(&mut self, core: &mut Core, only_asks: bool) {
+    /// Starts a pre-vote or an election. The pre-vote keeps a partitioned replica from raising the term.
+    fn campaign(&mut self, core: &mut Core, pre_vote: bool) {
         let me = core.config.me;
         self.leader = None;
-        if !only_asks {
+        if !pre_vote {
             (self.term, self.voted) = (self.term + 1, Some(me));
             self.persist_term(core);
         }
-        self.wait_for_leader(core);
-        self.role = Role::Candidate { only_asks, votes: alloc::vec![me] };
+        self.reset_election_timer(core);
+        self.role = Role::Candidate { pre_vote, votes: alloc::vec![me] };
         let (last, last_term) = self.log.last();
-        let term = self.term + u64::from(only_asks);
-        core.broadcast_protocol(&Message::AskVote(AskVote { term, only_asks, last, last_term }));
+        let term = self.term + u64::from(pre_vote);
+        core.broadcast_protocol(&Message::RequestVote(RequestVote { term, pre_vote, last, last_term }));
         self.count(core);
     }
 
-    pub(super) fn handle_ask_vote(&mut self, core: &mut Core, from: ReplicaId, ask: &AskVote) {
-        let AskVote { term, only_asks, last, last_term } = *ask;
+    pub(super) fn handle_request_vote(&mut self, core: &mut Core, from: ReplicaId, request: &RequestVote) {
+        let RequestVote { term, pre_vote, last, last_term } = *request;
         if !self.votes(core) {
             return;
         }
-        // Who hears a leader wants no other, and says nothing.
-        let hears = self.leader.is_some() && core.now < self.heard + core.config.leader_timeout;
-        if only_asks && (hears || matches!(self.role, Role::Leader { .. })) {
+        // Ignore a pre-vote while the current leader is alive.
+        let has_live_leader = self.leader.is_some() && core.now < self.last_seen + core.config.leader_timeout;
+        if pre_vote && (has_live_leader || matches!(self.role, Role::Leader { .. })) {
             return;
         }
-        if !only_asks && term > self.term {
-            self.enter(core, term);
+        if !pre_vote && term > self.term {
+            self.enter_term(core, term);
         }
         let mine = self.log.last();
-        let has_all = (last_term, last) >= (mine.1, mine.0) || mutant!(core, ElectsAnybody);
-        let free = if only_asks {
+        let is_up_to_date = (last_term, last) >= (mine.1, mine.0) || mutant!(core, ElectsAnybody);
+        let free = if pre_vote {
             term > self.term
         } else {
             term == self.term && self.voted.is_none_or(|voted| voted == from)
         };
-        let granted = has_all && free;
-        if granted && !only_asks {
+        let granted = is_up_to_date && free;
+        if granted && !pre_vote {
             self.voted = Some(from);
             if !mutant!(core, VotesUnpersisted) {
                 self.persist_term(core);
             }
-            self.wait_for_leader(core);
+            self.reset_election_timer(core);
         }
         let term = if granted { term } else { self.term };
-        core.send_protocol(from, &Message::Voted(Voted { term, only_asked: only_asks, granted }));
+        core.send_protocol(from, &Message::VoteResponse(VoteResponse { term, pre_vote: pre_vote, granted }));
     }
 
-    pub(super) fn handle_voted(&mut self, core: &mut Core, from: ReplicaId, voted: &Voted) {
+    pub(super) fn handle_vote_response(&mut self, core: &mut Core, from: ReplicaId, voted: &VoteResponse) {
         if !voted.granted && voted.term > self.term {
-            return self.enter(core, voted.term);
+            return self.enter_term(core, voted.term);
         }
-        let Role::Candidate { only_asks, votes } = &mut self.role else { return };
-        let for_this = voted.term == self.term + u64::from(*only_asks) && voted.only_asked == *only_asks;
+        let Role::Candidate { pre_vote, votes } = &mut self.role else { return };
+        let for_this = voted.term == self.term + u64::from(*pre_vote) && voted.pre_vote == *pre_vote;
         if voted.granted && for_this && !votes.contains(&from) {
             votes.push(from);
             self.count(core);
@@ -90,43 +92,53 @@ impl Raft {
     }
 
     fn count(&mut self, core: &mut Core) {
-        let Role::Candidate { only_asks, votes } = &self.role else { return };
+        let Role::Candidate { pre_vote, votes } = &self.role else { return };
         let quorum = core.config.committee.quorum() - usize::from(mutant!(core, CommitQuorumSmall));
-        match (votes.len() >= quorum, *only_asks) {
+        match (votes.len() >= quorum, *pre_vote) {
             (false, _) => {}
-            (true, true) => self.stand(core, false),
-            (true, false) => self.lead(core),
+            (true, true) => self.campaign(core, false),
+            (true, false) => self.become_leader(core),
         }
     }
 
-    /// A later term: whatever this replica was, it follows.
-    pub(super) fn enter(&mut self, core: &mut Core, term: u64) {
+    /// Moves to a higher term as a follower.
+    pub(super) fn enter_term(&mut self, core: &mut Core, term: u64) {
         (self.term, self.voted) = (term, None);
         if self.votes(core) {
             self.persist_term(core);
         }
-        self.follow(core, None);
+        self.become_follower(core, None);
     }
 
-    pub(super) fn follow(&mut self, core: &mut Core, leader: Option<ReplicaId>) {
+    pub(super) fn become_follower(&mut self, core: &mut Core, leader: Option<ReplicaId>) {
         if matches!(self.role, Role::Leader { .. }) || self.leader != leader {
-            self.wait_for_leader(core);
+            self.reset_election_timer(core);
         }
         (self.role, self.leader) = (Role::Follower, leader);
     }
 
-    fn lead(&mut self, core: &mut Core) {
+    fn become_leader(&mut self, core: &mut Core) {
         let last = self.log.last().0;
         let now = core.now;
-        let follower =
-            |peer| (peer, Follower { next: last + 1, matched: 0, counts: false, beaten: 0, heard: now });
+        let follower = |peer| {
+            (
+                peer,
+                Follower {
+                    next: last + 1,
+                    matched: 0,
+                    counts: false,
+                    matched_at_heartbeat: 0,
+                    last_seen: now,
+                },
+            )
+        };
         let followers = core.config.peers().map(follower).collect();
-        self.role = Role::Leader { followers, beats_at: now };
+        self.role = Role::Leader { followers, heartbeat_at: now };
         self.leader = Some(core.config.me);
         let uncommitted = self.log.above(self.commit).flat_map(|(_, entry)| &entry.block.batches);
         let proposed: BTreeSet<_> = uncommitted.map(|batch| batch.name).collect();
-        core.mempool.propose_again(|name| proposed.contains(name));
-        // What earlier leaders left is committed by an entry of this term only.
+        core.mempool.requeue_unless(|name| proposed.contains(name));
+        // Entries of earlier terms can be committed only through an entry of this term, so append a no-op.
         self.put(core, crate::pbft::messages::Block::default());
     }
 }

@@ -1,4 +1,4 @@
-//! The log above the last checkpoint: entries by slot, without gaps. Holds them and answers about them.
+//! The Raft log above the last checkpoint: contiguous entries, indexed by slot.
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
@@ -6,7 +6,7 @@ use super::messages::Entry;
 
 #[derive(Debug, Default)]
 pub(super) struct Log {
-    /// What stands for everything below: a slot and its term.
+    /// Slot and term of the last entry covered by a checkpoint.
     base: (u64, u64),
     entries: BTreeMap<u64, Entry>,
 }
@@ -28,7 +28,7 @@ impl Log {
         self.entries.last_key_value().map_or(self.base, |(slot, entry)| (*slot, entry.term))
     }
 
-    /// The term of a slot; `None` where it is not here.
+    /// The term of a slot, or `None` if the slot is not in the log.
     pub(super) fn term(&self, slot: u64) -> Option<u64> {
         if slot == self.base.0 { Some(self.base.1) } else { self.entries.get(&slot).map(|entry| entry.term) }
     }
@@ -45,25 +45,25 @@ impl Log {
         self.entries.range(slot + 1..).map(|(slot, entry)| (*slot, entry))
     }
 
-    /// Puts an entry after the last.
+    /// Appends an entry and returns its slot.
     pub(super) fn push(&mut self, entry: Entry) -> u64 {
         let slot = self.last().0 + 1;
         self.entries.insert(slot, entry);
         slot
     }
 
-    /// Lets go of a slot and all above; returns which those were.
-    pub(super) fn cut(&mut self, slot: u64) -> Vec<u64> {
+    /// Removes `slot` and all later entries. Returns the removed slots.
+    pub(super) fn truncate(&mut self, slot: u64) -> Vec<u64> {
         self.entries.split_off(&slot).into_keys().collect()
     }
 
-    /// A checkpoint stands for everything up to a slot of a term. Returns slots that are of no more use: those below, and
-    /// all others where this log went another way.
+    /// Compacts the log up to a checkpoint at `slot` and `term`. Also removes all later entries if the log conflicts
+    /// with the checkpoint. Returns the removed slots.
     pub(super) fn rebase(&mut self, slot: u64, term: u64) -> Vec<u64> {
         let agrees = slot == self.base.0 || self.term(slot) == Some(term);
         let mut gone = self.forget_below(slot);
         if !agrees {
-            gone.extend(self.cut(slot + 1));
+            gone.extend(self.truncate(slot + 1));
         }
         self.base = (slot, term);
         gone
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_keeps_what_follows_it_and_nothing_of_another_way() {
+    fn rebase_keeps_only_a_matching_suffix() {
         let mut same = log(&[1, 1, 2, 2]);
         assert_eq!(same.rebase(2, 1), [1, 2]);
         assert_eq!((same.base(), same.last(), same.term(2), same.term(1)), (2, (4, 2), Some(1), None));

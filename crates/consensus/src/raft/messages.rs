@@ -1,4 +1,4 @@
-//! What Raft replicas say to each other and keep, with its bounds.
+//! Raft messages and on-disk records, with their size limits.
 use alloc::vec::Vec;
 
 use crate::pbft::messages::Block;
@@ -6,29 +6,29 @@ use crate::types::ReplicaId;
 use crate::wire::{wire_enum, wire_struct};
 
 wire_enum! {
-    /// Everything that Raft says.
+    /// A Raft message.
     #[derive(Debug, Clone)]
     pub(crate) enum Message {
-        0 => Append(Append),
-        1 => Appended(Appended),
-        2 => AskVote(AskVote),
-        3 => Voted(Voted),
+        0 => AppendEntries(AppendEntries),
+        1 => AppendResponse(AppendResponse),
+        2 => RequestVote(RequestVote),
+        3 => VoteResponse(VoteResponse),
     }
 }
 
 impl Message {
     pub(crate) fn term(&self) -> u64 {
         match self {
-            Self::Append(append) => append.term,
-            Self::Appended(answer) => answer.term,
-            Self::AskVote(ask) => ask.term,
-            Self::Voted(voted) => voted.term,
+            Self::AppendEntries(append) => append.term,
+            Self::AppendResponse(response) => response.term,
+            Self::RequestVote(request) => request.term,
+            Self::VoteResponse(voted) => voted.term,
         }
     }
 }
 
 wire_struct! {
-    /// A block in the log, and the term of the leader that put it there.
+    /// A log entry: a block, and the term in which it was appended.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub(crate) struct Entry list 64 {
         pub(crate) term: u64,
@@ -37,9 +37,9 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// The leader's: entries after one that both must have, or none, to say that it lives.
+    /// Entries that follow the entry at `previous`. Without entries, this is a heartbeat.
     #[derive(Debug, Clone)]
-    pub(crate) struct Append {
+    pub(crate) struct AppendEntries {
         pub(crate) term: u64,
         pub(crate) previous: u64,
         pub(crate) previous_term: u64,
@@ -51,22 +51,22 @@ wire_struct! {
 
 wire_struct! {
     #[derive(Debug, Clone, Copy)]
-    pub(crate) struct Appended {
+    pub(crate) struct AppendResponse {
         pub(crate) term: u64,
         pub(crate) matches: bool,
-        /// Whether the sender may be counted on: not after it has lost its records.
+        /// Whether the sender counts towards a majority. False if it has lost its records.
         pub(crate) counts: bool,
-        /// Where the logs match up to here; else where the leader should try.
+        /// If `matches`, the last matching slot. Otherwise, the slot from which the leader should retry.
         pub(crate) slot: u64,
     }
 }
 
 wire_struct! {
     #[derive(Debug, Clone, Copy)]
-    pub(crate) struct AskVote {
+    pub(crate) struct RequestVote {
         pub(crate) term: u64,
-        /// Only asks whether it would be voted for: nobody's term changes.
-        pub(crate) only_asks: bool,
+        /// A pre-vote does not change any replica's term.
+        pub(crate) pre_vote: bool,
         pub(crate) last: u64,
         pub(crate) last_term: u64,
     }
@@ -74,16 +74,16 @@ wire_struct! {
 
 wire_struct! {
     #[derive(Debug, Clone, Copy)]
-    pub(crate) struct Voted {
-        /// The term that was asked about where the answer is yes, else the voter's own.
+    pub(crate) struct VoteResponse {
+        /// The requested term if the vote is granted, otherwise the voter's term.
         pub(crate) term: u64,
-        pub(crate) only_asked: bool,
+        pub(crate) pre_vote: bool,
         pub(crate) granted: bool,
     }
 }
 
 wire_struct! {
-    /// Kept: the term, and who was voted for in it. On disk before a vote leaves.
+    /// On-disk record of the term and the vote cast in it. It is persisted before the vote is sent.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub(crate) struct TermRecord {
         pub(crate) term: u64,

@@ -1,16 +1,18 @@
-//! Raft (Ongaro and Ousterhout, USENIX ATC 2014, with the pre-vote of Ongaro's thesis, section 9.6) over the shared
-//! mempool: for members that stop and never lie. A majority decides, in two hops from the leader.
+//! Raft (Ongaro and Ousterhout, USENIX ATC 2014, with pre-vote from section 9.6 of Ongaro's thesis) over the shared
+//! mempool. It tolerates only crash faults. A majority commits an entry in one round trip from the leader.
 //!
-//! It is a protocol like the others, and no library: so its steps into and out of other protocols, its checkpoints and
-//! its exactly-once application are those that all have, and the simulator runs it as it is.
+//! Raft is built on the shared core instead of a library, so it uses the same protocol switching, checkpoints,
+//! exactly-once execution and simulator as the other protocols.
 //!
-//! Obligations, and where they are met:
-//! - One vote for each term, restarts included, and only for who has at least the voter's log: [`election`].
-//! - A leader never changes its log, and a follower's agrees with the leader's up to where it says so: [`replication`].
-//! - A leader counts as committed only what a majority has and ends with an entry of its own term.
-//! - Who forgot its records neither votes nor says that it has anything, until the epoch ends.
+//! Invariants, and the modules that enforce them:
+//! - A replica votes once per term, even across restarts, and only for a candidate whose log is at least as up to date
+//!   as its own: [`election`].
+//! - A leader only appends to its log, and a follower's log matches the leader's up to the slot that it acknowledges:
+//!   [`replication`].
+//! - A leader commits only a prefix that a majority stores and that ends with an entry of its own term.
+//! - A replica that lost its records neither votes nor counts towards a majority until the epoch ends.
 //!
-//! Membership is the epoch's, so that no two configurations ever overlap.
+//! Membership changes only between epochs, so two configurations never overlap.
 mod election;
 mod log;
 pub(crate) mod messages;
@@ -28,43 +30,43 @@ use log::Log;
 use messages::{Entry, Message, TermRecord};
 use replication::Follower;
 
-/// The order by Raft.
+/// Raft protocol state.
 #[derive(Debug)]
 pub(crate) struct Raft {
     term: u64,
     voted: Option<ReplicaId>,
     role: Role,
-    /// Who leads this term, where that is known.
+    /// This term's leader, if known.
     leader: Option<ReplicaId>,
     log: Log,
     commit: u64,
-    /// The highest slot that is handed to the ledger.
+    /// The highest slot delivered to the ledger.
     delivered: u64,
-    /// When this replica stands for leader, should it hear of none.
-    stands_at: Time,
-    /// When a leader was heard of last.
-    heard: Time,
-    /// Elections since something was committed.
-    tries: u32,
-    /// When own entries were put into the log, for metrics.
+    /// When the election timer expires.
+    election_deadline: Time,
+    /// When the last message from a leader arrived.
+    last_seen: Time,
+    /// Election timeouts since this replica last committed an entry as leader.
+    failed_elections: u32,
+    /// When this leader appended each uncommitted entry, for metrics.
     since: BTreeMap<u64, Time>,
 }
 
 #[derive(Debug)]
 enum Role {
     Follower,
-    /// Asks for votes, or only whether it would get them.
+    /// Collecting votes or pre-votes.
     Candidate {
-        only_asks: bool,
+        pre_vote: bool,
         votes: Vec<ReplicaId>,
     },
     Leader {
         followers: BTreeMap<ReplicaId, Follower>,
-        beats_at: Time,
+        heartbeat_at: Time,
     },
 }
 
-/// Kinds of records.
+/// Record kinds.
 const RECORD_TERM: u8 = 1;
 const RECORD_ENTRY: u8 = 2;
 
@@ -102,33 +104,33 @@ impl Protocol for Raft {
             log: Log::new(stable, entries),
             commit: stable,
             delivered: stable,
-            stands_at: 0,
-            heard: 0,
-            tries: 0,
+            election_deadline: 0,
+            last_seen: 0,
+            failed_elections: 0,
             since: BTreeMap::new(),
         };
-        raft.wait_for_leader(core);
+        raft.reset_election_timer(core);
         Ok(raft)
     }
 
     fn handle_message(&mut self, core: &mut Core, from: ReplicaId, message: Message) {
         if !core.config.committee.contains(from) || message.term() > COUNT_MAX {
-            return core.refuse();
+            return core.count_rejected();
         }
         match message {
-            Message::Append(append) => self.handle_append(core, from, append),
-            Message::Appended(answer) => self.handle_appended(core, from, &answer),
-            Message::AskVote(ask) => self.handle_ask_vote(core, from, &ask),
-            Message::Voted(voted) => self.handle_voted(core, from, &voted),
+            Message::AppendEntries(append) => self.handle_append(core, from, append),
+            Message::AppendResponse(response) => self.handle_append_response(core, from, &response),
+            Message::RequestVote(request) => self.handle_request_vote(core, from, &request),
+            Message::VoteResponse(voted) => self.handle_vote_response(core, from, &voted),
         }
     }
 
     fn handle_status(&mut self, _core: &mut Core, _from: ReplicaId, _status: &Status) {}
 
     fn advance(&mut self, core: &mut Core) {
-        self.watch(core);
+        self.check_election_timer(core);
         self.propose(core);
-        self.beat(core);
+        self.heartbeat(core);
         self.deliver(core);
     }
 
@@ -162,8 +164,8 @@ impl Protocol for Raft {
 
     fn timeout(&self, core: &Core) -> Time {
         match &self.role {
-            Role::Leader { beats_at, .. } => *beats_at,
-            Role::Follower | Role::Candidate { .. } if self.votes(core) => self.stands_at,
+            Role::Leader { heartbeat_at, .. } => *heartbeat_at,
+            Role::Follower | Role::Candidate { .. } if self.votes(core) => self.election_deadline,
             Role::Follower | Role::Candidate { .. } => Time::MAX,
         }
     }
@@ -174,24 +176,25 @@ impl Protocol for Raft {
 }
 
 impl Raft {
-    /// Whether this replica may vote and say what it has.
+    /// Whether this replica may vote and count towards a majority.
     fn votes(&self, core: &Core) -> bool {
         core.is_member() && !core.lost
     }
 
-    /// Begins to wait for a leader anew. Half of the time at random, so that seldom two stand at once; longer after
-    /// elections that came to nothing, as how long messages and disks take is not known.
-    fn wait_for_leader(&mut self, core: &Core) {
-        let patience = self.patience(core);
+    /// Restarts the election timer, adding up to 50% of jitter to avoid split votes. The timeout grows after failed
+    /// elections, because network and disk latency are unknown.
+    fn reset_election_timer(&mut self, core: &Core) {
+        let election_timeout = self.election_timeout(core);
         let mut bytes = core.config.me.encoded();
         (self.term, core.now).write(&mut bytes);
-        let Digest([a, b, c, d, ..]) = Digest::of(domain::LOTS, &bytes);
+        let Digest([a, b, c, d, ..]) = Digest::of(domain::LOTTERY, &bytes);
         let share = u64::from(u32::from_le_bytes([a, b, c, d]));
-        self.stands_at = core.now + patience + (((patience / 2) * share) >> 32);
+        self.election_deadline = core.now + election_timeout + (((election_timeout / 2) * share) >> 32);
     }
 
-    fn patience(&self, core: &Core) -> Time {
-        (core.config.leader_timeout << (self.tries / 2).min(16)).min(core.config.leader_timeout_max)
+    fn election_timeout(&self, core: &Core) -> Time {
+        (core.config.leader_timeout << (self.failed_elections / 2).min(16))
+            .min(core.config.leader_timeout_max)
     }
 
     fn persist_term(&self, core: &mut Core) {

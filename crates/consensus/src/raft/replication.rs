@@ -1,26 +1,26 @@
-//! The leader's log to everybody: what it sends, what followers answer, what is committed.
+//! Raft log replication: the leader's appends, the followers' responses and the commit rule.
 use alloc::vec::Vec;
 
-use super::messages::{Append, Appended, Entry, Message};
+use super::messages::{AppendEntries, AppendResponse, Entry, Message};
 use super::{RECORD_ENTRY, Raft, Role};
 use crate::core::{Core, mutant};
 use crate::io::{Key, Output, Reached, Stage};
 use crate::pbft::messages::Block;
 use crate::types::{ReplicaId, Time};
 
-/// What a leader knows of another replica.
+/// The leader's replication state for one follower.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Follower {
     /// The next slot to send.
     pub(super) next: u64,
-    /// Its log is the leader's up to here.
+    /// The highest slot known to match the leader's log.
     pub(super) matched: u64,
-    /// Whether that counts for a majority.
+    /// Whether `matched` counts towards a majority.
     pub(super) counts: bool,
-    /// Where it was at the last beat.
-    pub(super) beaten: u64,
-    /// When it answered last.
-    pub(super) heard: Time,
+    /// The value of `matched` at the last heartbeat.
+    pub(super) matched_at_heartbeat: u64,
+    /// When the follower last responded.
+    pub(super) last_seen: Time,
 }
 
 impl Raft {
@@ -38,7 +38,7 @@ impl Raft {
         }
     }
 
-    /// An entry of the leader's own, on disk before anybody hears of it.
+    /// Appends an entry as leader, persists it and then replicates it.
     pub(super) fn put(&mut self, core: &mut Core, block: Block) {
         let slot = self.log.push(Entry { term: self.term, block });
         self.since.insert(slot, core.now);
@@ -48,18 +48,18 @@ impl Raft {
         self.count_commit(core);
     }
 
-    /// Says that it lives, and again what was not answered since the last time.
-    pub(super) fn beat(&mut self, core: &mut Core) {
-        let Role::Leader { followers, beats_at } = &mut self.role else { return };
-        if *beats_at > core.now {
+    /// Sends heartbeats, and retransmits to followers that have made no progress since the last one.
+    pub(super) fn heartbeat(&mut self, core: &mut Core) {
+        let Role::Leader { followers, heartbeat_at } = &mut self.role else { return };
+        if *heartbeat_at > core.now {
             return;
         }
-        *beats_at = core.now + core.config.leader_timeout / BEATS;
+        *heartbeat_at = core.now + core.config.leader_timeout / HEARTBEATS_PER_TIMEOUT;
         for follower in followers.values_mut() {
-            if follower.matched == follower.beaten {
+            if follower.matched == follower.matched_at_heartbeat {
                 follower.next = follower.matched + 1;
             }
-            follower.beaten = follower.matched;
+            follower.matched_at_heartbeat = follower.matched;
         }
         let peers: Vec<_> = followers.keys().copied().collect();
         peers.into_iter().for_each(|peer| self.send(core, peer));
@@ -68,7 +68,7 @@ impl Raft {
     fn send(&mut self, core: &mut Core, peer: ReplicaId) {
         let Role::Leader { followers, .. } = &mut self.role else { return };
         let Some(follower) = followers.get_mut(&peer) else { return };
-        // What is below the log's base is a checkpoint's matter.
+        // A follower gets slots below the log's base through state transfer.
         let previous = (follower.next - 1).max(self.log.base()).min(self.log.last().0);
         let mut batches = 0;
         let entries = self.log.above(previous).take(ENTRIES_MAX).take_while(|(_, entry)| {
@@ -80,37 +80,38 @@ impl Raft {
         follower.next = previous + 1 + entries.len() as u64;
         let previous_term = self.log.term(previous).unwrap_or_default();
         let (term, commit) = (self.term, self.commit);
-        let append = Append { term, previous, previous_term, entries, commit };
-        core.send_protocol(peer, &Message::Append(append));
+        let append = AppendEntries { term, previous, previous_term, entries, commit };
+        core.send_protocol(peer, &Message::AppendEntries(append));
     }
 
-    pub(super) fn handle_append(&mut self, core: &mut Core, from: ReplicaId, append: Append) {
+    pub(super) fn handle_append(&mut self, core: &mut Core, from: ReplicaId, append: AppendEntries) {
         if append.term < self.term {
-            let answer = Appended { term: self.term, matches: false, counts: false, slot: 0 };
-            return core.send_protocol(from, &Message::Appended(answer));
+            let response = AppendResponse { term: self.term, matches: false, counts: false, slot: 0 };
+            return core.send_protocol(from, &Message::AppendResponse(response));
         }
         if append.term > self.term {
-            self.enter(core, append.term);
+            self.enter_term(core, append.term);
         }
         if matches!(self.role, Role::Leader { .. }) {
-            // Two leaders of one term: somebody lies or forgot, which nobody does here.
-            core.figures.conflicts += 1;
+            // Two leaders in one term: a replica is Byzantine or has forgotten its vote, which Raft does not tolerate.
+            core.stats.conflicts += 1;
             return;
         }
-        self.follow(core, Some(from));
-        self.heard = core.now;
-        self.wait_for_leader(core);
+        self.become_follower(core, Some(from));
+        self.last_seen = core.now;
+        self.reset_election_timer(core);
         let (matches, slot) = self.take(core, &append);
         if matches {
             self.commit = self.commit.max(append.commit.min(slot));
         }
         let counts = self.votes(core) || (core.is_member() && mutant!(core, LostVotesAtOnce));
-        let answer = Appended { term: self.term, matches, counts, slot };
-        core.send_protocol(from, &Message::Appended(answer));
+        let response = AppendResponse { term: self.term, matches, counts, slot };
+        core.send_protocol(from, &Message::AppendResponse(response));
     }
 
-    /// Makes the own log the leader's, as far as this message goes: whether they match, and up to which slot they do or may.
-    fn take(&mut self, core: &mut Core, append: &Append) -> (bool, u64) {
+    /// Applies the leader's entries to the log. Returns whether the consistency check passed, and the last matching
+    /// slot or a retry hint.
+    fn take(&mut self, core: &mut Core, append: &AppendEntries) -> (bool, u64) {
         let base = self.log.base();
         let fits = append.previous < base
             || self.log.term(append.previous) == Some(append.previous_term)
@@ -119,7 +120,7 @@ impl Raft {
             let slot = self.log.last().0.min(append.previous.saturating_sub(1)).max(self.commit);
             return (false, slot);
         }
-        // A leader proposes within one window; what begins its term may stand beyond.
+        // A leader proposes within one window, but the no-op entry that starts its term may be beyond it.
         let highest = core.checkpoints.stable_position() + 2 * core.config.window();
         let mut matched = append.previous.max(base);
         for (slot, entry) in (append.previous.saturating_add(1)..).zip(&append.entries) {
@@ -128,10 +129,10 @@ impl Raft {
             }
             if self.log.term(slot) != Some(entry.term) {
                 if slot <= self.commit {
-                    core.figures.conflicts += 1;
+                    core.stats.conflicts += 1;
                     return (false, self.commit);
                 }
-                for number in self.log.cut(slot) {
+                for number in self.log.truncate(slot) {
                     core.put(Output::Forget { key: Key::Protocol { kind: RECORD_ENTRY, number } });
                 }
                 if slot > highest || self.log.last().0 + 1 != slot {
@@ -147,34 +148,40 @@ impl Raft {
         (true, matched)
     }
 
-    pub(super) fn handle_appended(&mut self, core: &mut Core, from: ReplicaId, answer: &Appended) {
-        if answer.term > self.term {
-            return self.enter(core, answer.term);
+    pub(super) fn handle_append_response(
+        &mut self,
+        core: &mut Core,
+        from: ReplicaId,
+        response: &AppendResponse,
+    ) {
+        if response.term > self.term {
+            return self.enter_term(core, response.term);
         }
         let last = self.log.last().0;
         let Role::Leader { followers, .. } = &mut self.role else { return };
-        let Some(follower) = followers.get_mut(&from).filter(|_| answer.term == self.term) else { return };
-        follower.heard = core.now;
-        follower.counts = answer.counts;
-        if !answer.counts && !answer.matches {
-            // Its records may be gone.
-            follower.matched = follower.matched.min(answer.slot);
+        let Some(follower) = followers.get_mut(&from).filter(|_| response.term == self.term) else { return };
+        follower.last_seen = core.now;
+        follower.counts = response.counts;
+        if !response.counts && !response.matches {
+            // The follower may have lost its records.
+            follower.matched = follower.matched.min(response.slot);
         }
-        if answer.matches && answer.slot <= last {
-            let moved = answer.slot > follower.matched;
-            follower.matched = follower.matched.max(answer.slot);
+        if response.matches && response.slot <= last {
+            let moved = response.slot > follower.matched;
+            follower.matched = follower.matched.max(response.slot);
             follower.next = follower.next.max(follower.matched + 1);
-            // Who takes nothing more now gets it again with a beat.
+            // If the follower made no progress, wait for the next heartbeat.
             let behind = moved && follower.next <= last;
             self.count_commit(core);
             if behind {
                 self.send(core, from);
             }
-        } else if !answer.matches {
-            let next = answer.slot.max(follower.matched).saturating_add(1);
+        } else if !response.matches {
+            let next = response.slot.max(follower.matched).saturating_add(1);
             if next < follower.next {
                 follower.next = next;
-                // Who lacks what the log has no more takes a checkpoint first. To say the same at once would never end.
+                // A follower that needs compacted entries must restore a snapshot first. Retrying immediately would
+                // loop.
                 if next > self.log.base() {
                     self.send(core, from);
                 }
@@ -182,7 +189,7 @@ impl Raft {
         }
     }
 
-    /// What a majority has is committed, where it ends with an entry of this term.
+    /// Commits the highest slot that a majority stores, if its entry is from this term.
     fn count_commit(&mut self, core: &mut Core) {
         let Role::Leader { followers, .. } = &self.role else { return };
         let last = self.log.last().0;
@@ -197,7 +204,7 @@ impl Raft {
             return;
         }
         self.commit = slot;
-        self.tries = 0;
+        self.failed_elections = 0;
         let later = self.since.split_off(&(slot + 1));
         for since in core::mem::replace(&mut self.since, later).into_values() {
             let took = core.now - since;
@@ -207,9 +214,9 @@ impl Raft {
     }
 }
 
-/// Beats of a leader in the time after which it is given up.
-const BEATS: u64 = 5;
-/// Entries of one message.
+/// Heartbeats per leader timeout.
+const HEARTBEATS_PER_TIMEOUT: u64 = 5;
+/// Maximum number of entries in one message.
 const ENTRIES_MAX: usize = 32;
-/// Entries that a leader has under way; more work goes into larger blocks.
+/// Maximum number of uncommitted entries. Under higher load, blocks grow instead.
 const PIPELINE_SLOTS_MAX: u64 = 8;

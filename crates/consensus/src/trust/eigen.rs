@@ -1,43 +1,43 @@
-//! EigenTrust (Kamvar, Schlosser, Garcia-Molina, WWW 2003) in whole numbers: the same result on every machine.
+//! EigenTrust (Kamvar, Schlosser, Garcia-Molina, WWW 2003) in integer arithmetic, so that every machine gets the same
+//! result.
 //!
-//! Each member's opinions `max(satisfied - unsatisfied, 0)` are scaled to a sum of one; who has none trusts all alike.
-//! Then `t := (1 - a) * C' * t + a * p` with `p` the same for all and `a = 1/5`, a fixed number of times: every step
-//! brings two vectors closer by `1 - a`, so that 32 of them leave at most `2 * 0.8^32 < 0.002` of any difference.
+//! Each member's local trust values `max(satisfied - unsatisfied, 0)` are normalized to sum to one. A member with no
+//! positive value trusts all members equally. The iteration is `t := (1 - a) * C' * t + a * p`, with uniform `p` and `a
+//! = 1/5`. Each step contracts the error by `1 - a`, so 32 steps leave at most `2 * 0.8^32 < 0.002`.
 //!
-//! How many steps it takes until nothing much moves depends on who knows whom: 9 at most where opinions cross all
-//! groups, also with a third of the members colluding; up to 20 where a clique praises itself and neither gives trust
-//! away nor gets any. Its trust then shrinks by `a` with each step and no faster. The result is the same either way: 32
-//! steps are always made.
+//! Convergence depends on the rating graph. It takes at most 9 steps if ratings cross all groups, even with a third of
+//! the members colluding. It takes up to 20 if a closed clique rates only itself and gets no trust from outside,
+//! because that clique's trust decays by only `a` per step. The code always runs 32 steps.
 use alloc::vec;
 use alloc::vec::Vec;
 
 use super::Opinion;
 use crate::types::ReplicaId;
 
-/// Trust of one, in the fixed point of [`Standing`]: 2^32.
+/// The value 1.0 in the fixed-point format of [`GlobalTrust`].
 pub(crate) const ONE: u64 = 1 << 32;
 /// Steps of the iteration.
 const ROUNDS: usize = 32;
-/// The vector counts as settled when a step moves so much of all trust: a thousandth.
+/// The vector has converged when a step moves less than a thousandth of the total trust.
 const SETTLED: u64 = ONE / 1000;
 
 /// Global trust.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Standing {
-    /// Members and their trust in units of 2^-32, by number. The sum is one, less what rounding took.
+pub(crate) struct GlobalTrust {
+    /// Each member's trust in units of 2^-32, sorted by ID. The values sum to one, less rounding errors.
     pub(crate) members: Vec<(ReplicaId, u64)>,
-    /// The step after which nothing much changed any more, from 1; `ROUNDS + 1` where something still did.
+    /// The 1-based step at which the vector converged, or `ROUNDS + 1` if it did not.
     pub(crate) settled_after: usize,
 }
 
-/// The trust of members in each other, from what each thinks of each.
+/// Computes global trust from the members' pairwise opinions.
 pub(super) fn standing(
     members: &[ReplicaId],
     opinion: impl Fn(ReplicaId, ReplicaId) -> Option<Opinion>,
-) -> Standing {
+) -> GlobalTrust {
     let count = members.len();
     if count == 0 {
-        return Standing { members: Vec::new(), settled_after: 0 };
+        return GlobalTrust { members: Vec::new(), settled_after: 0 };
     }
     let even = ONE / count as u64;
     let rows: Vec<Vec<u64>> = members.iter().map(|rater| row(*rater, members, &opinion)).collect();
@@ -51,7 +51,7 @@ pub(super) fn standing(
             settled_after = settled_after.min(round);
         }
     }
-    Standing { members: members.iter().copied().zip(trust).collect(), settled_after }
+    GlobalTrust { members: members.iter().copied().zip(trust).collect(), settled_after }
 }
 
 /// One member's opinions, scaled to [`ONE`].
@@ -60,24 +60,24 @@ fn row(
     members: &[ReplicaId],
     opinion: &impl Fn(ReplicaId, ReplicaId) -> Option<Opinion>,
 ) -> Vec<u64> {
-    let worth = |rated: &ReplicaId| {
+    let score = |rated: &ReplicaId| {
         let opinion = opinion(rater, *rated).filter(|_| *rated != rater).unwrap_or_default();
         u64::from(opinion.satisfied.saturating_sub(opinion.unsatisfied))
     };
-    let worths: Vec<u64> = members.iter().map(worth).collect();
-    let sum: u64 = worths.iter().sum();
+    let scores: Vec<u64> = members.iter().map(score).collect();
+    let sum: u64 = scores.iter().sum();
     if sum == 0 {
         return vec![ONE / members.len() as u64; members.len()];
     }
-    worths.into_iter().map(|worth| (u128::from(worth) * u128::from(ONE) / u128::from(sum)) as u64).collect()
+    scores.into_iter().map(|score| (u128::from(score) * u128::from(ONE) / u128::from(sum)) as u64).collect()
 }
 
 fn step(rows: &[Vec<u64>], trust: &[u64], even: u64) -> Vec<u64> {
-    let heard = |rated: usize| {
+    let weighted_sum = |rated: usize| {
         let parts = rows.iter().zip(trust).map(|(row, trust)| u128::from(row[rated]) * u128::from(*trust));
         (parts.sum::<u128>() >> 32) as u64
     };
-    (0..trust.len()).map(|rated| (heard(rated) * 4 + even) / 5).collect()
+    (0..trust.len()).map(|rated| (weighted_sum(rated) * 4 + even) / 5).collect()
 }
 
 #[cfg(test)]
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn without_opinions_all_are_alike() {
+    fn trust_is_uniform_without_ratings() {
         let standing = standing(&all(10), |_, _| None);
         let trusts: Vec<_> = standing.members.iter().map(|(_, trust)| *trust).collect();
         assert!(trusts.windows(2).all(|pair| pair[0] == pair[1]));
@@ -101,31 +101,31 @@ mod tests {
     }
 
     #[test]
-    fn who_fails_others_is_trusted_least_whatever_it_says() {
-        let liar = ReplicaId(3);
+    fn faulty_member_is_trusted_least() {
+        let faulty = ReplicaId(3);
         let standing = standing(&all(10), |rater, rated| match (rater, rated) {
-            (_, rated) if rated == liar => Some(Opinion { satisfied: 5, unsatisfied: 20 }),
+            (_, rated) if rated == faulty => Some(Opinion { satisfied: 5, unsatisfied: 20 }),
             _ => good(50),
         });
         let trust = |replica: u16| standing.members[usize::from(replica)].1;
         assert!((0..10).filter(|other| *other != 3).all(|other| trust(other) > 4 * trust(3)));
     }
 
-    /// A generated network in which a third of the members collude: they praise each other, and of the rest they say
-    /// what is true (`is_closed` false) or nothing but complaints.
-    fn collusion(count: u16, is_closed: bool) -> (Standing, impl Fn(ReplicaId) -> bool) {
+    /// Generates a network in which a third of the members collude and praise each other. They rate the other members
+    /// negatively if `is_closed`, and honestly otherwise.
+    fn collusion(count: u16, is_closed: bool) -> (GlobalTrust, impl Fn(ReplicaId) -> bool) {
         let bad = |replica: ReplicaId| replica.0.is_multiple_of(3);
         let mut seed = u64::from(count);
-        let mut chance = move || {
+        let mut random = move || {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             (seed >> 40) as u32
         };
         let mut one = |rater: ReplicaId, rated: ReplicaId| match (bad(rater), bad(rated)) {
             (true, true) => good(40),
             (true, false) if is_closed => Some(Opinion { satisfied: 0, unsatisfied: 9 }),
-            (false, _) if chance() % 4 > 0 && count > 16 => None,
-            (false, true) => Some(Opinion { satisfied: chance() % 8, unsatisfied: 12 }),
-            (_, false) => Some(Opinion { satisfied: 10 + chance() % 30, unsatisfied: chance() % 4 }),
+            (false, _) if random() % 4 > 0 && count > 16 => None,
+            (false, true) => Some(Opinion { satisfied: random() % 8, unsatisfied: 12 }),
+            (_, false) => Some(Opinion { satisfied: 10 + random() % 30, unsatisfied: random() % 4 }),
         };
         let table: Vec<Vec<Option<Opinion>>> = all(count)
             .into_iter()
@@ -135,10 +135,9 @@ mod tests {
         (standing(&all(count), opinion), bad)
     }
 
-    /// As in Kamvar et al.; a clique that nobody outside trusts and that trusts nobody outside loses its trust by a
-    /// fifth with each step, which is the slowest that there is.
+    /// Matches Kamvar et al. The worst case is a closed clique, whose trust decays by a fifth per step.
     #[test]
-    fn trust_settles_in_fewer_than_ten_steps_and_a_closed_clique_in_twenty() {
+    fn converges_in_nine_steps_or_twenty_with_a_closed_clique() {
         for (count, is_closed, steps) in
             [(16, false, 9), (100, false, 9), (128, false, 9), (16, true, 20), (100, true, 20)]
         {
@@ -149,10 +148,10 @@ mod tests {
                 let some: Vec<u64> = some.map(|(_, trust)| *trust).collect();
                 some.iter().sum::<u64>() / some.len() as u64
             };
-            // A clique keeps what everybody begins with, and gets no more.
+            // A closed clique keeps about its initial trust and gains no more.
             let even = ONE / u64::from(count);
             let most = if is_closed { even + even / 4 } else { mean(false) / 2 };
-            assert!(mean(true) <= most, "{count}, {is_closed}: {} for who colludes", mean(true));
+            assert!(mean(true) <= most, "{count}, {is_closed}: {} for the colluding members", mean(true));
             let sum: u64 = standing.members.iter().map(|(_, trust)| trust).sum();
             assert!(sum <= ONE && sum > ONE - ONE / 1000, "{sum}");
         }

@@ -1,8 +1,8 @@
-//! Whom the members trust, made of committed evidence only: ratings that members have put into the order, and proofs of
-//! lies. The same at every replica at the same position, and part of every snapshot.
+//! T-PBFT's trust state. It is built only from ordered ratings and proofs of equivocation, so it is identical on all
+//! replicas at the same position. It is part of every snapshot.
 //!
-//! Fed by the commands of the order (`commands`); asked at the end of an epoch who shall sit in the next committee. No
-//! replica's own opinion ever decides what a quorum is.
+//! Replica commands (`commands`) update it, and it selects the next committee at the end of an epoch. A replica's local
+//! observations never affect a quorum directly.
 mod eigen;
 mod seats;
 
@@ -13,19 +13,19 @@ use crate::plan::Plan;
 use crate::types::{Digest, ReplicaId};
 use crate::wire::{Reader, Wire, WireError, wire_struct};
 
-pub(crate) use eigen::{ONE, Standing};
+pub(crate) use eigen::{GlobalTrust, ONE};
 use seats::Candidate;
 
-/// Everything that members said of each other, and who was shown to lie.
+/// All members' ratings, and the members proven to have equivocated.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Trust {
-    /// By who rates and who is rated.
+    /// Keyed by (rater, rated member).
     ratings: BTreeMap<(ReplicaId, ReplicaId), Opinion>,
     excluded: BTreeSet<ReplicaId>,
 }
 
 wire_struct! {
-    /// How often a member did what it should, and how often not.
+    /// Counts of positive and negative observations of a member.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
     pub(crate) struct Opinion {
         pub(crate) satisfied: u32,
@@ -42,11 +42,11 @@ wire_struct! {
     }
 }
 
-/// More of either than this in one rating says nothing more.
+/// Each count of an opinion saturates at this value.
 const COUNT_MAX: u32 = 1 << 20;
 
 impl Trust {
-    /// A member's opinions of others, added to what it said before.
+    /// Adds a member's ratings to its earlier ones.
     pub(crate) fn rate(&mut self, rater: ReplicaId, rated: &[Rated]) {
         for Rated { member, opinion } in rated.iter().filter(|rated| rated.member != rater) {
             let known = self.ratings.entry((rater, *member)).or_default();
@@ -56,12 +56,12 @@ impl Trust {
         }
     }
 
-    /// A member was shown to have signed two statements that exclude each other.
+    /// Excludes a member that equivocated from future committees.
     pub(crate) fn exclude(&mut self, culprit: ReplicaId) {
         self.excluded.insert(culprit);
     }
 
-    /// What a new epoch keeps: half of each opinion, so that the past fades, of those who are still members.
+    /// Prepares for a new epoch: halves all counts so that old observations decay, and drops members that have left.
     pub(crate) fn age(&mut self, plan: &Plan) {
         self.ratings.retain(|(rater, rated), opinion| {
             opinion.satisfied /= 2;
@@ -72,14 +72,14 @@ impl Trust {
     }
 
     /// Global trust of each member.
-    pub(crate) fn standing(&self, plan: &Plan) -> Standing {
+    pub(crate) fn standing(&self, plan: &Plan) -> GlobalTrust {
         let eligible: Vec<_> = plan.members.iter().map(|member| member.replica).collect();
         let eligible: Vec<_> =
             eligible.into_iter().filter(|member| !self.excluded.contains(member)).collect();
         eigen::standing(&eligible, |rater, rated| self.ratings.get(&(rater, rated)).copied())
     }
 
-    /// The committee after a plan's, by trust and by a seed that nobody could choose freely.
+    /// Draws the next committee, weighted by trust. No member may be able to choose `seed` freely.
     pub(crate) fn next_committee(&self, plan: &Plan, seed: &Digest) -> Vec<ReplicaId> {
         let seats = plan.rotation.map_or(plan.committee.len(), |rotation| usize::from(rotation.seats));
         let standing = self.standing(plan);
@@ -89,15 +89,15 @@ impl Trust {
         let candidates = standing.members.into_iter().map(|(member, trust)| Candidate {
             member,
             trust,
-            fails: self.fails(plan, member),
-            sits: plan.committee.contains(&member),
+            is_failing: self.is_failing(plan, member),
+            is_incumbent: plan.committee.contains(&member),
         });
         seats::draw(candidates.collect(), seats, seed)
     }
 
-    /// Whether so many of the committee had more to complain of a member than to praise that one of them is correct.
-    /// EigenTrust itself does not tell who failed from who was never seen.
-    fn fails(&self, plan: &Plan, member: ReplicaId) -> bool {
+    /// Whether at least `f + 1` committee members rated this member negatively overall. EigenTrust alone does not
+    /// distinguish a failing member from an unobserved one.
+    fn is_failing(&self, plan: &Plan, member: ReplicaId) -> bool {
         let complains = |rater: &&ReplicaId| {
             let opinion = self.ratings.get(&(**rater, member)).copied().unwrap_or_default();
             opinion.unsatisfied > opinion.satisfied

@@ -1,5 +1,5 @@
-//! What must hold in every run, whatever the faults: one order, of what clients sent, each once, at every correct
-//! replica; no correct replica signs two things that exclude each other; nothing acknowledged is ever lost.
+//! Safety checks for every run. All correct replicas apply the submitted transactions once and in the same order, no
+//! correct replica signs conflicting statements, and no acknowledged transaction is lost.
 use std::collections::{BTreeMap, BTreeSet};
 
 use dwcp_consensus::{
@@ -9,29 +9,29 @@ use dwcp_consensus::{
 use crate::history::{Registers, execute};
 use crate::keys::payload;
 
-/// What all correct replicas together have shown.
+/// The combined observations of all correct replicas.
 #[derive(Debug, Default)]
 pub(crate) struct Check {
-    /// The order: what was applied at a position, piece by piece.
+    /// The total order: the batches applied at each position.
     order: BTreeMap<u64, Vec<(Digest, Vec<u32>)>>,
-    /// Positions that a replica has left: how many pieces they have.
+    /// The number of batches at each position that a replica has completed.
     lengths: BTreeMap<u64, usize>,
     /// Application state after a checkpoint's position.
     states: BTreeMap<u64, Vec<u8>>,
     applied: BTreeSet<TransactionId>,
     pub(crate) submitted: BTreeSet<TransactionId>,
     votes: BTreeMap<(ReplicaId, u8, [u8; 48]), [u8; 32]>,
-    /// Whom a replica wanted to lead, by epoch and term of Raft, where votes are not signed.
+    /// The candidate that each replica voted for, by epoch and Raft term. Raft votes are not signed.
     elections: BTreeMap<(ReplicaId, u64, u64), ReplicaId>,
-    /// What correct replicas said to be probable, by position and place in it; and how often they differed.
+    /// The batches that correct replicas reported as probable, by position.
     probable: BTreeMap<u64, Vec<BatchName>>,
     pub(crate) forecasts: u64,
     pub(crate) false_forecasts: u64,
-    /// Epochs as correct replicas began them.
+    /// The configuration and starting position of each epoch.
     epochs: BTreeMap<u64, (Plan, u64)>,
 }
 
-/// One replica's application, in one life.
+/// The application state of one incarnation of a replica.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Application {
     position: u64,
@@ -64,12 +64,12 @@ impl Application {
     }
 }
 
-/// Kinds of statements of which a replica may sign one for each pair of numbers: checkpoints, prepares, commits,
-/// headers, and of pieces the leader's, prepares and commits.
+/// Statement kinds that a replica may sign only once per pair of numbers: checkpoint, prepare, commit, header, piece,
+/// piece prepare and piece commit.
 const EXCLUSIVE: [u8; 7] = [2, 3, 4, 7, 8, 9, 10];
 
 impl Check {
-    /// A correct replica's vote left it.
+    /// Records a statement signed by a correct replica.
     pub(crate) fn signed(&mut self, replica: ReplicaId, statement: &[u8; 81]) {
         if !EXCLUSIVE.contains(&statement[0]) {
             return;
@@ -80,7 +80,7 @@ impl Check {
         assert_eq!(earlier, digest, "{replica:?} signed two statements of kind {}", statement[0]);
     }
 
-    /// A message leaves a correct replica.
+    /// Records a message sent by a correct replica.
     pub(crate) fn sent(&mut self, from: ReplicaId, to: ReplicaId, bytes: &[u8]) {
         let epoch = bytes.first_chunk().map_or(0, |epoch| u64::from_le_bytes(*epoch));
         let is_raft = self.epochs.get(&epoch).is_some_and(|(plan, _)| plan.protocol == ProtocolKind::Raft);
@@ -90,7 +90,7 @@ impl Check {
         }
     }
 
-    /// A correct replica began an epoch: all begin the same one, after the same position.
+    /// Checks that all correct replicas start the same epoch at the same position.
     pub(crate) fn began(&mut self, began: &Began) {
         let this = (began.plan.clone(), began.position);
         let known = self.epochs.entry(began.plan.epoch).or_insert_with(|| this.clone());
@@ -101,8 +101,8 @@ impl Check {
         self.epochs.values().map(|(plan, _)| plan.clone()).collect()
     }
 
-    /// A correct replica applied something. Returns the transactions that nobody had applied before, with their
-    /// answers.
+    /// Checks a batch applied by a correct replica. Returns the transactions applied for the first time, with their
+    /// results.
     pub(crate) fn applied(
         &mut self,
         application: &mut Application,
@@ -125,7 +125,7 @@ impl Check {
         application.pieces += 1;
         let mut new = Vec::new();
         for (transaction, bytes) in apply.transactions() {
-            assert_eq!(bytes, payload(transaction), "nobody sent this");
+            assert_eq!(bytes, payload(transaction), "the payload differs from the submitted one");
             assert!(self.submitted.contains(&transaction), "{transaction:?} was never submitted");
             let answer = execute(&mut application.registers, transaction);
             if first {
@@ -139,21 +139,21 @@ impl Check {
         new
     }
 
-    /// A correct replica forecasts what comes at `place` of a position. Whether forecasts must agree is for others to
-    /// say.
-    pub(crate) fn forecast(&mut self, probable: &Probable, place: &mut (u64, usize)) {
-        if place.0 != probable.position {
-            *place = (probable.position, 0);
+    /// Records a correct replica's probable result at `index`. Counts disagreements; the caller decides whether they
+    /// are allowed.
+    pub(crate) fn forecast(&mut self, probable: &Probable, index: &mut (u64, usize)) {
+        if index.0 != probable.position {
+            *index = (probable.position, 0);
         }
         self.forecasts += 1;
         let known = self.probable.entry(probable.position).or_default();
         let mut differs = false;
         for batch in &probable.batches {
-            match known.get(place.1) {
+            match known.get(index.1) {
                 Some(other) => differs |= other != batch,
                 None => known.push(*batch),
             }
-            place.1 += 1;
+            index.1 += 1;
         }
         if differs {
             println!("position {}: {:?} forecast to end in {:?}", probable.position, probable.batches, known);
@@ -161,12 +161,12 @@ impl Check {
         self.false_forecasts += u64::from(differs);
     }
 
-    /// Positions whose certain order does not begin with what was forecast for them.
+    /// The number of positions whose final order does not start with the probable one.
     pub(crate) fn broken_forecasts(&self) -> usize {
         let broken = self.probable.iter().filter(|(position, forecast)| {
             let Some(order) = self.order.get(position) else { return false };
             let digests: Vec<_> = order.iter().map(|(digest, _)| *digest).collect();
-            // A batch that stands in two pieces counts where it stands first.
+            // A batch that appears in two pieces counts at its first occurrence.
             let mut kept: Vec<Digest> = Vec::new();
             for name in forecast.iter().filter(|name| digests.contains(&name.digest)) {
                 if !kept.contains(&name.digest) {
@@ -182,7 +182,7 @@ impl Check {
         broken.count()
     }
 
-    /// A replica goes on to a position: those before it are complete.
+    /// Advances a replica to `position`, checking that it completed all earlier positions.
     fn leave(&mut self, application: &mut Application, position: u64) {
         assert!(position >= application.position, "{position} after {}", application.position);
         while application.position < position {
@@ -205,12 +205,12 @@ impl Check {
         state
     }
 
-    /// A correct replica takes a state in place of its own.
+    /// Checks and restores the snapshot that a correct replica received.
     pub(crate) fn restored(&mut self, application: &mut Application, position: u64, state: Option<&[u8]>) {
         let known = self.states.get(&position).map(Vec::as_slice);
         assert_eq!(known, state, "a state at {position} that no correct replica had");
         application.restore(position, state);
-        // What the position has is done; how much that was, others know.
+        // The snapshot includes every batch of its position.
         application.pieces = self.order.get(&position).map_or(0, Vec::len);
     }
 

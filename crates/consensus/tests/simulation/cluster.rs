@@ -1,6 +1,5 @@
-//! Replicas on a network where nothing goes wrong but what is asked for, each a machine with one core: what protocols
-//! cost, and how long they take. Time passes by a table of what the real work costs ([`costs`]), so a hundred machines
-//! can be compared on one.
+//! A performance model: replicas on single-core machines, with no faults except those that a test injects. Virtual time
+//! advances by measured CPU costs ([`costs`]), so one host can simulate a hundred machines.
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -11,11 +10,11 @@ use dwcp_consensus::{
     Replica, ReplicaId, Signature, Start, Time, TransactionId, start, start_hostile,
 };
 
-use crate::keys::{Signings, SimulatedKeys};
+use crate::keys::{SignedStatements, SimulatedKeys};
 use crate::queue::Queue;
 
-/// What work costs, in nanoseconds of one core; measured on the machine that docs/benchmarks/consensus.md speaks of, by
-/// `cargo xtask bench consensus costs`, which prints them by these names.
+/// CPU costs in nanoseconds. They were measured on the machine described in docs/benchmarks/consensus.md with `cargo
+/// xtask bench consensus costs`, which prints the same names.
 pub(crate) mod costs {
     use dwcp_consensus::Time;
 
@@ -23,23 +22,23 @@ pub(crate) mod costs {
     pub(crate) const SIGN: Time = 15_100;
     /// One signature checked alone.
     pub(crate) const VERIFY: Time = 33_800;
-    /// One of a few that are checked together, and one of many.
+    /// One signature in a small batch verification, and in a large one.
     pub(crate) const VERIFY_OF_FEW: Time = 24_700;
     pub(crate) const VERIFY_OF_MANY: Time = 20_300;
-    /// A verifiable random output, and the check of one.
+    /// Creating a VRF proof, and verifying one.
     pub(crate) const PROVE: Time = 259_000;
     pub(crate) const CHECK_PROOF: Time = 141_000;
-    /// A message sent or received, whatever its length.
+    /// The fixed cost of sending or receiving a message.
     pub(crate) const MESSAGE: Time = 1_100;
-    /// So many bytes a nanosecond are sent or received, sealed and hashed.
+    /// Throughput of sending or receiving, including encryption and hashing.
     pub(crate) const BYTES_PER_NS: u64 = 2;
 }
 
-/// The simulation's keys, which note what real ones would have cost.
+/// Simulated keys that accumulate the CPU cost of real ones.
 #[derive(Debug)]
 struct CostlyKeys {
     keys: SimulatedKeys,
-    signings: Signings,
+    signed_statements: SignedStatements,
     spent: Rc<Cell<Time>>,
 }
 
@@ -52,7 +51,7 @@ impl CostlyKeys {
 impl Crypto for CostlyKeys {
     fn sign(&self, statement: &[u8]) -> Signature {
         self.spend(costs::SIGN);
-        self.signings.borrow_mut().clear();
+        self.signed_statements.borrow_mut().clear();
         self.keys.sign(statement)
     }
 
@@ -87,13 +86,13 @@ impl Crypto for CostlyKeys {
 }
 
 #[derive(Debug)]
-struct Seat {
+struct SimMaker {
     config: Config,
     spent: Rc<Cell<Time>>,
-    lies: Option<Lies>,
+    behaviour: Option<Lies>,
 }
 
-impl Maker for Seat {
+impl Maker for SimMaker {
     fn config(&self, plan: &Plan, binding: Digest) -> Option<Config> {
         let of_plan = Config::of_plan(self.config.me, plan, binding, self.config.cluster)?;
         let Config { plan, committee, binding, epoch, .. } = of_plan;
@@ -101,34 +100,34 @@ impl Maker for Seat {
     }
 
     fn crypto(&self, _plan: &Plan) -> Box<dyn Crypto> {
-        let signings = Signings::default();
-        let keys = SimulatedKeys::new(self.config.me, signings.clone());
-        Box::new(CostlyKeys { keys, signings, spent: self.spent.clone() })
+        let signed_statements = SignedStatements::default();
+        let keys = SimulatedKeys::new(self.config.me, signed_statements.clone());
+        Box::new(CostlyKeys { keys, signed_statements, spent: self.spent.clone() })
     }
 
     fn replica(&self, kind: ProtocolKind, parts: Parts, now: Time) -> Result<Box<dyn Replica>, Corrupt> {
-        match self.lies {
-            Some(lies) => start_hostile(kind, parts, now, lies, 1),
+        match self.behaviour {
+            Some(behaviour) => start_hostile(kind, parts, now, behaviour, 1),
             None => start(kind, parts, now),
         }
     }
 }
 
-/// What the machines are and do.
+/// The network and the workload.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Conditions {
-    /// From each machine to each other.
+    /// One-way delay between machines.
     pub(crate) delay: Time,
-    /// From each client to its machine.
+    /// One-way delay between a client and its machine.
     pub(crate) client_delay: Time,
-    /// Machines that lie, by bit of their number, and how.
-    pub(crate) liars: (u128, Lies),
-    /// Transactions under way at each machine; a new one follows each that is applied.
+    /// Bitmask of the Byzantine machines, and their behaviour.
+    pub(crate) byzantine: (u128, Lies),
+    /// Transactions in flight per machine. Each applied transaction is followed by a new one.
     pub(crate) in_flight: u64,
     pub(crate) payload_bytes: usize,
 }
 
-/// What a machine has to do next.
+/// A queued input for a machine.
 enum Work {
     Message { from: ReplicaId, bytes: Bytes },
     Submit { transaction: TransactionId },
@@ -154,16 +153,16 @@ pub(crate) struct Machine {
     tick: Time,
     spent: Rc<Cell<Time>>,
     submitted: u64,
-    /// Transactions applied here, and when the last was.
+    /// The number of transactions applied, and the time of the last one.
     pub(crate) applied: u64,
     pub(crate) applied_at: Time,
-    /// From a client's wish to its answer, which comes when its machine has applied it.
+    /// Client latencies, from submission to the response after the machine has applied the transaction.
     pub(crate) latencies: Vec<Time>,
     pub(crate) reached: Vec<Reached>,
-    /// How long its transactions took until they were probable.
+    /// Latencies from submission to the probable result.
     pub(crate) forecasts: Vec<Time>,
     pub(crate) began: Vec<Began>,
-    /// Records that are kept at the moment, and the bytes of each.
+    /// The size of each stored record.
     pub(crate) records: BTreeMap<Key, usize>,
     waiting: BTreeMap<TransactionId, Time>,
 }
@@ -173,26 +172,26 @@ pub(crate) struct Cluster {
     pub(crate) machines: Vec<Machine>,
     events: Queue<Event>,
     conditions: Conditions,
-    /// Machines that nobody hears and that hear nobody, by bit of their number.
+    /// Bitmask of the isolated machines.
     pub(crate) cut_off: u128,
     payload: Vec<u8>,
-    /// Messages of the protocols themselves, point to point.
+    /// The number of point-to-point protocol messages.
     pub(crate) votes: u64,
-    /// Of those, to machines that do not vote.
+    /// The part of `votes` that went to non-voting machines.
     pub(crate) votes_to_followers: u64,
 }
 
 impl Cluster {
-    /// The machines of a plan. `adapt` changes usual settings.
+    /// Creates a machine for each member. `adapt` overrides the default settings.
     pub(crate) fn new(plan: &Plan, conditions: Conditions, adapt: impl Fn(&mut Config)) -> Self {
         let machine = |member: &dwcp_consensus::Member| {
             let me = member.replica;
-            let mut config = Config::of_plan(me, plan, Digest::default(), Digest::default()).expect("sound");
+            let mut config = Config::of_plan(me, plan, Digest::default(), Digest::default()).expect("valid");
             adapt(&mut config);
             let spent = Rc::new(Cell::new(0));
-            let (liars, lies) = conditions.liars;
-            let lies = (liars & (1 << me.0) != 0).then_some(lies);
-            let maker = Box::new(Seat { config, spent: spent.clone(), lies });
+            let (byzantine, behaviour) = conditions.byzantine;
+            let behaviour = (byzantine & (1 << me.0) != 0).then_some(behaviour);
+            let maker = Box::new(SimMaker { config, spent: spent.clone(), behaviour });
             let anchor = Anchor { plan: plan.clone(), position: 0, origin: Digest::default() };
             let parts = EpochParts { me, maker, anchor, start: Start::Fresh };
             Machine {
@@ -237,17 +236,17 @@ impl Cluster {
     pub(crate) fn submit(&mut self, at: usize) {
         let machine = &mut self.machines[at];
         machine.submitted += 1;
-        // As many clients as have so much in flight together as can be told apart.
-        let (turn, place) = (machine.submitted / 64, machine.submitted % 64);
+        // Use enough clients that each one's in-flight transactions fit in its deduplication window.
+        let (turn, index) = (machine.submitted / 64, machine.submitted % 64);
         let clients = 1 + self.conditions.in_flight / 64 * 2;
         let client = (at as u64) << 32 | (turn % clients);
-        let transaction = TransactionId { client, sequence: 1 + turn / clients * 64 + place };
+        let transaction = TransactionId { client, sequence: 1 + turn / clients * 64 + index };
         machine.waiting.insert(transaction, self.now);
         let arrives = self.now + self.conditions.client_delay;
         self.events.push(arrives, 0, Event::Arrive { at, work: Work::Submit { transaction } });
     }
 
-    /// The machine is gone for good.
+    /// Stops the machine permanently.
     pub(crate) fn stop(&mut self, at: usize) {
         self.machines[at].replica = None;
     }
@@ -278,7 +277,7 @@ impl Cluster {
         self.now = until;
     }
 
-    /// Does the next piece of work; what comes of it leaves when the work is over.
+    /// Handles the next queued input. Its outputs are sent after its CPU cost has elapsed.
     fn work(&mut self, at: usize) {
         let now = self.now;
         let machine = &mut self.machines[at];
@@ -302,7 +301,7 @@ impl Cluster {
                 replica.handle(now, Input::Snapshot { position, state: [0; 8][..].into() });
             }
             Work::Tick { due } => {
-                // Others were due earlier, and then this one is of no use.
+                // Ignore a tick that an earlier one has superseded.
                 if machine.tick == due {
                     machine.tick = Time::MAX;
                     replica.handle(now, Input::Tick);
@@ -319,7 +318,7 @@ impl Cluster {
         }
     }
 
-    /// Carries out what a replica wants, from a time on; returns when all of it has left.
+    /// Performs a replica's outputs, starting at `begin`. Returns when the last one has been sent.
     fn drain(&mut self, at: usize, begin: Time) -> Time {
         let mut end = begin;
         while let Some(output) = self.machines[at].replica.as_mut().and_then(Replica::poll_output) {
@@ -346,7 +345,7 @@ impl Cluster {
                     machine.forecasts.extend(own.map(|since| end - since));
                 }
                 Output::Began(began) => machine.began.push(began),
-                // Between two epochs nothing is taken.
+                // A replica rejects transactions between epochs, so retry.
                 Output::Refused { transaction, refusal: Refusal::Busy } => {
                     let work = Work::Submit { transaction };
                     self.events.push(end + 10 * MILLISECOND, 0, Event::Arrive { at, work });
@@ -365,7 +364,7 @@ impl Cluster {
         let due = machine.replica.as_ref().map_or(Time::MAX, Replica::poll_timeout);
         if due < machine.tick {
             machine.tick = due;
-            // What is due at once and cannot be done yet would keep the time from passing.
+            // Enforce a minimum delay, or an overdue timer would stop virtual time from advancing.
             self.events.push(
                 due.max(end + MILLISECOND / 10),
                 0,
@@ -396,9 +395,9 @@ fn message_cost(bytes: &Bytes) -> Time {
     costs::MESSAGE + bytes.len() as u64 / costs::BYTES_PER_NS
 }
 
-/// The value below which so many of a thousand are.
+/// The quantile at `per_mille` thousandths.
 pub(crate) fn quantile(values: &mut [Time], per_mille: usize) -> Time {
     values.sort_unstable();
-    let place = values.len() * per_mille / 1000;
-    values.get(place.min(values.len().saturating_sub(1))).copied().unwrap_or(0)
+    let index = values.len() * per_mille / 1000;
+    values.get(index.min(values.len().saturating_sub(1))).copied().unwrap_or(0)
 }

@@ -1,6 +1,5 @@
-//! A replica that is started from an old copy of its records, as when somebody puts a backup back: it notices, and
-//! votes for nothing until what it has forgotten cannot matter any more. Four replicas on a quiet network, at usual
-//! settings.
+//! A replica restored from a stale backup must detect that, and must not vote until its forgotten votes cannot affect
+//! safety. Uses four replicas, a fault-free network and default settings.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -9,26 +8,26 @@ use dwcp_consensus::{
     Replica, ReplicaId, Start, Time, TransactionId, start_mutant,
 };
 
-use crate::keys::{Signings, SimulatedKeys, payload};
+use crate::keys::{SignedStatements, SimulatedKeys, payload};
 
-/// Stands among the records as long as a replica may have forgotten something.
+/// The marker record that exists while a replica is recovering.
 const LOST: Key = Key::Protocol { kind: 0, number: 0 };
-/// The one whose disk is put back.
+/// The replica that is restored.
 const OLD: usize = 3;
 
 type Records = BTreeMap<Key, Vec<u8>>;
-/// From whom, to whom, what.
-type Letter = (ReplicaId, ReplicaId, Bytes);
+/// Sender, recipient and message.
+type Envelope = (ReplicaId, ReplicaId, Bytes);
 
 struct Four {
     protocol: ProtocolKind,
-    /// What is wrong with the one whose disk is put back.
+    /// The deliberate bug in the restored replica.
     mutation: Option<Mutation>,
     now: Time,
     replicas: Vec<Box<dyn Replica>>,
     records: [Records; 4],
     /// By time of arrival.
-    messages: BTreeMap<(Time, u64), Letter>,
+    messages: BTreeMap<(Time, u64), Envelope>,
     count: u64,
     submitted: u64,
 }
@@ -45,8 +44,8 @@ impl Four {
             match output {
                 Output::Send { to, bytes } => {
                     self.count += 1;
-                    let letter = (ReplicaId(at as u16), to, bytes);
-                    self.messages.insert((self.now + MILLISECOND, self.count), letter);
+                    let envelope = (ReplicaId(at as u16), to, bytes);
+                    self.messages.insert((self.now + MILLISECOND, self.count), envelope);
                 }
                 Output::Persist { key, value } => drop(self.records[at].insert(key, value.to_vec())),
                 Output::Forget { key } => drop(self.records[at].remove(&key)),
@@ -84,7 +83,7 @@ impl Four {
         }
     }
 
-    /// Starts the one replica again from these records.
+    /// Restarts the restored replica from these records.
     fn restart(&mut self, records: Records) {
         self.records[OLD].clone_from(&records);
         let found = Start::Resume(records.into_iter().collect());
@@ -106,30 +105,30 @@ fn replica(
 ) -> Box<dyn Replica> {
     let member =
         |number| Member { replica: ReplicaId(number), keys: Default::default(), about: Arc::from([]) };
-    let plan = Plan::composed(0, protocol, (0..4).map(member).collect(), None).expect("sound");
+    let plan = Plan::composed(0, protocol, (0..4).map(member).collect(), None).expect("valid");
     let me = ReplicaId(number);
-    let config = Config::of_plan(me, &plan, Digest::default(), Digest::default()).expect("sound");
-    let crypto = Box::new(SimulatedKeys::new(me, Signings::default()));
+    let config = Config::of_plan(me, &plan, Digest::default(), Digest::default()).expect("valid");
+    let crypto = Box::new(SimulatedKeys::new(me, SignedStatements::default()));
     let parts = Parts { config, crypto, start: found, origin: None };
     start_mutant(protocol, parts, now, mutation).expect("starts")
 }
 
 #[test]
-fn an_old_copy_of_a_replica_notices_what_it_is() {
+fn replica_detects_a_stale_backup() {
     for protocol in [ProtocolKind::Pbft, ProtocolKind::Bullshark] {
-        // Younger than a checkpoint, and so old that a state is taken in place of the log.
+        // One backup is newer than the last checkpoint; the other is old enough to need a state transfer.
         for age in [200, 10_000] {
             for mutation in [None, Some(Mutation::CopyUnnoticed)] {
                 let mut four = Four::new(protocol, mutation);
                 four.run(1000 * MILLISECOND);
-                let copy = four.records[OLD].clone();
+                let backup = four.records[OLD].clone();
                 four.run(age * MILLISECOND);
 
                 four.restart(four.records[OLD].clone());
                 four.run(1000 * MILLISECOND);
-                assert!(!four.is_lost(), "{protocol:?}: its own records are no old copy");
+                assert!(!four.is_lost(), "{protocol:?}: current records were treated as stale");
 
-                four.restart(copy);
+                four.restart(backup);
                 let mut noticed = false;
                 for _ in 0..100 {
                     four.run(10 * MILLISECOND);

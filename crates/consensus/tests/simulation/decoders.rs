@@ -1,30 +1,30 @@
-//! Hostile bytes: real messages and records, changed by a seed, into real replicas. Nothing panics, nothing grows, and
-//! whatever decodes encodes to the same bytes again.
+//! Fuzzes real replicas with mutated messages and records. They must not panic or grow without bound, and every message
+//! that decodes must re-encode to the same bytes.
 use dwcp_consensus::{
     Anchor, Bytes, Config, Digest, EpochParts, Epochs, Input, Key, Output, Plan, ProtocolKind, Replica,
     ReplicaId, Start, Time, reencoded,
 };
 
-use crate::node::Seat;
+use crate::node::SimMaker;
 use crate::rng::Rng;
 use crate::scenario::Scenario;
 use crate::world::World;
 
-/// Changed messages of each protocol in an ordinary run.
+/// The default number of mutated messages per protocol.
 const CHANGES: u64 = 40_000;
 
-/// What messages are decoded for. T-PBFT speaks as PBFT.
+/// The protocols to fuzz. T-PBFT uses PBFT's messages.
 const PROTOCOLS: [ProtocolKind; 4] =
     [ProtocolKind::Pbft, ProtocolKind::Bullshark, ProtocolKind::ProBft, ProtocolKind::Raft];
 
-/// What a run left: messages by kind, and a replica's records.
+/// The corpus: captured messages, and one replica's records.
 struct Sample {
     messages: Vec<Bytes>,
     records: Vec<(Key, Vec<u8>)>,
     config: Config,
 }
 
-/// Messages of every kind, from runs with every kind of trouble.
+/// Captures messages of every kind from runs with faults.
 fn sample(protocol: ProtocolKind) -> Sample {
     let mut messages = Vec::new();
     let mut records = Vec::new();
@@ -32,20 +32,20 @@ fn sample(protocol: ProtocolKind) -> Sample {
         let mut rng = Rng::new(seed);
         let mut scenario = Scenario::new(protocol, &mut rng);
         scenario.replicas = 4;
-        scenario.liars.clear();
-        scenario.forgetful = vec![3];
+        scenario.byzantine.clear();
+        scenario.amnesiac = vec![3];
         scenario.transactions = 20;
         if protocol == ProtocolKind::ProBft {
             scenario = scenario.with_few_samples(&mut rng);
         }
-        // In the last ones epochs end, so that what is said about that is among the messages.
+        // The last runs change epochs, so that the corpus includes epoch messages.
         let switches = seed >= 9;
         if switches {
             scenario = scenario.with_switches(&mut rng);
         }
         let mut world = World::new(scenario, rng);
         world.tap = Some(Vec::new());
-        let left = world.run_and_look();
+        let left = world.run_and_capture();
         messages.extend(left.0);
         if !switches {
             records = left.1;
@@ -55,7 +55,7 @@ fn sample(protocol: ProtocolKind) -> Sample {
     let mut scenario = Scenario::new(protocol, &mut rng);
     scenario.replicas = 4;
     let mut config = Config::of_plan(ReplicaId(1), &scenario.plan(), Digest::default(), Digest([9; 32]))
-        .expect("a sound plan");
+        .expect("a valid epoch configuration");
     config.checkpoint_interval = 4;
     config.sampling = scenario.with_few_samples(&mut rng).sampling;
     Sample { messages, records, config }
@@ -64,13 +64,13 @@ fn sample(protocol: ProtocolKind) -> Sample {
 fn replica(protocol: ProtocolKind, config: &Config, start_with: Start) -> Option<Box<dyn Replica>> {
     let plan = Plan { protocol, ..config.plan.clone() };
     let anchor = Anchor { plan, position: 0, origin: Digest::default() };
-    let maker = Box::new(Seat::honest(config.clone()));
+    let maker = Box::new(SimMaker::honest(config.clone()));
     let parts = EpochParts { me: config.me, maker, anchor, start: start_with };
     let replica = Epochs::start(parts, 0).ok()?;
     Some(Box::new(replica))
 }
 
-/// One change of the kinds that break decoders: bits, lengths, cuts, and ends of other messages.
+/// Mutates a message by flipping bits, changing lengths, truncating, or splicing in another message.
 fn change(bytes: &[u8], other: &[u8], rng: &mut Rng) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     for _ in 0..rng.between(1, 3) {
@@ -124,13 +124,10 @@ fn survives_changed_messages(protocol: ProtocolKind) {
         let from = ReplicaId(rng.pick(&[0, 2, 3, 1, 4, u16::MAX]));
         replica.handle(now, Input::Message { from, bytes: &bytes });
         drain(replica.as_mut(), now);
-        let figures = replica.figures();
-        assert!(
-            figures.log_length <= 2000 && figures.put_aside <= 2000 && figures.batches <= 1024,
-            "{figures:?}"
-        );
+        let stats = replica.figures();
+        assert!(stats.log_length <= 2000 && stats.put_aside <= 2000 && stats.batches <= 1024, "{stats:?}");
     }
-    assert!(decoded > changes / 20, "most changes are seen by decoders of fields: {decoded}");
+    assert!(decoded > changes / 20, "too few mutated messages decoded: {decoded}");
     assert!(replica.figures().refused > changes / 4);
 }
 
@@ -139,7 +136,7 @@ fn survives_changed_records(protocol: ProtocolKind) {
     let mut rng = Rng::new(crate::number("DWCP_CONSENSUS_SEED", 1));
     assert!(
         replica(protocol, &sample.config, Start::Resume(sample.records.clone())).is_some(),
-        "sound records"
+        "unmodified records are accepted"
     );
     let (mut started, mut corrupt) = (0, 0);
     for _ in 0..crate::number("DWCP_CONSENSUS_CHANGES", CHANGES) / 100 {
@@ -156,15 +153,15 @@ fn survives_changed_records(protocol: ProtocolKind) {
         }
     }
     println!("{protocol:?}: {corrupt} corrupt, {started} started");
-    assert!(corrupt > started / 4, "damage is seen");
+    assert!(corrupt > started / 4, "corruption is detected");
 }
 
 #[test]
-fn changed_messages_do_no_harm() {
+fn fuzzed_messages_stay_within_limits() {
     PROTOCOLS.into_iter().for_each(survives_changed_messages);
 }
 
 #[test]
-fn changed_records_do_no_harm() {
+fn fuzzed_records_do_not_panic() {
     PROTOCOLS.into_iter().for_each(survives_changed_records);
 }

@@ -1,12 +1,12 @@
-//! A replica's disk and the queue in front of it: the driver's half of the persistence contract. Outputs come out in
-//! their order; what stands behind a record waits until the record is durable; a crash forgets the rest.
+//! A simulated disk and its output queue, implementing the driver's side of the persistence rule. Outputs are released
+//! in order, an output after a record waits until that record is durable, and a crash discards the queue.
 use std::collections::{BTreeMap, VecDeque};
 
 use dwcp_consensus::{Key, Output};
 
 use crate::rng::Rng;
 
-/// Something that leaves the replica, or a note of what it signed before.
+/// An output, or a statement that the replica signed.
 #[derive(Debug)]
 pub(crate) enum Item {
     Output(Output),
@@ -17,7 +17,7 @@ pub(crate) enum Item {
 pub(crate) struct Disk {
     durable: BTreeMap<Key, Vec<u8>>,
     queue: VecDeque<Item>,
-    /// Items of the queue that the write under way makes durable.
+    /// The number of queued items covered by the write in progress.
     writing: usize,
 }
 
@@ -26,7 +26,7 @@ impl Disk {
         self.queue.push_back(item);
     }
 
-    /// The next item that may come out; `None` also where a write must come first.
+    /// Releases the next item. Returns `None` if the queue is empty or a write must complete first.
     pub(crate) fn pop(&mut self) -> Option<Item> {
         if self.writing > 0 {
             return None;
@@ -37,7 +37,7 @@ impl Disk {
         }
     }
 
-    /// Begins to write everything that waits, in one go; false where nothing does or a write is under way.
+    /// Starts one write for the whole queue. Returns false if the queue is empty or a write is in progress.
     pub(crate) fn begin_write(&mut self) -> bool {
         let begins = self.writing == 0 && !self.queue.is_empty();
         if begins {
@@ -46,7 +46,7 @@ impl Disk {
         begins
     }
 
-    /// The write is done: what it made durable comes out.
+    /// Completes the write and returns the items that it releases.
     pub(crate) fn end_write(&mut self) -> Vec<Item> {
         let mut done: Vec<_> = self.queue.drain(..self.writing).collect();
         self.writing = 0;
@@ -68,7 +68,7 @@ impl Disk {
         }
     }
 
-    /// The power fails: of the write under way some records made it.
+    /// Simulates a power failure: a random prefix of the write in progress becomes durable.
     pub(crate) fn crash(&mut self, rng: &mut Rng) {
         let written = rng.below(self.writing as u64 + 1) as usize;
         let queue = std::mem::take(&mut self.queue);

@@ -1,5 +1,5 @@
-//! Who leads a Raft cluster: how long it orders nothing after its leader stopped, with three replicas on a quiet network at usual
-//! settings, and that a vote outlives a restart.
+//! Raft failover time with three replicas, a fault-free network and default settings. Also tests that a vote survives a
+//! restart.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -8,32 +8,37 @@ use dwcp_consensus::{
     ReplicaId, Start, Time, TransactionId, start, start_mutant, term_voted_in,
 };
 
-use crate::keys::{Signings, SimulatedKeys, payload};
+use crate::keys::{SignedStatements, SimulatedKeys, payload};
 
 /// One of three members.
 fn parts(number: u16, start: Start) -> Parts {
     let member =
         |number| Member { replica: ReplicaId(number), keys: Default::default(), about: Arc::from([]) };
-    let plan = Plan::composed(0, ProtocolKind::Raft, (0..3).map(member).collect(), None).expect("sound");
+    let plan = Plan::composed(0, ProtocolKind::Raft, (0..3).map(member).collect(), None).expect("valid");
     let me = ReplicaId(number);
-    let config = Config::of_plan(me, &plan, Digest::default(), Digest::default()).expect("sound");
-    Parts { config, crypto: Box::new(SimulatedKeys::new(me, Signings::default())), start, origin: None }
+    let config = Config::of_plan(me, &plan, Digest::default(), Digest::default()).expect("valid");
+    Parts {
+        config,
+        crypto: Box::new(SimulatedKeys::new(me, SignedStatements::default())),
+        start,
+        origin: None,
+    }
 }
 
 struct Three {
     now: Time,
     replicas: Vec<Option<Box<dyn Replica>>>,
     /// By time of arrival.
-    messages: BTreeMap<(Time, u64), Letter>,
+    messages: BTreeMap<(Time, u64), Envelope>,
     count: u64,
-    /// When something was applied last, and who said that it lives.
+    /// When a batch was last applied.
     applied: Time,
-    heard: [u64; 3],
+    received: [u64; 3],
     submitted: u64,
 }
 
-/// From whom, to whom, what.
-type Letter = (ReplicaId, ReplicaId, Bytes);
+/// Sender, recipient and message.
+type Envelope = (ReplicaId, ReplicaId, Bytes);
 
 const DELAY: Time = MILLISECOND;
 
@@ -48,7 +53,7 @@ impl Three {
             messages: BTreeMap::new(),
             count: 0,
             applied: 0,
-            heard: [0; 3],
+            received: [0; 3],
             submitted: 0,
         }
     }
@@ -59,8 +64,8 @@ impl Three {
             match output {
                 Output::Send { to, bytes } => {
                     self.count += 1;
-                    // An append, of the protocol's own messages: only leaders send them.
-                    self.heard[at] += u64::from(bytes[8..10] == [1, 0]);
+                    // Count `AppendEntries` messages, which only a leader sends.
+                    self.received[at] += u64::from(bytes[8..10] == [1, 0]);
                     self.messages.insert((self.now + DELAY, self.count), (ReplicaId(at as u16), to, bytes));
                 }
                 Output::Apply(_) => self.applied = self.now,
@@ -99,15 +104,15 @@ impl Three {
     }
 
     fn leader(&mut self) -> usize {
-        self.heard = [0; 3];
+        self.received = [0; 3];
         self.run(self.now + 300 * MILLISECOND);
-        (0..3).max_by_key(|at| self.heard[*at]).expect("three")
+        (0..3).max_by_key(|at| self.received[*at]).expect("three")
     }
 }
 
 #[test]
 fn a_dead_raft_leader_is_replaced_within_two_election_timeouts() {
-    let timeout = Config::new(ReplicaId(0), 3, Digest::default()).expect("sound").leader_timeout;
+    let timeout = Config::new(ReplicaId(0), 3, Digest::default()).expect("valid").leader_timeout;
     let mut gaps = Vec::new();
     for round in 0..40_u64 {
         let mut three = Three::new();
@@ -115,9 +120,9 @@ fn a_dead_raft_leader_is_replaced_within_two_election_timeouts() {
         let leader = three.leader();
         three.replicas[leader] = None;
         let (died, before) = (three.now, three.applied);
-        assert!(before + 100 * MILLISECOND > died, "it orders while the leader lives");
+        assert!(before + 100 * MILLISECOND > died, "the cluster makes progress before the leader stops");
         let end = died + 4 * timeout;
-        // What was under way when it died comes through within a few hops.
+        // Let the messages that were in flight at the crash arrive.
         three.run(died + 50 * MILLISECOND);
         let mut last = three.applied;
         while three.applied == last && three.now < end {
@@ -128,20 +133,21 @@ fn a_dead_raft_leader_is_replaced_within_two_election_timeouts() {
         gaps.push((three.applied - died) / MILLISECOND);
     }
     gaps.sort_unstable();
-    println!("ms without a leader: least {}, middle {}, most {}", gaps[0], gaps[20], gaps[39]);
+    println!("ms without a leader: min {}, median {}, max {}", gaps[0], gaps[20], gaps[39]);
     assert!(gaps[39] * MILLISECOND < 2 * timeout, "{gaps:?}");
 }
 
-/// Two candidates ask for a vote in the same term; between them the replica is started again. How many get it.
+/// Two candidates request a vote in the same term, and the voter restarts in between. Returns the number of votes
+/// granted.
 fn votes_in_a_term(mutation: Option<Mutation>) -> usize {
     let mut records = BTreeMap::new();
     let mut granted = 0;
-    // Epoch 0, the protocol's own, AskVote: term 1, in earnest, with an empty log.
-    let ask = [&[0; 8][..], &[1, 2], &1_u64.to_le_bytes(), &[0], &[0; 16]].concat().into();
+    // Epoch 0, protocol plane, `RequestVote`: term 1, not a pre-vote, empty log.
+    let request = [&[0; 8][..], &[1, 2], &1_u64.to_le_bytes(), &[0], &[0; 16]].concat().into();
     for candidate in [0, 1].map(ReplicaId) {
         let kept = Start::Resume(records.clone().into_iter().collect());
         let mut replica = start_mutant(ProtocolKind::Raft, parts(2, kept), 0, mutation).expect("starts");
-        replica.handle(1, Input::Message { from: candidate, bytes: &ask });
+        replica.handle(1, Input::Message { from: candidate, bytes: &request });
         while let Some(output) = replica.poll_output() {
             match output {
                 Output::Persist { key, value } => drop(records.insert(key, value.to_vec())),
@@ -153,9 +159,9 @@ fn votes_in_a_term(mutation: Option<Mutation>) -> usize {
     granted
 }
 
-/// In a sweep it hardly matters: who was asked beforehand leaves the moment for a second vote as long as a message takes.
+/// The sweeps rarely hit this bug, because pre-vote narrows the window for a second vote to one message delay.
 #[test]
-fn a_vote_for_a_leader_outlives_a_restart() {
+fn raft_vote_survives_a_restart() {
     assert_eq!(votes_in_a_term(None), 1);
-    assert_eq!(votes_in_a_term(Some(Mutation::VotesUnpersisted)), 2, "the bug shows");
+    assert_eq!(votes_in_a_term(Some(Mutation::VotesUnpersisted)), 2, "the mutant is detected");
 }

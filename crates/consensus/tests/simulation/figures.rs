@@ -1,6 +1,6 @@
-//! The figures that docs/benchmarks/consensus.md promises and that take more machines, or more time, than there are: committees
-//! against everybody, long paths, dead and lying leaders, an hour of a graph. In virtual time, so that they are the
-//! same in each run.
+//! Checks the results in docs/benchmarks/consensus.md that need too many machines or too much time to measure directly:
+//! committee sizes, long RTTs, crashed and Byzantine leaders, and an hour of Bullshark. The tests run in virtual time,
+//! so they are deterministic.
 use dwcp_consensus::{
     Began, Config, Key, Lies, MILLISECOND, Member, Plan, ProtocolKind, ReplicaId, Rotation, Stage, Time,
 };
@@ -12,12 +12,17 @@ fn plan(protocol: ProtocolKind, members: u16, seats: Option<u16>) -> Plan {
     let member =
         |number| Member { replica: ReplicaId(number), keys: Default::default(), about: [][..].into() };
     let rotation = seats.map(|seats| Rotation { positions: 1 << 40, seats });
-    Plan::composed(0, protocol, (0..members).map(member).collect(), rotation).expect("sound")
+    Plan::composed(0, protocol, (0..members).map(member).collect(), rotation).expect("valid")
 }
 
-const QUIET: Conditions =
-    Conditions { delay: MILLISECOND, client_delay: 0, liars: (0, NO_LIES), in_flight: 0, payload_bytes: 512 };
-const NO_LIES: Lies = Lies {
+const QUIET: Conditions = Conditions {
+    delay: MILLISECOND,
+    client_delay: 0,
+    byzantine: (0, HONEST),
+    in_flight: 0,
+    payload_bytes: 512,
+};
+const HONEST: Lies = Lies {
     silent: false,
     withholds_from: 0,
     equivocates: false,
@@ -35,7 +40,7 @@ fn milliseconds(time: Time) -> f64 {
     time as f64 / MILLISECOND as f64
 }
 
-/// Transactions a second at the slowest of some machines, with queues that are never empty.
+/// Transactions per second on the slowest of the given machines, under saturating load.
 fn rate(cluster: &mut Cluster, among: &[ReplicaId], warm: Time, window: Time) -> f64 {
     let slowest = |cluster: &Cluster| {
         let applied = among.iter().map(|member| cluster.machines[usize::from(member.0)].applied);
@@ -47,16 +52,16 @@ fn rate(cluster: &mut Cluster, among: &[ReplicaId], warm: Time, window: Time) ->
     (slowest(cluster) - before) as f64 * 1e9 / window as f64
 }
 
-/// A position for each hundred transactions of 256 bytes, as the papers have it.
+/// One position per hundred transactions of 256 bytes, as in the papers.
 fn small_blocks(config: &mut Config) {
     config.batch_bytes_max = 100 * (256 + 20) + 14;
     config.block_batches_max = 1;
 }
 
-/// The same batches, the same machines, the same work for each message and signature: everybody votes, a committee that
-/// trust drew, and the control, a committee that never changes.
+/// Compares PBFT with all members voting, a committee drawn by trust, and a fixed committee as the control. Batches,
+/// machines and CPU costs are the same.
 #[test]
-fn a_committee_of_ten_orders_more_than_everybody_together() {
+fn a_committee_of_ten_orders_faster_than_all_members() {
     println!("members  who votes                tx/s  ratio");
     for (members, in_flight, window) in [(16, 400, SECOND), (100, 100, SECOND / 2)] {
         let conditions = Conditions { in_flight, payload_bytes: 256, ..QUIET };
@@ -84,8 +89,8 @@ fn a_committee_of_ten_orders_more_than_everybody_together() {
     }
 }
 
-/// What clients wait for, 10 ms from machine to machine: beside a member that votes, beside one that follows, and 10 ms
-/// from either.
+/// Client latency with 10 ms between machines, at a voter and at a follower, each with a local client and one 10 ms
+/// away.
 #[test]
 fn t_pbft_answers_clients_of_all_members_soon() {
     let plan = plan(ProtocolKind::TPbft, 100, Some(10));
@@ -93,10 +98,10 @@ fn t_pbft_answers_clients_of_all_members_soon() {
         plan.members.iter().map(|member| member.replica).partition(|member| plan.committee.contains(member));
     println!("T-PBFT, 10 of 100 vote, 10 ms one way; a client's p50 and p99 in ms");
     for (who, members, client_delay, most) in [
-        ("beside a member that votes", &votes, 0, 60),
-        ("beside a member that follows", &follows, 0, 70),
-        ("10 ms from a member that votes", &votes, 10 * MILLISECOND, 80),
-        ("10 ms from a member that follows", &follows, 10 * MILLISECOND, 90),
+        ("local client of a voter", &votes, 0, 60),
+        ("local client of a follower", &follows, 0, 70),
+        ("10 ms from a voter", &votes, 10 * MILLISECOND, 80),
+        ("10 ms from a follower", &follows, 10 * MILLISECOND, 90),
     ] {
         let conditions = Conditions { delay: 10 * MILLISECOND, client_delay, ..QUIET };
         let mut cluster = Cluster::new(&plan, conditions, |_| {});
@@ -111,14 +116,14 @@ fn t_pbft_answers_clients_of_all_members_soon() {
         println!("  {who:32} {:5.1} {:5.1}", milliseconds(p50), milliseconds(p99));
         assert_eq!(latencies.len(), 200);
         assert!(p50 < most * MILLISECOND, "{who}: {p50}");
-        assert!(p99 < (most + 40) * MILLISECOND, "{who}: {p99}, nobody waits for a checkpoint");
+        assert!(p99 < (most + 40) * MILLISECOND, "{who}: {p99}, a client waited for a checkpoint");
     }
 }
 
-/// Who only follows executes the end of an epoch when those who vote have gone on. It sits in the next committee
-/// perhaps, and its clients wait for it.
+/// A follower finishes an epoch after the voters have moved on. That must not stall its clients, or the next committee
+/// if it joins.
 #[test]
-fn a_new_committee_keeps_nobody_waiting() {
+fn committee_rotation_does_not_stall_clients() {
     let mut plan = plan(ProtocolKind::TPbft, 16, Some(10));
     plan.rotation = Some(Rotation { positions: 64, seats: 10 });
     let mut cluster = Cluster::new(&plan, Conditions { delay: 10 * MILLISECOND, ..QUIET }, |_| {});
@@ -140,16 +145,16 @@ fn a_new_committee_keeps_nobody_waiting() {
     assert!(most < SECOND, "{most}");
 }
 
-/// Messages of the protocol itself for each position at a hundred members.
+/// Protocol messages per position with a hundred members.
 #[test]
-fn a_committee_of_ten_says_a_hundredth() {
+fn a_committee_of_ten_sends_a_hundredth_of_the_messages() {
     let count = |plan: Plan| {
         let mut cluster = Cluster::new(&plan, QUIET, |_| {});
         for turn in 0..20 {
             cluster.submit(plan.committee[turn % plan.committee.len()].0.into());
             cluster.run(cluster.now + 50 * MILLISECOND);
         }
-        let position = cluster.figures(plan.committee[0].0.into()).expect("it lives").position;
+        let position = cluster.figures(plan.committee[0].0.into()).expect("the replica is running").position;
         let each = |votes: u64| votes as f64 / position as f64;
         (each(cluster.votes), each(cluster.votes - cluster.votes_to_followers))
     };
@@ -167,10 +172,10 @@ fn a_committee_of_ten_says_a_hundredth() {
     assert!(less(among) >= 99.0 && less(with_followers) >= 98.0);
 }
 
-/// Messages of the protocol for each batch, where a batch comes every 10 ms: votes by samples, and what makes them
-/// certain, against votes of everybody to everybody.
+/// Protocol messages per batch, with one batch every 10 ms: ProBFT's sampled votes plus finalization, against PBFT's
+/// all-to-all votes.
 #[test]
-fn probft_says_half_of_what_a_hundred_say() {
+fn probft_sends_fewer_messages_than_pbft_with_100_members() {
     println!("messages for each batch: members, PBFT, ProBFT");
     for (members, most) in [(7, 1.05), (100, 0.65)] {
         let count = |protocol| {
@@ -189,33 +194,33 @@ fn probft_says_half_of_what_a_hundred_say() {
     }
 }
 
-/// Three of a committee of ten say nothing, later one more stops. Trust has replaced the three by then; a committee
-/// that never changes, the control, has nobody left to spare.
+/// Three of ten committee members are silent, and later a fourth stops. T-PBFT has replaced the three by then. The
+/// control, a fixed committee, loses its quorum.
 #[test]
-fn trust_replaces_members_that_say_nothing() {
-    let silent = Lies { silent: true, ..NO_LIES };
+fn trust_replaces_silent_members() {
+    let silent = Lies { silent: true, ..HONEST };
     let mut trusted = plan(ProtocolKind::TPbft, 16, Some(10));
     trusted.rotation = Some(Rotation { positions: 128, seats: 10 });
     let mut fixed = plan(ProtocolKind::Pbft, 16, None);
     fixed.committee.clone_from(&trusted.committee);
-    // The first leader is another figure.
+    // Spare the first leader, because another test measures leader failure.
     let away: Vec<ReplicaId> = trusted.committee[1..4].to_vec();
-    let liars = away.iter().map(|member| 1 << member.0).sum();
-    let [speaker, stops] = [0, 5].map(|place| usize::from(trusted.committee[place].0));
+    let byzantine = away.iter().map(|member| 1 << member.0).sum();
+    let [submitter, stops] = [0, 5].map(|index| usize::from(trusted.committee[index].0));
     println!("10 of 16 vote, 3 of them silent; then one more stops");
     for (name, plan) in [("drawn by trust", &trusted), ("always the same", &fixed)] {
-        let mut cluster = Cluster::new(plan, Conditions { liars: (liars, silent), ..QUIET }, |_| {});
+        let mut cluster = Cluster::new(plan, Conditions { byzantine: (byzantine, silent), ..QUIET }, |_| {});
         let mut applied = [0; 2];
         for part in &mut applied {
-            let before = cluster.machines[speaker].applied;
+            let before = cluster.machines[submitter].applied;
             for _ in 0..400 {
-                cluster.submit(speaker);
+                cluster.submit(submitter);
                 cluster.run(cluster.now + 10 * MILLISECOND);
             }
-            *part = cluster.machines[speaker].applied - before;
+            *part = cluster.machines[submitter].applied - before;
             cluster.stop(stops);
         }
-        let began = &cluster.machines[speaker].began;
+        let began = &cluster.machines[submitter].began;
         let sat = |began: &Began| away.iter().filter(|member| began.plan.committee.contains(member)).count();
         let sat: Vec<_> = began.iter().map(sat).collect();
         let rounds = began.iter().map(|began| began.trust_rounds).max().unwrap_or(0);
@@ -233,17 +238,17 @@ fn trust_replaces_members_that_say_nothing() {
     }
 }
 
-/// 50 ms from machine to machine, everybody there, and a third silent.
+/// Latency with 50 ms between machines, with no faults and with a third of the members silent.
 #[test]
 fn probft_is_certain_within_a_second_over_50_ms() {
     println!("ProBFT, 50 ms one way; p50 and p99 in ms");
     println!("members silent      quorum     probable      certain");
     for (members, silent, turns) in [(7, 0, 100), (7, 2, 100), (100, 0, 12), (100, 33, 12)] {
         let plan = plan(ProtocolKind::ProBft, members, None);
-        // Not the first leader: that is another figure.
-        let liars = ((1_u128 << silent) - 1) << 1;
-        let lies = Lies { silent: true, ..NO_LIES };
-        let conditions = Conditions { delay: 50 * MILLISECOND, liars: (liars, lies), ..QUIET };
+        // Spare the first leader, because another test measures leader failure.
+        let byzantine = ((1_u128 << silent) - 1) << 1;
+        let behaviour = Lies { silent: true, ..HONEST };
+        let conditions = Conditions { delay: 50 * MILLISECOND, byzantine: (byzantine, behaviour), ..QUIET };
         let mut cluster = Cluster::new(&plan, conditions, |_| {});
         for turn in 0..turns {
             let correct = silent + 1 + turn % (usize::from(members) - silent - 1);
@@ -269,21 +274,22 @@ fn probft_is_certain_within_a_second_over_50_ms() {
     }
 }
 
-/// How long nothing is applied after the leader of the moment stopped, and after it began to lie, at usual timeouts.
+/// The longest stall with a crashed leader and with an equivocating one, at default timeouts.
 #[test]
 fn a_bad_leader_is_replaced_within_30_seconds() {
-    println!("longest time without an application, in ms: leader dead, two-faced");
+    println!("longest stall in ms: crashed leader, equivocating leader");
     for protocol in [ProtocolKind::Pbft, ProtocolKind::TPbft, ProtocolKind::ProBft, ProtocolKind::Bullshark] {
         let seats = (protocol == ProtocolKind::TPbft).then_some(7);
         let plan = plan(protocol, 7, seats);
         let leader = plan.committee[0];
-        let two_faced = Lies { equivocates: true, half: 0b010_1010, corrupts: true, ..NO_LIES };
-        let gap = |liars: u128| {
-            let conditions = Conditions { delay: 10 * MILLISECOND, liars: (liars, two_faced), ..QUIET };
+        let equivocating = Lies { equivocates: true, half: 0b010_1010, corrupts: true, ..HONEST };
+        let gap = |byzantine: u128| {
+            let conditions =
+                Conditions { delay: 10 * MILLISECOND, byzantine: (byzantine, equivocating), ..QUIET };
             let mut cluster = Cluster::new(&plan, conditions, |_| {});
             let (mut longest, mut last) = (0, 0);
             for turn in 0..4000_usize {
-                if turn == 100 && liars == 0 {
+                if turn == 100 && byzantine == 0 {
                     cluster.stop(leader.0.into());
                 }
                 let member = plan.committee[1 + turn % 6];
@@ -295,19 +301,19 @@ fn a_bad_leader_is_replaced_within_30_seconds() {
                     last = applied;
                 }
             }
-            assert!(last + SECOND > cluster.now, "{protocol:?} goes on");
+            assert!(last + SECOND > cluster.now, "{protocol:?} stalled");
             longest
         };
-        let (dead, liar) = (gap(0), gap(1 << leader.0));
-        println!("{:<10} {:6.0} {:6.0}", protocol.name(), milliseconds(dead), milliseconds(liar));
-        assert!(dead.max(liar) < 30 * SECOND);
+        let (dead, fault) = (gap(0), gap(1 << leader.0));
+        println!("{:<10} {:6.0} {:6.0}", protocol.name(), milliseconds(dead), milliseconds(fault));
+        assert!(dead.max(fault) < 30 * SECOND);
     }
 }
 
-/// A certified vertex among the records of Bullshark.
+/// Bullshark's record kind for a certified vertex.
 const VERTEX: u8 = 3;
 
-/// An hour of a graph, ten minutes of it without one of four members.
+/// Runs Bullshark for an hour, with one of four members isolated for ten minutes.
 #[test]
 fn a_graph_stays_small_for_an_hour() {
     let plan = plan(ProtocolKind::Bullshark, 4, None);
@@ -320,24 +326,24 @@ fn a_graph_stays_small_for_an_hour() {
         }
         cluster.run(cluster.now + SECOND);
         for at in 0..4 {
-            let figures = cluster.figures(at).expect("it lives");
-            rounds = rounds.max(figures.log_length);
-            batches = batches.max(figures.batches);
-            aside = aside.max(figures.put_aside);
+            let stats = cluster.figures(at).expect("the replica is running");
+            rounds = rounds.max(stats.log_length);
+            batches = batches.max(stats.batches);
+            aside = aside.max(stats.put_aside);
             let records = &cluster.machines[at].records;
             let is_vertex = |key: &&Key| matches!(key, Key::Protocol { kind: VERTEX, .. });
             vertices = vertices.max(records.keys().filter(is_vertex).count());
             bytes = bytes.max(records.values().sum());
         }
     }
-    let [last, away] = [0, 3].map(|at| cluster.figures(at).expect("it lives"));
+    let [last, away] = [0, 3].map(|at| cluster.figures(at).expect("the replica is running"));
     println!(
         "Bullshark, an hour, {} rounds: at most {vertices} vertices of {rounds} rounds, {batches} batches and {aside} early messages held, {} kB with the last snapshot",
         last.mark,
         bytes / 1000
     );
-    assert_eq!(last.position, away.position, "who was away has caught up");
+    assert_eq!(last.position, away.position, "the isolated member has caught up");
     assert!(vertices < 1000 && batches < 1000 && aside < 1000);
-    assert!(rounds <= vertices, "what is held is counted");
+    assert!(rounds <= vertices, "every stored round has a vertex record");
     assert!(bytes < 1 << 20, "{bytes} bytes are kept");
 }

@@ -1,10 +1,10 @@
-//! What clients saw. Transactions write registers and read them; whether one order explains all the answers and keeps
-//! to real time: linearizability (Herlihy and Wing, 1990). Knows nothing of replicas, positions and epochs.
+//! Checks the clients' history of register reads and writes for linearizability (Herlihy and Wing, 1990). The check is
+//! independent of replicas, positions and epochs.
 //!
-//! No value is written twice, so orders need not be tried. All operations on one value stand together in any order that
-//! explains the answers. One value comes before another where some operation on it was over before one on the other
-//! began; there is an order exactly where no two come before each other (Gibbons and Korach, Testing Shared Memories,
-//! 1997).
+//! Every written value is unique, so no search is needed. In any linearization, all operations on one value are
+//! contiguous. One value must precede another if an operation on the first finished before an operation on the second
+//! started. A linearization exists exactly if no two values must precede each other (Gibbons and Korach, Testing Shared
+//! Memories, 1997).
 use std::collections::BTreeMap;
 
 use dwcp_consensus::{Time, TransactionId};
@@ -12,8 +12,8 @@ use dwcp_consensus::{Time, TransactionId};
 /// The registers of the simulated application, each with the value written last.
 pub(crate) type Registers = [u64; 3];
 
-/// Does what a transaction does, which follows from its name: every other one of a client writes, and they go from
-/// register to register. The answer is what the register holds then.
+/// Executes a transaction and returns the register's value. The transaction ID determines the operation: each client
+/// alternates writes and reads, cycling through the registers.
 pub(crate) fn execute(registers: &mut Registers, transaction: TransactionId) -> u64 {
     let register = &mut registers[register_of(transaction)];
     *register = written(transaction).unwrap_or(*register);
@@ -24,13 +24,13 @@ fn register_of(transaction: TransactionId) -> usize {
     (transaction.sequence / 2) as usize % Registers::default().len()
 }
 
-/// The value that a transaction writes, where it does: no other writes the same, and none writes 0.
+/// The value that a transaction writes, if it is a write. Values are unique and never 0.
 fn written(transaction: TransactionId) -> Option<u64> {
     let TransactionId { client, sequence } = transaction;
     (client + sequence).is_multiple_of(2).then_some(client << 32 | sequence)
 }
 
-/// Everything that clients asked for and were answered.
+/// All client invocations and responses.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     called: BTreeMap<TransactionId, Time>,
@@ -49,19 +49,19 @@ struct Operation {
 /// All operations on one value.
 #[derive(Debug, Clone, Copy)]
 struct Use {
-    /// When its write was called; `None` where nobody wrote it.
+    /// When the write was invoked, or `None` if the value was never written.
     written: Option<Time>,
     first_answer: Time,
     last_call: Time,
 }
 
 impl History {
-    /// A client wants a transaction. Only the first time counts.
+    /// Records an invocation. Retries are ignored.
     pub(crate) fn call(&mut self, transaction: TransactionId, now: Time) {
         self.called.entry(transaction).or_insert(now);
     }
 
-    /// The first answer that a client can get.
+    /// Records the earliest possible response.
     pub(crate) fn answer(&mut self, transaction: TransactionId, value: u64, now: Time) {
         let called = self.called[&transaction];
         let writes = written(transaction).is_some();
@@ -69,9 +69,10 @@ impl History {
         self.operations.push(Operation { register, value, writes, called, answered: now });
     }
 
-    /// Two values of a register that each must come before the other, or one that was read before it was written.
+    /// Describes a violation, if any: two values of a register that must each precede the other, or a value read before
+    /// it was written.
     pub(crate) fn contradiction(&self) -> Option<String> {
-        // The first value of all is written before anything begins.
+        // The initial value counts as written at time 0.
         let first = Use { written: Some(0), first_answer: 0, last_call: 0 };
         let registers = 0..Registers::default().len();
         let mut uses: BTreeMap<(usize, u64), Use> =
@@ -105,8 +106,7 @@ mod tests {
     use super::*;
     use crate::rng::Rng;
 
-    /// Whether some order explains the answers, by trying all (Wing and Gong, 1993): what the quick rule is compared
-    /// with.
+    /// The reference implementation: searches all orders for a linearization (Wing and Gong, 1993).
     fn has_order(left: &[Operation], holds: u64) -> bool {
         let may_be_next = |operation: &Operation| {
             left.iter().all(|other| other.answered >= operation.called)
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn the_quick_rule_says_what_trying_all_orders_says() {
+    fn fast_check_agrees_with_exhaustive_search() {
         let mut rng = Rng::new(1);
         let mut explained = 0;
         for _ in 0..20_000 {
@@ -140,6 +140,6 @@ mod tests {
             assert_eq!(history.contradiction().is_none(), expected, "{history:?}");
             explained += u32::from(expected);
         }
-        assert!((1000..19_000).contains(&explained), "both kinds are among them: {explained}");
+        assert!((1000..19_000).contains(&explained), "too few valid or invalid histories: {explained}");
     }
 }

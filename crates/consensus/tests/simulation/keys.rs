@@ -1,23 +1,23 @@
-//! Keys of the simulation: keyed hashes, which nobody can forge who does not hold the key, at a fraction of the cost of
-//! curves. Each replica notes what it signs, so that the checker sees every vote that leaves it.
+//! Simulated signatures: keyed hashes, which are much cheaper than elliptic curves and cannot be forged without the
+//! key. Each replica logs the statements that it signs, so the checker sees every vote.
 use std::cell::RefCell;
 use std::rc::Rc;
 
 use dwcp_consensus::{Batch, Check, Crypto, RandomProof, ReplicaId, Signature, TransactionId};
 
-/// Statements signed since they were looked at last.
-pub(crate) type Signings = Rc<RefCell<Vec<[u8; 81]>>>;
+/// Statements signed since the log was last drained.
+pub(crate) type SignedStatements = Rc<RefCell<Vec<[u8; 81]>>>;
 
 /// One replica's keys.
 #[derive(Debug)]
 pub(crate) struct SimulatedKeys {
     me: ReplicaId,
-    signings: Signings,
+    signed_statements: SignedStatements,
 }
 
 impl SimulatedKeys {
-    pub(crate) fn new(me: ReplicaId, signings: Signings) -> Self {
-        Self { me, signings }
+    pub(crate) fn new(me: ReplicaId, signed_statements: SignedStatements) -> Self {
+        Self { me, signed_statements }
     }
 }
 
@@ -42,7 +42,7 @@ fn random(replica: ReplicaId, input: &[u8]) -> ([u8; 64], RandomProof) {
     (output, RandomProof(proof))
 }
 
-/// What a client's transaction carries: only clients can make it.
+/// A transaction's payload: a MAC of its ID that only clients can create.
 pub(crate) fn payload(transaction: TransactionId) -> [u8; 16] {
     let mut input = [0; 16];
     input[..8].copy_from_slice(&transaction.client.to_le_bytes());
@@ -54,7 +54,7 @@ pub(crate) fn payload(transaction: TransactionId) -> [u8; 16] {
 impl Crypto for SimulatedKeys {
     fn sign(&self, statement: &[u8]) -> Signature {
         if let Ok(statement) = statement.try_into() {
-            self.signings.borrow_mut().push(statement);
+            self.signed_statements.borrow_mut().push(statement);
         }
         signature(self.me, statement)
     }

@@ -1,11 +1,11 @@
-//! Replicas on virtual time, many seeds.
+//! Deterministic simulation of replicas in virtual time.
 //!
-//! `DWCP_CONSENSUS_SEEDS`, or `DWCP_SEEDS`, asks for more seeds than the usual 400 (sweeps that cost more have a part
-//! of them), from `DWCP_CONSENSUS_FIRST` on; `endless` for as many as there is time for, with a word for each thousand
-//! (`-- --nocapture`).
+//! `DWCP_CONSENSUS_SEEDS` or `DWCP_SEEDS` sets the number of seeds (default 250), starting at `DWCP_CONSENSUS_FIRST`.
+//! Expensive sweeps run a fraction of them. The value `endless` runs until interrupted, and prints progress every
+//! thousand seeds with `-- --nocapture`.
 //!
-//! The usual run takes a minute and a half on two cores. For a night there is `DWCP_CONSENSUS_SEEDS=40000`: a hundred
-//! times as many seeds, 220,000 in all sweeps together, in up to two and a half hours.
+//! The default run takes about a minute and a half on two cores. For an overnight run, use
+//! `DWCP_CONSENSUS_SEEDS=40000`, which takes a few hours.
 mod check;
 mod cluster;
 mod copies;

@@ -1,4 +1,4 @@
-//! The check of the checker: protocols with one deliberate bug each. The sweep must find every one of them.
+//! Mutation testing: the sweeps must detect each deliberate protocol bug.
 use std::panic::{catch_unwind, set_hook, take_hook};
 use std::sync::Once;
 use std::thread;
@@ -10,7 +10,8 @@ use crate::sweep::{Sweep, run};
 /// Seeds after which a bug counts as missed.
 const SEEDS: u64 = 600;
 
-/// The seed that finds a bug; `None` where none of the first does. `hint` found it once and is tried first.
+/// Returns a seed that detects the bug, or `None` if none within the limit does. `hint`, a seed known to detect it, is
+/// tried first.
 fn found_by(protocol: Sweep, mutation: Mutation, hint: u64) -> Option<u64> {
     let seeds = crate::number("DWCP_CONSENSUS_MUTANT_SEEDS", SEEDS);
     let finds = move |seed: &u64| catch_unwind(|| run(protocol, *seed, Some(mutation))).is_err();
@@ -19,23 +20,23 @@ fn found_by(protocol: Sweep, mutation: Mutation, hint: u64) -> Option<u64> {
     thread.join().expect("failures are caught")
 }
 
-/// Threads of this name fail without a word: it is what they are for.
+/// Panics in threads with this name are expected, so they are not printed.
 const SILENT: &str = "mutant";
 
-fn be_silent() {
+fn silence_expected_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        let speak = take_hook();
+        let default_hook = take_hook();
         set_hook(Box::new(move |panic| {
             if thread::current().name() != Some(SILENT) {
-                speak(panic);
+                default_hook(panic);
             }
         }));
     });
 }
 
 fn all_are_found(protocol: Sweep, mutations: &[(Mutation, u64)]) {
-    be_silent();
+    silence_expected_panics();
     let found = mutations.iter().map(|(mutation, hint)| (*mutation, found_by(protocol, *mutation, *hint)));
     let found: Vec<_> = found.collect();
     println!("{protocol:?}, seed that found the bug: {found:?}");
@@ -62,9 +63,8 @@ fn bugs_in_pbft_are_found() {
     all_are_found(Sweep::Pbft, &bugs);
 }
 
-/// `ParentsUncounted`, `CommitSupportSmall`, `LeaderPathUnchecked` and `LeadersSkipped` need graphs that are rare in
-/// sweeps: beside the rule that they break, some are drawn by hand. So is the state for `SnapshotUnchecked`, beside
-/// checkpoints.
+/// `ParentsUncounted`, `CommitSupportSmall`, `LeaderPathUnchecked` and `LeadersSkipped` need DAGs that sweeps rarely
+/// generate, so unit tests of the commit rule cover them. The state transfer tests cover `SnapshotUnchecked`.
 #[test]
 fn bugs_in_bullshark_are_found() {
     let bugs = [
@@ -79,7 +79,7 @@ fn bugs_in_bullshark_are_found() {
     all_are_found(Sweep::Bullshark, &bugs);
 }
 
-/// `OriginUnchecked` is found by a test of its own, beside the rule that it breaks: few need a state from a peer.
+/// A unit test covers `OriginUnchecked`, because few runs fetch an initial state from a peer.
 #[test]
 fn bugs_between_epochs_are_found() {
     let bugs = [
@@ -109,7 +109,7 @@ fn bugs_in_probft_are_found() {
     all_are_found(Sweep::Forecasts, &[(Mutation::ReportsNothing, 0)]);
 }
 
-/// `VotesUnpersisted` is found by a test of its own, beside those of failing leaders.
+/// The failover tests cover `VotesUnpersisted`.
 #[test]
 fn bugs_in_raft_are_found() {
     let bugs = [

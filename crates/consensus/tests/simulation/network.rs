@@ -1,4 +1,4 @@
-//! The simulated network: delays, losses, copies, cuts in one direction or both.
+//! The simulated network: delay, loss, duplication, and one-way or two-way partitions.
 use dwcp_consensus::{MILLISECOND, ReplicaId, Time};
 
 use crate::rng::Rng;
@@ -8,9 +8,9 @@ pub(crate) struct Network {
     delay_min: Time,
     delay_max: Time,
     dropped: u64,
-    doubled: u64,
+    duplicated: u64,
     stragglers: u64,
-    /// By sender: receivers that hear nothing of it.
+    /// For each sender, a bitmask of the unreachable receivers.
     cut: Vec<u128>,
 }
 
@@ -20,18 +20,18 @@ impl Network {
             delay_min: scenario.delay_min,
             delay_max: scenario.delay_max,
             dropped: scenario.dropped,
-            doubled: scenario.doubled,
+            duplicated: scenario.duplicated,
             stragglers: scenario.stragglers,
             cut: vec![0; usize::from(scenario.replicas)],
         }
     }
 
-    /// When copies of a message arrive, from now.
+    /// The delay of each delivered copy of a message. Empty if the message is lost.
     pub(crate) fn delays(&self, from: ReplicaId, to: ReplicaId, rng: &mut Rng) -> Vec<Time> {
         if self.cut[usize::from(from.0)] & (1 << to.0) != 0 || rng.chance(self.dropped) {
             return Vec::new();
         }
-        let copies = if rng.chance(self.doubled) { 2 } else { 1 };
+        let copies = if rng.chance(self.duplicated) { 2 } else { 1 };
         let delays = (0..copies).map(|_| {
             let straggles = if rng.chance(self.stragglers) { rng.below(1000) * MILLISECOND } else { 0 };
             rng.between(self.delay_min, self.delay_max) + straggles
@@ -39,7 +39,7 @@ impl Network {
         delays.collect()
     }
 
-    /// Another set of cuts: none, one replica alone, two groups, or single links.
+    /// Draws new partitions: none, one isolated replica, two groups, or random links.
     pub(crate) fn cut(&mut self, scenario: &Scenario, rng: &mut Rng) {
         let replicas = usize::from(scenario.replicas);
         self.cut.fill(0);
@@ -62,10 +62,10 @@ impl Network {
         }
     }
 
-    /// From now on everything arrives, soon.
+    /// Heals the network: no more loss, duplication or long delays.
     pub(crate) fn calm(&mut self) {
         self.cut.fill(0);
-        (self.dropped, self.doubled, self.stragglers) = (0, 0, 0);
+        (self.dropped, self.duplicated, self.stragglers) = (0, 0, 0);
         assert!(self.delay_max < SECOND);
     }
 }

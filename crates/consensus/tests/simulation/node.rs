@@ -8,13 +8,13 @@ use dwcp_consensus::{
 
 use crate::check::Application;
 use crate::disk::Disk;
-use crate::keys::{Signings, SimulatedKeys};
+use crate::keys::{SignedStatements, SimulatedKeys};
 use crate::rng::Rng;
-use crate::scenario::{Liar, SECOND, Scenario};
+use crate::scenario::{Fault, SECOND, Scenario};
 
 /// Which instance of which node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct InstanceId {
     pub(crate) node: usize,
     pub(crate) instance: usize,
 }
@@ -23,10 +23,10 @@ pub(crate) struct Node {
     pub(crate) id: ReplicaId,
     pub(crate) is_correct: bool,
     pub(crate) instances: Vec<Instance>,
-    /// Where it begins; `None` before it is a member.
+    /// The node's starting point, or `None` before it is a member.
     pub(crate) anchor: Option<Anchor>,
     offset: Time,
-    /// Thousandths that the clock is too fast or slow.
+    /// Clock rate error in thousandths.
     skew: i64,
     seed: u64,
 }
@@ -36,40 +36,40 @@ pub(crate) struct Instance {
     pub(crate) replica: Option<Box<Epochs>>,
     pub(crate) disk: Disk,
     pub(crate) application: Application,
-    pub(crate) signings: Signings,
-    /// Position and place of its next forecast.
+    pub(crate) signed_statements: SignedStatements,
+    /// Position and index of the next probable result.
     pub(crate) forecast: (u64, usize),
-    /// Counts its starts: messages to a former life are lost.
-    pub(crate) life: u64,
+    /// Incremented at each start and crash. Messages to an earlier incarnation are lost.
+    pub(crate) incarnation: u64,
     pub(crate) tick: Option<Time>,
-    /// Peers that a twin does not speak with.
-    deaf_to: u128,
+    /// Bitmask of the peers that this twin is not connected to.
+    blocked_peers: u128,
 }
 
-/// What a simulated machine brings for each epoch.
-pub(crate) struct Seat {
-    /// But for what an epoch's plan says.
+/// A simulated machine's factory for each epoch's replica.
+pub(crate) struct SimMaker {
+    /// Base settings. Each epoch's configuration overrides its own fields.
     config: Config,
-    liar: Option<Liar>,
+    fault: Option<Fault>,
     seed: u64,
-    signings: Signings,
+    signed_statements: SignedStatements,
     mutation: Option<Mutation>,
 }
 
-impl Seat {
-    /// One that does what it should.
+impl SimMaker {
+    /// A factory for correct replicas.
     pub(crate) fn honest(config: Config) -> Self {
-        Self { config, liar: None, seed: 0, signings: Signings::default(), mutation: None }
+        Self { config, fault: None, seed: 0, signed_statements: SignedStatements::default(), mutation: None }
     }
 }
 
-impl fmt::Debug for Seat {
+impl fmt::Debug for SimMaker {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "seat of {:?}", self.config.me)
+        write!(formatter, "replica factory of {:?}", self.config.me)
     }
 }
 
-impl Maker for Seat {
+impl Maker for SimMaker {
     fn config(&self, plan: &Plan, binding: Digest) -> Option<Config> {
         let of_plan = Config::of_plan(self.config.me, plan, binding, self.config.cluster)?;
         let Config { plan, committee, binding, epoch, .. } = of_plan;
@@ -77,14 +77,14 @@ impl Maker for Seat {
     }
 
     fn crypto(&self, _plan: &Plan) -> Box<dyn Crypto> {
-        Box::new(SimulatedKeys::new(self.config.me, self.signings.clone()))
+        Box::new(SimulatedKeys::new(self.config.me, self.signed_statements.clone()))
     }
 
     fn replica(&self, kind: ProtocolKind, parts: Parts, now: Time) -> Result<Box<dyn Replica>, Corrupt> {
-        match self.liar {
-            Some(Liar::Lies(lies)) => start_hostile(kind, parts, now, lies, self.seed),
-            // Each hears what the other said. One that took itself for an old copy would say nothing more.
-            Some(Liar::Twins) => {
+        match self.fault {
+            Some(Fault::Lies(behaviour)) => start_hostile(kind, parts, now, behaviour, self.seed),
+            // Each twin sees the other's batches. With stale backup detection, it would stop voting.
+            Some(Fault::Twins) => {
                 start_mutant(kind, parts, now, self.mutation.or(Some(Mutation::CopyUnnoticed)))
             }
             None => start_mutant(kind, parts, now, self.mutation),
@@ -93,34 +93,34 @@ impl Maker for Seat {
 }
 
 impl Instance {
-    pub(crate) fn speaks_with(&self, peer: ReplicaId) -> bool {
-        self.deaf_to & (1 << peer.0) == 0
+    pub(crate) fn is_connected_to(&self, peer: ReplicaId) -> bool {
+        self.blocked_peers & (1 << peer.0) == 0
     }
 }
 
 impl Node {
     pub(crate) fn new(id: ReplicaId, scenario: &Scenario, rng: &mut Rng) -> Self {
-        let liar = scenario.liar_of(id);
+        let fault = scenario.fault_of(id);
         let mut instances = vec![Instance::default()];
-        if matches!(liar, Some(Liar::Twins)) {
+        if matches!(fault, Some(Fault::Twins)) {
             instances.push(Instance::default());
             let half = u128::from(rng.next_u64());
             let both = u128::from(rng.next_u64() & rng.next_u64());
-            (instances[0].deaf_to, instances[1].deaf_to) = (half & !both, !half & !both);
+            (instances[0].blocked_peers, instances[1].blocked_peers) = (half & !both, !half & !both);
         }
         let skew = rng.below(2 * scenario.skew + 1) as i64 - scenario.skew as i64;
         let offset = rng.below(1000) * SECOND;
         let first = Anchor { plan: scenario.plan(), position: 0, origin: Digest::default() };
         let anchor = first.plan.contains(id).then_some(first);
-        Self { id, is_correct: liar.is_none(), instances, anchor, offset, skew, seed: rng.next_u64() }
+        Self { id, is_correct: fault.is_none(), instances, anchor, offset, skew, seed: rng.next_u64() }
     }
 
-    /// What its clock shows.
+    /// Converts simulation time to the node's clock.
     pub(crate) fn local(&self, now: Time) -> Time {
         self.offset + now * (1000 + self.skew) as u64 / 1000
     }
 
-    /// When its clock shows that.
+    /// Converts the node's clock to simulation time.
     pub(crate) fn global(&self, local: Time) -> Time {
         let elapsed = u128::from(local.saturating_sub(self.offset)) * 1000;
         (elapsed.div_ceil((1000 + self.skew) as u128)) as Time
@@ -133,40 +133,40 @@ impl Node {
     pub(crate) fn start(&mut self, at: usize, config: Config, scenario: &Scenario, now: Time, lost: bool) {
         let Some(anchor) = self.anchor.clone() else { return };
         let now = self.local(now);
-        let liar = scenario.liar_of(self.id);
+        let fault = scenario.fault_of(self.id);
         let instance = &mut self.instances[at];
-        instance.life += 1;
+        instance.incarnation += 1;
         instance.tick = None;
         instance.forecast = (0, 0);
         if lost {
             instance.disk.lose();
         }
-        let start = match instance.life {
+        let start = match instance.incarnation {
             1 => Start::Fresh,
             _ if lost => Start::Lost,
             _ => Start::Resume(instance.disk.records()),
         };
-        instance.signings.borrow_mut().clear();
-        let maker = Seat {
+        instance.signed_statements.borrow_mut().clear();
+        let maker = SimMaker {
             config,
-            liar,
-            seed: self.seed ^ instance.life,
-            signings: instance.signings.clone(),
+            fault,
+            seed: self.seed ^ instance.incarnation,
+            signed_statements: instance.signed_statements.clone(),
             mutation: scenario.mutation,
         };
         let mutation = scenario.mutation.filter(|_| self.is_correct);
         let parts = EpochParts { me: self.id, maker: Box::new(maker), anchor, start };
-        let mut replica = Epochs::start(parts, now).expect("records are as they were written");
+        let mut replica = Epochs::start(parts, now).expect("the records are intact");
         replica.mutate(mutation);
         instance.replica = Some(Box::new(replica));
     }
 
-    /// False where it was down already.
+    /// Crashes the node. Returns false if it was already down.
     pub(crate) fn crash(&mut self, rng: &mut Rng) -> bool {
         let was_up = self.instances[0].replica.is_some();
         for instance in &mut self.instances {
             instance.replica = None;
-            instance.life += 1;
+            instance.incarnation += 1;
             instance.disk.crash(rng);
         }
         was_up

@@ -1,4 +1,4 @@
-//! What will happen, by time.
+//! The event queue, ordered by virtual time.
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 
@@ -10,7 +10,7 @@ pub(crate) struct Queue<E> {
 }
 
 struct Entry<E> {
-    /// When, a tie-break, and a count that no other entry has.
+    /// The time, a tie-breaker and a unique sequence number.
     due: (Time, u64, u64),
     event: E,
 }
@@ -20,7 +20,7 @@ impl<E> Queue<E> {
         Self { entries: BinaryHeap::new(), count: 0 }
     }
 
-    /// Events of one time come out by `tie`, then in the order in which they came in.
+    /// Simultaneous events are ordered by `tie`, then by insertion.
     pub(crate) fn push(&mut self, at: Time, tie: u64, event: E) {
         self.count += 1;
         self.entries.push(Reverse(Entry { due: (at, tie, self.count), event }));

@@ -1,4 +1,4 @@
-//! The one source of chance in a run: SplitMix64 (Steele, Lea, Flood 2014). Not for secrets.
+//! A run's only source of randomness: SplitMix64 (Steele, Lea, Flood 2014). It is not cryptographic.
 
 /// A seeded stream of numbers.
 #[derive(Debug, Clone)]
@@ -18,27 +18,27 @@ impl Rng {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below `limit`; 0 where the limit is 0.
+    /// A number below `limit`, or 0 if `limit` is 0.
     pub(crate) fn below(&mut self, limit: u64) -> u64 {
         if limit == 0 { 0 } else { self.next_u64() % limit }
     }
 
-    /// A number of `low..=high`.
+    /// A number in `low..=high`.
     pub(crate) fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high - low + 1)
     }
 
-    /// True in so many of a thousand cases.
+    /// Returns true with a probability of `per_mille` thousandths.
     pub(crate) fn chance(&mut self, per_mille: u64) -> bool {
         self.below(1000) < per_mille
     }
 
-    /// One of a slice's values. The slice is not empty.
+    /// A random element of a non-empty slice.
     pub(crate) fn pick<T: Copy>(&mut self, values: &[T]) -> T {
         values[self.below(values.len() as u64) as usize]
     }
 
-    /// Puts values into another order.
+    /// Shuffles the values.
     pub(crate) fn shuffle<T>(&mut self, values: &mut [T]) {
         for index in (1..values.len()).rev() {
             values.swap(index, self.below(index as u64 + 1) as usize);

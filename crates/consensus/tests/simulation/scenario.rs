@@ -1,5 +1,5 @@
-//! What a seed decides before anything happens: how many replicas, how they are cut off, delayed and crashed, who lies
-//! and how.
+//! The parameters that a seed determines before a run: cluster size, delays, partitions, crashes and Byzantine
+//! behaviour.
 use dwcp_consensus::{
     Lies, MILLISECOND, Member, Mutation, Plan, ProtocolKind, ReplicaId, Rotation, SamplingRule, Time,
 };
@@ -14,30 +14,30 @@ pub(crate) struct Scenario {
     pub(crate) protocol: ProtocolKind,
     pub(crate) mutation: Option<Mutation>,
     pub(crate) replicas: u16,
-    /// Of these, the last ones that are no members in the first epoch.
+    /// The number of highest-numbered replicas that are not members of the first epoch.
     pub(crate) newcomers: u16,
-    /// Who lies, and how. Replicas not named are correct.
-    pub(crate) liars: Vec<(u16, Liar)>,
-    /// Correct replicas that may lose their disk. Together with the liars never more than may be faulty.
-    pub(crate) forgetful: Vec<u16>,
+    /// The Byzantine replicas and their faults. All others are correct.
+    pub(crate) byzantine: Vec<(u16, Fault)>,
+    /// Correct replicas that may lose their disk. Together with the Byzantine ones, they number at most `f`.
+    pub(crate) amnesiac: Vec<u16>,
     pub(crate) delay_min: Time,
     pub(crate) delay_max: Time,
-    /// Of a thousand messages.
+    /// Message loss rate in thousandths. `duplicated` uses the same unit.
     pub(crate) dropped: u64,
-    pub(crate) doubled: u64,
-    /// Of a thousand, delayed by up to a second more.
+    pub(crate) duplicated: u64,
+    /// Thousandths of messages that are delayed by up to one more second.
     pub(crate) stragglers: u64,
-    /// Mean time between two changes of the network's cuts; 0 = none.
+    /// Mean time between partition changes, or 0 for none.
     pub(crate) cuts: Time,
     pub(crate) cuts_one_way: bool,
-    /// Mean time between two crashes; 0 = none.
+    /// Mean time between crashes, or 0 for none.
     pub(crate) crashes: Time,
-    /// All at once, now and then.
+    /// Whether all nodes sometimes crash at once.
     pub(crate) power_failures: bool,
     pub(crate) disk_delay_max: Time,
-    /// Clocks run so many thousandths too fast or slow.
+    /// Maximum clock rate error in thousandths.
     pub(crate) skew: u64,
-    /// Faults happen until then.
+    /// The time at which faults stop.
     pub(crate) calm: Time,
     pub(crate) clients: u64,
     pub(crate) transactions: u64,
@@ -50,13 +50,13 @@ pub(crate) struct Scenario {
     pub(crate) dag_rounds_kept: u64,
     pub(crate) dag_rounds_max: u64,
     pub(crate) idle_delay: Time,
-    /// Of a thousand transactions, sent again although they were answered.
+    /// Probability in thousandths that a client resubmits an earlier transaction.
     pub(crate) repeats: u64,
-    /// Mean time between two wishes for another epoch; 0 = none.
+    /// Mean time between epoch proposals, or 0 for none.
     pub(crate) switches: Time,
     pub(crate) rotation: Option<Rotation>,
-    /// Whether protocols may be used that bear no liars.
-    pub(crate) never_lies: bool,
+    /// Whether there are only crash faults, so that Raft may be used.
+    pub(crate) crash_faults_only: bool,
     pub(crate) sampling: SamplingRule,
     pub(crate) seal_delay: Time,
 }
@@ -74,13 +74,13 @@ pub(crate) fn plan_of(
         about: [*number as u8][..].into(),
     };
     let members = members.iter().map(member).collect();
-    Plan::composed(epoch, protocol, members, rotation).expect("a sound plan")
+    Plan::composed(epoch, protocol, members, rotation).expect("a valid epoch configuration")
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Liar {
+pub(crate) enum Fault {
     Lies(Lies),
-    /// Two correct replicas with one key, each speaking with some of the others (Bano et al., Twins, 2020).
+    /// Two correct instances with the same key, each connected to some of the peers (Bano et al., Twins, 2020).
     Twins,
 }
 
@@ -90,11 +90,11 @@ impl Scenario {
         let faulty_max = (replicas as usize - 1) / 3;
         let mut order: Vec<u16> = (0..replicas).collect();
         rng.shuffle(&mut order);
-        let liars = if rng.chance(400) { 0 } else { rng.between(1, faulty_max as u64) as usize };
-        let accomplices = order[..liars].iter().map(|liar| 1 << liar).sum();
-        let forgetful = if rng.chance(600) { 0 } else { faulty_max - liars };
+        let byzantine = if rng.chance(400) { 0 } else { rng.between(1, faulty_max as u64) as usize };
+        let accomplices = order[..byzantine].iter().map(|id| 1 << id).sum();
+        let amnesiac = if rng.chance(600) { 0 } else { faulty_max - byzantine };
         let calm = rng.chance(150);
-        let fault =
+        let rate =
             |rng: &mut Rng, per_mille: u64| if calm || rng.chance(500) { 0 } else { rng.below(per_mille) };
         let wide = rng.chance(300);
         let delay_max = if wide { rng.between(10, 150) } else { rng.between(1, 10) } * MILLISECOND;
@@ -103,16 +103,16 @@ impl Scenario {
             mutation: None,
             replicas,
             newcomers: 0,
-            liars: order[..liars]
+            byzantine: order[..byzantine]
                 .iter()
-                .map(|liar| (*liar, Self::liar(replicas, accomplices, rng)))
+                .map(|id| (*id, Self::fault(replicas, accomplices, rng)))
                 .collect(),
-            forgetful: order[liars..liars + forgetful].to_vec(),
+            amnesiac: order[byzantine..byzantine + amnesiac].to_vec(),
             delay_min: delay_max / rng.between(1, 10),
             delay_max,
-            dropped: fault(rng, 200),
-            doubled: fault(rng, 50),
-            stragglers: fault(rng, 30),
+            dropped: rate(rng, 200),
+            duplicated: rate(rng, 50),
+            stragglers: rate(rng, 30),
             cuts: if calm || rng.chance(400) { 0 } else { rng.between(300, 4000) * MILLISECOND },
             cuts_one_way: rng.chance(400),
             crashes: if calm || rng.chance(400) { 0 } else { rng.between(400, 5000) * MILLISECOND },
@@ -133,13 +133,13 @@ impl Scenario {
             repeats: 0,
             switches: 0,
             rotation: None,
-            never_lies: false,
+            crash_faults_only: false,
             sampling: SamplingRule::default(),
             seal_delay: 100 * MILLISECOND,
         }
     }
 
-    /// Epochs that end by wish: another protocol, a member more or one fewer.
+    /// Adds epoch proposals that switch the protocol, or add or remove a member.
     pub(crate) fn with_switches(mut self, rng: &mut Rng) -> Self {
         self.newcomers = rng.below(4) as u16;
         self.replicas += self.newcomers;
@@ -147,17 +147,19 @@ impl Scenario {
         self.calm = self.calm.max(4 * SECOND);
         self.repeats = 100;
         if rng.chance(500) {
-            // Who comes back after others have gone on takes their state: from those who falsify it, too.
-            self.liars.iter_mut().for_each(|(_, liar)| match liar {
-                Liar::Lies(lies) => (lies.poisons, lies.silent, lies.withholds_from) = (true, false, 0),
-                Liar::Twins => {}
+            // Make lagging replicas fetch state, also from peers that corrupt it.
+            self.byzantine.iter_mut().for_each(|(_, fault)| match fault {
+                Fault::Lies(behaviour) => {
+                    (behaviour.poisons, behaviour.silent, behaviour.withholds_from) = (true, false, 0)
+                }
+                Fault::Twins => {}
             });
             self.cuts = rng.between(1000, 4000) * MILLISECOND;
         }
         self
     }
 
-    /// Epochs that end by themselves, with a committee smaller than the cluster.
+    /// Adds committee rotation, with a committee that may be smaller than the cluster.
     pub(crate) fn with_rotation(mut self, rng: &mut Rng) -> Self {
         self.repeats = 50;
         let members: Vec<_> = (0..self.replicas).collect();
@@ -165,7 +167,7 @@ impl Scenario {
         self
     }
 
-    /// A committee that these members can be ruled by: however many of the faulty ones sit in it, it bears them.
+    /// A rotation whose committee tolerates the faulty members even if all of them are drawn.
     pub(crate) fn some_rotation(&self, members: &[u16], rng: &mut Rng) -> Rotation {
         let positions = self.checkpoint_interval * rng.between(3, 6);
         let most = members.len() as u64;
@@ -175,27 +177,27 @@ impl Scenario {
 
     fn faulty_among(&self, members: &[u16]) -> usize {
         let is_faulty =
-            |member: &&u16| self.liar_of(ReplicaId(**member)).is_some() || self.forgetful.contains(*member);
+            |member: &&u16| self.fault_of(ReplicaId(**member)).is_some() || self.amnesiac.contains(*member);
         members.iter().filter(is_faulty).count()
     }
 
-    /// Whether an epoch of these members bears those of them that are faulty.
-    pub(crate) fn bears(&self, members: &[u16]) -> bool {
+    /// Whether an epoch with these members tolerates its faulty ones.
+    pub(crate) fn tolerates(&self, members: &[u16]) -> bool {
         members.len() >= 3 && 3 * self.faulty_among(members) < members.len()
     }
 
-    /// Samples where there are too few members for them, so that what is decided by them is false now and then and
-    /// must do no harm; or, in few of the runs, as many members as samples are made for.
+    /// Enables sampling. Most runs use too few members, so probable results are sometimes wrong, which must not affect
+    /// safety. A few runs use a realistic cluster size.
     pub(crate) fn with_samples(mut self, rng: &mut Rng) -> Self {
         self.seal_delay = rng.pick(&[20, 50, 100]) * MILLISECOND;
-        // Ranges follow each other one by one: with a batch to each, little would come of slow disks.
+        // Ranges are committed one at a time, so blocks of one batch would be too slow on slow disks.
         self.block_batches = rng.pick(&[4, 16, 64]) as usize;
         if rng.chance(60) {
-            let faulty = self.liars.len().max(1);
+            let faulty = self.byzantine.len().max(1);
             self.replicas = rng.pick(&[25, 31]);
-            let spread = |(place, (_, liar)): (usize, &(u16, Liar))| ((place * 7) as u16, *liar);
-            self.liars = self.liars.iter().enumerate().map(spread).collect();
-            self.forgetful.truncate(faulty);
+            let spread = |(index, (_, fault)): (usize, &(u16, Fault))| ((index * 7) as u16, *fault);
+            self.byzantine = self.byzantine.iter().enumerate().map(spread).collect();
+            self.amnesiac.truncate(faulty);
             self.transactions = self.transactions.min(12);
             self.clients = 1;
             return self;
@@ -213,10 +215,11 @@ impl Scenario {
         self
     }
 
-    /// Enough members for samples, none of whom lies, and leaders that stop before their pieces are certain.
-    pub(crate) fn with_restless_leaders(mut self, rng: &mut Rng) -> Self {
+    /// Uses enough members for sampling, no Byzantine replicas, and leaders that crash before their pieces are
+    /// committed.
+    pub(crate) fn with_crashing_leaders(mut self, rng: &mut Rng) -> Self {
         self.replicas = rng.pick(&[25, 28, 31]);
-        (self.liars, self.forgetful) = (Vec::new(), Vec::new());
+        (self.byzantine, self.amnesiac) = (Vec::new(), Vec::new());
         self.crashes = 120 * MILLISECOND;
         self.calm = 6 * SECOND;
         self.seal_delay = 150 * MILLISECOND;
@@ -226,15 +229,14 @@ impl Scenario {
         self
     }
 
-    /// About as many members as an epoch may have. Everything is said thousands of times, so there is little to agree
-    /// on.
+    /// Uses a cluster near the maximum size. Each position costs thousands of messages, so there are few transactions.
     pub(crate) fn with_many_members(mut self, rng: &mut Rng) -> Self {
         self.replicas = rng.pick(&[64, 80, 100]);
-        let liars: Vec<u16> = (0..rng.between(0, 3) as u16).map(|place| 3 + 20 * place).collect();
-        let accomplices = liars.iter().map(|liar| 1 << liar).sum();
-        self.liars =
-            liars.into_iter().map(|liar| (liar, Self::liar(self.replicas, accomplices, rng))).collect();
-        self.forgetful = vec![1];
+        let byzantine: Vec<u16> = (0..rng.between(0, 3) as u16).map(|index| 3 + 20 * index).collect();
+        let accomplices = byzantine.iter().map(|id| 1 << id).sum();
+        self.byzantine =
+            byzantine.into_iter().map(|id| (id, Self::fault(self.replicas, accomplices, rng))).collect();
+        self.amnesiac = vec![1];
         (self.clients, self.transactions, self.pause) = (2, 4, 50 * MILLISECOND);
         (self.block_batches, self.checkpoint_interval) = (64, 4);
         self.calm = self.calm.min(3 * SECOND);
@@ -244,35 +246,34 @@ impl Scenario {
         self
     }
 
-    /// Nobody lies. Most often few members, as in a datacenter.
-    pub(crate) fn without_liars(mut self, rng: &mut Rng) -> Self {
-        self.liars.clear();
-        self.never_lies = true;
+    /// Uses only crash faults, and a small cluster as in a data centre.
+    pub(crate) fn without_byzantine(mut self, rng: &mut Rng) -> Self {
+        self.byzantine.clear();
+        self.crash_faults_only = true;
         self.replicas = rng.pick(&[3, 3, 4, 5, 5, 7, 9]);
         let may_forget = (self.replicas as usize - 1) / 3;
-        self.forgetful = if rng.chance(600) { Vec::new() } else { (0..may_forget as u16).collect() };
+        self.amnesiac = if rng.chance(600) { Vec::new() } else { (0..may_forget as u16).collect() };
         self
     }
 
-    /// Whether two correct replicas may hold different things for probable: with leaders that lie, or with samples of
-    /// so few.
+    /// Whether correct replicas may disagree on probable results, because of Byzantine leaders or tiny samples.
     pub(crate) fn forecasts_may_differ(&self) -> bool {
-        !self.liars.is_empty() || self.sampling != SamplingRule::default()
+        !self.byzantine.is_empty() || self.sampling != SamplingRule::default()
     }
 
-    /// What the first epoch is made of.
+    /// The first epoch's configuration.
     pub(crate) fn plan(&self) -> Plan {
         let members: Vec<_> = (0..self.replicas - self.newcomers).collect();
         plan_of(0, self.protocol, &members, self.rotation)
     }
 
-    pub(crate) fn liar_of(&self, replica: ReplicaId) -> Option<Liar> {
-        self.liars.iter().find(|(liar, _)| *liar == replica.0).map(|(_, liar)| *liar)
+    pub(crate) fn fault_of(&self, replica: ReplicaId) -> Option<Fault> {
+        self.byzantine.iter().find(|(id, _)| *id == replica.0).map(|(_, fault)| *fault)
     }
 
-    /// Whether a replica serves false states.
+    /// Whether a replica serves corrupted snapshots.
     pub(crate) fn poisons(&self, replica: ReplicaId) -> bool {
-        matches!(self.liar_of(replica), Some(Liar::Lies(lies)) if lies.poisons)
+        matches!(self.fault_of(replica), Some(Fault::Lies(behaviour)) if behaviour.poisons)
     }
 
     /// Slots or rounds that a replica may hold.
@@ -286,13 +287,13 @@ impl Scenario {
         }
     }
 
-    fn liar(replicas: u16, accomplices: u128, rng: &mut Rng) -> Liar {
+    fn fault(replicas: u16, accomplices: u128, rng: &mut Rng) -> Fault {
         if rng.chance(300) {
-            return Liar::Twins;
+            return Fault::Twins;
         }
         let everybody = (1_u128 << replicas) - 1;
         let some = |rng: &mut Rng| u128::from(rng.next_u64()) & everybody;
-        Liar::Lies(Lies {
+        Fault::Lies(Lies {
             silent: rng.chance(100),
             withholds_from: if rng.chance(300) { some(rng) } else { 0 },
             equivocates: rng.chance(600),

@@ -1,4 +1,4 @@
-//! Runs of many seeds, each with conditions of its own. A seed that fails prints the line that replays it.
+//! Runs many seeds, each with its own scenario. A failing seed prints the command that replays it.
 use std::panic::catch_unwind;
 
 use dwcp_consensus::{Mutation, ProtocolKind};
@@ -8,19 +8,19 @@ use crate::rng::Rng;
 use crate::scenario::Scenario;
 use crate::world::{Summary, World};
 
-/// What is simulated.
+/// A family of scenarios.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Sweep {
     Pbft,
     Bullshark,
-    /// Epochs that end because their members want it: other protocols, members that come and go.
+    /// Epoch changes proposed by the members: protocol switches and membership changes.
     Epochs,
     TPbft,
     ProBft,
-    /// ProBFT with as many members as samples are made for, none of whom lies: what is forecast comes true.
+    /// ProBFT with a realistic cluster size and no Byzantine members, so probable results must be correct.
     Forecasts,
     Raft,
-    /// Epochs of all protocols among members that never lie.
+    /// Epoch changes among all protocols, with only crash faults.
     CrashEpochs,
     /// 64 to 100 members.
     Many,
@@ -39,7 +39,7 @@ impl Sweep {
         Self::Many,
     ];
 
-    /// Its seeds of each [`SEEDS`]: what costs more is tried less.
+    /// This sweep's seeds per [`SEEDS`]. Expensive sweeps run fewer.
     fn share(self) -> u64 {
         match self {
             Self::Pbft | Self::Bullshark | Self::ProBft | Self::Raft => SEEDS,
@@ -49,7 +49,7 @@ impl Sweep {
         }
     }
 
-    /// As many as were asked for, or as an ordinary run has.
+    /// The number of seeds to run, scaled from the environment's value or the default.
     fn seeds(self) -> u64 {
         match number("DWCP_CONSENSUS_SEEDS", number("DWCP_SEEDS", SEEDS)) {
             u64::MAX => u64::MAX,
@@ -67,10 +67,10 @@ impl Sweep {
             }
             Self::CrashEpochs => {
                 let first = rng.pick(&[ProtocolKind::Raft, ProtocolKind::ProBft]);
-                Scenario::new(first, rng).without_liars(rng).with_switches(rng).with_few_samples(rng)
+                Scenario::new(first, rng).without_byzantine(rng).with_switches(rng).with_few_samples(rng)
             }
-            Self::Raft => Scenario::new(ProtocolKind::Raft, rng).without_liars(rng),
-            Self::Forecasts => Scenario::new(ProtocolKind::ProBft, rng).with_restless_leaders(rng),
+            Self::Raft => Scenario::new(ProtocolKind::Raft, rng).without_byzantine(rng),
+            Self::Forecasts => Scenario::new(ProtocolKind::ProBft, rng).with_crashing_leaders(rng),
             Self::ProBft => Scenario::new(ProtocolKind::ProBft, rng).with_samples(rng),
             Self::TPbft => Scenario::new(ProtocolKind::TPbft, rng).with_rotation(rng),
             Self::Many => {
@@ -82,9 +82,9 @@ impl Sweep {
     }
 }
 
-/// Seeds of an ordinary run, where a sweep has no smaller share.
+/// The default number of seeds for a sweep with a full share.
 const SEEDS: u64 = 250;
-/// Every so many seeds one runs twice: a failure that cannot be replayed is worth little.
+/// One in this many seeds runs twice, to check that runs are deterministic.
 const REPLAYED: u64 = 50;
 
 pub(crate) fn run(sweep: Sweep, seed: u64, mutation: Option<Mutation>) -> Summary {
@@ -94,7 +94,7 @@ pub(crate) fn run(sweep: Sweep, seed: u64, mutation: Option<Mutation>) -> Summar
     World::new(scenario, rng).run()
 }
 
-fn run_twice_now_and_then(sweep: Sweep, seed: u64) -> Summary {
+fn run_with_replay_check(sweep: Sweep, seed: u64) -> Summary {
     let summary = run(sweep, seed, None);
     if seed.is_multiple_of(REPLAYED) {
         assert_eq!(summary, run(sweep, seed, None), "a seed replays exactly");
@@ -111,7 +111,7 @@ fn sweep(protocol: Sweep) {
         if seeds == u64::MAX && seed.is_multiple_of(1000) {
             println!("{protocol:?}, at seed {seed}: {} failed", failed.len());
         }
-        match catch_unwind(|| run_twice_now_and_then(protocol, seed)) {
+        match catch_unwind(|| run_with_replay_check(protocol, seed)) {
             Ok(summary) => total.add(&summary),
             Err(_) => {
                 println!(
@@ -126,12 +126,12 @@ fn sweep(protocol: Sweep) {
 }
 
 #[test]
-fn pbft_keeps_its_promises() {
+fn pbft_is_safe_and_live() {
     sweep(Sweep::Pbft);
 }
 
 #[test]
-fn bullshark_keeps_its_promises() {
+fn bullshark_is_safe_and_live() {
     sweep(Sweep::Bullshark);
 }
 
@@ -141,22 +141,22 @@ fn epochs_lose_and_repeat_nothing() {
 }
 
 #[test]
-fn t_pbft_keeps_its_promises() {
+fn t_pbft_is_safe_and_live() {
     sweep(Sweep::TPbft);
 }
 
 #[test]
-fn probft_keeps_its_promises() {
+fn probft_is_safe_and_live() {
     sweep(Sweep::ProBft);
 }
 
 #[test]
-fn what_probft_forecasts_comes_true() {
+fn probable_results_match_the_final_order() {
     sweep(Sweep::Forecasts);
 }
 
 #[test]
-fn raft_keeps_its_promises() {
+fn raft_is_safe_and_live() {
     sweep(Sweep::Raft);
 }
 
@@ -166,7 +166,7 @@ fn epochs_of_all_protocols_lose_and_repeat_nothing() {
 }
 
 #[test]
-fn a_hundred_members_keep_their_promises() {
+fn large_clusters_are_safe_and_live() {
     sweep(Sweep::Many);
 }
 

@@ -1,22 +1,22 @@
-//! What trust is for: fewer messages with a committee, and members that fail are out of it soon. On a quiet network, so
-//! that the figures are the protocol's own.
+//! Tests that a T-PBFT committee sends fewer messages and soon drops failing members. The network has no faults, so the
+//! results reflect only the protocol.
 use dwcp_consensus::{Lies, MILLISECOND, Plan, ProtocolKind, ReplicaId, Rotation};
 
 use crate::rng::Rng;
-use crate::scenario::{Liar, Scenario};
+use crate::scenario::{Fault, Scenario};
 use crate::world::World;
 
-/// Nothing goes wrong but what is asked for.
+/// A scenario without faults.
 pub(crate) fn quiet(protocol: ProtocolKind, replicas: u16, rotation: Option<Rotation>) -> Scenario {
     Scenario {
         replicas,
         rotation,
-        liars: Vec::new(),
-        forgetful: Vec::new(),
+        byzantine: Vec::new(),
+        amnesiac: Vec::new(),
         delay_min: 9 * MILLISECOND,
         delay_max: 11 * MILLISECOND,
         dropped: 0,
-        doubled: 0,
+        duplicated: 0,
         stragglers: 0,
         cuts: 0,
         crashes: 0,
@@ -35,10 +35,10 @@ pub(crate) fn quiet(protocol: ProtocolKind, replicas: u16, rotation: Option<Rota
     }
 }
 
-/// Messages of the protocol for each position: PBFT among all of 100, and a committee of 10 that all 100 follow. By the
-/// formula it is 2n(n-1) = 19,800 and 2c(c-1) = 180.
+/// Protocol messages per position: PBFT with 100 voters, against a committee of 10 with 90 followers. In theory these
+/// are 2n(n-1) = 19,800 and 2c(c-1) = 180.
 #[test]
-fn a_committee_of_ten_says_little_of_what_a_hundred_say() {
+fn committee_sends_far_fewer_messages_than_100_voters() {
     let run = |protocol, rotation| {
         let mut scenario = quiet(protocol, 100, rotation);
         scenario.transactions = 12;
@@ -49,24 +49,24 @@ fn a_committee_of_ten_says_little_of_what_a_hundred_say() {
     let each = |summary: &crate::world::Summary| summary.votes as f64 / summary.position as f64;
     println!("messages for each position: {:.0} among 100, {:.0} with a committee", each(&all), each(&some));
     assert!(each(&all) > 18_000.0, "{all:?}");
-    // 180 among the committee, and two answers to each of 90 that follow, where nothing is lost.
+    // Without loss: 180 within the committee, plus two responses to each of the 90 followers.
     assert!(each(&some) < each(&all) / 40.0, "{some:?}");
 }
 
-/// Members that say nothing, or one thing here and another there, do not sit in the committees after the epoch in which
-/// they were seen at it, until that is so long ago that it is forgotten.
+/// A silent or equivocating member is excluded from the committees after the epoch in which it was observed, until its
+/// ratings have decayed.
 #[test]
-fn members_that_fail_are_out_at_the_next_epoch() {
+fn failing_members_are_dropped_at_the_next_epoch() {
     let silent = Lies { silent: true, ..Lies::default() };
-    let two_faced = Lies { equivocates: true, echoes: true, half: 0b0101_0101_0101, ..Lies::default() };
+    let equivocating = Lies { equivocates: true, echoes: true, half: 0b0101_0101_0101, ..Lies::default() };
     let mut seen = 0;
-    for (name, lies) in [("silent", silent), ("two-faced", two_faced)] {
-        for liar in 0..4 {
+    for (name, behaviour) in [("silent", silent), ("equivocating", equivocating)] {
+        for faulty in 0..4 {
             let mut scenario = quiet(ProtocolKind::TPbft, 10, Some(Rotation { positions: 12, seats: 7 }));
-            scenario.liars = vec![(liar, Liar::Lies(lies))];
+            scenario.byzantine = vec![(faulty, Fault::Lies(behaviour))];
             scenario.transactions = 60;
             let (summary, plans) = World::new(scenario, Rng::new(3)).run_and_list_plans();
-            let sits = |plan: &&Plan| plan.committee.contains(&ReplicaId(liar));
+            let sits = |plan: &&Plan| plan.committee.contains(&ReplicaId(faulty));
             let Some(first) = plans.iter().find(sits).map(|plan| plan.epoch) else { continue };
             assert!(plans.last().is_some_and(|plan| plan.epoch > first), "{summary:?}");
             let after = first + 1..=first + 3;
@@ -74,27 +74,28 @@ fn members_that_fail_are_out_at_the_next_epoch() {
             let sat: Vec<_> = after.filter(sits).map(|plan| plan.epoch).collect();
             assert!(
                 sat.is_empty(),
-                "the {name} replica {liar} sat in {first} and {sat:?} of {}",
+                "the {name} replica {faulty} sat in {first} and {sat:?} of {}",
                 plans.len()
             );
             seen += 1;
         }
     }
-    assert!(seen > 4, "liars sat in {seen} of 8 runs");
+    assert!(seen > 4, "faulty members were in a committee in {seen} of 8 runs");
 }
 
-/// A member that is away costs the others no timeout at each of its turns to lead.
+/// An inactive member must not cost a timeout in each round that it leads.
 #[test]
 fn bullshark_with_a_dead_member_does_not_wait_for_it() {
     let silent = Lies { silent: true, ..Lies::default() };
     let mut scenario = quiet(ProtocolKind::Bullshark, 4, None);
-    scenario.liars = vec![(2, Liar::Lies(silent))];
+    scenario.byzantine = vec![(2, Fault::Lies(silent))];
     scenario.transactions = 60;
     scenario.pause = 200 * MILLISECOND;
     (scenario.delay_min, scenario.delay_max) = (MILLISECOND, 2 * MILLISECOND);
     let summary = World::new(scenario, Rng::new(4)).run();
     let each = summary.waited / summary.transactions as u64 / MILLISECOND;
     println!("a transaction takes {each} ms: {summary:?}");
-    // Most that members have submitted elsewhere: a quarter goes to the dead one and comes again after two seconds.
+    // Measured from the last submission. A quarter of the submissions go to the dead member and are retried after two
+    // seconds.
     assert!(each < 200, "{each} ms");
 }

@@ -1,19 +1,19 @@
-//! A member that speaks in the names of others. The numbers of their commands are their own: were they used up, nobody
-//! could ask for another epoch any more.
+//! A Byzantine member submits commands with other members' client IDs. If it could use up their sequence numbers, they
+//! could no longer propose a new epoch.
 use dwcp_consensus::{Lies, ProtocolKind};
 
 use crate::rng::Rng;
-use crate::scenario::{Liar, Scenario};
+use crate::scenario::{Fault, Scenario};
 use crate::world::World;
 
 #[test]
-fn no_member_uses_up_the_numbers_of_others() {
+fn forged_commands_cannot_exhaust_other_members_sequences() {
     for seed in 0..8 {
         let mut rng = Rng::new(seed);
         let mut scenario = Scenario::new(ProtocolKind::Pbft, &mut rng).with_switches(&mut rng);
-        scenario.liars = vec![(0, Liar::Lies(Lies { usurps: true, ..Lies::default() }))];
-        scenario.forgetful.clear();
+        scenario.byzantine = vec![(0, Fault::Lies(Lies { usurps: true, ..Lies::default() }))];
+        scenario.amnesiac.clear();
         let summary = World::new(scenario, rng).run();
-        assert!(summary.epochs > 0, "seed {seed}: nobody could ask for another epoch");
+        assert!(summary.epochs > 0, "seed {seed}: no epoch change completed");
     }
 }

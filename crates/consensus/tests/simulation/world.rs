@@ -1,4 +1,4 @@
-//! The run of a seed: replicas, network, disks and clients on virtual time, one event after the other.
+//! Runs one seed: a discrete-event simulation of replicas, network, disks and clients.
 mod clients;
 mod members;
 mod summary;
@@ -14,9 +14,9 @@ use dwcp_consensus::{
 use crate::check::Check;
 use crate::disk::Item;
 use crate::history::History;
-use crate::keys::{Signings, SimulatedKeys};
+use crate::keys::{SignedStatements, SimulatedKeys};
 use crate::network::Network;
-use crate::node::{Node, Place};
+use crate::node::{InstanceId, Node};
 use crate::queue::Queue;
 use crate::rng::Rng;
 use crate::scenario::{SECOND, Scenario};
@@ -25,10 +25,10 @@ pub(crate) use summary::Summary;
 
 #[derive(Debug)]
 enum Event {
-    Deliver { to: Place, life: u64, from: ReplicaId, bytes: Bytes },
-    Snapshot { to: Place, life: u64, position: u64, state: Arc<[u8]> },
-    Tick { to: Place, life: u64, due: Time },
-    Written { to: Place, life: u64 },
+    Deliver { to: InstanceId, incarnation: u64, from: ReplicaId, bytes: Bytes },
+    Snapshot { to: InstanceId, incarnation: u64, position: u64, state: Arc<[u8]> },
+    Tick { to: InstanceId, incarnation: u64, due: Time },
+    Written { to: InstanceId, incarnation: u64 },
     Client { client: u64 },
     Cut,
     Crash,
@@ -45,25 +45,25 @@ pub(crate) struct World {
     nodes: Vec<Node>,
     network: Network,
     check: Check,
-    /// By client: how many were submitted, and those not applied yet with the time of their last submission.
+    /// Per client: the number of transactions submitted, and the last submission time of each pending one.
     clients: BTreeMap<u64, (u64, BTreeMap<u64, Time>)>,
     history: History,
     summary: Summary,
-    /// How many messages were heard, by sender, plane and tag. For whoever looks at a failed seed.
-    heard: BTreeMap<(u16, Option<u8>, Option<u8>), u64>,
-    /// Some messages of each kind, where somebody wants them.
+    /// Received messages by sender, plane and tag, for debugging a failed seed.
+    received: BTreeMap<(u16, Option<u8>, Option<u8>), u64>,
+    /// If set, captures some messages of each kind.
     pub(crate) tap: Option<Vec<Bytes>>,
 }
 
-/// So long after the faults end everything must be done.
-const PATIENCE: Time = 240 * SECOND;
-/// Messages of each sender and kind that a tap takes at least.
+/// The run must finish within this time after the faults stop.
+const TIMEOUT: Time = 240 * SECOND;
+/// The minimum number of messages captured per sender and kind.
 const TAPPED_MAX: u64 = 8;
-/// More events than any sound run has: something answers itself.
+/// More events than any correct run has. Reaching it indicates a message loop.
 const EVENTS_MAX: u64 = 1_500_000;
 
-/// What the tap took, and the records of a replica.
-pub(crate) type Looked = (Vec<Bytes>, Vec<(Key, Vec<u8>)>);
+/// The captured messages, and one replica's records.
+pub(crate) type Capture = (Vec<Bytes>, Vec<(Key, Vec<u8>)>);
 
 impl World {
     pub(crate) fn new(scenario: Scenario, mut rng: Rng) -> Self {
@@ -81,7 +81,7 @@ impl World {
             clients,
             history: History::default(),
             summary: Summary::default(),
-            heard: BTreeMap::new(),
+            received: BTreeMap::new(),
             tap: None,
         };
         world.begin();
@@ -110,21 +110,21 @@ impl World {
         }
     }
 
-    /// Until everything submitted is applied everywhere.
+    /// Runs until all replicas have applied all submitted transactions.
     pub(crate) fn run(mut self) -> Summary {
         self.go();
         self.summarise()
     }
 
-    /// As [`run`](Self::run); returns the plans of all epochs too.
+    /// Like [`run`](Self::run), but also returns the configurations of all epochs.
     pub(crate) fn run_and_list_plans(mut self) -> (Summary, Vec<Plan>) {
         self.go();
         let plans = self.check.plans();
         (self.summarise(), plans)
     }
 
-    /// As [`run`](Self::run); returns what the tap took, and the records of a replica.
-    pub(crate) fn run_and_look(mut self) -> Looked {
+    /// Like [`run`](Self::run), but returns the captured messages and one replica's records.
+    pub(crate) fn run_and_capture(mut self) -> Capture {
         self.go();
         let records = self.nodes[1].instances[0].disk.records();
         (self.tap.take().unwrap_or_default(), records)
@@ -136,42 +136,42 @@ impl World {
             self.handle(event);
             self.summary.events += 1;
             let many = 1.max(self.nodes.len() as u64 / 16);
-            assert!(self.summary.events < many * EVENTS_MAX, "something answers itself: {}", self.stuck());
+            assert!(self.summary.events < many * EVENTS_MAX, "message loop: {}", self.stuck());
             if self.summary.events.is_multiple_of(512) {
                 self.check_bounds();
                 if self.is_done() {
                     break;
                 }
-                assert!(self.now < self.scenario.calm + PATIENCE, "not done in time: {}", self.stuck());
+                assert!(self.now < self.scenario.calm + TIMEOUT, "not done in time: {}", self.stuck());
             }
         }
     }
 
     fn handle(&mut self, event: Event) {
         match event {
-            Event::Deliver { to, life, from, bytes } => {
+            Event::Deliver { to, incarnation, from, bytes } => {
                 let last = bytes.last().copied().map_or(0, u64::from);
                 self.trace(&[to.node as u64, u64::from(from.0), bytes.len() as u64, last]);
                 let kind = (from.0, bytes.get(8).copied(), bytes.get(9).copied());
                 self.summary.votes += u64::from(kind.1 == Some(1));
-                let heard = self.heard.entry(kind).or_default();
-                *heard += 1;
-                let wanted = *heard <= TAPPED_MAX || heard.is_multiple_of(64);
+                let received = self.received.entry(kind).or_default();
+                *received += 1;
+                let wanted = *received <= TAPPED_MAX || received.is_multiple_of(64);
                 if let Some(tap) = self.tap.as_mut().filter(|_| wanted) {
                     tap.push(bytes.clone());
                 }
-                self.input(to, life, Input::Message { from, bytes: &bytes });
+                self.input(to, incarnation, Input::Message { from, bytes: &bytes });
             }
-            Event::Snapshot { to, life, position, state } => {
-                self.input(to, life, Input::Snapshot { position, state });
+            Event::Snapshot { to, incarnation, position, state } => {
+                self.input(to, incarnation, Input::Snapshot { position, state });
             }
-            Event::Tick { to, life, due } => {
+            Event::Tick { to, incarnation, due } => {
                 if self.nodes[to.node].instances[to.instance].tick == Some(due) {
                     self.nodes[to.node].instances[to.instance].tick = None;
-                    self.input(to, life, Input::Tick);
+                    self.input(to, incarnation, Input::Tick);
                 }
             }
-            Event::Written { to, life } => self.written(to, life),
+            Event::Written { to, incarnation } => self.written(to, incarnation),
             Event::Client { client } => self.client(client),
             Event::Cut => self.cut(),
             Event::Crash => self.crash_some(),
@@ -182,7 +182,7 @@ impl World {
     }
 
     fn at(&mut self, wait: Time, event: Event) {
-        // Equal times in any order, but the same one in each run.
+        // Order simultaneous events randomly, but deterministically for a seed.
         let tie = self.rng.next_u64();
         self.events.push(self.now + wait, tie, event);
     }
@@ -199,8 +199,8 @@ impl World {
 
     fn config(&self, me: ReplicaId) -> Config {
         let scenario = &self.scenario;
-        let mut config =
-            Config::of_plan(me, &scenario.plan(), Digest::default(), Digest([9; 32])).expect("a sound plan");
+        let mut config = Config::of_plan(me, &scenario.plan(), Digest::default(), Digest([9; 32]))
+            .expect("a valid epoch configuration");
         config.checkpoint_interval = scenario.checkpoint_interval;
         config.leader_timeout = scenario.leader_timeout;
         config.leader_timeout_max = 8 * scenario.leader_timeout;
@@ -221,21 +221,23 @@ impl World {
         for instance in 0..self.nodes[node].instances.len() {
             let now = self.now;
             self.nodes[node].start(instance, config.clone(), &self.scenario, now, lost);
-            self.drain(Place { node, instance });
+            self.drain(InstanceId { node, instance });
         }
     }
 
-    fn input(&mut self, to: Place, life: u64, input: Input<'_>) {
+    fn input(&mut self, to: InstanceId, incarnation: u64, input: Input<'_>) {
         let node = &mut self.nodes[to.node];
         let now = node.local(self.now);
         let instance = &mut node.instances[to.instance];
-        let Some(replica) = instance.replica.as_mut().filter(|_| instance.life == life) else { return };
+        let Some(replica) = instance.replica.as_mut().filter(|_| instance.incarnation == incarnation) else {
+            return;
+        };
         replica.handle(now, input);
         self.drain(to);
     }
 
-    /// Takes what a replica wants, through its disk.
-    fn drain(&mut self, at: Place) {
+    /// Queues a replica's outputs on its disk, and schedules its timer.
+    fn drain(&mut self, at: InstanceId) {
         let node = &mut self.nodes[at.node];
         let instance = &mut node.instances[at.instance];
         let Some(replica) = instance.replica.as_mut() else { return };
@@ -243,34 +245,34 @@ impl World {
             instance.disk.push(Item::Output(output));
         }
         instance
-            .signings
+            .signed_statements
             .borrow_mut()
             .drain(..)
             .for_each(|statement| instance.disk.push(Item::Signed(statement)));
         let timeout = replica.poll_timeout();
         let due = node.global(timeout).max(self.now + MILLISECOND / 10);
         let instance = &mut node.instances[at.instance];
-        let life = instance.life;
+        let incarnation = instance.incarnation;
         if timeout < Time::MAX && instance.tick.is_none_or(|tick| tick > due) {
             instance.tick = Some(due);
-            self.at(due - self.now, Event::Tick { to: at, life, due });
+            self.at(due - self.now, Event::Tick { to: at, incarnation, due });
         }
         self.release(at);
     }
 
-    fn release(&mut self, at: Place) {
+    fn release(&mut self, at: InstanceId) {
         while let Some(item) = self.nodes[at.node].instances[at.instance].disk.pop() {
             self.perform(at, item);
         }
         if self.nodes[at.node].instances[at.instance].disk.begin_write() {
             let wait = self.rng.below(self.scenario.disk_delay_max + 1);
-            let life = self.nodes[at.node].instances[at.instance].life;
-            self.at(wait, Event::Written { to: at, life });
+            let incarnation = self.nodes[at.node].instances[at.instance].incarnation;
+            self.at(wait, Event::Written { to: at, incarnation });
         }
     }
 
-    fn written(&mut self, at: Place, life: u64) {
-        if self.nodes[at.node].instances[at.instance].life != life {
+    fn written(&mut self, at: InstanceId, incarnation: u64) {
+        if self.nodes[at.node].instances[at.instance].incarnation != incarnation {
             return;
         }
         for item in self.nodes[at.node].instances[at.instance].disk.end_write() {
@@ -279,7 +281,7 @@ impl World {
         self.release(at);
     }
 
-    fn perform(&mut self, at: Place, item: Item) {
+    fn perform(&mut self, at: InstanceId, item: Item) {
         let correct = self.nodes[at.node].is_correct;
         let instance = &mut self.nodes[at.node].instances[at.instance];
         let output = match item {
@@ -306,8 +308,8 @@ impl World {
                 let application = &mut instance.application;
                 let state =
                     if correct { self.check.snapshot(application, position) } else { application.state() };
-                let life = instance.life;
-                self.at(0, Event::Snapshot { to: at, life, position, state: state.into() });
+                let incarnation = instance.incarnation;
+                self.at(0, Event::Snapshot { to: at, incarnation, position, state: state.into() });
             }
             Output::Restore { position, state } if correct => {
                 self.check.restored(&mut instance.application, position, state.as_deref());
@@ -317,7 +319,7 @@ impl World {
                 assert!(!correct || !self.nodes[culprit].is_correct, "a correct replica is accused");
                 self.summary.accused += 1;
             }
-            // The application of a liar is of no interest.
+            // A Byzantine replica's application state is not checked.
             Output::Apply(_) | Output::Restore { .. } => {}
             Output::Began(began) => {
                 if correct {
@@ -326,7 +328,7 @@ impl World {
                     self.invite(at);
                 }
             }
-            Output::Ended(_) => unreachable!("no machine sees the end of an epoch"),
+            Output::Ended(_) => unreachable!("`Epochs` consumes this output"),
             Output::Probable(probable) => {
                 if correct {
                     self.forecast(at, &probable);
@@ -337,35 +339,40 @@ impl World {
         }
     }
 
-    /// A forecast comes with its proof, whatever becomes of it.
-    fn forecast(&mut self, at: Place, probable: &Probable) {
+    /// Verifies the proof of a probable result, and records the result.
+    fn forecast(&mut self, at: InstanceId, probable: &Probable) {
         let owner = ReplicaId(at.node as u16);
         if self.scenario.switches == 0 {
             let config = self.config(owner);
-            let keys = Box::new(SimulatedKeys::new(owner, Signings::default()));
+            let keys = Box::new(SimulatedKeys::new(owner, SignedStatements::default()));
             let binding = config.plan.binding(&Digest::default());
             let config = Config { binding, ..config };
-            assert!(is_probable(&config, keys, owner, probable), "a forecast without its votes");
+            assert!(is_probable(&config, keys, owner, probable), "a probable result has an invalid proof");
         }
         let instance = &mut self.nodes[at.node].instances[at.instance];
         self.check.forecast(probable, &mut instance.forecast);
     }
 
-    fn send(&mut self, at: Place, to: ReplicaId, bytes: &Bytes) {
+    fn send(&mut self, at: InstanceId, to: ReplicaId, bytes: &Bytes) {
         let from = ReplicaId(at.node as u16);
-        if !self.nodes[at.node].instances[at.instance].speaks_with(to) {
+        if !self.nodes[at.node].instances[at.instance].is_connected_to(to) {
             return;
         }
         let other = self.scenario.poisons(from).then(|| falsify_origin(bytes)).flatten();
         let bytes = &other.map_or_else(|| bytes.clone(), Bytes::from);
         let node = usize::from(to.0);
         for instance in 0..self.nodes[node].instances.len() {
-            if !self.nodes[node].instances[instance].speaks_with(from) {
+            if !self.nodes[node].instances[instance].is_connected_to(from) {
                 continue;
             }
             for wait in self.network.delays(from, to, &mut self.rng) {
-                let life = self.nodes[node].instances[instance].life;
-                let event = Event::Deliver { to: Place { node, instance }, life, from, bytes: bytes.clone() };
+                let incarnation = self.nodes[node].instances[instance].incarnation;
+                let event = Event::Deliver {
+                    to: InstanceId { node, instance },
+                    incarnation,
+                    from,
+                    bytes: bytes.clone(),
+                };
                 self.at(wait, event);
             }
         }
@@ -389,7 +396,7 @@ impl World {
         for node in (0..self.nodes.len()).filter(|node| all || *node == chosen) {
             if self.nodes[node].crash(&mut self.rng) {
                 self.summary.crashes += 1;
-                let forgets = self.scenario.forgetful.contains(&(node as u16)) && self.rng.chance(500);
+                let forgets = self.scenario.amnesiac.contains(&(node as u16)) && self.rng.chance(500);
                 let down = self.rng.between(1, 3000) * MILLISECOND;
                 self.at(down, Event::Restart { node, lost: forgets });
             }
@@ -408,7 +415,7 @@ impl World {
         };
         let highest = self.check.highest();
         let newest = self.newest_plan();
-        // Who is no member any more has nothing to catch up with.
+        // A removed member does not need to catch up.
         let matters = |node: &&Node| newest.as_ref().is_none_or(|plan| plan.contains(node.id));
         self.is_calm()
             && self.clients.values().all(submitted)
@@ -421,33 +428,32 @@ impl World {
     fn stuck(&self) -> String {
         let mut text = format!("highest {}", self.check.highest());
         for node in &self.nodes {
-            let figures = node.instances[0].replica.as_ref().map(|replica| replica.figures());
-            text += &format!(
-                "\n  {} correct {} at {:?} {figures:?}",
-                node.id.0,
-                node.is_correct,
-                node.position()
-            );
+            let stats = node.instances[0].replica.as_ref().map(|replica| replica.figures());
+            text +=
+                &format!("\n  {} correct {} at {:?} {stats:?}", node.id.0, node.is_correct, node.position());
         }
-        let mut heard: Vec<_> = self.heard.iter().map(|(kind, count)| (*count, *kind)).collect();
-        heard.sort_unstable_by(|a, b| b.cmp(a));
-        text +=
-            &format!("\n  at {} ms; most heard: {:?}", self.now / MILLISECOND, &heard[..heard.len().min(6)]);
+        let mut received: Vec<_> = self.received.iter().map(|(kind, count)| (*count, *kind)).collect();
+        received.sort_unstable_by(|a, b| b.cmp(a));
+        text += &format!(
+            "\n  at {} ms; most received: {:?}",
+            self.now / MILLISECOND,
+            &received[..received.len().min(6)]
+        );
         for (client, (submitted, waiting)) in &self.clients {
             text += &format!("\n  client {client}: {submitted} submitted, waits for {:?}", waiting.keys());
         }
         text
     }
 
-    /// Memory stays bounded, whatever is sent.
+    /// Checks that memory use is within its limits.
     fn check_bounds(&self) {
         for replica in self.correct().filter_map(|node| node.instances[0].replica.as_ref()) {
-            let figures = replica.figures();
-            assert_eq!(figures.conflicts, 0, "certificates exclude each other");
-            assert!(figures.log_length <= self.scenario.log_max(), "log of {}", figures.log_length);
-            assert!(figures.put_aside <= 64 * self.nodes.len(), "{} put aside", figures.put_aside);
+            let stats = replica.figures();
+            assert_eq!(stats.conflicts, 0, "conflicting certificates");
+            assert!(stats.log_length <= self.scenario.log_max(), "log of {}", stats.log_length);
+            assert!(stats.put_aside <= 64 * self.nodes.len(), "{} deferred messages", stats.put_aside);
             let batches = 4 * self.nodes.len() * 256;
-            assert!(figures.batches <= batches, "{} batches", figures.batches);
+            assert!(stats.batches <= batches, "{} batches", stats.batches);
         }
     }
 
@@ -457,19 +463,23 @@ impl World {
         let submitted = self.check.submitted.clone();
         assert!(submitted.iter().all(|transaction| self.check.is_applied(*transaction)), "not all applied");
         let contradiction = self.history.contradiction();
-        assert!(contradiction.is_none(), "no order explains the answers: {contradiction:?}");
+        assert!(contradiction.is_none(), "the history is not linearizable: {contradiction:?}");
         self.summary.ended = self.now;
         self.summary.position = self.check.highest();
         self.summary.transactions = submitted.len();
         self.summary.forecasts = self.check.forecasts;
         self.summary.false_forecasts = self.check.false_forecasts + self.check.broken_forecasts() as u64;
         let may_differ = self.scenario.forecasts_may_differ();
-        assert!(may_differ || self.summary.false_forecasts == 0, "a forecast was false: {}", self.stuck());
-        let figures: Vec<_> =
+        assert!(
+            may_differ || self.summary.false_forecasts == 0,
+            "a probable result was wrong: {}",
+            self.stuck()
+        );
+        let stats: Vec<_> =
             self.correct().filter_map(|node| Some(node.instances[0].replica.as_ref()?.figures())).collect();
-        for figures in figures {
-            self.summary.transfers += figures.transfers;
-            self.summary.leaders_given_up += figures.leaders_given_up;
+        for stats in stats {
+            self.summary.transfers += stats.transfers;
+            self.summary.leaders_given_up += stats.leaders_given_up;
         }
         self.summary
     }

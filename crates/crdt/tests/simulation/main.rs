@@ -1,11 +1,11 @@
-//! Replicas on virtual time, many histories. A seed that fails prints the line that replays it.
+//! Deterministic simulation of replicas in virtual time. A failing seed prints the command that replays it.
 //!
-//! `DWCP_CRDT_SEEDS`, or `DWCP_SEEDS`, asks for more of them, from `DWCP_CRDT_FIRST` on.
+//! `DWCP_CRDT_SEEDS` or `DWCP_SEEDS` sets the number of seeds, starting at `DWCP_CRDT_FIRST`.
 mod hostile;
 mod mutants;
 mod oracle;
 #[path = "../../../consensus/tests/simulation/rng.rs"]
-#[expect(dead_code, reason = "histories are drawn with a part of it")]
+#[expect(dead_code, reason = "this simulator uses only some of the methods")]
 mod rng;
 mod world;
 
@@ -23,7 +23,7 @@ fn run(seed: u64, mutation: Option<Mutation>) -> Summary {
 }
 
 #[test]
-fn replicas_keep_their_promises() {
+fn replicas_converge_under_faults() {
     let seeds = number("DWCP_CRDT_SEEDS", number("DWCP_SEEDS", 1000));
     let first = number("DWCP_CRDT_FIRST", 0);
     let mut failed = Vec::new();
@@ -41,9 +41,9 @@ fn replicas_keep_their_promises() {
     }
     println!("{seeds} histories: {total:?}");
     assert!(failed.is_empty(), "{} of {seeds} seeds failed: {failed:?}", failed.len());
-    // Histories in which nothing happens would prove nothing.
+    // Make sure that the histories exercise removals, state loss and full comparisons.
     let least = seeds / 2;
-    assert!(total.removals > least && total.memories_lost > least && total.compared > least, "{total:?}");
+    assert!(total.removals > least && total.state_losses > least && total.compared > least, "{total:?}");
 }
 
 #[test]

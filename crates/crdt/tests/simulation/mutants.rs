@@ -1,4 +1,4 @@
-//! The check of the checker: replicas with one deliberate bug each. The sweep must find every one of them.
+//! Mutation testing: the simulation must detect each deliberate bug.
 use std::panic::{catch_unwind, set_hook, take_hook};
 use std::thread;
 
@@ -10,11 +10,11 @@ const SEEDS: u64 = 300;
 #[test]
 fn bugs_are_found() {
     const SILENT: &str = "mutant";
-    let speak = take_hook();
-    // Threads of this name fail without a word: it is what they are for.
+    let default_hook = take_hook();
+    // Panics in threads with this name are expected, so they are not printed.
     set_hook(Box::new(move |panic| {
         if thread::current().name() != Some(SILENT) {
-            speak(panic);
+            default_hook(panic);
         }
     }));
     let mutations = [

@@ -1,4 +1,4 @@
-//! Nodes, a faulty network, clocks that differ, writers, and what is checked.
+//! The simulated nodes, faulty network, skewed clocks and writers, and the invariant checks.
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 
@@ -12,7 +12,7 @@ use crate::rng::Rng;
 pub(crate) struct Summary {
     pub(crate) writes: u64,
     pub(crate) removals: u64,
-    pub(crate) memories_lost: u64,
+    pub(crate) state_losses: u64,
     pub(crate) messages: u64,
     pub(crate) bytes: u64,
     pub(crate) compared: u64,
@@ -22,7 +22,7 @@ impl Summary {
     pub(crate) fn add(&mut self, other: &Self) {
         self.writes += other.writes;
         self.removals += other.removals;
-        self.memories_lost += other.memories_lost;
+        self.state_losses += other.state_losses;
         self.messages += other.messages;
         self.bytes += other.bytes;
         self.compared += other.compared;
@@ -31,11 +31,11 @@ impl Summary {
 
 struct Node {
     replica: Replica,
-    /// Of its wall clock, in milliseconds.
-    ahead_ms: u64,
+    /// How far the node's wall clock is ahead.
+    clock_offset_ms: u64,
     is_up: bool,
-    /// What stood here after the last event, and what did before and does not any more.
-    standing: BTreeSet<Dot>,
+    /// The writes that were live after the last event. `gone` holds those that were live earlier.
+    live: BTreeSet<Dot>,
     gone: BTreeSet<Dot>,
 }
 
@@ -55,9 +55,9 @@ pub(crate) struct World {
     /// Order of events at the same time.
     count: u64,
     lost_per_mille: u64,
-    doubled_per_mille: u64,
+    duplicated_per_mille: u64,
     delay_ns: u64,
-    /// Pairs that do not hear each other, in one direction.
+    /// Blocked links, as (sender, receiver).
     cut: BTreeSet<(usize, usize)>,
     is_calm: bool,
     added: i64,
@@ -76,7 +76,7 @@ impl World {
             events: BinaryHeap::new(),
             count: 0,
             lost_per_mille: rng.below(200),
-            doubled_per_mille: rng.below(50),
+            duplicated_per_mille: rng.below(50),
             delay_ns: rng.between(1, 150) * MS,
             cut: BTreeSet::new(),
             is_calm: false,
@@ -87,12 +87,12 @@ impl World {
             rng,
         };
         for index in 0..nodes {
-            // The clocks of the first are never wrong by more than may be.
-            let is_mad = index > 1 && world.rng.chance(50);
-            let ahead_ms = if is_mad { 3_600_000 } else { world.rng.below(SKEW_MS / 4) };
-            let replica = world.replica(index, ahead_ms);
-            let (standing, gone) = Default::default();
-            world.nodes.push(Node { replica, ahead_ms, is_up: true, standing, gone });
+            // The first two nodes always have clocks within the allowed skew.
+            let has_wrong_clock = index > 1 && world.rng.chance(50);
+            let clock_offset_ms = if has_wrong_clock { 3_600_000 } else { world.rng.below(SKEW_MS / 4) };
+            let replica = world.replica(index, clock_offset_ms);
+            let (live, gone) = Default::default();
+            world.nodes.push(Node { replica, clock_offset_ms, is_up: true, live, gone });
             world.begin(index);
         }
         world.at(0, Event::Write);
@@ -101,9 +101,9 @@ impl World {
     }
 
     pub(crate) fn run(mut self) -> Summary {
-        let stormy = self.rng.between(5, 30) * SECOND;
-        self.until(stormy);
-        self.calm_down();
+        let fault_period = self.rng.between(5, 30) * SECOND;
+        self.until(fault_period);
+        self.stop_faults();
         self.until(self.now_ns + 3 * INTERVAL);
         self.check_equal();
         self.check_fresh();
@@ -113,27 +113,30 @@ impl World {
         self.summary
     }
 
-    fn wall(&self, ahead_ms: u64) -> Now {
-        Now { monotonic_ns: self.now_ns, wall_ms: START_MS + self.now_ns / MS + ahead_ms }
+    fn wall(&self, clock_offset_ms: u64) -> Now {
+        Now { monotonic_ns: self.now_ns, wall_ms: START_MS + self.now_ns / MS + clock_offset_ms }
     }
 
     fn now(&self, node: usize) -> Now {
-        self.wall(self.nodes[node].ahead_ms)
+        self.wall(self.nodes[node].clock_offset_ms)
     }
 
-    fn replica(&self, index: usize, ahead_ms: u64) -> Replica {
+    fn replica(&self, index: usize, clock_offset_ms: u64) -> Replica {
         let mut settings = Settings::new(NodeId(index as u64), INTERVAL);
         settings.limits = Limits { entries: 64, bytes: 8192, tombstones: TOMBSTONES };
         (settings.answer_bytes, settings.skew_max_ms) = (ANSWER_BYTES, SKEW_MS);
         settings.mutation = self.mutation;
-        Replica::new(settings, self.wall(ahead_ms))
+        Replica::new(settings, self.wall(clock_offset_ms))
     }
 
-    /// Members are known, and the timer runs.
+    /// Sets the node's members and starts its timer.
     fn begin(&mut self, index: usize) {
         let members: Vec<NodeId> = (0..8).map(NodeId).collect();
         let now = self.now(index);
-        self.nodes[index].replica.handle(now, Input::Members(&members)).expect("members are taken");
+        self.nodes[index]
+            .replica
+            .handle(now, Input::Members(&members))
+            .expect("setting the members cannot fail");
         let begin = self.rng.below(INTERVAL);
         self.at(begin, Event::Timer(index));
     }
@@ -157,11 +160,11 @@ impl World {
     fn step(&mut self, event: Event) {
         match event {
             Event::Timer(index) => {
-                // One that is down comes back to its timer.
+                // The timer keeps running while a node is down.
                 let due = self.nodes[index].replica.poll_timeout().unwrap_or(0);
                 if self.nodes[index].is_up && due <= self.now_ns {
                     let now = self.now(index);
-                    self.nodes[index].replica.handle(now, Input::Timeout).expect("time passes");
+                    self.nodes[index].replica.handle(now, Input::Timeout).expect("a timeout cannot fail");
                     self.drain(index);
                 }
                 self.at(INTERVAL, Event::Timer(index));
@@ -191,7 +194,7 @@ impl World {
     }
 
     fn drain(&mut self, from: usize) {
-        self.look(from);
+        self.check_invariants(from);
         while let Some(output) = self.nodes[from].replica.poll_output() {
             let Output::Send { to: NodeId(to), bytes } = output else { continue };
             assert!(bytes.len() <= ANSWER_BYTES + MORE_BYTES, "a message of {} bytes", bytes.len());
@@ -202,7 +205,7 @@ impl World {
             if to >= self.nodes.len() || is_lost {
                 continue;
             }
-            let copies = if self.rng.chance(self.doubled_per_mille) { 2 } else { 1 };
+            let copies = if self.rng.chance(self.duplicated_per_mille) { 2 } else { 1 };
             for _ in 0..copies {
                 let delay = self.rng.between(self.delay_ns / 10, self.delay_ns);
                 self.at(delay, Event::Deliver { from, to, bytes: bytes.clone() });
@@ -210,22 +213,22 @@ impl World {
         }
     }
 
-    /// After every event: nothing comes back to who saw it go, and everything stays within its bounds.
-    fn look(&mut self, index: usize) {
+    /// Checks after every event that no removed write has reappeared and that all sizes are within their limits.
+    fn check_invariants(&mut self, index: usize) {
         let latest = Stamp::of_ms(START_MS + self.now_ns / MS + 2 * SKEW_MS);
         let writers = self.nodes.len();
         let node = &mut self.nodes[index];
-        let standing: BTreeSet<Dot> = node.replica.store().dots().collect();
-        node.gone.extend(node.standing.difference(&standing));
-        let back = node.gone.intersection(&standing).next();
-        assert!(back.is_none(), "{back:?} has come back to node {index}");
+        let live: BTreeSet<Dot> = node.replica.store().dots().collect();
+        node.gone.extend(node.live.difference(&live));
+        let back = node.gone.intersection(&live).next();
+        assert!(back.is_none(), "{back:?} reappeared on node {index}");
         let (entries, tombstones, _) = node.replica.store().size();
-        assert!(tombstones <= writers * TOMBSTONES, "{tombstones} removals are remembered");
+        assert!(tombstones <= writers * TOMBSTONES, "{tombstones} tombstones are stored");
         assert!(entries <= writers * 2 * 64, "{entries} entries");
-        // One whose own clock is that wrong believes it.
-        let future = standing.iter().find(|dot| dot.stamp > latest && node.ahead_ms <= SKEW_MS);
+        // A node whose own clock is far ahead accepts future timestamps.
+        let future = live.iter().find(|dot| dot.stamp > latest && node.clock_offset_ms <= SKEW_MS);
         assert!(future.is_none(), "node {index} took {future:?} at {latest:?}");
-        node.standing = standing;
+        node.live = live;
     }
 
     fn write(&mut self) {
@@ -234,33 +237,33 @@ impl World {
             return;
         }
         let now = self.now(index);
-        // A writer's own keys and common ones, few enough that writers meet.
+        // Use few keys, so that writers conflict.
         let key = format!("{}/{}", self.rng.pick(&["set", "map"]), self.rng.below(12)).into_bytes();
-        let replaced = self.oracle.standing(self.nodes[index].replica.store(), &key);
+        let replaced = self.oracle.live(self.nodes[index].replica.store(), &key);
         let replica = &mut self.nodes[index].replica;
         match self.rng.below(10) {
             0 => {
                 let change = self.rng.between(1, 100) as i64 - 50;
-                replica.add(now, b"count", change).expect("there is room");
+                replica.add(now, b"count", change).expect("within the limits");
                 self.added += change;
-                return self.look(index);
+                return self.check_invariants(index);
             }
             1..=4 if !replaced.is_empty() => {
                 replica.remove(now, &key);
-                assert!(replica.store().get(&key).is_none(), "it is gone where it was removed");
+                assert!(replica.store().get(&key).is_none(), "a removal takes effect locally");
                 self.note(index, &key, replaced, true);
                 self.summary.removals += 1;
             }
             _ => {
                 let value = vec![0; self.rng.below(200) as usize];
-                replica.put(now, &key, &value).expect("there is room");
-                let (dot, latest) = replica.store().get(&key).expect("it stands");
+                replica.put(now, &key, &value).expect("within the limits");
+                let (dot, latest) = replica.store().get(&key).expect("the key is live");
                 assert!(dot.node == NodeId(index as u64) && latest == value, "a later write wins");
                 self.note(index, &key, replaced, false);
                 self.summary.writes += 1;
             }
         }
-        self.look(index);
+        self.check_invariants(index);
     }
 
     fn note(&mut self, index: usize, key: &[u8], replaced: Vec<Dot>, is_removal: bool) {
@@ -274,7 +277,7 @@ impl World {
         let index = self.rng.below(count) as usize;
         match self.rng.below(6) {
             0 => self.cut.clear(),
-            // Two groups, or one direction of one pair.
+            // Partition the nodes into two groups.
             1 | 2 => {
                 let group = self.rng.next_u64();
                 let is_in = |node: usize| group >> node & 1 == 1;
@@ -285,36 +288,39 @@ impl World {
                 let other = self.rng.below(count) as usize;
                 self.cut.insert((index, other));
             }
-            // Down or up again with what it knew.
+            // Stop or restart the node, keeping its state.
             4 => self.nodes[index].is_up ^= true,
-            _ => self.lose_memory(index),
+            _ => self.lose_state(index),
         }
     }
 
-    fn lose_memory(&mut self, index: usize) {
+    fn lose_state(&mut self, index: usize) {
         let others = self.nodes.iter().enumerate().filter(|(other, _)| *other != index);
         self.oracle.handle_loss(others.map(|(_, node)| node.replica.store()));
-        // Its clock goes on, unless it was so wrong that nobody has heard it.
-        let ahead_ms = self.nodes[index].ahead_ms;
-        let ahead_ms = if ahead_ms > SKEW_MS { 0 } else { ahead_ms };
-        let replica = self.replica(index, ahead_ms);
-        let (standing, gone) = Default::default();
-        self.nodes[index] = Node { replica, ahead_ms, is_up: true, standing, gone };
+        // The clock is unchanged, unless it was so far ahead that peers rejected all of the node's messages.
+        let clock_offset_ms = self.nodes[index].clock_offset_ms;
+        let clock_offset_ms = if clock_offset_ms > SKEW_MS { 0 } else { clock_offset_ms };
+        let replica = self.replica(index, clock_offset_ms);
+        let (live, gone) = Default::default();
+        self.nodes[index] = Node { replica, clock_offset_ms, is_up: true, live, gone };
         let members: Vec<NodeId> = (0..8).map(NodeId).collect();
         let now = self.now(index);
-        self.nodes[index].replica.handle(now, Input::Members(&members)).expect("members are taken");
-        self.summary.memories_lost += 1;
+        self.nodes[index]
+            .replica
+            .handle(now, Input::Members(&members))
+            .expect("setting the members cannot fail");
+        self.summary.state_losses += 1;
     }
 
-    /// From now on everybody is up, everything arrives and nobody writes.
-    fn calm_down(&mut self) {
+    /// Brings all nodes up, heals the network and stops writing.
+    fn stop_faults(&mut self) {
         self.is_calm = true;
         self.cut.clear();
         self.lost_per_mille = 0;
         for index in 0..self.nodes.len() {
-            if self.nodes[index].ahead_ms > SKEW_MS {
-                // Somebody has set its clock, and started it anew.
-                self.lose_memory(index);
+            if self.nodes[index].clock_offset_ms > SKEW_MS {
+                // Simulate an operator who corrects the clock and restarts the node.
+                self.lose_state(index);
             }
             self.nodes[index].is_up = true;
         }
@@ -329,14 +335,14 @@ impl World {
             let other: Vec<_> = all.symmetric_difference(&here).collect();
             assert!(other.is_empty(), "node {index} differs from node 0 in {other:?}");
             assert!(store.under(b"").eq(first.under(b"")));
-            if self.summary.memories_lost == 0 {
+            if self.summary.state_losses == 0 {
                 assert_eq!(store.count(b"count"), i128::from(self.added), "every change counts once");
             }
         }
         self.oracle.check(first);
     }
 
-    /// Everybody says every interval that it is there; two do not hear each other.
+    /// Checks staleness: every node writes a heartbeat in each interval while nodes 0 and 1 cannot reach each other.
     fn check_fresh(&mut self) {
         self.cut.extend([(0, 1), (1, 0)]);
         let begin = self.now_ns;
@@ -347,8 +353,8 @@ impl World {
                 self.nodes[index]
                     .replica
                     .put(now, key.as_bytes(), &beat.to_le_bytes())
-                    .expect("there is room");
-                self.look(index);
+                    .expect("within the limits");
+                self.check_invariants(index);
             }
             self.until(begin + beat * INTERVAL);
             if beat <= STALE_INTERVALS_MAX {
@@ -374,12 +380,12 @@ impl World {
 const MS: u64 = 1_000_000;
 const SECOND: u64 = 1000 * MS;
 const INTERVAL: u64 = SECOND;
-/// `sync.max_staleness` by `sync.sync_interval`, as they are by default.
+/// The default `sync.max_staleness` divided by the default `sync.sync_interval`.
 const STALE_INTERVALS_MAX: u64 = 5;
 const START_MS: u64 = 1_700_000_000_000;
 const SKEW_MS: u64 = 8000;
-/// So few that they are forgotten all the time.
+/// Small enough that tombstones are deleted constantly.
 const TOMBSTONES: usize = 2;
 const ANSWER_BYTES: usize = 2500;
-/// A last entry beside what fits, and offers of eight nodes.
+/// Allowance for the last entry and the offers of eight nodes.
 const MORE_BYTES: usize = 700;

@@ -1,12 +1,12 @@
-//! Clients of a run: each sends its transactions one after the other, to any replica, until they are answered.
+//! Simulated clients. Each submits its transactions in order to random replicas, and retries until it gets a response.
 use dwcp_consensus::{Input, MILLISECOND, Time, TransactionId};
 
 use super::{Event, World};
-use crate::node::Place;
+use crate::node::InstanceId;
 use crate::scenario::SECOND;
 
-/// A client submits again after so long without an answer.
-const PATIENCE: Time = 2 * SECOND;
+/// A client resubmits a transaction after this time without a response.
+const TIMEOUT: Time = 2 * SECOND;
 
 impl World {
     pub(super) fn answered(&mut self, transaction: TransactionId, answer: u64) {
@@ -17,7 +17,7 @@ impl World {
         }
     }
 
-    /// A client sends its next transaction, and again those that were not answered.
+    /// Submits a client's next transaction, and retries those that have timed out.
     pub(super) fn client(&mut self, client: u64) {
         let (total, now) = (self.scenario.transactions, self.now);
         let Some((submitted, waiting)) = self.clients.get_mut(&client) else { return };
@@ -27,7 +27,7 @@ impl World {
             waiting.insert(*submitted, now);
             sent.push(*submitted);
         }
-        for (sequence, at) in waiting.iter_mut().filter(|(_, at)| **at + PATIENCE <= now) {
+        for (sequence, at) in waiting.iter_mut().filter(|(_, at)| **at + TIMEOUT <= now) {
             *at = now;
             sent.push(*sequence);
         }
@@ -50,8 +50,12 @@ impl World {
         let node = self.rng.below(self.nodes.len() as u64) as usize;
         let payload = crate::keys::payload(transaction);
         for instance in 0..self.nodes[node].instances.len() {
-            let life = self.nodes[node].instances[instance].life;
-            self.input(Place { node, instance }, life, Input::Submit { transaction, payload: &payload });
+            let incarnation = self.nodes[node].instances[instance].incarnation;
+            self.input(
+                InstanceId { node, instance },
+                incarnation,
+                Input::Submit { transaction, payload: &payload },
+            );
         }
     }
 }

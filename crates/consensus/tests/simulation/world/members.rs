@@ -1,12 +1,13 @@
-//! Who takes part, and by which protocol: epochs of a run that end because their members want another one.
+//! Simulated reconfiguration: members propose epochs with other protocols and members.
 use dwcp_consensus::{Input, MILLISECOND, Plan, ProtocolKind, ReplicaId};
 
 use super::{Event, World};
-use crate::node::Place;
+use crate::node::InstanceId;
 use crate::scenario::plan_of;
 
 impl World {
-    /// Everybody wants the same next epoch, as operators or a policy would; liars want another one.
+    /// All correct nodes propose the same next epoch, as operators or a policy would. Byzantine nodes may propose
+    /// another.
     pub(super) fn switch(&mut self) {
         let Some(newest) = self.newest_plan() else { return };
         let plan = self.successor(&newest);
@@ -14,10 +15,10 @@ impl World {
         other.committee.reverse();
         for node in 0..self.nodes.len() {
             let is_correct = self.nodes[node].is_correct;
-            let wish = if is_correct || self.rng.chance(500) { &plan } else { &other };
+            let proposal = if is_correct || self.rng.chance(500) { &plan } else { &other };
             for instance in 0..self.nodes[node].instances.len() {
-                let life = self.nodes[node].instances[instance].life;
-                self.input(Place { node, instance }, life, Input::Succeed(wish.clone()));
+                let incarnation = self.nodes[node].instances[instance].incarnation;
+                self.input(InstanceId { node, instance }, incarnation, Input::Succeed(proposal.clone()));
             }
         }
         if !self.is_calm() {
@@ -26,14 +27,14 @@ impl World {
         }
     }
 
-    /// Any protocol, and often a member more or one fewer.
+    /// Draws a random protocol, and often adds or removes a member.
     fn successor(&mut self, newest: &Plan) -> Plan {
         let mut members: Vec<u16> = newest.members.iter().map(|member| member.replica.0).collect();
         if self.rng.chance(600) {
             members = self.with_one_changed(members);
         }
         let mut possible = ProtocolKind::ALL.to_vec();
-        possible.retain(|kind| self.scenario.never_lies || *kind != ProtocolKind::Raft);
+        possible.retain(|kind| self.scenario.crash_faults_only || *kind != ProtocolKind::Raft);
         let protocol = self.rng.pick(&possible);
         let rotation =
             (protocol == ProtocolKind::TPbft).then(|| self.scenario.some_rotation(&members, &mut self.rng));
@@ -45,21 +46,22 @@ impl World {
         plan
     }
 
-    /// Only one at a time: who leaves takes a copy of the state along that the next epoch begins with.
+    /// Changes only one member at a time, because each departing member removes a copy of the next epoch's initial
+    /// state.
     fn with_one_changed(&mut self, members: Vec<u16>) -> Vec<u16> {
         let chosen = self.rng.below(self.nodes.len() as u64) as u16;
         let mut changed = members.clone();
         match changed.binary_search(&chosen) {
-            Ok(place) => {
-                changed.remove(place);
+            Ok(index) => {
+                changed.remove(index);
             }
-            Err(place) => changed.insert(place, chosen),
+            Err(index) => changed.insert(index, chosen),
         }
-        if self.scenario.bears(&changed) { changed } else { members }
+        if self.scenario.tolerates(&changed) { changed } else { members }
     }
 
-    /// Members of a replica's epoch that were never here hear from it where to begin, as a node does that is admitted.
-    pub(super) fn invite(&mut self, by: Place) {
+    /// Gives new members of a replica's epoch their starting point, as admission does in production.
+    pub(super) fn invite(&mut self, by: InstanceId) {
         let inviting = &self.nodes[by.node].instances[by.instance];
         let Some(anchor) = inviting.replica.as_ref().map(|replica| replica.anchor().clone()) else { return };
         for node in 0..self.nodes.len() {

@@ -1,7 +1,7 @@
-//! Figures of a run, and of many together.
+//! Statistics of one run or of a sweep.
 use dwcp_consensus::Time;
 
-/// What a run came to. Two runs of a seed are equal.
+/// A run's results. Two runs of the same seed must be equal.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Summary {
     pub(crate) events: u64,
@@ -15,12 +15,13 @@ pub(crate) struct Summary {
     pub(crate) epochs: u64,
     /// Replicas that became members after the first epoch.
     pub(crate) joined: u64,
-    /// Messages of the protocols themselves, point to point.
+    /// The number of point-to-point protocol messages.
     pub(crate) votes: u64,
-    /// What correct replicas held for probable, and how often that differed or did not come true.
+    /// The number of probable results at correct replicas. `false_forecasts` counts those that conflicted or were
+    /// wrong.
     pub(crate) forecasts: u64,
     pub(crate) false_forecasts: u64,
-    /// From submission to application, of all transactions together.
+    /// The sum of all transaction latencies.
     pub(crate) waited: Time,
     pub(super) trace: u64,
 }
