@@ -16,7 +16,7 @@ use crate::wire::{Reader, Wire, WireError, wire_struct};
 /// ```
 #[derive(Debug, Clone)]
 pub struct Batch {
-    name: BatchName,
+    name: BatchId,
     bytes: Bytes,
     runs: Arc<[Run]>,
 }
@@ -35,7 +35,7 @@ pub(crate) struct Run {
 wire_struct! {
     /// Identifies a batch by author, sequence number and content.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-    pub struct BatchName list 1024 {
+    pub struct BatchId list 1024 {
         /// The replica that created the batch.
         pub author: ReplicaId,
         /// The author's sequence number, starting at 1.
@@ -45,7 +45,7 @@ wire_struct! {
     }
 }
 
-impl BatchName {
+impl BatchId {
     /// Author and sequence number, without the digest.
     pub(crate) fn key(&self) -> (ReplicaId, u64) {
         (self.author, self.sequence)
@@ -57,7 +57,7 @@ wire_struct! {
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct BatchRef list 256 {
         /// The batch's ID.
-        pub name: BatchName,
+        pub name: BatchId,
         /// Signed acknowledgements from a quorum that stores the batch.
         pub certificate: Certificate,
     }
@@ -73,7 +73,7 @@ pub(crate) const TRANSACTION_HEAD_BYTES: usize = 8 + 8 + 4;
 impl Batch {
     /// The batch's ID.
     #[must_use]
-    pub fn name(&self) -> &BatchName {
+    pub fn name(&self) -> &BatchId {
         &self.name
     }
 
@@ -124,7 +124,7 @@ impl Batch {
         if count == 0 || sequence == 0 {
             return Err(WireError::Invalid);
         }
-        Ok(Self { name: BatchName { author, sequence, digest }, bytes, runs: runs.into() })
+        Ok(Self { name: BatchId { author, sequence, digest }, bytes, runs: runs.into() })
     }
 }
 
@@ -220,7 +220,7 @@ impl Builder {
         bytes[..front.len()].copy_from_slice(&front);
         self.count = 0;
         let bytes = self.buffers.share(bytes, self.expected).slice(batch);
-        let name = BatchName { author, sequence, digest: Digest::of(domain::BATCH, &bytes) };
+        let name = BatchId { author, sequence, digest: Digest::of(domain::BATCH, &bytes) };
         let runs = self.runs.as_slice().into();
         self.runs.clear();
         Batch { name, bytes, runs }

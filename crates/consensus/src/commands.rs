@@ -92,16 +92,16 @@ impl CommandState {
     /// The configuration proposed by at least `f + 1` committee members, if any.
     fn agreed(&self, core: &Core) -> Option<Plan> {
         let committee = &core.config.committee;
-        let wanted = |plan: &Plan| {
-            let proposal = |member: &&ReplicaId| self.proposals.get(*member) == Some(plan);
+        let wanted = |epoch_config: &Plan| {
+            let proposal = |member: &&ReplicaId| self.proposals.get(*member) == Some(epoch_config);
             committee.members().iter().filter(proposal).count()
         };
-        self.proposals.values().find(|plan| wanted(plan) >= committee.one_correct()).cloned()
+        self.proposals.values().find(|epoch_config| wanted(epoch_config) >= committee.one_correct()).cloned()
     }
 
     /// The state that the next epoch inherits.
-    pub(crate) fn inherited(mut self, plan: &Plan) -> Self {
-        self.trust.age(plan);
+    pub(crate) fn inherited(mut self, epoch_config: &Plan) -> Self {
+        self.trust.age(epoch_config);
         self.proposals.clear();
         self
     }
@@ -116,24 +116,24 @@ impl Wire for CommandState {
 
     fn read(input: &mut Reader<'_>) -> Result<Self, WireError> {
         let members: Vec<ReplicaId> = Wire::read(input)?;
-        let plans: Vec<Plan> = Wire::read(input)?;
+        let epoch_configs: Vec<Plan> = Wire::read(input)?;
         let sorted = members.windows(2).all(|pair| pair[0] < pair[1]);
-        if !sorted || members.len() != plans.len() {
+        if !sorted || members.len() != epoch_configs.len() {
             return Err(WireError::Invalid);
         }
-        Ok(Self { proposals: members.into_iter().zip(plans).collect(), trust: Wire::read(input)? })
+        Ok(Self { proposals: members.into_iter().zip(epoch_configs).collect(), trust: Wire::read(input)? })
     }
 }
 
 impl Core {
     /// Executes an ordered command. Invalid commands have no effect.
     pub(crate) fn execute_command(&mut self, author: ReplicaId, id: TransactionId, bytes: &[u8]) {
-        if id.client != client_of(author) || !self.config.plan.contains(author) {
+        if id.client != client_of(author) || !self.config.epoch_config.contains(author) {
             return;
         }
         match Command::decoded(bytes) {
-            Ok(Command::Succeed(plan)) if self.is_valid_successor(&plan) => {
-                self.ledger.command_state.proposals.insert(author, plan);
+            Ok(Command::Succeed(epoch_config)) if self.is_valid_successor(&epoch_config) => {
+                self.ledger.command_state.proposals.insert(author, epoch_config);
             }
             Ok(Command::Rate(rating)) => self.ledger.command_state.trust.rate(author, &rating.rated),
             Ok(Command::Accuse(accusation)) if self.is_proven(&accusation) => {
@@ -145,11 +145,11 @@ impl Core {
 
     /// The next epoch's configuration, if the epoch ends at the last executed position.
     pub(crate) fn successor(&self) -> Option<Plan> {
-        if let Some(plan) = self.ledger.command_state.agreed(self) {
-            return Some(plan);
+        if let Some(epoch_config) = self.ledger.command_state.agreed(self) {
+            return Some(epoch_config);
         }
-        let plan = &self.config.plan;
-        let rotation = plan.rotation?;
+        let epoch_config = &self.config.epoch_config;
+        let rotation = epoch_config.rotation?;
         if self.ledger.position() < rotation.positions {
             return None;
         }
@@ -158,19 +158,19 @@ impl Core {
             trust.rate(self.config.me, &self.outbox.rating());
         }
         let seed = self.ledger.seed(domain::LOTTERY);
-        let committee = trust.next_committee(plan, &seed);
-        Some(Plan { epoch: plan.epoch + 1, committee, ..plan.clone() })
+        let committee = trust.next_committee(epoch_config, &seed);
+        Some(Plan { epoch: epoch_config.epoch + 1, committee, ..epoch_config.clone() })
     }
 
     /// Whether a configuration is valid for the next epoch. A proposal replayed from another epoch is not.
-    pub(crate) fn is_valid_successor(&self, plan: &Plan) -> bool {
-        plan.epoch == self.config.epoch + 1 && plan.is_sound()
+    pub(crate) fn is_valid_successor(&self, epoch_config: &Plan) -> bool {
+        epoch_config.epoch == self.config.epoch + 1 && epoch_config.is_sound()
     }
 
     /// Handles the driver's proposal for the next epoch.
-    pub(crate) fn handle_epoch_proposal(&mut self, plan: Plan) {
-        if self.is_valid_successor(&plan) && self.outbox.proposal.as_ref() != Some(&plan) {
-            self.outbox.proposal = Some(plan);
+    pub(crate) fn handle_epoch_proposal(&mut self, epoch_config: Plan) {
+        if self.is_valid_successor(&epoch_config) && self.outbox.proposal.as_ref() != Some(&epoch_config) {
+            self.outbox.proposal = Some(epoch_config);
             self.outbox.proposed_at = None;
             self.submit_epoch_proposal();
         }
@@ -197,7 +197,7 @@ impl Core {
 
     /// Submits this replica's ratings once, halfway through an epoch with committee rotation.
     pub(crate) fn submit_rating_if_due(&mut self) {
-        let Some(rotation) = self.config.plan.rotation else { return };
+        let Some(rotation) = self.config.epoch_config.rotation else { return };
         let due = self.ledger.position() >= rotation.positions.div_ceil(2) && !self.outbox.seen.is_empty();
         if due && !self.outbox.has_rated {
             self.outbox.has_rated = true;
@@ -208,7 +208,7 @@ impl Core {
 
     /// Submits a proof of equivocation once per culprit, if the epoch uses committee rotation.
     pub(crate) fn submit_accusation(&mut self, accusation: Accusation) {
-        if self.config.plan.rotation.is_some() && !self.outbox.accused.contains(&accusation.culprit) {
+        if self.config.epoch_config.rotation.is_some() && !self.outbox.accused.contains(&accusation.culprit) {
             self.outbox.accused.push(accusation.culprit);
             self.submit_command(&Command::Accuse(accusation));
         }

@@ -14,7 +14,7 @@ pub struct Config {
     /// This replica's ID.
     pub me: ReplicaId,
     /// The epoch's configuration. Members outside the committee are non-voting followers.
-    pub plan: Plan,
+    pub epoch_config: Plan,
     /// The voting members.
     pub committee: Committee,
     /// Digest of the epoch's configuration and initial state.
@@ -67,30 +67,30 @@ impl Config {
     pub fn new(me: ReplicaId, replicas: u16, cluster: Digest) -> Option<Self> {
         let member =
             |number| Member { replica: ReplicaId(number), keys: Default::default(), about: Arc::from([]) };
-        let plan = Plan::composed(0, ProtocolKind::Pbft, (0..replicas).map(member).collect(), None)?;
-        Self::of_plan(me, &plan, Digest::default(), cluster)
+        let epoch_config = Plan::composed(0, ProtocolKind::Pbft, (0..replicas).map(member).collect(), None)?;
+        Self::of_plan(me, &epoch_config, Digest::default(), cluster)
     }
 
     /// Default settings for the given epoch. Returns `None` if its configuration is invalid.
     #[must_use]
-    pub fn of_plan(me: ReplicaId, plan: &Plan, binding: Digest, cluster: Digest) -> Option<Self> {
-        if !plan.is_sound() {
+    pub fn of_plan(me: ReplicaId, epoch_config: &Plan, binding: Digest, cluster: Digest) -> Option<Self> {
+        if !epoch_config.is_sound() {
             return None;
         }
         Some(Self {
             me,
-            plan: plan.clone(),
-            committee: plan.voters()?,
+            epoch_config: epoch_config.clone(),
+            committee: epoch_config.voters()?,
             binding,
             cluster,
-            epoch: plan.epoch,
+            epoch: epoch_config.epoch,
             batch_bytes_max: 500_000,
             batch_delay: 10 * MILLISECOND,
             batches_in_flight_max: 64,
             block_batches_max: 64,
             // A Bullshark position contains two rounds of batches from all members, and their payloads are stored until
             // the next checkpoint.
-            checkpoint_interval: if plan.protocol == ProtocolKind::Bullshark { 16 } else { 64 },
+            checkpoint_interval: if epoch_config.protocol == ProtocolKind::Bullshark { 16 } else { 64 },
             snapshot_bytes_max: 64 << 20,
             clients_max: 1 << 16,
             retry: 200 * MILLISECOND,
@@ -122,6 +122,6 @@ impl Config {
 
     /// All other members.
     pub(crate) fn peers(&self) -> impl Iterator<Item = ReplicaId> {
-        self.plan.members.iter().map(|member| member.replica).filter(|peer| *peer != self.me)
+        self.epoch_config.members.iter().map(|member| member.replica).filter(|peer| *peer != self.me)
     }
 }

@@ -363,7 +363,7 @@ impl Core {
         }
         self.execute_commands(&payload, &mut passed_over);
         self.batch_is_done(position, &batch.name);
-        self.put(Output::Apply(Apply { position, batch: payload, passed_over }));
+        self.put(Output::Apply(Apply { position, batch: payload, skipped: passed_over }));
         true
     }
 

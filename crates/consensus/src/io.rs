@@ -2,7 +2,7 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use crate::batch::{Batch, BatchName};
+use crate::batch::{Batch, BatchId};
 use crate::bytes::Bytes;
 use crate::crypto::{Certificate, Signature};
 use crate::plan::Plan;
@@ -121,7 +121,7 @@ pub struct Ended {
     /// The snapshot at that checkpoint.
     pub snapshot: Arc<[u8]>,
     /// Transactions that this replica accepted but did not apply.
-    pub left: Vec<(TransactionId, Vec<u8>)>,
+    pub unapplied: Vec<(TransactionId, Vec<u8>)>,
     /// Batches needed by members that have not finished executing the epoch.
     pub batches: Vec<Batch>,
 }
@@ -148,16 +148,16 @@ pub struct Apply {
     /// The batch.
     pub batch: Batch,
     /// Ascending indices of the transactions to skip: duplicates and replica commands.
-    pub passed_over: Vec<u32>,
+    pub skipped: Vec<u32>,
 }
 
 impl Apply {
     /// The transactions to apply, in order.
     pub fn transactions(&self) -> impl Iterator<Item = (TransactionId, &[u8])> {
-        let mut passed_over = self.passed_over.iter().copied().peekable();
+        let mut skipped = self.skipped.iter().copied().peekable();
         let numbered = self.batch.transactions().zip(0_u32..);
         numbered
-            .filter(move |(_, place)| passed_over.next_if_eq(place).is_none())
+            .filter(move |(_, place)| skipped.next_if_eq(place).is_none())
             .map(|(transaction, _)| transaction)
     }
 }
@@ -169,7 +169,7 @@ pub struct Probable {
     /// Its expected position.
     pub position: u64,
     /// Its batches, in order.
-    pub batches: Vec<BatchName>,
+    pub batches: Vec<BatchId>,
     /// The transactions of those batches that are stored locally.
     pub transactions: Vec<TransactionId>,
     /// The encoded votes, for independent verification.
@@ -257,7 +257,7 @@ pub struct Figures {
     /// Batches in memory.
     pub batches: usize,
     /// Deferred messages.
-    pub put_aside: usize,
+    pub deferred: usize,
 }
 
 /// The key of an on-disk record.

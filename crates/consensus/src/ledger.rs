@@ -6,7 +6,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use crate::batch::{Batch, BatchName, BatchRef, Run};
+use crate::batch::{Batch, BatchId, BatchRef, Run};
 use crate::commands::{CommandState, REPLICA_CLIENTS_FIRST};
 use crate::plan::Plan;
 use crate::types::{Digest, ReplicaId, TransactionId, domain};
@@ -85,7 +85,7 @@ impl Ledger {
     }
 
     /// Whether the batch has been executed or is too old to be executed.
-    pub(crate) fn is_done(&self, name: &BatchName) -> bool {
+    pub(crate) fn is_done(&self, name: &BatchId) -> bool {
         self.authors.get(&name.author).is_some_and(|window| window.contains(name.sequence))
     }
 
@@ -168,8 +168,8 @@ impl Ledger {
 
     /// Starts an epoch from the previous epoch's last snapshot. Positions and batch sequence numbers restart; client
     /// sequence numbers do not.
-    pub(crate) fn begin_epoch(&mut self, head: Head, plan: &Plan) {
-        let command_state = head.command_state.inherited(plan);
+    pub(crate) fn begin_epoch(&mut self, head: Head, epoch_config: &Plan) {
+        let command_state = head.command_state.inherited(epoch_config);
         // Reset the sessions' last-use positions, because positions restart. Drop the sessions of replica commands,
         // because a replica ID may be reassigned to another member.
         let mut sessions = head.sessions;

@@ -36,7 +36,7 @@ mod types;
 mod votes;
 mod wire;
 
-pub use batch::{Batch, BatchName, BatchRef};
+pub use batch::{Batch, BatchId, BatchRef};
 pub use bytes::{Buffers, Bytes};
 pub use commands::REPLICA_CLIENTS_FIRST;
 pub use config::{Config, MILLISECOND};

@@ -104,7 +104,7 @@ impl<P: Protocol> Node<P> {
     }
 
     fn handle_bytes(&mut self, from: ReplicaId, bytes: &Bytes) {
-        let known = self.core.config.plan.contains(from) && from != self.core.config.me;
+        let known = self.core.config.epoch_config.contains(from) && from != self.core.config.me;
         if !known || bytes.len() > MESSAGE_BYTES_MAX || self.decode(from, bytes).is_err() {
             self.core.count_rejected();
         }
@@ -178,7 +178,7 @@ impl<P: Protocol> Replica for Node<P> {
                 }
             }
             Input::Snapshot { position, state } => self.core.handle_snapshot(position, &state),
-            Input::Succeed(plan) => self.core.handle_epoch_proposal(plan),
+            Input::Succeed(epoch_config) => self.core.handle_epoch_proposal(epoch_config),
             Input::Tick => {}
         }
         self.settle();
@@ -204,7 +204,7 @@ impl<P: Protocol> Replica for Node<P> {
             batches: self.core.mempool.held(),
             log_length,
             vertices: self.protocol.vertices(),
-            put_aside,
+            deferred: put_aside,
             ..self.core.stats
         }
     }

@@ -107,15 +107,15 @@ impl Plan {
     ) -> Option<Self> {
         let committee = members.iter().map(|member| member.replica).collect();
         let rotation = rotation.filter(|_| protocol == ProtocolKind::TPbft);
-        let mut plan = Self { epoch, protocol, members, committee, rotation };
-        if !plan.is_sound() {
+        let mut epoch_config = Self { epoch, protocol, members, committee, rotation };
+        if !epoch_config.is_sound() {
             return None;
         }
-        if plan.rotation.is_some() {
-            let rng = Digest::of(domain::LOTTERY, &plan.encoded());
-            plan.committee = Trust::default().next_committee(&plan, &rng);
+        if epoch_config.rotation.is_some() {
+            let rng = Digest::of(domain::LOTTERY, &epoch_config.encoded());
+            epoch_config.committee = Trust::default().next_committee(&epoch_config, &rng);
         }
-        Some(plan)
+        Some(epoch_config)
     }
 
     /// Whether the configuration is valid.
@@ -144,12 +144,12 @@ impl Plan {
     #[must_use]
     pub fn voters(&self) -> Option<Committee> {
         let committee = Committee::new(self.committee.clone())?;
-        Some(if self.protocol == ProtocolKind::Raft { committee.that_never_lies() } else { committee })
+        Some(if self.protocol == ProtocolKind::Raft { committee.with_crash_faults_only() } else { committee })
     }
 
     /// The highest replica ID plus one.
     #[must_use]
-    pub fn numbers(&self) -> u16 {
+    pub fn id_bound(&self) -> u16 {
         self.members.last().map_or(0, |member| member.replica.0 + 1)
     }
 
@@ -166,7 +166,7 @@ impl Plan {
 mod tests {
     use super::*;
 
-    fn plan() -> Plan {
+    fn epoch_config() -> Plan {
         let member =
             |number| Member { replica: ReplicaId(number), keys: ([1; 32], [2; 32]), about: [][..].into() };
         Plan::composed(0, ProtocolKind::Pbft, (0..4).map(member).collect(), None).expect("valid")
@@ -174,25 +174,27 @@ mod tests {
 
     #[test]
     fn invalid_epoch_configs_are_rejected() {
-        let sound = plan();
+        let sound = epoch_config();
         let spoil = |change: fn(&mut Plan)| {
-            let mut plan = sound.clone();
-            change(&mut plan);
-            plan.is_sound()
+            let mut epoch_config = sound.clone();
+            change(&mut epoch_config);
+            epoch_config.is_sound()
         };
         assert!(spoil(|_| {}));
-        assert!(!spoil(|plan| plan.members.swap(0, 1)));
-        assert!(!spoil(|plan| plan.committee.push(ReplicaId(9))));
-        assert!(!spoil(|plan| plan.committee.push(ReplicaId(0))));
-        assert!(!spoil(|plan| plan.committee.clear()));
-        assert!(!spoil(|plan| plan.protocol = ProtocolKind::TPbft));
-        assert!(!spoil(|plan| plan.rotation = Some(Rotation { positions: 1, seats: 1 })));
-        assert!(!spoil(|plan| plan.members[0].about = alloc::vec![0; ABOUT_BYTES_MAX + 1].into()));
+        assert!(!spoil(|epoch_config| epoch_config.members.swap(0, 1)));
+        assert!(!spoil(|epoch_config| epoch_config.committee.push(ReplicaId(9))));
+        assert!(!spoil(|epoch_config| epoch_config.committee.push(ReplicaId(0))));
+        assert!(!spoil(|epoch_config| epoch_config.committee.clear()));
+        assert!(!spoil(|epoch_config| epoch_config.protocol = ProtocolKind::TPbft));
+        assert!(!spoil(|epoch_config| epoch_config.rotation = Some(Rotation { positions: 1, seats: 1 })));
+        assert!(!spoil(
+            |epoch_config| epoch_config.members[0].about = alloc::vec![0; ABOUT_BYTES_MAX + 1].into()
+        ));
     }
 
     #[test]
     fn epoch_config_round_trips() {
-        let plan = plan();
-        assert_eq!(Plan::decoded(&plan.encoded()), Ok(plan));
+        let epoch_config = epoch_config();
+        assert_eq!(Plan::decoded(&epoch_config.encoded()), Ok(epoch_config));
     }
 }

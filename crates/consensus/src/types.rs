@@ -102,7 +102,7 @@ impl Committee {
 
     /// The same members under a crash fault model: a majority is a quorum, and `f` is 0.
     #[must_use]
-    pub fn that_never_lies(self) -> Self {
+    pub fn with_crash_faults_only(self) -> Self {
         Self { byzantine_max: 0, ..self }
     }
 
@@ -177,7 +177,7 @@ mod tests {
 
     #[test]
     fn crash_fault_quorum_is_a_majority() {
-        let quorum = |count| Committee::of_all(count).expect("valid").that_never_lies().quorum();
+        let quorum = |count| Committee::of_all(count).expect("valid").with_crash_faults_only().quorum();
         assert_eq!([1, 2, 3, 4, 5, 7].map(quorum), [1, 2, 2, 3, 3, 4]);
     }
 

@@ -27,7 +27,7 @@ pub struct Settings {
     /// Per-writer limits.
     pub limits: Limits,
     /// Size limit of a response, excluding its last entry and its offers. The requester asks again for the rest.
-    pub answer_bytes: usize,
+    pub response_bytes: usize,
     /// A deliberate bug.
     #[cfg(feature = "mutations")]
     pub mutation: Option<crate::Mutation>,
@@ -42,7 +42,7 @@ impl Settings {
             interval_ns,
             skew_max_ms: 60_000,
             limits: Limits::default(),
-            answer_bytes: 64 << 10,
+            response_bytes: 64 << 10,
             #[cfg(feature = "mutations")]
             mutation: None,
         }
@@ -88,24 +88,24 @@ pub enum Output {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
     /// The message is malformed or has an unsupported version.
-    Unsound(CodecError),
+    Malformed(CodecError),
     /// The sender is not a member.
-    Stranger,
+    NotMember,
     /// The message's timestamps are too far in the future, so one of the two clocks is wrong.
     Future,
     /// The message exceeds the per-writer limits.
-    TooMuch,
+    LimitExceeded,
 }
 
 impl core::fmt::Display for Refusal {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self {
-            Self::Unsound(error) => error.fmt(f),
-            Self::Stranger => f.write_str("the sender is not a cluster member"),
+            Self::Malformed(error) => error.fmt(f),
+            Self::NotMember => f.write_str("the sender is not a cluster member"),
             Self::Future => {
                 f.write_str("the message is timestamped in the future; check the clocks of both hosts")
             }
-            Self::TooMuch => f.write_str("the message exceeds the per-node limit on replicated state"),
+            Self::LimitExceeded => f.write_str("the message exceeds the per-node limit on replicated state"),
         }
     }
 }

@@ -2,8 +2,8 @@
 //! checked before the list is read.
 //!
 //! ```text
-//! Hello:  1 0 question:u32 n:u16 { node:u64 asks:u8 spans:u8 { from:u64 to:u64 } }
-//! Answer: 1 1 question:u32 more:u8 n:u16 { node:u64 end:u64 sum:u64 }
+//! Hello:  1 0 request_id:u32 n:u16 { node:u64 asks:u8 spans:u8 { from:u64 to:u64 } }
+//! Answer: 1 1 request_id:u32 more:u8 n:u16 { node:u64 end:u64 sum:u64 }
 //!         n:u16 { node:u64 from:u64 to:u64 n:u16 { stamp:u64 time:u64 key value over:u8 { node:u64 stamp:u64 } } }
 //! key: length:u16 bytes    value: 0, or 1 length:u16 bytes
 //! ```
@@ -26,7 +26,7 @@ pub enum Message {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hello {
     /// The request ID, echoed in the response. Never 0.
-    pub question: u32,
+    pub request_id: u32,
     /// The causal context, per writer.
     pub seen: Vec<Wanted>,
 }
@@ -37,7 +37,7 @@ pub struct Wanted {
     /// The node.
     pub node: NodeId,
     /// Whether the recipient should relay this node's writes. It always sends its own.
-    pub told: Told,
+    pub source: Told,
     /// The ranges that the sender has already seen.
     pub spans: Spans,
 }
@@ -46,16 +46,16 @@ pub struct Wanted {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Told {
     /// Only the node itself.
-    ByItself,
+    Writer,
     /// The recipient of the request.
-    ByYou,
+    Recipient,
 }
 
 /// A sync response, containing the deltas that the requester is missing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
     /// The request ID, or 0 if the message is unsolicited.
-    pub question: u32,
+    pub request_id: u32,
     /// The response is truncated, and the requester should ask again.
     pub more: bool,
     /// The sender's progress, per writer.
@@ -111,11 +111,11 @@ impl Message {
         match self {
             Self::Hello(hello) => {
                 out.push(HELLO);
-                out.extend(hello.question.to_le_bytes());
+                out.extend(hello.request_id.to_le_bytes());
                 count(&mut out, hello.seen.len());
                 for wanted in &hello.seen {
                     word(&mut out, wanted.node.0);
-                    out.push(u8::from(wanted.told == Told::ByYou));
+                    out.push(u8::from(wanted.source == Told::Recipient));
                     out.push(wanted.spans.pairs().len() as u8);
                     wanted.spans.pairs().iter().for_each(|(from, to)| {
                         word(&mut out, from.0);
@@ -125,7 +125,7 @@ impl Message {
             }
             Self::Answer(answer) => {
                 out.push(ANSWER);
-                out.extend(answer.question.to_le_bytes());
+                out.extend(answer.request_id.to_le_bytes());
                 out.push(u8::from(answer.more));
                 count(&mut out, answer.offers.len());
                 for offer in &answer.offers {
@@ -151,18 +151,18 @@ impl Message {
         }
         let message = match reader.u8()? {
             HELLO => {
-                let question = reader.u32()?;
+                let request_id = reader.u32()?;
                 let seen = list(&mut reader, "nodes", NODES_MAX, Wanted::read)?;
-                Self::Hello(Hello { question, seen })
+                Self::Hello(Hello { request_id, seen })
             }
             ANSWER => {
-                let question = reader.u32()?;
+                let request_id = reader.u32()?;
                 let more = flag(&mut reader, "more")?;
                 let offers = list(&mut reader, "offers", NODES_MAX, |reader| {
                     Ok(Offer { node: NodeId(reader.u64()?), end: Stamp(reader.u64()?), sum: reader.u64()? })
                 })?;
                 let sections = list(&mut reader, "sections", SECTIONS_MAX, Section::read)?;
-                Self::Answer(Answer { question, more, offers, sections })
+                Self::Answer(Answer { request_id, more, offers, sections })
             }
             kind => return Err(CodecError::Unknown { field: "kind", value: kind.into() }),
         };
@@ -174,13 +174,13 @@ impl Message {
 impl Wanted {
     fn read(reader: &mut Reader<'_>) -> Result<Self, CodecError> {
         let node = NodeId(reader.u64()?);
-        let told = if flag(reader, "asks")? { Told::ByYou } else { Told::ByItself };
+        let source = if flag(reader, "asks")? { Told::Recipient } else { Told::Writer };
         let length = usize::from(reader.u8()?);
         bounded("spans", length, Spans::MAX)?;
         let pairs = (0..length).map(|_| Ok((Stamp(reader.u64()?), Stamp(reader.u64()?))));
         let spans = Spans::from_pairs(pairs.collect::<Result<_, CodecError>>()?);
         let spans = spans.ok_or(CodecError::Unknown { field: "spans", value: length as u64 })?;
-        Ok(Self { node, told, spans })
+        Ok(Self { node, source, spans })
     }
 }
 
@@ -202,8 +202,8 @@ impl Section {
             text(out, &entry.key);
             out.push(u8::from(entry.value.is_some()));
             entry.value.iter().for_each(|value| text(out, value));
-            out.push(entry.over.len() as u8);
-            for (node, stamp) in &entry.over {
+            out.push(entry.replaces.len() as u8);
+            for (node, stamp) in &entry.replaces {
                 word(out, node.0);
                 word(out, stamp.0);
             }
@@ -229,7 +229,7 @@ impl Section {
             if let Some((_, last)) = over.iter().find(|(_, last)| *last >= time) {
                 return Err(CodecError::Unknown { field: "over", value: last.0 });
             }
-            Ok((stamp, Entry { time, key, value, over }))
+            Ok((stamp, Entry { time, key, value, replaces: over }))
         })?;
         // The store relies on entries being sorted and inside the range.
         let stamps = core::iter::once(from).chain(entries.iter().map(|(stamp, _)| *stamp));
@@ -247,7 +247,7 @@ impl Entry {
     /// Bytes in a message.
     pub(crate) fn encoded_bytes(&self) -> usize {
         let value = self.value.as_ref().map_or(0, |value| 2 + value.len());
-        16 + 2 + self.key.len() + 1 + value + 1 + 16 * self.over.len()
+        16 + 2 + self.key.len() + 1 + value + 1 + 16 * self.replaces.len()
     }
 }
 
@@ -312,20 +312,20 @@ mod tests {
         let mut spans = Spans::default();
         spans.insert(Stamp(2), Stamp(5));
         spans.insert(Stamp(7), Stamp(9));
-        let seen = vec![Wanted { node: NodeId(3), told: Told::ByYou, spans }];
+        let seen = vec![Wanted { node: NodeId(3), source: Told::Recipient, spans }];
         let entry = Entry {
             time: Stamp(6),
             key: b"k".to_vec(),
             value: Some(b"v".to_vec()),
-            over: vec![(NodeId(1), Stamp(1))],
+            replaces: vec![(NodeId(1), Stamp(1))],
         };
-        let gone = Entry { time: Stamp(7), key: b"l".to_vec(), value: None, over: vec![] };
+        let gone = Entry { time: Stamp(7), key: b"l".to_vec(), value: None, replaces: vec![] };
         let entries = vec![(Stamp(4), entry), (Stamp(5), gone)];
         let sections = vec![Section { node: NodeId(3), from: Stamp(2), to: Stamp(6), entries }];
         let offers = vec![Offer { node: NodeId(3), end: Stamp(6), sum: 8 }];
         [
-            Message::Hello(Hello { question: 1, seen }),
-            Message::Answer(Answer { question: 1, more: true, offers, sections }),
+            Message::Hello(Hello { request_id: 1, seen }),
+            Message::Answer(Answer { request_id: 1, more: true, offers, sections }),
         ]
     }
 

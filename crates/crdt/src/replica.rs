@@ -217,20 +217,20 @@ impl Replica {
             let relay = node == me || full_sync.is_some() || peer.relays.contains(&node);
             Wanted {
                 node,
-                told: if relay { Told::ByYou } else { Told::ByItself },
+                source: if relay { Told::Recipient } else { Told::Writer },
                 spans: full_sync.cloned().unwrap_or_else(|| self.store.seen_of(node)),
             }
         };
         let seen = core::iter::once(me).chain(self.peers.keys().copied()).map(wanted).collect();
-        let hello = Message::Hello(Hello { question: self.question, seen });
+        let hello = Message::Hello(Hello { request_id: self.question, seen });
         self.outputs.push_back(Output::Send { to, bytes: hello.encoded() });
     }
 
     fn message(&mut self, now: Now, from: NodeId, bytes: &[u8]) -> Result<(), Refusal> {
         if !self.peers.contains_key(&from) {
-            return Err(Refusal::Stranger);
+            return Err(Refusal::NotMember);
         }
-        let message = Message::decode(bytes).map_err(Refusal::Unsound)?;
+        let message = Message::decode(bytes).map_err(Refusal::Malformed)?;
         let latest = Stamp::of_ms(now.wall_ms.saturating_add(self.settings.skew_max_ms + 1));
         if message.end() >= latest && !mutant!(self.settings.mutation, FutureTaken) {
             return Err(Refusal::Future);
@@ -269,10 +269,11 @@ impl Replica {
 
     fn respond(&mut self, to: NodeId, hello: &Hello) {
         let me = self.settings.node;
-        let mut left = self.settings.answer_bytes;
+        let mut left = self.settings.response_bytes;
         let (mut sections, mut more) = (Vec::new(), false);
         let asked = hello.seen.iter().filter(|wanted| {
-            wanted.node == me || wanted.told == Told::ByYou && !mutant!(self.settings.mutation, NeverRelays)
+            wanted.node == me
+                || wanted.source == Told::Recipient && !mutant!(self.settings.mutation, NeverRelays)
         });
         let missing = asked.flat_map(|wanted| {
             let spans = self.store.seen_of(wanted.node).without(&wanted.spans);
@@ -296,7 +297,7 @@ impl Replica {
         let offer =
             |(node, spans): (NodeId, &Spans)| Offer { node, end: spans.end(), sum: self.store.sum(node) };
         let offers = self.store.seen().map(offer).collect();
-        let answer = Message::Answer(Answer { question: hello.question, more, offers, sections });
+        let answer = Message::Answer(Answer { request_id: hello.request_id, more, offers, sections });
         self.outputs.push_back(Output::Send { to, bytes: answer.encoded() });
     }
 
@@ -329,11 +330,11 @@ impl Replica {
             }
         }
         if is_full {
-            return Err(Refusal::TooMuch);
+            return Err(Refusal::LimitExceeded);
         }
         let Some(peer) = self.peers.get_mut(&from) else { return Ok(()) };
         // Merge a duplicate or late response, but do not continue the round from it.
-        if peer.waits_for != Some(answer.question) {
+        if peer.waits_for != Some(answer.request_id) {
             return Ok(());
         }
         peer.waits_for = None;
@@ -370,10 +371,10 @@ impl Replica {
     fn push_all(&mut self, to: NodeId, node: NodeId) {
         for (mut from, end) in self.store.seen_of(node).pairs().to_vec() {
             while from < end {
-                let section = self.store.section(node, (from, end), self.settings.answer_bytes);
+                let section = self.store.section(node, (from, end), self.settings.response_bytes);
                 from = section.to;
                 let answer =
-                    Answer { question: 0, more: false, offers: Vec::new(), sections: alloc::vec![section] };
+                    Answer { request_id: 0, more: false, offers: Vec::new(), sections: alloc::vec![section] };
                 self.outputs.push_back(Output::Send { to, bytes: Message::Answer(answer).encoded() });
             }
         }

@@ -22,7 +22,7 @@ pub struct Entry {
     pub value: Option<Vec<u8>>,
     /// For each other writer of the key, the timestamp up to which its writes are replaced. A write always replaces its
     /// own writer's earlier ones.
-    pub over: Vec<(NodeId, Stamp)>,
+    pub replaces: Vec<(NodeId, Stamp)>,
 }
 
 /// Per-writer limits, so that one node cannot exhaust the others' memory.
@@ -173,16 +173,16 @@ impl Store {
         let over = self.replaced(dot, key);
         let from = if mutant!(self.mutation, RemembersAll) { Stamp(0) } else { incarnation };
         writer_of(&mut self.writers, dot.node).seen.insert(from, dot.stamp);
-        self.take(dot, Entry { time, key: key.to_vec(), value: value.map(<[u8]>::to_vec), over });
+        self.take(dot, Entry { time, key: key.to_vec(), value: value.map(<[u8]>::to_vec), replaces: over });
         self.trim(dot.node);
         Ok(())
     }
 
-    /// Computes [`Entry::over`] for a new write: the key's current writes, and those that they replaced.
+    /// Computes [`Entry::replaces`] for a new write: the key's current writes, and those that they replaced.
     fn replaced(&self, dot: Dot, key: &[u8]) -> Vec<(NodeId, Stamp)> {
         let mut over = BTreeMap::<NodeId, Stamp>::new();
         for known in self.keys.get(key).into_iter().flatten() {
-            let before = self.entry(*known).map_or(&[][..], |entry| &entry.over);
+            let before = self.entry(*known).map_or(&[][..], |entry| &entry.replaces);
             for (node, stamp) in before.iter().chain([&(known.node, known.stamp)]) {
                 let last = over.entry(*node).or_default();
                 *last = (*last).max(*stamp);
@@ -281,13 +281,13 @@ impl Store {
         };
         let is_replaced = existing
             .iter()
-            .any(|known| self.entry(*known).is_some_and(|entry| replaces(*known, &entry.over, dot)));
+            .any(|known| self.entry(*known).is_some_and(|entry| replaces(*known, &entry.replaces, dot)));
         if is_replaced {
             return;
         }
         existing
             .into_iter()
-            .filter(|known| replaces(dot, &entry.over, *known))
+            .filter(|known| replaces(dot, &entry.replaces, *known))
             .for_each(|known| self.forget(known));
         let writer = writer_of(&mut self.writers, dot.node);
         writer.bytes += entry.bytes();
@@ -317,7 +317,7 @@ impl Store {
         {
             let tombstones = writer.entries.iter().filter(|(_, entry)| entry.value.is_none());
             let is_safe = |entry: &Entry| {
-                entry.over.iter().all(|(node, stamp)| {
+                entry.replaces.iter().all(|(node, stamp)| {
                     let whole = |(from, to): &(Stamp, Stamp)| *from == Stamp(0) && to >= stamp;
                     self.writers.get(node).is_none_or(|writer| writer.seen.pairs().first().is_some_and(whole))
                 })

@@ -88,9 +88,9 @@ impl Stable {
 /// The digest that a checkpoint vote signs: the snapshot digest, combined at the end of an epoch with the next epoch's
 /// configuration.
 fn signed_digest(digest: &Digest, successor: Option<&Plan>) -> Digest {
-    let Some(plan) = successor else { return *digest };
+    let Some(epoch_config) = successor else { return *digest };
     let mut bytes = digest.encoded();
-    plan.write(&mut bytes);
+    epoch_config.write(&mut bytes);
     Digest::of(domain::BOUNDARY, &bytes)
 }
 
@@ -110,7 +110,7 @@ impl Checkpoints {
 
     /// The next epoch's configuration, if the epoch ends at `position`.
     fn successor_of(&self, position: u64) -> Option<&Plan> {
-        self.last.as_ref().filter(|(last, _)| *last == position).map(|(_, plan)| plan)
+        self.last.as_ref().filter(|(last, _)| *last == position).map(|(_, epoch_config)| epoch_config)
     }
 
     /// The highest position that a certificate proves to be stable.
@@ -243,7 +243,7 @@ impl Core {
         let statement = self.checkpoint_statement(stable.position, is_last, &stable.signed());
         let is_valid_position = match &stable.successor {
             None => stable.position.is_multiple_of(self.config.checkpoint_interval),
-            Some(plan) => self.is_valid_successor(plan),
+            Some(epoch_config) => self.is_valid_successor(epoch_config),
         };
         is_valid_position && stable.certificate.verifies(&*self.crypto, &self.config.committee, &statement)
     }
@@ -302,7 +302,7 @@ impl Core {
         if stable.successor.is_some() {
             let (left, batches) = (self.take_unapplied(), self.mempool.batches());
             let (last, snapshot) = (stable.clone(), snapshot.clone());
-            self.put(Output::Ended(Ended { last, snapshot, left, batches }));
+            self.put(Output::Ended(Ended { last, snapshot, unapplied: left, batches }));
         }
         let mut value = stable.encoded();
         value.extend_from_slice(&snapshot);
@@ -350,7 +350,7 @@ impl Core {
         if let Some(successor) = stable.successor.clone() {
             self.checkpoints.last = Some((stable.position, successor));
             let (left, batches) = (Vec::new(), Vec::new());
-            self.put(Output::Ended(Ended { last: stable, snapshot, left, batches }));
+            self.put(Output::Ended(Ended { last: stable, snapshot, unapplied: left, batches }));
             return Ok(());
         }
         self.checkpoints.events.push(CheckpointEvent::Restored(stable.position, order_state));
@@ -367,7 +367,7 @@ impl Core {
         if mutant!(self, SessionsForgotten) {
             head.forget_sessions();
         }
-        self.ledger.begin_epoch(head, &self.config.plan);
+        self.ledger.begin_epoch(head, &self.config.epoch_config);
         Ok(Some(input.take(input.left())?.into()))
     }
 

@@ -4,7 +4,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::CheckpointEvent;
-use crate::batch::BatchName;
+use crate::batch::BatchId;
 use crate::core::{Core, CoreMessage, mutant};
 use crate::io::Stable;
 use crate::types::{Digest, ReplicaId, Time, domain};
@@ -153,7 +153,7 @@ impl Core {
             return;
         };
         let (author, sequence) = (self.config.me, self.ledger.author_high(self.config.me));
-        self.detect_stale_restore(&BatchName { author, sequence, digest: Digest::default() });
+        self.detect_stale_restore(&BatchId { author, sequence, digest: Digest::default() });
         if let Some(successor) = transfer.target.successor.clone() {
             self.checkpoints.last = Some((transfer.target.position, successor));
             return self.become_stable(transfer.target, snapshot);

@@ -240,8 +240,8 @@ mod tests {
     struct TestMaker;
 
     impl Maker for TestMaker {
-        fn config(&self, plan: &Plan, binding: Digest) -> Option<Config> {
-            Config::of_plan(ReplicaId(0), plan, binding, Digest::default())
+        fn config(&self, epoch_config: &Plan, binding: Digest) -> Option<Config> {
+            Config::of_plan(ReplicaId(0), epoch_config, binding, Digest::default())
         }
 
         fn crypto(&self, _plan: &Plan) -> Box<dyn Crypto> {
@@ -255,7 +255,7 @@ mod tests {
 
     /// A member that does not have its epoch's initial state.
     fn newcomer(origin: Digest) -> Epochs {
-        let anchor = Anchor { plan: settings().plan, position: 0, origin };
+        let anchor = Anchor { plan: settings().epoch_config, position: 0, origin };
         let parts = EpochParts { me: ReplicaId(0), maker: Box::new(TestMaker), anchor, start: Start::Fresh };
         Epochs::start(parts, 1).expect("nothing is on its disk")
     }

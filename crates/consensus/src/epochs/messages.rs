@@ -66,7 +66,7 @@ wire_struct! {
 pub(crate) fn forged_epoch_end(core: &crate::core::Core) -> crate::bytes::Bytes {
     use crate::crypto::{Certificate, Signature, Signed};
     use crate::wire::Wire;
-    let plan = &core.config.plan;
+    let plan = &core.config.epoch_config;
     let mut successor = Plan { epoch: plan.epoch + 1, ..plan.clone() };
     successor.committee.reverse();
     let mut signers = plan.committee.clone();

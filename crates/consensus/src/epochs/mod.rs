@@ -271,7 +271,7 @@ impl Epochs {
 
     /// Ends the epoch after this replica has executed its last position and a quorum has certified the same state.
     fn end(&mut self, ended: Ended) {
-        let Ended { last, snapshot, left, batches } = ended;
+        let Ended { last, snapshot, unapplied: left, batches } = ended;
         (self.left, self.previous_batches) = (left, batches);
         // Persist the state before any record that makes the old epoch's records obsolete.
         let key = Key::Origin { epoch: self.epoch() + 1 };

@@ -46,7 +46,7 @@ pub struct Lies {
     /// Replays old messages, sometimes corrupted.
     pub babbles: bool,
     /// Submits commands with other replicas' client IDs and the maximum sequence number.
-    pub usurps: bool,
+    pub forges_commands: bool,
 }
 
 /// The protocol-specific part of Byzantine behaviour.
@@ -283,7 +283,7 @@ impl<P: ByzantineMessages> Replica for ByzantineReplica<P> {
             self.respond(*from, bytes);
         }
         self.node.handle(now, input);
-        if self.behaviour.usurps {
+        if self.behaviour.forges_commands {
             self.forge_commands();
         }
         self.filter_outputs();

@@ -10,7 +10,7 @@ mod payloads;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
-use crate::batch::{Batch, BatchName, BatchRef, Builder};
+use crate::batch::{Batch, BatchId, BatchRef, Builder};
 use crate::core::{Core, CoreMessage, Kind, mutant};
 use crate::crypto::Signature;
 use crate::io::Output;
@@ -42,12 +42,12 @@ pub(crate) struct Mempool {
     /// Ordered batches whose payloads are missing.
     missing: BTreeMap<Digest, MissingBatch>,
     /// Executed since the last stable checkpoint, by position.
-    executed: BTreeMap<u64, Vec<BatchName>>,
+    executed: BTreeMap<u64, Vec<BatchId>>,
 }
 
 #[derive(Debug)]
 struct Own {
-    name: BatchName,
+    name: BatchId,
     acks: Votes,
     certified: bool,
 }
@@ -123,7 +123,7 @@ impl Mempool {
 
     /// Rebuilds the proposal queue from all ready batches for which `is_proposed` is false. Called when earlier
     /// proposals have been abandoned.
-    pub(crate) fn requeue_unless(&mut self, mut is_proposed: impl FnMut(&BatchName) -> bool) {
+    pub(crate) fn requeue_unless(&mut self, mut is_proposed: impl FnMut(&BatchId) -> bool) {
         let mut waiting: Vec<_> = self
             .ready
             .iter()
@@ -176,7 +176,7 @@ impl Core {
     /// Counts an acknowledgement of another author's batch. Only stored batches count, so peers cannot exhaust memory.
     fn collect(&mut self, from: ReplicaId, ack: &BatchAck) {
         let BatchAck { author, sequence, digest, signature } = *ack;
-        let (name, key) = (BatchName { author, sequence, digest }, (author, sequence));
+        let (name, key) = (BatchId { author, sequence, digest }, (author, sequence));
         let is_stored = self.mempool.stored.get(&key) == Some(&digest);
         if !is_stored || self.ledger.is_done(&name) || self.mempool.ready.contains_key(&key) {
             return;
@@ -256,7 +256,7 @@ impl Core {
         if known || mutant!(self, UncertifiedBatches) {
             return true;
         }
-        let in_reach = name.sequence > 0 && self.config.plan.contains(name.author);
+        let in_reach = name.sequence > 0 && self.config.epoch_config.contains(name.author);
         let statement = self.statement(Kind::Batch, [u64::from(name.author.0), name.sequence], &name.digest);
         in_reach && batch.certificate.verifies(&*self.crypto, &self.config.committee, &statement)
     }

@@ -4,7 +4,7 @@
 use alloc::vec::Vec;
 
 use super::Own;
-use crate::batch::{Batch, BatchName, HEAD_BYTES, TRANSACTION_HEAD_BYTES};
+use crate::batch::{Batch, BatchId, HEAD_BYTES, TRANSACTION_HEAD_BYTES};
 use crate::core::{Core, Kind, mutant};
 use crate::io::{Output, Refusal};
 use crate::types::{Time, TransactionId};
@@ -85,7 +85,7 @@ impl Core {
     }
 
     /// Tracks one of this replica's batches as in flight, with its own acknowledgement.
-    pub(super) fn add_own(&mut self, name: BatchName) {
+    pub(super) fn add_own(&mut self, name: BatchId) {
         let mut acks = Votes::default();
         let me = self.config.me;
         if self.config.committee.contains(me) {
@@ -115,7 +115,7 @@ impl Core {
     /// sending it, so a certified batch of its own that it does not know must be newer than its records. Its later
     /// votes are then lost too, and it recovers as if it had lost all records. Detection requires submitted batches, so
     /// drivers submit a transaction periodically.
-    pub(crate) fn detect_stale_restore(&mut self, name: &BatchName) {
+    pub(crate) fn detect_stale_restore(&mut self, name: &BatchId) {
         let is_forgotten = name.author == self.config.me && name.sequence > self.mempool.last_own;
         if is_forgotten && !self.lost && !mutant!(self, CopyUnnoticed) {
             self.lost = true;

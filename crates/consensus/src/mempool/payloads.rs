@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use super::MissingBatch;
-use crate::batch::{Batch, BatchName, BatchRef};
+use crate::batch::{Batch, BatchId, BatchRef};
 use crate::core::{Core, CoreMessage};
 use crate::io::{Key, Output};
 use crate::ledger::WINDOW;
@@ -65,7 +65,7 @@ impl Core {
     }
 
     /// Marks a batch as executed. Its payload stays available for lagging peers.
-    pub(crate) fn batch_is_done(&mut self, position: u64, name: &BatchName) {
+    pub(crate) fn batch_is_done(&mut self, position: u64, name: &BatchId) {
         self.mempool.executed.entry(position).or_default().push(*name);
         self.mempool.remove_ready(name.key());
         if name.author == self.config.me {
@@ -76,7 +76,7 @@ impl Core {
     /// Deletes the batches covered by a stable checkpoint. Followers may fetch the last batches only after the
     /// checkpoint is stable, so if there are followers, batches are kept for one more checkpoint interval.
     pub(crate) fn forget_batches(&mut self, stable: u64) {
-        let is_followed = self.config.plan.members.len() > self.config.committee.members().len();
+        let is_followed = self.config.epoch_config.members.len() > self.config.committee.members().len();
         let stays = if is_followed { self.config.checkpoint_interval } else { 0 };
         let later = self.mempool.executed.split_off(&(stable.saturating_sub(stays) + 1));
         let executed = core::mem::replace(&mut self.mempool.executed, later);
@@ -99,7 +99,7 @@ impl Core {
         self.mempool.executed.clear();
         let ledger = &self.ledger;
         let done = |key: (ReplicaId, u64)| {
-            ledger.is_done(&BatchName { author: key.0, sequence: key.1, digest: Digest::default() })
+            ledger.is_done(&BatchId { author: key.0, sequence: key.1, digest: Digest::default() })
         };
         let mempool = &mut self.mempool;
         mempool.payloads.retain(|_, batch| !done(batch.name().key()));

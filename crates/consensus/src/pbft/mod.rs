@@ -16,7 +16,7 @@ mod view_change;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
-use crate::batch::BatchName;
+use crate::batch::BatchId;
 use crate::core::{COUNT_MAX, Core, Status};
 use crate::io::{Corrupt, Key};
 use crate::node::Protocol;
@@ -175,7 +175,7 @@ impl Pbft {
     }
 
     /// The batches proposed in this view and not yet delivered.
-    pub(crate) fn proposed(&self) -> impl Iterator<Item = BatchName> {
+    pub(crate) fn proposed(&self) -> impl Iterator<Item = BatchId> {
         let open = self.slots.range(self.delivered + 1..);
         let view = self.view;
         let blocks = open.filter(move |(_, slot)| slot.proposed_in(view).is_some());

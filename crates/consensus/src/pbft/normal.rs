@@ -186,13 +186,13 @@ impl Pbft {
     /// Sends a committed block to the followers assigned to this replica, because they also have waiting clients. The
     /// assignment rotates with the slot. Status messages repair any loss.
     fn notify_followers(&self, core: &mut Core, number: u64) {
-        let (plan, members) = (&core.config.plan, core.config.committee.members());
-        if plan.members.len() == members.len() {
+        let (epoch_config, members) = (&core.config.epoch_config, core.config.committee.members());
+        if epoch_config.members.len() == members.len() {
             return;
         }
         let Some(index) = members.iter().position(|member| *member == core.config.me) else { return };
         let following =
-            plan.members.iter().map(|member| member.replica).filter(|peer| !members.contains(peer));
+            epoch_config.members.iter().map(|member| member.replica).filter(|peer| !members.contains(peer));
         let mine = following.zip(number..).filter(|(_, turn)| turn % members.len() as u64 == index as u64);
         let mine: Vec<_> = mine.map(|(peer, _)| peer).collect();
         if let Some(decided) = self.decided(number) {

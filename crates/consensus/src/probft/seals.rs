@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use super::ProBft;
 use super::pieces::pieces_max;
-use crate::batch::BatchName;
+use crate::batch::BatchId;
 use crate::core::Core;
 use crate::node::Protocol;
 use crate::pbft::messages::{Block, Message as PbftMessage, Propose};
@@ -77,7 +77,7 @@ impl ProBft {
     /// Whether a block contains all pieces accepted in its range. Their order is checked up to the first piece that
     /// this replica missed.
     fn includes_accepted_pieces(&self, propose: &Propose) -> bool {
-        let names = |block: &Block| block.batches.iter().map(|batch| batch.name).collect::<Vec<BatchName>>();
+        let names = |block: &Block| block.batches.iter().map(|batch| batch.name).collect::<Vec<BatchId>>();
         let sealed = names(&propose.block);
         let pieces: Vec<_> =
             self.range(propose.slot).map(|(piece_id, block)| (piece_id, names(block))).collect();

@@ -76,7 +76,7 @@ impl Raft {
             self.reset_election_timer(core);
         }
         let term = if granted { term } else { self.term };
-        core.send_protocol(from, &Message::VoteResponse(VoteResponse { term, pre_vote: pre_vote, granted }));
+        core.send_protocol(from, &Message::VoteResponse(VoteResponse { term, pre_vote, granted }));
     }
 
     pub(super) fn handle_vote_response(&mut self, core: &mut Core, from: ReplicaId, voted: &VoteResponse) {

@@ -62,48 +62,50 @@ impl Trust {
     }
 
     /// Prepares for a new epoch: halves all counts so that old observations decay, and drops members that have left.
-    pub(crate) fn age(&mut self, plan: &Plan) {
+    pub(crate) fn age(&mut self, epoch_config: &Plan) {
         self.ratings.retain(|(rater, rated), opinion| {
             opinion.satisfied /= 2;
             opinion.unsatisfied /= 2;
-            plan.contains(*rater) && plan.contains(*rated)
+            epoch_config.contains(*rater) && epoch_config.contains(*rated)
         });
-        self.excluded.retain(|culprit| plan.contains(*culprit));
+        self.excluded.retain(|culprit| epoch_config.contains(*culprit));
     }
 
     /// Global trust of each member.
-    pub(crate) fn standing(&self, plan: &Plan) -> GlobalTrust {
-        let eligible: Vec<_> = plan.members.iter().map(|member| member.replica).collect();
+    pub(crate) fn standing(&self, epoch_config: &Plan) -> GlobalTrust {
+        let eligible: Vec<_> = epoch_config.members.iter().map(|member| member.replica).collect();
         let eligible: Vec<_> =
             eligible.into_iter().filter(|member| !self.excluded.contains(member)).collect();
         eigen::standing(&eligible, |rater, rated| self.ratings.get(&(rater, rated)).copied())
     }
 
     /// Draws the next committee, weighted by trust. No member may be able to choose `seed` freely.
-    pub(crate) fn next_committee(&self, plan: &Plan, seed: &Digest) -> Vec<ReplicaId> {
-        let seats = plan.rotation.map_or(plan.committee.len(), |rotation| usize::from(rotation.seats));
-        let standing = self.standing(plan);
+    pub(crate) fn next_committee(&self, epoch_config: &Plan, seed: &Digest) -> Vec<ReplicaId> {
+        let seats = epoch_config
+            .rotation
+            .map_or(epoch_config.committee.len(), |rotation| usize::from(rotation.seats));
+        let standing = self.standing(epoch_config);
         if standing.members.is_empty() {
-            return plan.committee.clone();
+            return epoch_config.committee.clone();
         }
         let candidates = standing.members.into_iter().map(|(member, trust)| Candidate {
             member,
             trust,
-            is_failing: self.is_failing(plan, member),
-            is_incumbent: plan.committee.contains(&member),
+            is_failing: self.is_failing(epoch_config, member),
+            is_incumbent: epoch_config.committee.contains(&member),
         });
         seats::draw(candidates.collect(), seats, seed)
     }
 
     /// Whether at least `f + 1` committee members rated this member negatively overall. EigenTrust alone does not
     /// distinguish a failing member from an unobserved one.
-    fn is_failing(&self, plan: &Plan, member: ReplicaId) -> bool {
+    fn is_failing(&self, epoch_config: &Plan, member: ReplicaId) -> bool {
         let complains = |rater: &&ReplicaId| {
             let opinion = self.ratings.get(&(**rater, member)).copied().unwrap_or_default();
             opinion.unsatisfied > opinion.satisfied
         };
-        let complaints = plan.committee.iter().filter(complains).count();
-        complaints > (plan.committee.len() - 1) / 3
+        let complaints = epoch_config.committee.iter().filter(complains).count();
+        complaints > (epoch_config.committee.len() - 1) / 3
     }
 }
 

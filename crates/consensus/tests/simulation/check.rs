@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dwcp_consensus::{
-    Apply, BatchName, Began, Digest, Plan, Probable, ProtocolKind, ReplicaId, TransactionId, term_voted_in,
+    Apply, BatchId, Began, Digest, Plan, Probable, ProtocolKind, ReplicaId, TransactionId, term_voted_in,
 };
 
 use crate::history::{Registers, execute};
@@ -24,7 +24,7 @@ pub(crate) struct Check {
     /// The candidate that each replica voted for, by epoch and Raft term. Raft votes are not signed.
     elections: BTreeMap<(ReplicaId, u64, u64), ReplicaId>,
     /// The batches that correct replicas reported as probable, by position.
-    probable: BTreeMap<u64, Vec<BatchName>>,
+    probable: BTreeMap<u64, Vec<BatchId>>,
     pub(crate) forecasts: u64,
     pub(crate) false_forecasts: u64,
     /// The configuration and starting position of each epoch.
@@ -83,7 +83,10 @@ impl Check {
     /// Records a message sent by a correct replica.
     pub(crate) fn sent(&mut self, from: ReplicaId, to: ReplicaId, bytes: &[u8]) {
         let epoch = bytes.first_chunk().map_or(0, |epoch| u64::from_le_bytes(*epoch));
-        let is_raft = self.epochs.get(&epoch).is_some_and(|(plan, _)| plan.protocol == ProtocolKind::Raft);
+        let is_raft = self
+            .epochs
+            .get(&epoch)
+            .is_some_and(|(epoch_config, _)| epoch_config.protocol == ProtocolKind::Raft);
         if let Some(term) = is_raft.then(|| term_voted_in(bytes)).flatten() {
             let earlier = *self.elections.entry((from, epoch, term)).or_insert(to);
             assert_eq!(earlier, to, "{from:?} voted for two leaders of term {term}");
@@ -97,8 +100,8 @@ impl Check {
         assert_eq!(*known, this, "two epochs {}", began.plan.epoch);
     }
 
-    pub(crate) fn plans(&self) -> Vec<Plan> {
-        self.epochs.values().map(|(plan, _)| plan.clone()).collect()
+    pub(crate) fn epoch_configs(&self) -> Vec<Plan> {
+        self.epochs.values().map(|(epoch_config, _)| epoch_config.clone()).collect()
     }
 
     /// Checks a batch applied by a correct replica. Returns the transactions applied for the first time, with their
@@ -110,7 +113,7 @@ impl Check {
     ) -> Vec<(TransactionId, u64)> {
         self.leave(application, apply.position);
         let pieces = self.order.entry(apply.position).or_default();
-        let piece = (apply.batch.name().digest, apply.passed_over.clone());
+        let piece = (apply.batch.name().digest, apply.skipped.clone());
         let first = pieces.len() == application.pieces;
         if first {
             assert!(

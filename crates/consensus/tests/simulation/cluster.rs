@@ -93,10 +93,10 @@ struct SimMaker {
 }
 
 impl Maker for SimMaker {
-    fn config(&self, plan: &Plan, binding: Digest) -> Option<Config> {
-        let of_plan = Config::of_plan(self.config.me, plan, binding, self.config.cluster)?;
-        let Config { plan, committee, binding, epoch, .. } = of_plan;
-        Some(Config { plan, committee, binding, epoch, ..self.config.clone() })
+    fn config(&self, epoch_config: &Plan, binding: Digest) -> Option<Config> {
+        let of_plan = Config::of_plan(self.config.me, epoch_config, binding, self.config.cluster)?;
+        let Config { epoch_config, committee, binding, epoch, .. } = of_plan;
+        Some(Config { epoch_config, committee, binding, epoch, ..self.config.clone() })
     }
 
     fn crypto(&self, _plan: &Plan) -> Box<dyn Crypto> {
@@ -183,16 +183,17 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Creates a machine for each member. `adapt` overrides the default settings.
-    pub(crate) fn new(plan: &Plan, conditions: Conditions, adapt: impl Fn(&mut Config)) -> Self {
+    pub(crate) fn new(epoch_config: &Plan, conditions: Conditions, adapt: impl Fn(&mut Config)) -> Self {
         let machine = |member: &dwcp_consensus::Member| {
             let me = member.replica;
-            let mut config = Config::of_plan(me, plan, Digest::default(), Digest::default()).expect("valid");
+            let mut config =
+                Config::of_plan(me, epoch_config, Digest::default(), Digest::default()).expect("valid");
             adapt(&mut config);
             let spent = Rc::new(Cell::new(0));
             let (byzantine, behaviour) = conditions.byzantine;
             let behaviour = (byzantine & (1 << me.0) != 0).then_some(behaviour);
             let maker = Box::new(SimMaker { config, spent: spent.clone(), behaviour });
-            let anchor = Anchor { plan: plan.clone(), position: 0, origin: Digest::default() };
+            let anchor = Anchor { plan: epoch_config.clone(), position: 0, origin: Digest::default() };
             let parts = EpochParts { me, maker, anchor, start: Start::Fresh };
             Machine {
                 replica: Some(Epochs::start(parts, 1).expect("a fresh replica starts")),
@@ -211,7 +212,7 @@ impl Cluster {
                 waiting: BTreeMap::new(),
             }
         };
-        let machines = plan.members.iter().map(machine).collect();
+        let machines = epoch_config.members.iter().map(machine).collect();
         let payload = vec![7; conditions.payload_bytes];
         let mut cluster = Self {
             now: 1,

@@ -105,9 +105,9 @@ fn replica(
 ) -> Box<dyn Replica> {
     let member =
         |number| Member { replica: ReplicaId(number), keys: Default::default(), about: Arc::from([]) };
-    let plan = Plan::composed(0, protocol, (0..4).map(member).collect(), None).expect("valid");
+    let epoch_config = Plan::composed(0, protocol, (0..4).map(member).collect(), None).expect("valid");
     let me = ReplicaId(number);
-    let config = Config::of_plan(me, &plan, Digest::default(), Digest::default()).expect("valid");
+    let config = Config::of_plan(me, &epoch_config, Digest::default(), Digest::default()).expect("valid");
     let crypto = Box::new(SimulatedKeys::new(me, SignedStatements::default()));
     let parts = Parts { config, crypto, start: found, origin: None };
     start_mutant(protocol, parts, now, mutation).expect("starts")

@@ -54,16 +54,17 @@ fn sample(protocol: ProtocolKind) -> Sample {
     let mut rng = Rng::new(0);
     let mut scenario = Scenario::new(protocol, &mut rng);
     scenario.replicas = 4;
-    let mut config = Config::of_plan(ReplicaId(1), &scenario.plan(), Digest::default(), Digest([9; 32]))
-        .expect("a valid epoch configuration");
+    let mut config =
+        Config::of_plan(ReplicaId(1), &scenario.epoch_config(), Digest::default(), Digest([9; 32]))
+            .expect("a valid epoch configuration");
     config.checkpoint_interval = 4;
     config.sampling = scenario.with_few_samples(&mut rng).sampling;
     Sample { messages, records, config }
 }
 
 fn replica(protocol: ProtocolKind, config: &Config, start_with: Start) -> Option<Box<dyn Replica>> {
-    let plan = Plan { protocol, ..config.plan.clone() };
-    let anchor = Anchor { plan, position: 0, origin: Digest::default() };
+    let epoch_config = Plan { protocol, ..config.epoch_config.clone() };
+    let anchor = Anchor { plan: epoch_config, position: 0, origin: Digest::default() };
     let maker = Box::new(SimMaker::honest(config.clone()));
     let parts = EpochParts { me: config.me, maker, anchor, start: start_with };
     let replica = Epochs::start(parts, 0).ok()?;
@@ -125,7 +126,7 @@ fn survives_changed_messages(protocol: ProtocolKind) {
         replica.handle(now, Input::Message { from, bytes: &bytes });
         drain(replica.as_mut(), now);
         let stats = replica.figures();
-        assert!(stats.log_length <= 2000 && stats.put_aside <= 2000 && stats.batches <= 1024, "{stats:?}");
+        assert!(stats.log_length <= 2000 && stats.deferred <= 2000 && stats.batches <= 1024, "{stats:?}");
     }
     assert!(decoded > changes / 20, "too few mutated messages decoded: {decoded}");
     assert!(replica.figures().refused > changes / 4);

@@ -14,9 +14,10 @@ use crate::keys::{SignedStatements, SimulatedKeys, payload};
 fn parts(number: u16, start: Start) -> Parts {
     let member =
         |number| Member { replica: ReplicaId(number), keys: Default::default(), about: Arc::from([]) };
-    let plan = Plan::composed(0, ProtocolKind::Raft, (0..3).map(member).collect(), None).expect("valid");
+    let epoch_config =
+        Plan::composed(0, ProtocolKind::Raft, (0..3).map(member).collect(), None).expect("valid");
     let me = ReplicaId(number);
-    let config = Config::of_plan(me, &plan, Digest::default(), Digest::default()).expect("valid");
+    let config = Config::of_plan(me, &epoch_config, Digest::default(), Digest::default()).expect("valid");
     Parts {
         config,
         crypto: Box::new(SimulatedKeys::new(me, SignedStatements::default())),

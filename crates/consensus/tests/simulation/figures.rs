@@ -8,7 +8,7 @@ use dwcp_consensus::{
 use crate::cluster::{Cluster, Conditions, quantile};
 use crate::scenario::SECOND;
 
-fn plan(protocol: ProtocolKind, members: u16, seats: Option<u16>) -> Plan {
+fn epoch_config(protocol: ProtocolKind, members: u16, seats: Option<u16>) -> Plan {
     let member =
         |number| Member { replica: ReplicaId(number), keys: Default::default(), about: [][..].into() };
     let rotation = seats.map(|seats| Rotation { positions: 1 << 40, seats });
@@ -33,7 +33,7 @@ const HONEST: Lies = Lies {
     fabricates: false,
     poisons: false,
     babbles: false,
-    usurps: false,
+    forges_commands: false,
 };
 
 fn milliseconds(time: Time) -> f64 {
@@ -67,17 +67,17 @@ fn a_committee_of_ten_orders_faster_than_all_members() {
         let conditions = Conditions { in_flight, payload_bytes: 256, ..QUIET };
         let mut rates = Vec::new();
         let fixed = {
-            let mut plan = plan(ProtocolKind::Pbft, members, None);
-            plan.committee.truncate(10);
-            plan
+            let mut epoch_config = epoch_config(ProtocolKind::Pbft, members, None);
+            epoch_config.committee.truncate(10);
+            epoch_config
         };
-        let all = plan(ProtocolKind::Pbft, members, None);
-        let trusted = plan(ProtocolKind::TPbft, members, Some(10));
-        for (name, plan) in
+        let all = epoch_config(ProtocolKind::Pbft, members, None);
+        let trusted = epoch_config(ProtocolKind::TPbft, members, Some(10));
+        for (name, epoch_config) in
             [("all (PBFT)", all), ("10, drawn by trust", trusted), ("10, always the same", fixed)]
         {
-            let mut cluster = Cluster::new(&plan, conditions, small_blocks);
-            rates.push(rate(&mut cluster, &plan.committee, window, window));
+            let mut cluster = Cluster::new(&epoch_config, conditions, small_blocks);
+            rates.push(rate(&mut cluster, &epoch_config.committee, window, window));
             let rate = rates[rates.len() - 1];
             println!("{members:7}  {name:20} {rate:8.0}  {:5.2}", rate / rates[0]);
         }
@@ -93,9 +93,12 @@ fn a_committee_of_ten_orders_faster_than_all_members() {
 /// away.
 #[test]
 fn t_pbft_answers_clients_of_all_members_soon() {
-    let plan = plan(ProtocolKind::TPbft, 100, Some(10));
-    let (votes, follows): (Vec<_>, Vec<_>) =
-        plan.members.iter().map(|member| member.replica).partition(|member| plan.committee.contains(member));
+    let epoch_config = epoch_config(ProtocolKind::TPbft, 100, Some(10));
+    let (votes, follows): (Vec<_>, Vec<_>) = epoch_config
+        .members
+        .iter()
+        .map(|member| member.replica)
+        .partition(|member| epoch_config.committee.contains(member));
     println!("T-PBFT, 10 of 100 vote, 10 ms one way; a client's p50 and p99 in ms");
     for (who, members, client_delay, most) in [
         ("local client of a voter", &votes, 0, 60),
@@ -104,7 +107,7 @@ fn t_pbft_answers_clients_of_all_members_soon() {
         ("10 ms from a follower", &follows, 10 * MILLISECOND, 90),
     ] {
         let conditions = Conditions { delay: 10 * MILLISECOND, client_delay, ..QUIET };
-        let mut cluster = Cluster::new(&plan, conditions, |_| {});
+        let mut cluster = Cluster::new(&epoch_config, conditions, |_| {});
         for turn in 0..200 {
             cluster.run(cluster.now + 37 * MILLISECOND);
             cluster.submit(members[turn % members.len()].0.into());
@@ -124,9 +127,9 @@ fn t_pbft_answers_clients_of_all_members_soon() {
 /// if it joins.
 #[test]
 fn committee_rotation_does_not_stall_clients() {
-    let mut plan = plan(ProtocolKind::TPbft, 16, Some(10));
-    plan.rotation = Some(Rotation { positions: 64, seats: 10 });
-    let mut cluster = Cluster::new(&plan, Conditions { delay: 10 * MILLISECOND, ..QUIET }, |_| {});
+    let mut epoch_config = epoch_config(ProtocolKind::TPbft, 16, Some(10));
+    epoch_config.rotation = Some(Rotation { positions: 64, seats: 10 });
+    let mut cluster = Cluster::new(&epoch_config, Conditions { delay: 10 * MILLISECOND, ..QUIET }, |_| {});
     for turn in 0..400 {
         cluster.run(cluster.now + 20 * MILLISECOND);
         cluster.submit(turn % 16);
@@ -148,18 +151,19 @@ fn committee_rotation_does_not_stall_clients() {
 /// Protocol messages per position with a hundred members.
 #[test]
 fn a_committee_of_ten_sends_a_hundredth_of_the_messages() {
-    let count = |plan: Plan| {
-        let mut cluster = Cluster::new(&plan, QUIET, |_| {});
+    let count = |epoch_config: Plan| {
+        let mut cluster = Cluster::new(&epoch_config, QUIET, |_| {});
         for turn in 0..20 {
-            cluster.submit(plan.committee[turn % plan.committee.len()].0.into());
+            cluster.submit(epoch_config.committee[turn % epoch_config.committee.len()].0.into());
             cluster.run(cluster.now + 50 * MILLISECOND);
         }
-        let position = cluster.figures(plan.committee[0].0.into()).expect("the replica is running").position;
+        let position =
+            cluster.figures(epoch_config.committee[0].0.into()).expect("the replica is running").position;
         let each = |votes: u64| votes as f64 / position as f64;
         (each(cluster.votes), each(cluster.votes - cluster.votes_to_followers))
     };
-    let (all, _) = count(plan(ProtocolKind::Pbft, 100, None));
-    let (with_followers, among) = count(plan(ProtocolKind::TPbft, 100, Some(10)));
+    let (all, _) = count(epoch_config(ProtocolKind::Pbft, 100, None));
+    let (with_followers, among) = count(epoch_config(ProtocolKind::TPbft, 100, Some(10)));
     let less = |votes: f64| 100.0 * (1.0 - votes / all);
     println!(
         "messages for each position, 100 members: PBFT {all:.0}; T-PBFT {among:.0} among its committee ({:.2} % less)",
@@ -179,7 +183,7 @@ fn probft_sends_fewer_messages_than_pbft_with_100_members() {
     println!("messages for each batch: members, PBFT, ProBFT");
     for (members, most) in [(7, 1.05), (100, 0.65)] {
         let count = |protocol| {
-            let mut cluster = Cluster::new(&plan(protocol, members, None), QUIET, |_| {});
+            let mut cluster = Cluster::new(&epoch_config(protocol, members, None), QUIET, |_| {});
             for turn in 0..40 {
                 cluster.submit(turn % usize::from(members));
                 cluster.run(cluster.now + 10 * MILLISECOND);
@@ -199,17 +203,18 @@ fn probft_sends_fewer_messages_than_pbft_with_100_members() {
 #[test]
 fn trust_replaces_silent_members() {
     let silent = Lies { silent: true, ..HONEST };
-    let mut trusted = plan(ProtocolKind::TPbft, 16, Some(10));
+    let mut trusted = epoch_config(ProtocolKind::TPbft, 16, Some(10));
     trusted.rotation = Some(Rotation { positions: 128, seats: 10 });
-    let mut fixed = plan(ProtocolKind::Pbft, 16, None);
+    let mut fixed = epoch_config(ProtocolKind::Pbft, 16, None);
     fixed.committee.clone_from(&trusted.committee);
     // Spare the first leader, because another test measures leader failure.
     let away: Vec<ReplicaId> = trusted.committee[1..4].to_vec();
     let byzantine = away.iter().map(|member| 1 << member.0).sum();
     let [submitter, stops] = [0, 5].map(|index| usize::from(trusted.committee[index].0));
     println!("10 of 16 vote, 3 of them silent; then one more stops");
-    for (name, plan) in [("drawn by trust", &trusted), ("always the same", &fixed)] {
-        let mut cluster = Cluster::new(plan, Conditions { byzantine: (byzantine, silent), ..QUIET }, |_| {});
+    for (name, epoch_config) in [("drawn by trust", &trusted), ("always the same", &fixed)] {
+        let mut cluster =
+            Cluster::new(epoch_config, Conditions { byzantine: (byzantine, silent), ..QUIET }, |_| {});
         let mut applied = [0; 2];
         for part in &mut applied {
             let before = cluster.machines[submitter].applied;
@@ -228,7 +233,7 @@ fn trust_replaces_silent_members() {
             "  {name}: {applied:?} of 400 ordered in 4 s before and after; silent members by epoch {sat:?}; {rounds} rounds to settle"
         );
         assert!(applied[0] >= 350, "{applied:?}");
-        if plan.rotation.is_some() {
+        if epoch_config.rotation.is_some() {
             assert!(sat.len() > 3 && sat[1..4] == [0; 3], "out at the next epoch: {sat:?}");
             assert!((1..10).contains(&rounds), "{rounds} rounds");
             assert!(applied[1] >= 200, "{applied:?}");
@@ -244,12 +249,12 @@ fn probft_is_certain_within_a_second_over_50_ms() {
     println!("ProBFT, 50 ms one way; p50 and p99 in ms");
     println!("members silent      quorum     probable      certain");
     for (members, silent, turns) in [(7, 0, 100), (7, 2, 100), (100, 0, 12), (100, 33, 12)] {
-        let plan = plan(ProtocolKind::ProBft, members, None);
+        let epoch_config = epoch_config(ProtocolKind::ProBft, members, None);
         // Spare the first leader, because another test measures leader failure.
         let byzantine = ((1_u128 << silent) - 1) << 1;
         let behaviour = Lies { silent: true, ..HONEST };
         let conditions = Conditions { delay: 50 * MILLISECOND, byzantine: (byzantine, behaviour), ..QUIET };
-        let mut cluster = Cluster::new(&plan, conditions, |_| {});
+        let mut cluster = Cluster::new(&epoch_config, conditions, |_| {});
         for turn in 0..turns {
             let correct = silent + 1 + turn % (usize::from(members) - silent - 1);
             cluster.submit(correct);
@@ -280,22 +285,22 @@ fn a_bad_leader_is_replaced_within_30_seconds() {
     println!("longest stall in ms: crashed leader, equivocating leader");
     for protocol in [ProtocolKind::Pbft, ProtocolKind::TPbft, ProtocolKind::ProBft, ProtocolKind::Bullshark] {
         let seats = (protocol == ProtocolKind::TPbft).then_some(7);
-        let plan = plan(protocol, 7, seats);
-        let leader = plan.committee[0];
+        let epoch_config = epoch_config(protocol, 7, seats);
+        let leader = epoch_config.committee[0];
         let equivocating = Lies { equivocates: true, half: 0b010_1010, corrupts: true, ..HONEST };
         let gap = |byzantine: u128| {
             let conditions =
                 Conditions { delay: 10 * MILLISECOND, byzantine: (byzantine, equivocating), ..QUIET };
-            let mut cluster = Cluster::new(&plan, conditions, |_| {});
+            let mut cluster = Cluster::new(&epoch_config, conditions, |_| {});
             let (mut longest, mut last) = (0, 0);
             for turn in 0..4000_usize {
                 if turn == 100 && byzantine == 0 {
                     cluster.stop(leader.0.into());
                 }
-                let member = plan.committee[1 + turn % 6];
+                let member = epoch_config.committee[1 + turn % 6];
                 cluster.submit(member.0.into());
                 cluster.run(cluster.now + 10 * MILLISECOND);
-                let applied = cluster.machines[usize::from(plan.committee[1].0)].applied_at;
+                let applied = cluster.machines[usize::from(epoch_config.committee[1].0)].applied_at;
                 if applied != last {
                     longest = longest.max(applied - last);
                     last = applied;
@@ -316,8 +321,8 @@ const VERTEX: u8 = 3;
 /// Runs Bullshark for an hour, with one of four members isolated for ten minutes.
 #[test]
 fn a_graph_stays_small_for_an_hour() {
-    let plan = plan(ProtocolKind::Bullshark, 4, None);
-    let mut cluster = Cluster::new(&plan, Conditions { delay: 10 * MILLISECOND, ..QUIET }, |_| {});
+    let epoch_config = epoch_config(ProtocolKind::Bullshark, 4, None);
+    let mut cluster = Cluster::new(&epoch_config, Conditions { delay: 10 * MILLISECOND, ..QUIET }, |_| {});
     let (mut rounds, mut vertices, mut batches, mut aside, mut bytes) = (0, 0, 0, 0, 0_usize);
     for second in 0..3600_usize {
         cluster.cut_off = if (1200..1800).contains(&second) { 1 << 3 } else { 0 };
@@ -329,7 +334,7 @@ fn a_graph_stays_small_for_an_hour() {
             let stats = cluster.figures(at).expect("the replica is running");
             rounds = rounds.max(stats.log_length);
             batches = batches.max(stats.batches);
-            aside = aside.max(stats.put_aside);
+            aside = aside.max(stats.deferred);
             let records = &cluster.machines[at].records;
             let is_vertex = |key: &&Key| matches!(key, Key::Protocol { kind: VERTEX, .. });
             vertices = vertices.max(records.keys().filter(is_vertex).count());

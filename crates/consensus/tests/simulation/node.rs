@@ -70,10 +70,10 @@ impl fmt::Debug for SimMaker {
 }
 
 impl Maker for SimMaker {
-    fn config(&self, plan: &Plan, binding: Digest) -> Option<Config> {
-        let of_plan = Config::of_plan(self.config.me, plan, binding, self.config.cluster)?;
-        let Config { plan, committee, binding, epoch, .. } = of_plan;
-        Some(Config { plan, committee, binding, epoch, ..self.config.clone() })
+    fn config(&self, epoch_config: &Plan, binding: Digest) -> Option<Config> {
+        let of_plan = Config::of_plan(self.config.me, epoch_config, binding, self.config.cluster)?;
+        let Config { epoch_config, committee, binding, epoch, .. } = of_plan;
+        Some(Config { epoch_config, committee, binding, epoch, ..self.config.clone() })
     }
 
     fn crypto(&self, _plan: &Plan) -> Box<dyn Crypto> {
@@ -110,7 +110,7 @@ impl Node {
         }
         let skew = rng.below(2 * scenario.skew + 1) as i64 - scenario.skew as i64;
         let offset = rng.below(1000) * SECOND;
-        let first = Anchor { plan: scenario.plan(), position: 0, origin: Digest::default() };
+        let first = Anchor { plan: scenario.epoch_config(), position: 0, origin: Digest::default() };
         let anchor = first.plan.contains(id).then_some(first);
         Self { id, is_correct: fault.is_none(), instances, anchor, offset, skew, seed: rng.next_u64() }
     }

@@ -262,7 +262,7 @@ impl Scenario {
     }
 
     /// The first epoch's configuration.
-    pub(crate) fn plan(&self) -> Plan {
+    pub(crate) fn epoch_config(&self) -> Plan {
         let members: Vec<_> = (0..self.replicas - self.newcomers).collect();
         plan_of(0, self.protocol, &members, self.rotation)
     }
@@ -304,7 +304,7 @@ impl Scenario {
             fabricates: rng.chance(300),
             poisons: rng.chance(300),
             babbles: rng.chance(200),
-            usurps: false,
+            forges_commands: false,
         })
     }
 }

@@ -65,17 +65,22 @@ fn failing_members_are_dropped_at_the_next_epoch() {
             let mut scenario = quiet(ProtocolKind::TPbft, 10, Some(Rotation { positions: 12, seats: 7 }));
             scenario.byzantine = vec![(faulty, Fault::Lies(behaviour))];
             scenario.transactions = 60;
-            let (summary, plans) = World::new(scenario, Rng::new(3)).run_and_list_plans();
-            let sits = |plan: &&Plan| plan.committee.contains(&ReplicaId(faulty));
-            let Some(first) = plans.iter().find(sits).map(|plan| plan.epoch) else { continue };
-            assert!(plans.last().is_some_and(|plan| plan.epoch > first), "{summary:?}");
+            let (summary, epoch_configs) = World::new(scenario, Rng::new(3)).run_and_list_plans();
+            let sits = |epoch_config: &&Plan| epoch_config.committee.contains(&ReplicaId(faulty));
+            let Some(first) = epoch_configs.iter().find(sits).map(|epoch_config| epoch_config.epoch) else {
+                continue;
+            };
+            assert!(
+                epoch_configs.last().is_some_and(|epoch_config| epoch_config.epoch > first),
+                "{summary:?}"
+            );
             let after = first + 1..=first + 3;
-            let after = plans.iter().filter(|plan| after.contains(&plan.epoch));
-            let sat: Vec<_> = after.filter(sits).map(|plan| plan.epoch).collect();
+            let after = epoch_configs.iter().filter(|epoch_config| after.contains(&epoch_config.epoch));
+            let sat: Vec<_> = after.filter(sits).map(|epoch_config| epoch_config.epoch).collect();
             assert!(
                 sat.is_empty(),
                 "the {name} replica {faulty} sat in {first} and {sat:?} of {}",
-                plans.len()
+                epoch_configs.len()
             );
             seen += 1;
         }

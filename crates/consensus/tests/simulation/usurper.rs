@@ -11,7 +11,7 @@ fn forged_commands_cannot_exhaust_other_members_sequences() {
     for seed in 0..8 {
         let mut rng = Rng::new(seed);
         let mut scenario = Scenario::new(ProtocolKind::Pbft, &mut rng).with_switches(&mut rng);
-        scenario.byzantine = vec![(0, Fault::Lies(Lies { usurps: true, ..Lies::default() }))];
+        scenario.byzantine = vec![(0, Fault::Lies(Lies { forges_commands: true, ..Lies::default() }))];
         scenario.amnesiac.clear();
         let summary = World::new(scenario, rng).run();
         assert!(summary.epochs > 0, "seed {seed}: no epoch change completed");

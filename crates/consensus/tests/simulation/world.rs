@@ -119,8 +119,8 @@ impl World {
     /// Like [`run`](Self::run), but also returns the configurations of all epochs.
     pub(crate) fn run_and_list_plans(mut self) -> (Summary, Vec<Plan>) {
         self.go();
-        let plans = self.check.plans();
-        (self.summarise(), plans)
+        let epoch_configs = self.check.epoch_configs();
+        (self.summarise(), epoch_configs)
     }
 
     /// Like [`run`](Self::run), but returns the captured messages and one replica's records.
@@ -199,7 +199,7 @@ impl World {
 
     fn config(&self, me: ReplicaId) -> Config {
         let scenario = &self.scenario;
-        let mut config = Config::of_plan(me, &scenario.plan(), Digest::default(), Digest([9; 32]))
+        let mut config = Config::of_plan(me, &scenario.epoch_config(), Digest::default(), Digest([9; 32]))
             .expect("a valid epoch configuration");
         config.checkpoint_interval = scenario.checkpoint_interval;
         config.leader_timeout = scenario.leader_timeout;
@@ -345,7 +345,7 @@ impl World {
         if self.scenario.switches == 0 {
             let config = self.config(owner);
             let keys = Box::new(SimulatedKeys::new(owner, SignedStatements::default()));
-            let binding = config.plan.binding(&Digest::default());
+            let binding = config.epoch_config.binding(&Digest::default());
             let config = Config { binding, ..config };
             assert!(is_probable(&config, keys, owner, probable), "a probable result has an invalid proof");
         }
@@ -416,7 +416,8 @@ impl World {
         let highest = self.check.highest();
         let newest = self.newest_plan();
         // A removed member does not need to catch up.
-        let matters = |node: &&Node| newest.as_ref().is_none_or(|plan| plan.contains(node.id));
+        let matters =
+            |node: &&Node| newest.as_ref().is_none_or(|epoch_config| epoch_config.contains(node.id));
         self.is_calm()
             && self.clients.values().all(submitted)
             && self
@@ -451,7 +452,7 @@ impl World {
             let stats = replica.figures();
             assert_eq!(stats.conflicts, 0, "conflicting certificates");
             assert!(stats.log_length <= self.scenario.log_max(), "log of {}", stats.log_length);
-            assert!(stats.put_aside <= 64 * self.nodes.len(), "{} deferred messages", stats.put_aside);
+            assert!(stats.deferred <= 64 * self.nodes.len(), "{} deferred messages", stats.deferred);
             let batches = 4 * self.nodes.len() * 256;
             assert!(stats.batches <= batches, "{} batches", stats.batches);
         }

@@ -62,14 +62,14 @@ fn fuzzed_messages_stay_within_limits() {
 }
 
 fn answer(offers: Vec<Offer>, sections: Vec<Section>) -> Vec<u8> {
-    Message::Answer(Answer { question: 0, more: false, offers, sections }).encoded()
+    Message::Answer(Answer { request_id: 0, more: false, offers, sections }).encoded()
 }
 
 fn section(node: u64, entries: u64) -> Section {
     let from = Stamp::of_ms(NOW.wall_ms);
     let entry = |number: u64| {
         let key = number.to_le_bytes().to_vec();
-        (Stamp(from.0 + 1 + number), Entry { time: from, key, value: Some(vec![]), over: vec![] })
+        (Stamp(from.0 + 1 + number), Entry { time: from, key, value: Some(vec![]), replaces: vec![] })
     };
     Section {
         node: NodeId(node),
@@ -83,12 +83,12 @@ fn section(node: u64, entries: u64) -> Section {
 fn non_members_future_timestamps_and_floods_are_rejected() {
     let mut one = replica(1);
     let mut receive = |from, bytes: &[u8]| one.handle(NOW, Input::Message { from: NodeId(from), bytes });
-    assert_eq!(receive(9, &answer(vec![], vec![section(9, 1)])), Err(Refusal::Stranger));
+    assert_eq!(receive(9, &answer(vec![], vec![section(9, 1)])), Err(Refusal::NotMember));
     let end = Stamp::of_ms(NOW.wall_ms + 61_000);
     let future = answer(vec![Offer { node: NodeId(2), end, sum: 0 }], vec![]);
     assert_eq!(receive(2, &future), Err(Refusal::Future));
-    assert_eq!(receive(2, &answer(vec![], vec![section(3, 2000)])), Err(Refusal::TooMuch));
-    assert!(matches!(receive(2, b"\x01\x07"), Err(Refusal::Unsound(_))));
+    assert_eq!(receive(2, &answer(vec![], vec![section(3, 2000)])), Err(Refusal::LimitExceeded));
+    assert!(matches!(receive(2, b"\x01\x07"), Err(Refusal::Malformed(_))));
     // Writes of a non-member are ignored, even if a member relays them.
     receive(2, &answer(vec![], vec![section(9, 1)])).expect("the message itself is accepted");
     assert_eq!(one.store().dots().filter(|dot| dot.node == NodeId(9)).count(), 0);

@@ -124,7 +124,7 @@ impl World {
     fn replica(&self, index: usize, clock_offset_ms: u64) -> Replica {
         let mut settings = Settings::new(NodeId(index as u64), INTERVAL);
         settings.limits = Limits { entries: 64, bytes: 8192, tombstones: TOMBSTONES };
-        (settings.answer_bytes, settings.skew_max_ms) = (ANSWER_BYTES, SKEW_MS);
+        (settings.response_bytes, settings.skew_max_ms) = (ANSWER_BYTES, SKEW_MS);
         settings.mutation = self.mutation;
         Replica::new(settings, self.wall(clock_offset_ms))
     }

@@ -10,12 +10,12 @@ impl World {
     /// another.
     pub(super) fn switch(&mut self) {
         let Some(newest) = self.newest_plan() else { return };
-        let plan = self.successor(&newest);
-        let mut other = plan.clone();
+        let epoch_config = self.successor(&newest);
+        let mut other = epoch_config.clone();
         other.committee.reverse();
         for node in 0..self.nodes.len() {
             let is_correct = self.nodes[node].is_correct;
-            let proposal = if is_correct || self.rng.chance(500) { &plan } else { &other };
+            let proposal = if is_correct || self.rng.chance(500) { &epoch_config } else { &other };
             for instance in 0..self.nodes[node].instances.len() {
                 let incarnation = self.nodes[node].instances[instance].incarnation;
                 self.input(InstanceId { node, instance }, incarnation, Input::Succeed(proposal.clone()));
@@ -38,12 +38,12 @@ impl World {
         let protocol = self.rng.pick(&possible);
         let rotation =
             (protocol == ProtocolKind::TPbft).then(|| self.scenario.some_rotation(&members, &mut self.rng));
-        let mut plan = plan_of(newest.epoch + 1, protocol, &members, rotation);
+        let mut epoch_config = plan_of(newest.epoch + 1, protocol, &members, rotation);
         if rotation.is_none() {
-            let turn = self.rng.below(plan.committee.len() as u64) as usize;
-            plan.committee.rotate_left(turn);
+            let turn = self.rng.below(epoch_config.committee.len() as u64) as usize;
+            epoch_config.committee.rotate_left(turn);
         }
-        plan
+        epoch_config
     }
 
     /// Changes only one member at a time, because each departing member removes a copy of the next epoch's initial
@@ -77,6 +77,6 @@ impl World {
 
     pub(super) fn newest_plan(&self) -> Option<Plan> {
         let replicas = self.correct().filter_map(|node| node.instances[0].replica.as_ref());
-        replicas.map(|replica| replica.plan()).max_by_key(|plan| plan.epoch).cloned()
+        replicas.map(|replica| replica.plan()).max_by_key(|epoch_config| epoch_config.epoch).cloned()
     }
 }
