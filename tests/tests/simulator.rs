@@ -99,6 +99,13 @@ fn a_link_that_is_gone_for_minutes_costs_no_job() {
     }
 }
 
+#[test]
+fn frozen_storage_breaks_no_invariant() {
+    let failed: Vec<u64> =
+        (0..150).filter(|&seed| catch_unwind(|| sim::run_with_frozen_disk(seed)).is_err()).collect();
+    assert!(failed.is_empty(), "seeds that failed: {failed:?}");
+}
+
 /// Either end dies before every step of a small job: it is done all the same.
 #[test]
 fn a_crash_at_any_step_costs_no_job() {

@@ -74,6 +74,15 @@ pub fn run_with_outage(seed: u64) -> Summary {
     world::World::under(seed, Scenario::with_outage).run()
 }
 
+/// One run under any conditions, in which the storage of a node also freezes for several seconds.
+///
+/// # Panics
+/// As [`run`].
+#[must_use]
+pub fn run_with_frozen_disk(seed: u64) -> Summary {
+    world::World::under(seed, Scenario::with_frozen_disk).run()
+}
+
 /// A small job, in which a node crashes before the given step of the run. Node 0 and 1 are its ends.
 ///
 /// # Panics

@@ -144,6 +144,12 @@ impl World {
         let epoch = self.nodes[node].epoch;
         let most: Time = self.scenario.disk_delay;
         let after = if self.rng.chance(100) { self.rng.below(10 * most) } else { self.rng.below(most) };
+        let after = match &self.scenario.disk_freeze {
+            Some((frozen, during)) if *frozen == node && during.contains(&self.now) => {
+                during.end - self.now + after
+            }
+            _ => after,
+        };
         self.after(after, Event::Op { node, epoch, worker, op });
     }
 

@@ -1,4 +1,6 @@
 //! What a seed decides before anything happens: the nodes, their links, how often what goes wrong, and the jobs.
+use std::ops::Range;
+
 use dwcp_engine::Time;
 
 use super::rng::Rng;
@@ -45,6 +47,8 @@ pub(super) struct Scenario {
     pub(super) stall: Option<Time>,
     /// When all lanes fall silent, and for how long nothing can be dialled.
     pub(super) outage: Option<(Time, Time)>,
+    /// The node whose storage completes nothing for a while, and when.
+    pub(super) disk_freeze: Option<(usize, Range<Time>)>,
     /// The step before which a node crashes.
     pub(super) crash_at: Option<(u64, usize)>,
     /// Sizes of what each job moves, without faults; none = by chance.
@@ -107,6 +111,7 @@ impl Scenario {
             jobs: rng.between(1, 4) as usize,
             stall: None,
             outage: None,
+            disk_freeze: None,
             crash_at: None,
             sizes: None,
         }
@@ -121,6 +126,13 @@ impl Scenario {
     pub(super) fn with_outage(rng: &mut Rng) -> Self {
         let length = rng.pick(&[SECOND, 20 * SECOND, 200 * SECOND]);
         Self { outage: Some((rng.between(100, 2700) * MS, length)), ..Self::calm() }
+    }
+
+    /// Any conditions, and one node's storage freezes for longer than an engine needs to notice.
+    pub(super) fn with_frozen_disk(rng: &mut Rng) -> Self {
+        let start = rng.between(5, 1500) * MS;
+        let freeze = (rng.below(2) as usize, start..start + rng.between(4, 9) * SECOND);
+        Self { disk_freeze: Some(freeze), ..Self::new(rng) }
     }
 
     /// A small job, and a crash.
@@ -156,6 +168,7 @@ impl Scenario {
             jobs: 1,
             stall: None,
             outage: None,
+            disk_freeze: None,
             crash_at: None,
             sizes: Some(LARGE),
         }
