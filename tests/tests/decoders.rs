@@ -288,7 +288,7 @@ fn messages_of_the_set_up() {
         Setup<'_>: Setup::Kernel(kernel),
         Setup<'_>: Setup::Class(class),
         Setup<'_>: Setup::Selector(selector),
-        Setup<'_>: Setup::Rdma(Rdma { wanted: true, device: b"mlx5_0", port: 1 }),
+        Setup<'_>: Setup::Rdma(Rdma { wanted: true, device: b"mlx5_0", port: 1, pkey_index: 2, service_level: 3, traffic_class: 4 }),
         Setup<'_>: Setup::Admission(dwcp_abi::link::Admission { open: true }),
         Setup<'_>: Setup::Attach(attach),
         Setup<'_>: Setup::Transport(transport),
