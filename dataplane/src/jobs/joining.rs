@@ -2,9 +2,7 @@
 //! [`super::receiving`]'s. A file outlives an attempt that is interrupted: the sender keeps what is not durable there, and
 //! what is there is read again before it counts.
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -12,6 +10,8 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, after, never, select, unbounded};
 use dwcp_abi::wire::{Code, EntryHeader, Held, Pack, STREAM_THERE, StreamPart, open_pack};
 use dwcp_engine::{FileId, Hash, JobKey, OpenedObject, Place, TaskId};
+use nix::errno::Errno;
+use nix::sys::uio::pread;
 
 use super::own_log::OwnLog;
 use super::parts::Parts;
@@ -449,9 +449,19 @@ impl Drop for Joining {
 /// Only a panic ends the thread that flushes without a word.
 const LOST: &str = "a thread of the stream was lost: see the log of the peer's dataplane";
 
-/// Reads a part, or a piece of one.
+/// Fills `bytes` from `offset`. It must not duplicate the descriptor: closing the duplicate would consume a late write
+/// error that the final `close` has to report.
 pub(super) fn read_at(file: &OwnedFd, bytes: &mut [u8], offset: u64) -> std::io::Result<()> {
-    File::from(file.try_clone()?).read_exact_at(bytes, offset)
+    let mut filled = 0;
+    while filled < bytes.len() {
+        match pread(file, &mut bytes[filled..], (offset + filled as u64) as i64) {
+            Ok(0) => return Err(std::io::ErrorKind::UnexpectedEof.into()),
+            Ok(count) => filled += count,
+            Err(Errno::EINTR) => {}
+            Err(errno) => return Err(errno.into()),
+        }
+    }
+    Ok(())
 }
 
 fn damaged(error: dwcp_abi::codec::CodecError) -> Refusal {

@@ -11,7 +11,7 @@ use nix::errno::Errno;
 use nix::sys::stat::{FchmodatFlags, Mode, fchmodat, fstat, mkdirat};
 use nix::unistd::{UnlinkatFlags, geteuid};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// An open directory of the destination.
 #[derive(Debug)]
@@ -24,6 +24,8 @@ pub(super) struct Directory {
     pub(super) serial: u64,
     /// Shared by all directories on the same file system.
     pub(super) capabilities: Arc<Capabilities>,
+    /// The owner that a new file gets here, once it has been probed.
+    pub(super) new_owner: OnceLock<u32>,
 }
 
 impl AsFd for Directory {

@@ -7,6 +7,7 @@ use super::found::read_from_start;
 use super::metadata::{self, Policy};
 use super::name::Shown;
 use super::options::Options;
+use super::refused::Unset;
 use super::shared_inodes::SharedInodes;
 use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, Extra, PATCHED_BYTES_MAX, extras};
 use dwcp_sys::attributes;
@@ -64,38 +65,42 @@ impl Same {
         now - self.stat.st_ctime < COMMITTED_AFTER_S
     }
 
-    /// Gives the file the entry's metadata. False if that fails, so that the file is written again.
+    /// Gives the file the entry's metadata, and returns what the file system refused to set. None if the file must be
+    /// written again to get its metadata.
     pub(super) fn finish(
         &self,
         (policy, attributes): (Policy, &Attributes),
-        (parent, leaf): (impl AsFd, &[u8]),
+        (parent, leaf): (&Directory, &[u8]),
         entry: &Entry<'_>,
-    ) -> bool {
+    ) -> Option<Unset> {
         let finish = |file: &OwnedFd| {
             // Even a chown to the same owner would remove the file's capabilities.
-            if !policy.would_change(&entry.header, &self.stat) && !attributes.differ(file, entry.extra) {
-                return true;
+            let header = parent.as_stored(&entry.header, &self.stat);
+            if !policy.would_change(&header, &self.stat) && !attributes.differ(file, entry.extra) {
+                return Some(Unset::default());
             }
             attributes.apply(file, entry.extra, entry.name);
-            let is_finished = policy.finish_private(file, &entry.header).is_ok();
+            let unset = policy.finish_private(file, &header).ok();
             attributes.restore_capability(file, entry.extra);
-            is_finished
+            // A new copy of another user's file can get the mode and time. A new copy of our own would fare no better.
+            unset.filter(|unset| !(unset.mode || unset.time) || parent.is_own(&self.stat))
         };
         match &self.compared {
             Some(file) => finish(file),
             // Owners and attributes can differ although the mtime is the same.
-            None if policy.owns() || attributes.any() => open(parent, leaf).is_ok_and(|file| finish(&file)),
+            None if policy.owns() || attributes.any() => finish(&open(parent, leaf).ok()?),
             None => {
                 let now = self.stat.st_mode & 0o7777;
-                let wanted = limited_mode(&parent, leaf, now, policy.wanted(&entry.header));
+                let wanted = limited_mode(parent, leaf, now, policy.wanted(&entry.header));
                 if now != wanted
                     && let Err(errno) =
                         fchmodat(parent, leaf, metadata::mode(wanted), FchmodatFlags::NoFollowSymlink)
                 {
                     // Usually the file belongs to another user. A new copy would change its owner.
                     tracing::debug!(path = %Shown(entry.name), %errno, "a file keeps its mode");
+                    return Some(Unset { is_refused: true, mode: true, ..Unset::default() });
                 }
-                true
+                Some(Unset::default())
             }
         }
     }

@@ -253,7 +253,7 @@ impl Receiver {
             let Ok(parent) = directories.open(to, parent, Making::Refuse) else { return false };
             is_there(options, shared_inodes, &parent, leaf, entry).is_some_and(|same| {
                 shared_inodes.claim(&same.stat, entry, policy, attributes)
-                    && same.finish((policy, attributes), (&*parent, leaf), entry)
+                    && same.finish((policy, attributes), (&*parent, leaf), entry).is_some()
             })
         };
         let Some(found) = links.names_of(entry.name).find(is_it).map(<[u8]>::to_vec) else { return false };

@@ -39,6 +39,7 @@ mod metadata;
 mod moved;
 mod name;
 mod notes;
+mod object_stores;
 mod objects;
 mod offers;
 mod options;

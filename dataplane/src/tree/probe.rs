@@ -4,6 +4,7 @@
 use super::directories::Directory;
 use super::metadata::{is_refusal, mode};
 use super::name::{NameSpace, TemporaryNames};
+use super::object_stores::is_object_store;
 use super::objects::{Access, create_exclusive};
 use super::staged::remove;
 use super::volumes::SYNCFS_TYPES;
@@ -34,12 +35,13 @@ pub(super) struct Writes {
     /// The file can be resized, written in any order, synced and read back while it is open. Object-store mounts
     /// accept only one sequential pass.
     pub(super) random: bool,
-    /// Its mode can be changed.
+    /// Its mode is known to be changeable.
     pub(super) chmod: bool,
 }
 
 impl Writes {
     const POSIX: Self = Self { random: true, chmod: true };
+    const OBJECT_STORE: Self = Self { random: false, chmod: false };
 }
 
 impl Capabilities {
@@ -73,13 +75,18 @@ impl Directory {
     /// Whether a file has the owner that this process's new files get in this directory. That is not the effective
     /// user on NFS with `root_squash` or `all_squash`, or on SMB, FAT and FUSE mounts with `uid=`.
     pub(super) fn is_own(&self, stat: &FileStat) -> bool {
-        stat.st_uid == geteuid().as_raw()
-            || self.with_file(|file, _| fstat(file)).is_ok_and(|new| new.st_uid == stat.st_uid)
+        let probe = || self.with_file(|file, _| fstat(file).map(|new| new.st_uid));
+        stat.st_uid == geteuid().as_raw() || cached(&self.new_owner, probe) == Some(stat.st_uid)
     }
 
     /// What the file system allows on a new file. If the probe cannot run, the real write reports the reason.
     pub(super) fn writes(&self) -> Writes {
-        let probe = || self.with_file(|file, _| probe_writes(file));
+        let probe = || {
+            if is_object_store(fstat(self)?.st_dev) {
+                return Ok(Writes::OBJECT_STORE);
+            }
+            self.with_file(|file, _| probe_writes(file))
+        };
         cached(&self.capabilities.writes, probe).unwrap_or(Writes::POSIX)
     }
 

@@ -332,7 +332,8 @@ impl Store<'_> {
             // Whoever has put it there may have been killed before its name was on the disk.
             self.volumes.mark(parent);
         }
-        same.finish((self.policy, self.attributes), (parent, leaf), entry)
+        let unset = same.finish((self.policy, self.attributes), (parent, leaf), entry);
+        unset.inspect(|unset| self.volumes.refused.add(*unset, entry.name)).is_some()
     }
 }
 

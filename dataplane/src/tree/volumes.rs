@@ -12,7 +12,7 @@ use nix::sys::statfs::{
 };
 use nix::unistd::{sync, syncfs};
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 /// Index into [`Volumes`]; the root's is 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,7 +91,13 @@ impl Volumes {
             None => Arc::new(Capabilities::new(fstatfs(&descriptor)?.filesystem_type(), self.is_dry_run)),
         };
         self.serial_last += 1;
-        Ok(Arc::new(Directory { descriptor, volume, serial: self.serial_last, capabilities }))
+        Ok(Arc::new(Directory {
+            descriptor,
+            volume,
+            serial: self.serial_last,
+            capabilities,
+            new_owner: OnceLock::new(),
+        }))
     }
 
     fn index(&mut self, directory: &OwnedFd) -> Result<VolumeIndex, Errno> {

@@ -18,6 +18,10 @@ pub(crate) struct Quirks {
     pub(crate) close_error: Option<Errno>,
     /// The same, but `fsync` returns the error.
     pub(crate) fsync_error: Option<Errno>,
+    /// Each of these two errors is returned only once.
+    pub(crate) reports_once: bool,
+    /// The name after `fuse.` in the mount table.
+    pub(crate) subtype: Option<&'static str>,
     /// Files can only be appended to, until their first `fsync`, and cannot be resized.
     pub(crate) sequential: bool,
     /// `chmod`, `chown` and `utimensat` return this error.
@@ -46,7 +50,8 @@ impl Mock {
         fs::create_dir(path).unwrap();
         let device = File::options().read(true).write(true).open("/dev/fuse").unwrap();
         let options = format!("fd={},rootmode=40000,user_id=0,group_id=0,allow_other", device.as_raw_fd());
-        mount(Some("mock"), path, Some("fuse"), MsFlags::empty(), Some(options.as_str())).unwrap();
+        let kind = format!("fuse.{}", quirks.subtype.unwrap_or("mock"));
+        mount(Some("mock"), path, Some(kind.as_str()), MsFlags::empty(), Some(options.as_str())).unwrap();
         let nodes = vec![Node::default(), Node::new(S_IFDIR | 0o755)];
         let state = Arc::new(Mutex::new(State { quirks, nodes, renamed_unsynced: 0 }));
         let shared = Arc::clone(&state);
@@ -122,8 +127,6 @@ impl Node {
 impl State {
     fn handle(&mut self, opcode: u32, node: usize, body: &[u8]) -> Result<Vec<u8>, Errno> {
         let opened = vec![0; 16];
-        let late =
-            |error: Option<Errno>, node: &Node| error.filter(|_| node.has_lost_a_write).map_or(Ok(()), Err);
         match opcode {
             INIT => return Ok([u32s(&[7, 31, 0, BIG_WRITES, 0, WRITE_BYTES_MAX, 1]), vec![0; 36]].concat()),
             LOOKUP => return Ok(self.entry(*self.nodes[node].children.get(name(body)).ok_or(Errno::ENOENT)?)),
@@ -144,15 +147,22 @@ impl State {
             STATFS => return Ok(vec![0; 80]),
             UNLINK => drop(self.nodes[node].children.remove(name(body)).ok_or(Errno::ENOENT)?),
             RENAME => self.rename(node, body)?,
-            FLUSH => late(self.quirks.close_error, &self.nodes[node])?,
+            FLUSH => self.report(self.quirks.close_error, node)?,
             FSYNC | FSYNCDIR => {
-                late(self.quirks.fsync_error, &self.nodes[node])?;
+                self.report(self.quirks.fsync_error, node)?;
                 (self.nodes[node].is_dirty, self.nodes[node].was_synced) = (false, true);
             }
             RELEASE | RELEASEDIR => {}
             _ => return Err(Errno::ENOSYS),
         }
         Ok(Vec::new())
+    }
+
+    /// Returns `error` if a write to the file was dropped.
+    fn report(&mut self, error: Option<Errno>, node: usize) -> Result<(), Errno> {
+        let Some(errno) = error.filter(|_| self.nodes[node].has_lost_a_write) else { return Ok(()) };
+        self.nodes[node].has_lost_a_write = !self.quirks.reports_once;
+        Err(errno)
     }
 
     fn create(&mut self, parent: usize, name: &[u8], mode: u32) -> Vec<u8> {

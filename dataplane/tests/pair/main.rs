@@ -11,12 +11,15 @@ mod exports;
 mod fetch;
 mod files;
 mod filters;
+#[path = "../fuse_support/mod.rs"]
+mod fuse_support;
 mod hostile;
 mod identity;
 mod kills;
 mod lacking;
 mod load;
 mod logging;
+mod mounts;
 mod node;
 mod offers;
 mod options;

@@ -17,7 +17,7 @@ use crate::valve::Valve;
 
 const PART: usize = PART_BYTES as usize;
 
-fn connect(node: &Node, way: StreamWay, job: u64) -> UnixStream {
+pub(crate) fn connect(node: &Node, way: StreamWay, job: u64) -> UnixStream {
     let mut program = UnixStream::connect(node.root.join("run").join(STREAM_SOCKET)).unwrap();
     let mut hello = [0; STREAM_HELLO_BYTES];
     StreamHello { magic: StreamHello::MAGIC, way, job }.encode(&mut hello).unwrap();
@@ -25,7 +25,7 @@ fn connect(node: &Node, way: StreamWay, job: u64) -> UnixStream {
     program
 }
 
-fn say(program: &mut UnixStream, bytes: &[u8]) {
+pub(crate) fn say(program: &mut UnixStream, bytes: &[u8]) {
     for piece in bytes.chunks(100_000) {
         program.write_all(&(piece.len() as u32).to_le_bytes()).unwrap();
         program.write_all(piece).unwrap();

@@ -201,6 +201,19 @@ fn refused_metadata_is_a_note_and_the_content_arrives() {
 }
 
 #[test]
+fn a_file_that_stays_is_not_written_again_for_metadata_that_the_mount_refuses() {
+    let site = Site::new();
+    let quirks = Quirks { metadata_error: Some(Errno::EPERM), owner: 1234, ..Quirks::default() };
+    let Some(_mock) = Mock::mount(&site.to, quirks) else { return };
+    site.fill();
+    let send = || treated(TreeOptions::CHECKSUM, b"", site.from.join(""), &site.to).totals;
+    send();
+    let totals = send();
+    assert_eq!((totals.failed, totals.bytes), (0, 0));
+    assert!(totals.changes.notes.as_str().contains("the modification time of 4 entries"), "{totals:?}");
+}
+
+#[test]
 fn a_mount_that_accepts_only_sequential_writes_gets_every_file() {
     let site = Site::new();
     let Some(mock) = Mock::mount(&site.to, Quirks { sequential: true, ..Quirks::default() }) else { return };
@@ -209,6 +222,18 @@ fn a_mount_that_accepts_only_sequential_writes_gets_every_file() {
     assert_eq!((totals.failed, totals.changes.notes.as_str(), site.spooled()), (0, "", 0));
     assert_eq!(crate::support::state(&site.to), crate::support::state(&site.from));
     mock.assert_durable();
+}
+
+#[test]
+fn a_known_object_store_is_spooled_for_although_it_accepts_random_writes() {
+    for (subtype, spooled) in [("gcsfuse", 1), ("sshfs", 0)] {
+        let site = Site::new();
+        let quirks = Quirks { subtype: Some(subtype), ..Quirks::default() };
+        let Some(_mock) = Mock::mount(&site.to, quirks) else { return };
+        let mut receiver = site.receiver();
+        open(&mut receiver, 2 * CHUNK);
+        assert_eq!((site.spooled(), names(&site.to).len()), (spooled, 1 - spooled), "{subtype}");
+    }
 }
 
 #[test]

@@ -69,6 +69,17 @@ fn a_colleagues_directories_are_filled_and_keep_their_metadata() {
 }
 
 #[test]
+fn a_colleagues_identical_file_is_replaced_if_that_gives_it_the_right_time() {
+    let Some((_space, from, to)) = site() else { return };
+    directory(&to, COLLEAGUE, 0o775);
+    fs::copy(from.join("small"), to.join("small")).unwrap();
+    fs::File::open(to.join("small")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    chown(to.join("small"), Some(COLLEAGUE), None).unwrap();
+    assert_eq!(send(TreeOptions::CHECKSUM, &from.join(""), &to).changes.notes.as_str(), "");
+    assert_eq!(state(&to), state(&from));
+}
+
+#[test]
 fn the_note_for_a_write_only_peer_does_not_depend_on_existing_modes() {
     let Some((_space, from, to)) = site() else { return };
     fs::set_permissions(from.join("sub"), Permissions::from_mode(0o775)).unwrap();

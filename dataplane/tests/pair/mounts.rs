@@ -1,0 +1,68 @@
+//! Trees and streams through real workers to FUSE mounts with the restrictions and faults of network storage.
+use std::fs;
+use std::io::Write as _;
+use std::path::Path;
+
+use dwcp_abi::codec::Encoded as _;
+use dwcp_abi::link::{Outcome, StreamWay};
+use dwcp_abi::wire::{JobChanges, PART_BYTES, TreeOptions};
+use nix::errno::Errno;
+
+use crate::data::{assert_same, bytes, files, tree};
+use crate::events::End;
+use crate::fuse_support::{Mock, Quirks};
+use crate::node::{CLEAR, Node, Shape, pair};
+use crate::streams::{connect, say};
+
+fn stream(sender: &mut Node, job: u64, destination: &str, data: &[u8]) -> End {
+    sender.tree = TreeOptions::STREAM;
+    sender.send(job, &[Path::new("-")], destination);
+    let mut program = connect(sender, StreamWay::In, job);
+    say(&mut program, data);
+    program.write_all(&[0; 4]).unwrap();
+    sender.end_of(job)
+}
+
+#[test]
+fn trees_and_streams_arrive_on_an_object_store_with_a_note_about_metadata() {
+    let (directory, mut sender, receiver) = pair(Shape { workers: 2, ..CLEAR });
+    let mount = receiver.export().join("bucket");
+    let quirks =
+        Quirks { sequential: true, metadata_error: Some(Errno::EPERM), owner: 1234, ..Quirks::default() };
+    let Some(mock) = Mock::mount(&mount, quirks) else { return };
+    let source = directory.path().join("tree");
+    tree(&source, &[0, 5000, 200_000, 3_000_001]);
+    sender.send(1, &[&source], "data/bucket/");
+    let data = bytes(PART_BYTES as usize + 5, 1);
+    for end in [sender.end_of(1), stream(&mut sender, 2, "data/bucket/stream", &data)] {
+        end.assert_done();
+        assert!(JobChanges::decode(&end.changes).unwrap().notes.starts_with(b"could not set"));
+    }
+    assert_same(&source, &mount.join("tree"));
+    assert!(fs::read(mount.join("stream")).unwrap() == data);
+    assert_eq!(files(&receiver.root.join("state/spool")).len(), 0);
+    mock.assert_durable();
+}
+
+/// sshfs, for example, reports a failed write to the next `close` only, so no other thread may close the file first.
+#[test]
+fn an_error_that_only_the_first_close_reports_is_not_lost() {
+    let (directory, mut sender, receiver) = pair(Shape { workers: 2, ..CLEAR });
+    let mount = receiver.export().join("mount");
+    let quirks = Quirks { close_error: Some(Errno::EIO), reports_once: true, ..Quirks::default() };
+    let Some(_mock) = Mock::mount(&mount, quirks) else { return };
+    let source = directory.path().join("tree");
+    fs::create_dir(&source).unwrap();
+    for (name, size) in [("a", 5000), ("b", 5000), ("c", 5000), ("large", 2_000_000)] {
+        fs::write(source.join(name), vec![b'!'; size]).unwrap();
+        fs::write(mount.join(name), "old").unwrap();
+    }
+    sender.send(1, &[&source.join("")], "data/mount/");
+    sender.end_of(1).assert_says(Outcome::Partial, &["large", "cannot flush it to disk"]);
+    stream(&mut sender, 2, "data/mount/a", &[b'!'; 5000])
+        .assert_says(Outcome::Failed, &["cannot put it in place"]);
+    assert_eq!(files(&mount).len(), 4);
+    for name in ["a", "b", "c", "large"] {
+        assert!(fs::read(mount.join(name)).unwrap() == b"old", "{name}");
+    }
+}
