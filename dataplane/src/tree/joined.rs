@@ -45,7 +45,7 @@ pub struct StreamOptions<'a> {
 #[derive(Debug)]
 pub struct Joined {
     file: Arc<OwnedFd>,
-    directories: Directories,
+    directories: Box<Directories>,
     directory: Arc<Directory>,
     /// Holds `file` if `directory` accepts only sequential writes.
     spool: Option<Arc<Directory>>,
@@ -69,7 +69,7 @@ impl Joined {
     /// [`TreeError::Destination`].
     pub fn open(root: Root, destination: &[u8], options: StreamOptions<'_>) -> Result<Self, TreeError> {
         let StreamOptions { tag, attempt, is_privileged, write_only, abandoned_before, state } = options;
-        let mut directories = Directories::new(1);
+        let mut directories = Box::new(Directories::new(1));
         let mut place = Box::new(Place::find(root, &mut directories)?);
         if !write_only {
             place.inspect_outside_link();
