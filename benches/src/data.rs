@@ -1,5 +1,5 @@
-//! The data set of `../shared/data/hde`: version pairs and single objects, unpacked once into the build folder. Used by the
-//! benches of `hde`; `DWCP_BENCH_DATA` names another folder with a manifest of the same form.
+//! The data set in `../shared/data/hde`: version pairs and single objects, unpacked once into the build directory. The
+//! `hde` benchmarks use it. `DWCP_BENCH_DATA` selects another directory with a manifest in the same format.
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,18 +11,18 @@ use crate::disk;
 /// A target and the baseline that the other end has.
 #[derive(Debug)]
 pub struct Pair {
-    /// As in the manifest.
+    /// The name in the manifest.
     pub name: String,
-    /// What is sent.
+    /// The content to send.
     pub target: Vec<u8>,
-    /// What is there; of several baselines one after the other.
+    /// The receiver's content. Several baselines are concatenated.
     pub baseline: Vec<u8>,
 }
 
-/// Pairs whose name contains `only`; none where there are no data.
+/// Returns the pairs whose name contains `only`, or `None` if the data set is missing.
 ///
 /// # Errors
-/// The data do not unpack, or a file is missing.
+/// Fails if the data cannot be unpacked or a file is missing.
 pub fn pairs(only: &str) -> Result<Option<Vec<Pair>>> {
     let Some(set) = Set::open()? else { return Ok(None) };
     let mut pairs = Vec::new();
@@ -44,7 +44,7 @@ pub fn pairs(only: &str) -> Result<Option<Vec<Pair>>> {
 /// A name and its bytes.
 pub type Object = (String, Vec<u8>);
 
-/// Everything that is sent, by name: targets and objects without a baseline; none where there are no data.
+/// Returns all targets and objects without a baseline, or `None` if the data set is missing.
 ///
 /// # Errors
 /// As [`pairs`].
@@ -52,7 +52,7 @@ pub fn objects(only: &str) -> Result<Option<Vec<Object>>> {
     of_roles(only, &["target", "plain"])
 }
 
-/// Objects without a baseline, by name; none where there are no data.
+/// Returns the objects without a baseline, or `None` if the data set is missing.
 ///
 /// # Errors
 /// As [`pairs`].
@@ -113,7 +113,7 @@ fn unpack(packed: &Path, unpacked: &Path) -> Result<()> {
         if path.extension().is_some_and(|extension| extension == "zst") {
             let mut tar = Command::new("tar");
             tar.arg("-I").arg("zstd -d --long=31").arg("-C").arg(unpacked).arg("-xf").arg(&path);
-            ensure!(tar.status()?.success(), "{} does not unpack", path.display());
+            ensure!(tar.status()?.success(), "cannot unpack {}", path.display());
         }
     }
     fs::write(done, "")?;

@@ -1,6 +1,5 @@
-//! A disk image before and after an upgrade of what is installed on it: ext4, with the packages of the data set.
-//! Changed files get blocks of their own, as a package manager writes them. Made by e2fsprogs, which need no mount for
-//! it.
+//! An ext4 disk image with the data set's packages, before and after an upgrade. Changed files get new blocks, as with
+//! a package manager. The images are built with e2fsprogs, which needs no mount.
 use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,43 +9,43 @@ use anyhow::{Result, ensure};
 
 use crate::peers::installed;
 
-/// As the pair is called in tables.
+/// The pair's name in tables.
 pub(crate) const NAME: &str = "disk-ext4.b.img";
 const BEFORE: &str = "disk-ext4.a.img";
 const INSTALLED: [&str; 4] = ["tar-libc6", "tar-numpy", "tar-modules", "src-crates"];
 const SIZE: &str = "84m";
-/// Images of different days differ in little but times.
+/// A fixed UUID and time keep images built on different days nearly identical.
 const ID: &str = "6f1c1a52-5c1e-4d62-9d0c-6a1f0e3c7b11";
 const TIME: &str = "1767225600";
 
-/// The images after and before, made where `folder` has none yet; none without e2fsprogs, or where the packages are not
-/// there.
+/// Returns the images after and before the upgrade, building them if `data_dir` has none. Returns `None` without
+/// e2fsprogs or the packages.
 ///
 /// # Errors
-/// They cannot be made or read.
-pub(crate) fn images(folder: &Path) -> Result<Option<[Vec<u8>; 2]>> {
-    let [after, before] = [NAME, BEFORE].map(|name| folder.join(name));
+/// Fails if the images cannot be built or read.
+pub(crate) fn images(data_dir: &Path) -> Result<Option<[Vec<u8>; 2]>> {
+    let [after, before] = [NAME, BEFORE].map(|name| data_dir.join(name));
     if !after.is_file() {
-        let tars = INSTALLED.iter().flat_map(|name| ["a", "b"].map(|version| tar(folder, name, version)));
+        let tars = INSTALLED.iter().flat_map(|name| ["a", "b"].map(|version| tar(data_dir, name, version)));
         if !installed("mke2fs") || !installed("debugfs") || !tars.into_iter().all(|tar| tar.is_file()) {
             return Ok(None);
         }
-        make(folder, &before, &after)?;
+        make(data_dir, &before, &after)?;
     }
     Ok(Some([fs::read(after)?, fs::read(before)?]))
 }
 
-fn tar(folder: &Path, name: &str, version: &str) -> PathBuf {
-    folder.join(format!("{name}.{version}.tar"))
+fn tar(data_dir: &Path, name: &str, version: &str) -> PathBuf {
+    data_dir.join(format!("{name}.{version}.tar"))
 }
 
-fn make(folder: &Path, before: &Path, after: &Path) -> Result<()> {
-    let roots = ["a", "b"].map(|version| folder.join("disk").join(version));
+fn make(data_dir: &Path, before: &Path, after: &Path) -> Result<()> {
+    let roots = ["a", "b"].map(|version| data_dir.join("disk").join(version));
     for (root, version) in roots.iter().zip(["a", "b"]) {
         for name in INSTALLED {
             let place = root.join(name);
             fs::create_dir_all(&place)?;
-            run(Command::new("tar").arg("-C").arg(&place).arg("-xf").arg(tar(folder, name, version)))?;
+            run(Command::new("tar").arg("-C").arg(&place).arg("-xf").arg(tar(data_dir, name, version)))?;
         }
     }
     let mut format = Command::new("mke2fs");
@@ -54,14 +53,14 @@ fn make(folder: &Path, before: &Path, after: &Path) -> Result<()> {
     run(format.arg(&roots[0]).arg(before).arg(SIZE))?;
     let unfinished = after.with_extension("part");
     fs::copy(before, &unfinished)?;
-    let script = folder.join("disk/upgrade");
+    let script = data_dir.join("disk/upgrade");
     fs::write(&script, upgrade(&roots)?)?;
     run(Command::new("debugfs").arg("-w").arg("-f").arg(&script).arg(&unfinished))?;
-    fs::remove_dir_all(folder.join("disk"))?;
+    fs::remove_dir_all(data_dir.join("disk"))?;
     Ok(fs::rename(unfinished, after)?)
 }
 
-/// What brings the second tree over the first, in the words of debugfs(8). What is gone stays.
+/// Builds a debugfs(8) script that writes the second tree over the first. Removed files are left in place.
 fn upgrade([before, after]: &[PathBuf; 2]) -> Result<String> {
     let mut script = String::new();
     let mut directories = vec![PathBuf::new()];
@@ -70,16 +69,16 @@ fn upgrade([before, after]: &[PathBuf; 2]) -> Result<String> {
             let entry = entry?;
             let (path, name) = (directory.join(entry.file_name()), entry.file_name());
             let (name, within) = (name.display(), directory.display());
-            let is_there = before.join(&path).symlink_metadata().is_ok();
+            let exists = before.join(&path).symlink_metadata().is_ok();
             if entry.file_type()?.is_dir() {
-                if !is_there {
+                if !exists {
                     writeln!(script, "mkdir \"/{}\"", path.display())?;
                 }
                 directories.push(path);
             } else if entry.file_type()?.is_file()
                 && fs::read(before.join(&path)).ok() != Some(fs::read(entry.path())?)
             {
-                if is_there {
+                if exists {
                     writeln!(script, "rm \"/{}\"", path.display())?;
                 }
                 writeln!(script, "cd \"/{within}\"\nwrite \"{}\" \"{name}\"", entry.path().display())?;

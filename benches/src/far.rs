@@ -1,6 +1,5 @@
-//! Two dataplanes at the ends of a long link, with the settings that they have out of the box where nothing else is
-//! said: 32 lanes to begin with, TLS 1.3, buffers as the kernel makes them. Used by the benches `wan`, `lab`, `first`,
-//! `versions` and `tunnel`.
+//! Two dataplanes at the ends of a WAN link. Unless overridden, they use the defaults: 32 initial lanes, TLS 1.3 and
+//! kernel-sized socket buffers. Used by the benchmarks `wan`, `lab`, `first`, `versions` and `tunnel`.
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
@@ -23,18 +22,18 @@ pub struct FarPair {
 }
 
 impl FarPair {
-    /// Starts both; the second listens at this address.
+    /// Starts both. The receiver listens at `address`.
     ///
     /// # Errors
-    /// One does not come up.
+    /// Fails if a dataplane does not start.
     pub fn start(scratch: &Scratch, ends: (&Namespace, &Namespace), address: IpAddr) -> Result<Self> {
         Self::start_with(scratch, ends, address, defaults(), (&[], &[]))
     }
 
-    /// The same with settings of its own, and with more of a plan for each, such as tunnels.
+    /// Starts both with custom settings, and extra configuration for each, such as tunnels.
     ///
     /// # Errors
-    /// One does not come up.
+    /// Fails if a dataplane does not start.
     pub fn start_with(
         scratch: &Scratch,
         (first, second): (&Namespace, &Namespace),
@@ -57,72 +56,72 @@ impl FarPair {
     /// Sends a file or tree and waits until it is durable at the other end.
     ///
     /// # Errors
-    /// The job does not end well.
+    /// Fails if the job fails.
     pub fn send(&mut self, source: &Path) -> Result<()> {
         let job = self.next_job;
         self.next_job += 1;
         self.sender.send(job, source, lanes())
     }
 
-    /// Sends without waiting.
+    /// Starts a transfer without waiting.
     ///
     /// # Errors
-    /// The dataplane takes no command.
+    /// Fails if the dataplane does not accept the command.
     pub fn begin(&mut self, source: &Path) -> Result<()> {
         let job = self.next_job;
         self.next_job += 1;
         self.sender.begin(job, source, lanes())
     }
 
-    /// CPU time of both so far.
+    /// Total CPU time of both so far.
     ///
     /// # Errors
-    /// One is gone.
+    /// Fails if a dataplane has exited.
     pub fn cpu(&self) -> Result<Duration> {
         Ok(self.sender.cpu()? + self.receiver.cpu()?)
     }
 
-    /// The most memory that each ever held, in bytes.
+    /// Peak resident bytes of the sender and the receiver.
     ///
     /// # Errors
-    /// One is gone.
+    /// Fails if a dataplane has exited.
     pub fn peak_resident_bytes(&self) -> Result<(u64, u64)> {
         Ok((self.sender.peak_resident_bytes()?, self.receiver.peak_resident_bytes()?))
     }
 
-    /// Plain bytes that the receiver has written so far.
+    /// Uncompressed bytes that the receiver has written so far.
     ///
     /// # Errors
-    /// It is gone.
+    /// Fails if the receiver has exited.
     pub fn bytes_written(&self) -> Result<u64> {
         self.receiver.figure(WorkerCounter::PlainBytesReceived)
     }
 
-    /// Versions that the sender keeps.
+    /// The number of versions in the sender's baseline store.
     ///
     /// # Errors
-    /// It is gone.
+    /// Fails if the sender has exited.
     pub fn kept(&self) -> Result<u64> {
         self.sender.node_figure(NodeCounter::BaselinesKept)
     }
 
-    /// Waits until the sender keeps so many versions.
+    /// Waits until the sender has stored `versions` baselines.
     ///
     /// # Errors
-    /// It does not, in half a minute.
+    /// Times out after 30 seconds.
     pub fn await_kept(&self, versions: u64) -> Result<()> {
         let begun = Instant::now();
         while self.kept()? < versions {
-            ensure!(begun.elapsed() < Duration::from_secs(30), "what was sent is not kept");
+            ensure!(begun.elapsed() < Duration::from_secs(30), "the sent file was not stored as a baseline");
             sleep(Duration::from_millis(20));
         }
         Ok(())
     }
 
-    /// Takes from the sender what it has kept: as if it had never sent anything.
+    /// Deletes the sender's baselines, as if it had never sent anything.
     ///
     /// # Errors
-    /// Its files cannot be deleted.
+    /// Fails if the files cannot be deleted.
     pub fn forget(&self) -> Result<()> {
         for entry in std::fs::read_dir(self.sender.root.join("state/baselines"))? {
             std::fs::remove_file(entry?.path())?;
@@ -130,14 +129,14 @@ impl FarPair {
         Ok(())
     }
 
-    /// Where things arrive.
+    /// The receiver's export directory.
     #[must_use]
     pub fn arrived(&self) -> PathBuf {
         self.receiver.root.join("export")
     }
 }
 
-/// What the order asks for; 0 = what the settings say.
+/// The number of lanes to request; 0 uses the configured default.
 fn lanes() -> u16 {
     setting("DWCP_BENCH_LANES", 0) as u16
 }

@@ -1,12 +1,12 @@
-//! The smallest HTTP client that keeps its connection: one request, one answer, the time between. Used by benches that
-//! ask control; a library would measure itself.
+//! A minimal keep-alive HTTP client that times single requests to control. A library would add its own overhead to the
+//! measurements.
 use std::io::{BufRead, BufReader, Read as _, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 
-/// A kept connection.
+/// A persistent connection.
 pub struct Connection {
     stream: BufReader<TcpStream>,
     line: String,
@@ -17,36 +17,36 @@ impl Connection {
     /// Connects to `host:port`.
     ///
     /// # Errors
-    /// Nobody listens there.
+    /// Fails if the connection is refused.
     pub fn open(address: &str) -> Result<Self> {
         let stream = TcpStream::connect(address).with_context(|| address.to_owned())?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         Ok(Self { stream: BufReader::new(stream), line: String::new(), body: Vec::new() })
     }
 
-    /// `GET` of a path: status and body.
+    /// Sends a `GET` and returns the status and body.
     ///
     /// # Errors
-    /// The connection broke, or the answer is none.
+    /// Fails on a connection error or a malformed response.
     pub fn get(&mut self, path: &str) -> Result<(u16, &[u8])> {
         self.send("GET", path, "")?;
         self.receive()
     }
 
-    /// `POST` of a JSON body: status and body.
+    /// Sends a `POST` with a JSON body and returns the status and body.
     ///
     /// # Errors
-    /// The connection broke, or the answer is none.
+    /// Fails on a connection error or a malformed response.
     pub fn post(&mut self, path: &str, body: &str) -> Result<(u16, &[u8])> {
         self.send("POST", path, body)?;
         self.receive()
     }
 
-    /// How long one `GET` took.
+    /// Times one `GET`.
     ///
     /// # Errors
-    /// As [`Self::get`]; another status than 200.
+    /// As [`Self::get`], or if the status is not 200.
     pub fn time(&mut self, path: &str) -> Result<Duration> {
         let start = Instant::now();
         let (status, _) = self.get(path)?;
@@ -55,10 +55,10 @@ impl Connection {
         Ok(took)
     }
 
-    /// Writes a request and does not wait for its answer.
+    /// Writes a request without waiting for the response.
     ///
     /// # Errors
-    /// The connection broke.
+    /// Fails on a connection error.
     pub fn send(&mut self, method: &str, path: &str, body: &str) -> Result<()> {
         let more = match body {
             "" => String::new(),
@@ -69,10 +69,10 @@ impl Connection {
         Ok(())
     }
 
-    /// Reads the next answer.
+    /// Reads the next response.
     ///
     /// # Errors
-    /// The connection broke, or the answer is none.
+    /// Fails on a connection error or a malformed response.
     pub fn receive(&mut self) -> Result<(u16, &[u8])> {
         self.read_line()?;
         let status = self.line.split(' ').nth(1).and_then(|text| text.parse().ok());
@@ -89,8 +89,8 @@ impl Connection {
                 length = value.trim().parse::<usize>().ok();
             }
         }
-        let length = length.context("an answer without Content-Length")?;
-        ensure!(length <= BODY_BYTES_MAX, "an answer of {length} bytes");
+        let length = length.context("a response without Content-Length")?;
+        ensure!(length <= BODY_BYTES_MAX, "a response of {length} bytes");
         self.body.resize(length, 0);
         self.stream.read_exact(&mut self.body)?;
         Ok((status, &self.body))
@@ -103,5 +103,5 @@ impl Connection {
     }
 }
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const BODY_BYTES_MAX: usize = 64 << 20;

@@ -1,12 +1,15 @@
-//! What the benches share: [`data`] sets, [`measure`] CPU time, [`peers`] to compare with, [`node`] a dataplane whose
-//! control the bench plays, [`pair`] two of them on loopback and [`far`] at the ends of a long link or [`road`], which a
-//! [`neighbour`] may use too, [`site`] a whole node that is asked over [`http`], [`scratch`] files in memory, [`report`]
-//! rounds into tables and ratios.
+//! Shared code of the benchmarks:
+//! - [`data`] loads the data sets, and [`scratch`] creates files in memory.
+//! - [`measure`] reads CPU time, and [`report`] turns rounds into tables and ratios.
+//! - [`node`] is a dataplane for which the benchmark acts as control. [`pair`] runs two on loopback, and [`far`] two at
+//!   the ends of an emulated link ([`road`]), optionally with a competing flow ([`neighbour`]).
+//! - [`site`] is a full node, queried over [`http`].
+//! - [`peers`] runs the reference tools.
 //!
-//! Each binary of this crate is one bench; `cargo xtask bench NAME` builds and runs it. All variants of a bench run in
-//! turn, round after round, and every figure that counts is a ratio within a round: the machine may be busy, but it is
-//! equally busy for everybody. `DWCP_BENCH_ROUNDS` and `DWCP_BENCH_MIB` change rounds and volume;
-//! `DWCP_BENCH_DATAPLANE` names another build of the dataplane.
+//! Each binary of this crate is one benchmark; `cargo xtask bench NAME` builds and runs it. Variants are interleaved
+//! over several rounds and compared by their ratio within a round, so machine load affects them all equally.
+//! `DWCP_BENCH_ROUNDS` and `DWCP_BENCH_MIB` set the rounds and the volume; `DWCP_BENCH_DATAPLANE` selects another build
+//! of the dataplane.
 pub mod data;
 mod disk;
 pub mod far;

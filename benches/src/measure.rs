@@ -1,5 +1,6 @@
-//! What a piece of work cost. Processes that the bench waits for are counted by `getrusage`, with everything that they
-//! waited for themselves; processes that live on by their CPU clock, which covers all threads, io_uring's too.
+//! CPU time and memory measurement. Children that the benchmark has waited for are counted with `getrusage`, which
+//! includes their own waited-for descendants. Running processes are measured with their CPU clock, which covers all
+//! threads, including io_uring's.
 use std::fs;
 use std::time::{Duration, Instant};
 
@@ -8,7 +9,7 @@ use nix::sys::resource::{UsageWho, getrusage};
 use nix::time::{ClockId, clock_getcpuclockid, clock_gettime};
 use nix::unistd::Pid;
 
-/// Wall time, CPU time of everybody involved, and bytes of payload.
+/// Wall time, total CPU time and payload size of one run.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Cost {
     /// Seconds from start to end.
@@ -27,20 +28,20 @@ impl Cost {
     }
 }
 
-/// Runs `work` and counts what the children that it waited for have used.
+/// Runs `work` and measures the CPU time of the children that it waits for.
 ///
 /// # Errors
-/// Those of `work`.
+/// Fails if `work` fails.
 pub fn children(bytes: u64, work: impl FnOnce() -> Result<()>) -> Result<Cost> {
     let (start, before) = (Instant::now(), children_cpu()?);
     work()?;
     Ok(Cost { wall_s: start.elapsed().as_secs_f64(), cpu_s: (children_cpu()? - before).as_secs_f64(), bytes })
 }
 
-/// CPU time of children that were waited for.
+/// CPU time of the children that have been waited for.
 ///
 /// # Errors
-/// The kernel refuses to say.
+/// Fails if `getrusage` fails.
 pub fn children_cpu() -> Result<Duration> {
     let usage = getrusage(UsageWho::RUSAGE_CHILDREN)?;
     let microseconds =
@@ -48,27 +49,27 @@ pub fn children_cpu() -> Result<Duration> {
     Ok(Duration::from_micros(microseconds(usage.user_time()) + microseconds(usage.system_time())))
 }
 
-/// CPU time of a live process, all threads.
+/// CPU time of all threads of a running process.
 ///
 /// # Errors
-/// The process is gone.
+/// Fails if the process has exited.
 pub fn process_cpu(pid: u32) -> Result<Duration> {
-    let clock = clock_getcpuclockid(Pid::from_raw(pid as i32)).context("a process is gone")?;
+    let clock = clock_getcpuclockid(Pid::from_raw(pid as i32)).context("the process has exited")?;
     Ok(Duration::from(clock_gettime(clock)?))
 }
 
-/// Seconds that the calling thread has run.
+/// CPU time of the calling thread in seconds.
 ///
 /// # Errors
-/// The kernel refuses to say.
+/// Fails if the clock cannot be read.
 pub fn thread_cpu_s() -> Result<f64> {
     Ok(Duration::from(clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID)?).as_secs_f64())
 }
 
-/// Most resident bytes that a live process ever had, huge pages included.
+/// Peak resident bytes of a running process, including huge pages.
 ///
 /// # Errors
-/// The process is gone.
+/// Fails if the process has exited.
 pub fn peak_resident_bytes(pid: u32) -> Result<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
     let kib = |key: &str| {
@@ -78,15 +79,15 @@ pub fn peak_resident_bytes(pid: u32) -> Result<u64> {
     Ok((kib("VmHWM:") + kib("HugetlbPages:")) * 1024)
 }
 
-/// The middle of some figures; NaN of none.
+/// The median; NaN for an empty list.
 #[must_use]
-pub fn median(mut figures: Vec<f64>) -> f64 {
-    figures.sort_by(f64::total_cmp);
-    let middle = figures.len() / 2;
-    match figures.len() {
+pub fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    let middle = values.len() / 2;
+    match values.len() {
         0 => f64::NAN,
-        length if length % 2 == 1 => figures[middle],
-        _ => f64::midpoint(figures[middle - 1], figures[middle]),
+        length if length % 2 == 1 => values[middle],
+        _ => f64::midpoint(values[middle - 1], values[middle]),
     }
 }
 

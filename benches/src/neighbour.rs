@@ -1,6 +1,6 @@
-//! Somebody else on the link: one plain TCP connection with the host's own congestion control, and what it gets. How
-//! much a transfer leaves to others is told by one that comes later and is watched, against what the same one gets
-//! where another like itself was there first. Used by the benches `lab` and `wan`.
+//! Cross traffic: one plain TCP connection with the host's default congestion control. The benchmarks `lab` and `wan`
+//! measure fairness by starting one during a transfer, and comparing its throughput with what it gets against another
+//! such connection.
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, TcpListener, TcpStream};
 use std::thread::{self, JoinHandle};
@@ -9,30 +9,30 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, anyhow};
 use dwcp_wan::Namespace;
 
-/// A connection that sends as much as it can.
+/// A backlogged TCP connection.
 pub struct Neighbour(JoinHandle<std::io::Result<(u64, f64)>>);
 
 impl Neighbour {
-    /// Begins now and sends for so long.
+    /// Connects and sends for `time` in the background.
     ///
     /// # Errors
-    /// The connection does not stand.
+    /// Fails if the connection cannot be established.
     pub fn begin(from: &Namespace, to: &Namespace, address: IpAddr, time: Duration) -> Result<Self> {
         let listener = to.run(|| TcpListener::bind((address, 0)))?;
-        let place = listener.local_addr()?;
-        let mut sender = from.run(|| TcpStream::connect(place))?;
+        let listen_address = listener.local_addr()?;
+        let mut sender = from.run(|| TcpStream::connect(listen_address))?;
         let mut receiver = listener.accept()?.0;
         let begun = Instant::now();
         sender.set_write_timeout(Some(time))?;
         receiver.set_read_timeout(Some(time))?;
         let sending = thread::spawn(move || {
-            // Ends with an error when the receiver has gone: it has seen enough.
+            // The write fails once the receiver has finished measuring and closed the connection.
             while begun.elapsed() < time && sender.write_all(&[0; 64 * 1024]).is_ok() {}
         });
         Ok(Self(thread::spawn(move || {
-            let (mut room, mut bytes) = (vec![0; 256 * 1024], 0);
+            let (mut buffer, mut bytes) = (vec![0; 256 * 1024], 0);
             while begun.elapsed() < time {
-                match receiver.read(&mut room)? {
+                match receiver.read(&mut buffer)? {
                     0 => break,
                     count => bytes += count as u64,
                 }
@@ -44,16 +44,16 @@ impl Neighbour {
         })))
     }
 
-    /// Waits for its end; the bytes that it got through, and in how many seconds.
+    /// Waits for the flow to end. Returns the bytes received and the seconds elapsed.
     ///
     /// # Errors
-    /// The connection broke.
+    /// Fails on a connection error.
     pub fn end(self) -> Result<(u64, f64)> {
-        Ok(self.0.join().map_err(|_| anyhow!("the neighbour's thread panicked"))??)
+        Ok(self.0.join().map_err(|_| anyhow!("the competing flow's thread panicked"))??)
     }
 }
 
-/// How much earlier the other one is there.
+/// The head start of the first flow.
 pub const EARLIER: Duration = Duration::from_secs(3);
-/// For how long the later one is watched.
+/// How long the second flow is measured.
 pub const WATCHED: Duration = Duration::from_secs(20);

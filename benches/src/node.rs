@@ -1,4 +1,4 @@
-//! A dataplane process, and the control that the bench plays for it.
+//! A dataplane process for which the benchmark acts as control.
 use std::fs;
 use std::os::fd::AsFd as _;
 use std::os::unix::net::UnixStream;
@@ -22,10 +22,10 @@ use nix::unistd::Pid;
 
 use crate::measure::{peak_resident_bytes, process_cpu};
 
-/// How long anything may take.
-const PATIENCE: Duration = Duration::from_secs(600);
+/// Timeout for any operation.
+const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// What a dataplane is made of.
+/// A dataplane's configuration.
 #[derive(Debug, Clone, Copy)]
 pub struct Shape {
     /// Workers.
@@ -37,7 +37,7 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// Settings for short paths, where many lanes cost more than they bring.
+    /// Settings for short paths, on which many lanes cost more than they gain.
     #[must_use]
     pub fn transport(self) -> Transport {
         Transport {
@@ -58,7 +58,7 @@ impl Shape {
     }
 }
 
-/// Settings as they are out of the box (`crates/config`), but for the log.
+/// The default settings (`crates/config`), except for the log level.
 #[must_use]
 pub fn defaults() -> Transport {
     Transport {
@@ -102,7 +102,7 @@ pub enum Cipher {
 
 /// A running dataplane.
 pub struct Node {
-    /// Its directory; `export` in it may be written by the peer.
+    /// Its directory. The peer may write to `export` in it.
     pub root: PathBuf,
     process: Running,
     socket: UnixStream,
@@ -113,10 +113,10 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts one under `root`, on the cores `first_core`, `first_core + 1`, …
+    /// Starts a dataplane under `root`, on the cores `first_core`, `first_core + 1`, …
     ///
     /// # Errors
-    /// It does not come up.
+    /// Fails if it does not start.
     pub fn start(root: &Path, shape: Shape, first_core: u16, listen: &str) -> Result<Self> {
         fs::create_dir_all(root.join("export"))?;
         let program = binary()?;
@@ -150,18 +150,18 @@ impl Node {
         Ok(Self { root: root.to_owned(), process, socket, attached, link, commands, events })
     }
 
-    /// Puts a plan in force: this peer at this address (empty = it dials us), and our export for it.
+    /// Sends a runtime configuration with one peer at `address` (empty if the peer dials us) and an export for it.
     ///
     /// # Errors
-    /// The dataplane is gone.
+    /// Fails if the dataplane has exited.
     pub fn plan_with(&self, transport: Transport, peer: &Self, address: &str) -> Result<()> {
         self.plan_more(transport, peer, address, &[])
     }
 
-    /// The same with more messages, such as tunnels.
+    /// The same with additional messages, such as tunnels.
     ///
     /// # Errors
-    /// The dataplane is gone.
+    /// Fails if the dataplane has exited.
     pub fn plan_more(
         &self,
         transport: Transport,
@@ -194,42 +194,42 @@ impl Node {
         Ok(send_message(&self.socket, &Setup::PlanEnd(PlanEnd { generation: 1 }))?)
     }
 
-    /// Waits until the plan is in force: a command that overtakes it finds no peer.
+    /// Waits until the configuration is applied, because an earlier command would find no peer.
     ///
     /// # Errors
-    /// It never is.
+    /// Fails on timeout.
     pub fn await_plan(&self) -> Result<()> {
-        let deadline = Instant::now() + PATIENCE;
-        // A page that is being written is read again.
-        let is_taken =
+        let deadline = Instant::now() + TIMEOUT;
+        // A read that races with an update is retried.
+        let is_applied =
             || self.link.node.figures().is_ok_and(|figures| figures.value(NodeCounter::PlanGeneration) > 0);
-        while !is_taken() {
-            ensure!(Instant::now() < deadline, "a plan was not taken");
+        while !is_applied() {
+            ensure!(Instant::now() < deadline, "the configuration was not applied");
             std::thread::sleep(Duration::from_millis(2));
         }
         Ok(())
     }
 
-    /// Sends a file or tree into the peer's export and waits until it is durable there.
+    /// Sends a file or tree to the peer's export and waits until it is durable there.
     ///
     /// # Errors
-    /// The job does not end well.
+    /// Fails if the job fails.
     pub fn send(&mut self, job: u64, source: &Path, lanes: u16) -> Result<()> {
         self.begin(job, source, lanes)?;
         self.await_end(job)
     }
 
-    /// Sends as [`Self::send`] does, without waiting.
+    /// Like [`Self::send`], but does not wait.
     ///
     /// # Errors
-    /// The dataplane takes no command.
+    /// Fails if the dataplane does not accept the command.
     pub fn begin(&mut self, job: u64, source: &Path, lanes: u16) -> Result<()> {
         let path = source.as_os_str().as_encoded_bytes();
         let mut sources = (path.len() as u16).to_le_bytes().to_vec();
         sources.extend(path);
         let worker = (job % u64::from(self.attached.workers)) as usize;
         let options = JobOptions { streams: lanes, is_urgent: false, tree: TreeOptions::NONE };
-        let order = SendJob {
+        let command = SendJob {
             job,
             attempt: 1,
             peer: b"peer",
@@ -239,16 +239,16 @@ impl Node {
             sources: &sources,
         };
         let mut record = vec![0; RECORD_BYTES_MAX];
-        let length = Command::Send(order).encode(&mut record)?;
+        let length = Command::Send(command).encode(&mut record)?;
         self.commands[worker].push(&record[..length])?;
         self.link.workers[worker].command_doorbell.ring()?;
         Ok(())
     }
 
-    /// Has it stop by itself, and waits for that.
+    /// Stops the dataplane gracefully and waits for it.
     ///
     /// # Errors
-    /// It is gone, or ends with an error.
+    /// Fails if it has already exited or exits with an error.
     pub fn end(mut self) -> Result<()> {
         kill(Pid::from_raw(self.process.0.id() as i32), Signal::SIGTERM)?;
         let status = self.process.0.wait()?;
@@ -256,25 +256,25 @@ impl Node {
         Ok(())
     }
 
-    /// A figure of all workers together.
+    /// Sums a counter over all workers.
     ///
     /// # Errors
-    /// A worker died while it wrote its figures.
+    /// Fails if a worker died while publishing its counters.
     pub fn figure(&self, counter: WorkerCounter) -> Result<u64> {
         let pages = self.link.workers.iter().map(|worker| worker.region.stats());
         pages.map(|page| Ok(page?.value(counter))).sum()
     }
 
-    /// A figure of the process.
+    /// Reads a process-wide counter.
     ///
     /// # Errors
-    /// It died while it wrote its figures.
+    /// Fails if the dataplane died while publishing its counters.
     pub fn node_figure(&self, counter: NodeCounter) -> Result<u64> {
         Ok(self.link.node.figures()?.value(counter))
     }
 
     fn await_end(&mut self, wanted: u64) -> Result<()> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let mut record = vec![0; RECORD_BYTES_MAX];
         loop {
             for events in &mut self.events {
@@ -309,32 +309,32 @@ impl Node {
     /// CPU time of all its threads so far.
     ///
     /// # Errors
-    /// It is gone.
+    /// Fails if it has exited.
     pub fn cpu(&self) -> Result<Duration> {
         process_cpu(self.process.0.id())
     }
 
-    /// Most resident bytes so far.
+    /// Peak resident bytes so far.
     ///
     /// # Errors
-    /// It is gone.
+    /// Fails if it has exited.
     pub fn peak_resident_bytes(&self) -> Result<u64> {
         peak_resident_bytes(self.process.0.id())
     }
 }
 
-/// A process that ends with its owner, also where that never becomes a node.
+/// Kills the process on drop, even if startup fails before the `Node` exists.
 struct Running(Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It may have ended before.
+        // It may already have exited.
         drop(self.0.kill());
         drop(self.0.wait());
     }
 }
 
-/// The dataplane that was built with this bench, or the one that the environment names.
+/// The dataplane built with this benchmark, unless `DWCP_BENCH_DATAPLANE` selects another.
 fn binary() -> Result<PathBuf> {
     match std::env::var_os("DWCP_BENCH_DATAPLANE") {
         Some(path) => Ok(path.into()),
@@ -343,7 +343,7 @@ fn binary() -> Result<PathBuf> {
 }
 
 fn connect(path: &Path, process: &mut Child) -> Result<UnixStream> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match UnixStream::connect(path) {
             Ok(socket) => return Ok(socket),

@@ -1,4 +1,4 @@
-//! Two dataplanes over loopback, and what sending something from one to the other costs both together.
+//! Two dataplanes on loopback, and their combined cost for a transfer.
 use std::path::Path;
 use std::time::Instant;
 
@@ -19,18 +19,18 @@ pub struct Pair {
 }
 
 impl Pair {
-    /// Starts both in the scratch directory's `pair`.
+    /// Starts both under `pair` in the scratch directory.
     ///
     /// # Errors
-    /// One does not come up.
+    /// Fails if a dataplane does not start.
     pub fn start(scratch: &Scratch, shape: Shape) -> Result<Self> {
         Self::start_with(scratch, shape, shape.transport())
     }
 
-    /// The same with settings of its own.
+    /// Starts both with custom settings.
     ///
     /// # Errors
-    /// One does not come up.
+    /// Fails if a dataplane does not start.
     pub fn start_with(scratch: &Scratch, shape: Shape, transport: Transport) -> Result<Self> {
         let root = scratch.fresh("pair")?;
         let address = format!("127.0.0.1:{}", free_port()?);
@@ -43,10 +43,10 @@ impl Pair {
         Ok(Self { sender, receiver, shape, next_job: 1 })
     }
 
-    /// Sends a file or tree and counts what both processes used for it, the handshakes of its lanes included.
+    /// Sends a file or tree and measures both processes, including lane handshakes.
     ///
     /// # Errors
-    /// The job fails.
+    /// Fails if the job fails.
     pub fn send(&mut self, source: &Path, bytes: u64) -> Result<Cost> {
         let (start, before) = (Instant::now(), self.sender.cpu()? + self.receiver.cpu()?);
         self.sender.send(self.next_job, source, self.shape.lanes)?;
@@ -56,25 +56,25 @@ impl Pair {
         Ok(Cost { wall_s, cpu_s, bytes })
     }
 
-    /// Has both stop by themselves.
+    /// Stops both gracefully.
     ///
     /// # Errors
-    /// One is gone, or ends with an error.
+    /// Fails if one has already exited or exits with an error.
     pub fn end(self) -> Result<()> {
         self.sender.end()?;
         self.receiver.end()
     }
 
-    /// Where things arrive.
+    /// The receiver's export directory.
     #[must_use]
     pub fn arrived(&self) -> std::path::PathBuf {
         self.receiver.root.join("export")
     }
 
-    /// Most resident bytes so far: sender, receiver.
+    /// Peak resident bytes of the sender and the receiver.
     ///
     /// # Errors
-    /// One is gone.
+    /// Fails if a dataplane has exited.
     pub fn peak_resident_bytes(&self) -> Result<(u64, u64)> {
         Ok((self.sender.peak_resident_bytes()?, self.receiver.peak_resident_bytes()?))
     }

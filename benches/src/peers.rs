@@ -1,5 +1,5 @@
-//! The programs that we compare ourselves with. Each runs from start to end inside a measurement, servers included, so
-//! that the CPU time of both ends is counted. `None` = not installed.
+//! The reference tools. Each runs entirely within a measurement, including its server, so that the CPU time of both
+//! ends is counted. `None` means that a tool is not installed.
 use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::net::{TcpListener, TcpStream};
@@ -14,10 +14,10 @@ use nix::unistd::{Pid, getuid};
 
 use crate::measure::{Cost, children};
 
-/// How long a server may take to come up or go down.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// How long a server may take to start or stop.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Whether a program is in the path.
+/// Whether a program is in `PATH`.
 #[must_use]
 pub fn installed(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
@@ -27,15 +27,16 @@ pub fn installed(program: &str) -> bool {
 /// A port that was free a moment ago.
 ///
 /// # Errors
-/// There is none.
+/// Fails if no port is available.
 pub fn free_port() -> Result<u16> {
     Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
 }
 
-/// iperf3 over loopback with cubic: so many bytes over so many streams. Wall time is that of the test itself.
+/// Sends `bytes` over `streams` loopback connections with iperf3 and CUBIC. The wall time is the one that iperf3
+/// reports.
 ///
 /// # Errors
-/// It fails.
+/// Fails if iperf3 fails.
 pub fn iperf3(streams: u16, bytes: u64) -> Result<Option<Cost>> {
     if !installed("iperf3") {
         return Ok(None);
@@ -49,12 +50,12 @@ pub fn iperf3(streams: u16, bytes: u64) -> Result<Option<Cost>> {
             .spawn()?;
         let output = BufReader::new(server.stdout.take().context("piped")?);
         let mut lines = output.lines();
-        while !lines.next().context("iperf3 -s said nothing")??.contains("listening") {}
+        while !lines.next().context("iperf3 -s printed nothing")??.contains("listening") {}
         let client = Command::new("iperf3")
             .args(["-c", "127.0.0.1", "-C", "cubic", "-J", "-p", &port])
             .args(["-P", &streams.to_string(), "-n", &bytes.to_string()])
             .output()?;
-        // What the server prints must go somewhere until it ends.
+        // Drain the server's output until it exits.
         lines.for_each(drop);
         ensure!(server.wait()?.success() && client.status.success(), "iperf3 failed");
         let report: serde_json::Value = serde_json::from_slice(&client.stdout)?;
@@ -64,19 +65,19 @@ pub fn iperf3(streams: u16, bytes: u64) -> Result<Option<Cost>> {
     Ok(Some(Cost { wall_s, ..cost }))
 }
 
-/// `cp -r` of a file or tree into a directory.
+/// Copies a file or tree into a directory with `cp -r`.
 ///
 /// # Errors
-/// It fails.
+/// Fails if `cp` fails.
 pub fn copy(source: &Path, directory: &Path, bytes: u64) -> Result<Option<Cost>> {
     let run = || run(Command::new("cp").arg("-r").arg(source).arg(directory));
     children(bytes, run).map(Some)
 }
 
-/// rsync to a daemon of its own on loopback: whole files, in place.
+/// Copies whole files in place to a dedicated rsync daemon on loopback.
 ///
 /// # Errors
-/// It fails.
+/// Fails if rsync fails.
 pub fn rsync(source: &Path, directory: &Path, bytes: u64) -> Result<Option<Cost>> {
     if !installed("rsync") {
         return Ok(None);
@@ -106,7 +107,7 @@ pub fn rsync(source: &Path, directory: &Path, bytes: u64) -> Result<Option<Cost>
     Ok(Some(Cost { wall_s, ..cost }))
 }
 
-/// Runs a command to its end.
+/// Runs a command to completion.
 fn run(command: &mut Command) -> Result<()> {
     let status = command.stdout(Stdio::null()).status()?;
     ensure!(status.success(), "{command:?}: {status}");
@@ -114,7 +115,7 @@ fn run(command: &mut Command) -> Result<()> {
 }
 
 fn await_port(port: u16) -> Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while let Err(error) = TcpStream::connect(("127.0.0.1", port)) {
         ensure!(Instant::now() < deadline, "port {port}: {error}");
         sleep(Duration::from_millis(5));
@@ -122,10 +123,10 @@ fn await_port(port: u16) -> Result<()> {
     Ok(())
 }
 
-/// Ends a daemon when its children are done, so that their time is counted.
+/// Stops a daemon after its children have exited, so that their CPU time is counted.
 fn stop(daemon: &mut Child) -> Result<()> {
     let pid = daemon.id();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let children = format!("/proc/{pid}/task/{pid}/children");
     while fs::read_to_string(&children).is_ok_and(|list| !list.trim().is_empty()) && Instant::now() < deadline
     {

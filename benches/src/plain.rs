@@ -1,5 +1,5 @@
-//! Plain programs with blocking calls: what moving the same bytes costs without lanes, frames and jobs. Both ends are threads of
-//! the bench, each on a core of its own.
+//! Reference programs with blocking calls, which show the cost of moving the same bytes without lanes, frames and jobs.
+//! Both ends are threads of the benchmark, each on its own core.
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -18,10 +18,10 @@ use nix::sys::socket::{setsockopt, sockopt::TcpCongestion};
 
 use crate::measure::{Cost, process_cpu};
 
-/// A file over one connection into a file in `directory`, with a CRC-32C of each chunk at both ends.
+/// Copies a file over one connection into `directory`, with a CRC-32C of each chunk at both ends.
 ///
 /// # Errors
-/// An end fails, or a checksum does.
+/// Fails on an I/O error or a checksum mismatch.
 pub fn copy(source: &Path, directory: &Path, bytes: u64) -> Result<Option<Cost>> {
     let (mut near, mut far) = connections(1)?;
     let (near, far) = near.pop().zip(far.pop()).context("a connection")?;
@@ -62,39 +62,40 @@ fn receive(mut socket: TcpStream, target: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A file with the fewest copies: its pages are lent to the socket, and copied once, into the new file. No end
-/// sees a byte, so nothing could be checked or encrypted.
+/// Copies a file with splice(2): its pages are passed to the socket by reference and copied only once, into the new
+/// file. Neither end sees the data, so it cannot be checked or encrypted.
 ///
 /// # Errors
-/// An end fails.
+/// Fails on an I/O error.
 pub fn lend(source: &Path, directory: &Path, bytes: u64) -> Result<Option<Cost>> {
     let (mut near, mut far) = connections(1)?;
     let (near, far) = near.pop().zip(far.pop()).context("a connection")?;
     let target = directory.join("spliced");
-    let cost = ends(bytes, || pour(File::open(source)?, near), || pour(far, File::create(&target)?))?;
+    let cost =
+        ends(bytes, || splice_all(File::open(source)?, near), || splice_all(far, File::create(&target)?))?;
     ensure!(fs::metadata(&target)?.len() == bytes, "splicing lost bytes");
     Ok(Some(cost))
 }
 
-/// Everything, through a pipe: splice(2) wants one at an end.
-fn pour(from: impl AsFd, to: impl AsFd) -> Result<()> {
-    let (outlet, inlet) = std::io::pipe()?;
-    fcntl(&inlet, FcntlArg::F_SETPIPE_SZ(CHUNK_BYTES as i32))?;
+/// Splices everything through a pipe, which splice(2) requires on one side.
+fn splice_all(from: impl AsFd, to: impl AsFd) -> Result<()> {
+    let (pipe_reader, pipe_writer) = std::io::pipe()?;
+    fcntl(&pipe_writer, FcntlArg::F_SETPIPE_SZ(CHUNK_BYTES as i32))?;
     loop {
-        let mut left = splice(&from, None, &inlet, None, CHUNK_BYTES as usize, SpliceFFlags::empty())?;
+        let mut left = splice(&from, None, &pipe_writer, None, CHUNK_BYTES as usize, SpliceFFlags::empty())?;
         if left == 0 {
             return Ok(());
         }
         while left > 0 {
-            left -= splice(&outlet, None, &to, None, left, SpliceFFlags::empty())?;
+            left -= splice(&pipe_reader, None, &to, None, left, SpliceFFlags::empty())?;
         }
     }
 }
 
-/// Runs both ends, each on its core, until the receiver has everything.
+/// Runs both ends, each on its own core, until the receiver has everything.
 ///
 /// # Errors
-/// Those of the ends.
+/// Fails if either end fails.
 pub fn ends(
     bytes: u64,
     send: impl FnOnce() -> Result<()> + Send,
@@ -115,15 +116,15 @@ pub fn ends(
 }
 
 fn pinned(core: usize, work: impl FnOnce() -> Result<()>) -> Result<()> {
-    // A host with one core runs both there; the ratios tell.
+    // On a single-core host both run on that core, which shows in the ratios.
     drop(pin_current_thread(core));
     work()
 }
 
-/// Both ends of so many connections over loopback, with cubic.
+/// Opens `count` loopback connections with CUBIC and returns both ends.
 ///
 /// # Errors
-/// The kernel refuses one.
+/// Fails if a connection cannot be established.
 pub fn connections(count: usize) -> Result<(Vec<TcpStream>, Vec<TcpStream>)> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let (mut near, mut far) = (Vec::new(), Vec::new());
@@ -132,7 +133,7 @@ pub fn connections(count: usize) -> Result<(Vec<TcpStream>, Vec<TcpStream>)> {
         stream.set_nodelay(true)?;
         setsockopt(&stream, TcpCongestion, &"cubic".into())?;
         near.push(stream);
-        // As on a lane. Or acknowledgements of chunks wait for those of TCP, and the sender for its credit.
+        // As on a lane. Otherwise chunk acknowledgements would wait for TCP's ACKs, and the sender for its credit.
         let accepted = listener.accept()?.0;
         accepted.set_nodelay(true)?;
         far.push(accepted);

@@ -1,29 +1,29 @@
-//! Rounds of variants, and what is printed of them: a table, the ratios against one variant, a line of JSON.
+//! Runs variants in rounds and prints the results: a table, ratios against the first variant, and a JSON line.
 use anyhow::Result;
 use serde_json::{Map, Value, json};
 
 use crate::measure::{Cost, median};
 
-/// Everything that was measured. The first variant is what the others are compared with.
+/// All measurements. The first variant is the reference for the others.
 #[derive(Debug)]
 pub struct Report {
     name: &'static str,
     rows: Vec<(String, Vec<Cost>)>,
 }
 
-/// One way to do the work; `None` where its tool is not installed.
+/// A labelled way to do the work. It returns `None` if its tool is not installed.
 pub type Variant<'a> = (String, Box<dyn FnMut() -> Result<Option<Cost>> + 'a>);
 
 impl Report {
-    /// Runs all variants in turn, so many rounds. One that cannot run is skipped with a line.
+    /// Runs all variants in turn for `rounds` rounds. A variant that cannot run is skipped with a notice.
     ///
     /// # Errors
-    /// A variant fails.
+    /// Fails if a variant fails.
     pub fn run(name: &'static str, rounds: u64, variants: Vec<Variant<'_>>) -> Result<Self> {
         let mut rows = Vec::new();
         let mut measured = Vec::new();
         for (label, mut variant) in variants {
-            // Warms caches up and says whether the tool is there.
+            // The first run warms the caches and shows whether the tool is installed.
             if variant()?.is_none() {
                 println!("bench {name}: skipped: {label}: its program is not installed");
                 continue;
@@ -39,21 +39,21 @@ impl Report {
         Ok(Self { name, rows })
     }
 
-    /// Median over the rounds of a figure's ratio to the first variant's in the same round.
-    fn ratio(&self, costs: &[Cost], figure: impl Fn(&Cost) -> f64) -> f64 {
+    /// The median over all rounds of a metric's ratio to the first variant's in the same round.
+    fn ratio(&self, costs: &[Cost], metric: impl Fn(&Cost) -> f64) -> f64 {
         let base = &self.rows[0].1;
-        median(costs.iter().zip(base).map(|(cost, base)| figure(cost) / figure(base)).collect())
+        median(costs.iter().zip(base).map(|(cost, base)| metric(cost) / metric(base)).collect())
     }
 
-    /// Median over the rounds of a variant's wall time to the first one's; NaN for a variant that was skipped.
+    /// The median ratio of a variant's wall time to the first variant's; NaN if it was skipped.
     #[must_use]
     pub fn wall_ratio(&self, label: &str) -> f64 {
         let row = self.rows.iter().find(|(known, _)| known == label);
         row.map_or(f64::NAN, |(_, costs)| self.ratio(costs, |cost| cost.wall_s))
     }
 
-    /// Median over the rounds of a variant's rate as a share of the best of those whose label starts with `peers`; NaN
-    /// where there is none.
+    /// The median ratio of a variant's rate to the best among those whose label starts with `peers`; NaN if there is
+    /// none.
     #[must_use]
     pub fn share_of_best(&self, label: &str, peers: &str) -> f64 {
         let Some((_, costs)) = self.rows.iter().find(|(known, _)| known == label) else { return f64::NAN };
@@ -73,7 +73,7 @@ impl Report {
         );
         let mut json = Map::new();
         for (label, costs) in &self.rows {
-            let middle = |figure: fn(&Cost) -> f64| median(costs.iter().map(figure).collect());
+            let middle = |metric: fn(&Cost) -> f64| median(costs.iter().map(metric).collect());
             let (wall, rate, cpu) =
                 (middle(|cost| cost.wall_s), middle(Cost::gbit_per_s), middle(|cost| cost.cpu_s));
             let (cpu_ratio, wall_ratio) =
@@ -100,6 +100,6 @@ pub fn load() -> String {
     text.split_whitespace().take(3).collect::<Vec<_>>().join(" ")
 }
 
-fn rounded(figure: f64) -> f64 {
-    (figure * 1000.0).round() / 1000.0
+fn rounded(metric: f64) -> f64 {
+    (metric * 1000.0).round() / 1000.0
 }

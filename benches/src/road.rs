@@ -1,5 +1,5 @@
-//! The links of the benches `wan`, `first` and `versions`, and one of them laid: the emulator, the settings of its
-//! ends, and what is counted around a piece of work.
+//! The emulated links of the benchmarks `wan`, `first` and `versions`: their parameters, the host settings at both
+//! ends, and the counters for a measurement.
 use std::fmt;
 use std::fs;
 use std::io;
@@ -13,40 +13,40 @@ use dwcp_wan::{Counters, Emulator, Link, Namespace, Snapshot};
 
 use crate::scratch::Scratch;
 
-/// A link of the bench, alike in both directions.
+/// The parameters of a symmetric link.
 #[derive(Debug)]
 pub struct LinkRow {
-    /// For people.
+    /// The label in tables.
     pub name: &'static str,
     /// Its rate.
     pub rate_bits_per_s: u64,
-    /// Of one direction.
+    /// One-way delay.
     delay_ms: u64,
-    /// Most by which that swings, upwards.
+    /// Maximum extra delay.
     jitter_ms: u64,
-    /// Share of segments that it loses.
+    /// Fraction of segments lost.
     pub loss: f64,
 }
 
 impl LinkRow {
-    /// Of its delays in both directions, in the mean.
+    /// The mean RTT in seconds.
     #[must_use]
     pub fn round_trip_s(&self) -> f64 {
         (2 * self.delay_ms + self.jitter_ms) as f64 / 1e3
     }
 
-    /// For the emulator, one direction.
+    /// The emulator's specification of one direction.
     fn spec(&self) -> String {
         let Self { rate_bits_per_s, delay_ms, jitter_ms, loss, .. } = self;
         format!("rate={rate_bits_per_s}bit,delay={delay_ms}ms,jitter={jitter_ms}ms,loss={}%", loss * 100.0)
     }
 }
 
-/// What the data set is sent over, for the first time and in its next versions.
+/// The link for first transfers and new versions of the data set.
 pub const SLOW_LINK: LinkRow =
     LinkRow { name: "200 Mbit/s 50 ms", rate_bits_per_s: GBIT / 5, delay_ms: 25, jitter_ms: 0, loss: 0.0 };
 
-/// What is shared with others.
+/// The link for fairness measurements.
 pub const SHARED_LINK: LinkRow = LinkRow {
     name: "100 Mbit/s 80 ms 0%",
     rate_bits_per_s: GBIT / 10,
@@ -55,7 +55,7 @@ pub const SHARED_LINK: LinkRow = LinkRow {
     loss: 0.0,
 };
 
-/// The buffer before each bottleneck holds one round trip.
+/// Each bottleneck has a buffer of one BDP.
 pub const LINKS: &[LinkRow] = &[
     LinkRow { name: "1 Gbit/s 20 ms 0%", rate_bits_per_s: GBIT, delay_ms: 10, jitter_ms: 0, loss: 0.0 },
     LinkRow { name: "1 Gbit/s 100 ms 0%", rate_bits_per_s: GBIT, delay_ms: 50, jitter_ms: 0, loss: 0.0 },
@@ -68,7 +68,7 @@ pub const LINKS: &[LinkRow] = &[
         jitter_ms: 0,
         loss: 0.02,
     },
-    // As over radio: the delay of each direction swings between 20 and 40 ms.
+    // Like a radio link: the one-way delay varies between 20 and 40 ms.
     LinkRow {
         name: "100 Mbit/s 40-80 ms 0.1%",
         rate_bits_per_s: GBIT / 10,
@@ -78,7 +78,7 @@ pub const LINKS: &[LinkRow] = &[
     },
 ];
 
-/// Small files cross 100 ms without loss.
+/// Small files use the loss-free 100 ms link.
 pub const LINK_FOR_TREES: &LinkRow = &LINKS[1];
 
 const GBIT: u64 = 1_000_000_000;
@@ -93,7 +93,7 @@ pub enum Congestion {
 }
 
 impl Congestion {
-    /// As the kernel calls it.
+    /// The kernel's name for it.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -109,12 +109,12 @@ impl fmt::Display for Congestion {
     }
 }
 
-/// What somebody did to the hosts.
+/// Host tuning.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Tuning {
-    /// Nothing: the kernel's defaults.
+    /// The kernel's defaults.
     None,
-    /// Buffers of TCP may grow to 64 MiB at both ends.
+    /// TCP buffers may grow to 64 MiB at both ends.
     ByHand,
 }
 
@@ -127,49 +127,49 @@ impl fmt::Display for Tuning {
     }
 }
 
-/// A link that stands.
+/// A running emulated link.
 pub struct Road {
-    /// Which.
+    /// Its parameters.
     pub link: &'static LinkRow,
     emulator: Emulator,
 }
 
-/// What the kernel and the link counted during a piece of work.
+/// Kernel and link counters for one measurement.
 #[derive(Debug, Clone)]
 pub struct Counted {
-    /// Segments sent again by the first end's TCP, of all that it sent.
+    /// Fraction of the first end's TCP segments that were retransmissions.
     pub resent: f64,
-    /// The direction of the payload once [`SETTLED`] was over, or all of it where it took no longer.
+    /// The forward direction after [`SETTLED`], or the whole measurement if it was shorter.
     pub settled: Counters,
-    /// The same direction from the beginning.
+    /// The forward direction for the whole measurement.
     pub all: Counters,
 }
 
 impl Road {
-    /// Lays a link.
+    /// Creates a link.
     ///
     /// # Errors
-    /// No rights, or no tunnel device.
+    /// Fails without the required capabilities or a TUN device.
     pub fn lay(link: &'static LinkRow) -> Result<Self> {
         Ok(Self { link, emulator: Emulator::start(&Link::both_ways(&link.spec())?)? })
     }
 
-    /// The end that payload leaves.
+    /// The sending end.
     #[must_use]
     pub fn first(&self) -> &Namespace {
         self.emulator.first()
     }
 
-    /// The end that it arrives at.
+    /// The receiving end.
     #[must_use]
     pub fn second(&self) -> &Namespace {
         self.emulator.second()
     }
 
-    /// Gives both ends the tuning.
+    /// Applies `tuning` to both ends.
     ///
     /// # Errors
-    /// A setting is not there.
+    /// Fails if a sysctl cannot be set.
     pub fn tune(&self, tuning: Tuning) -> io::Result<()> {
         if tuning == Tuning::ByHand {
             for end in [self.first(), self.second()] {
@@ -180,10 +180,11 @@ impl Road {
         Ok(())
     }
 
-    /// For programs that choose no congestion control of their own: the route does (ip-route(8), `congctl`).
+    /// Applies `tuning`, and sets the route's congestion control for programs that do not select one (ip-route(8),
+    /// `congctl`).
     ///
     /// # Errors
-    /// A setting is not there.
+    /// Fails if a setting cannot be applied.
     pub fn prepare(&self, congestion: Congestion, tuning: Tuning) -> io::Result<()> {
         self.tune(tuning)?;
         for (end, peer) in [(self.first(), SECOND), (self.second(), FIRST)] {
@@ -192,10 +193,10 @@ impl Road {
         Ok(())
     }
 
-    /// Does the work and says what was counted meanwhile.
+    /// Runs `work` and returns its result with the counters for that period.
     ///
     /// # Errors
-    /// The work's.
+    /// Fails if `work` fails.
     pub fn count<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<(T, Counted)> {
         let tcp = self.first().tcp_totals()?;
         let (over, is_over) = mpsc::channel::<()>();
@@ -222,39 +223,39 @@ impl Road {
         ))
     }
 
-    /// Takes it away; what it counted.
+    /// Stops the link and returns its final counters.
     ///
     /// # Errors
-    /// The emulator has failed meanwhile.
+    /// Fails if the emulator has failed.
     pub fn close(self) -> Result<Snapshot> {
         Ok(self.emulator.stop()?)
     }
 }
 
-/// Starts a program at an end. It ends with the value.
+/// Starts a program at one end.
 ///
 /// # Errors
-/// It is not there.
+/// Fails if the program cannot be started.
 pub fn start(end: &Namespace, command: &mut Command) -> Result<Running> {
     let child = end.run(|| command.spawn()).with_context(|| format!("{command:?}"))?;
     Ok(Running(child))
 }
 
-/// A program that is killed when nobody wants it any more.
+/// A child process, killed on drop.
 pub struct Running(pub Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It may have ended before.
+        // It may already have exited.
         drop(self.0.kill());
         drop(self.0.wait());
     }
 }
 
-/// Waits until somebody listens on a port at an end, without connecting: some servers take one client only.
+/// Waits until a port is listening at one end. It does not connect, because some servers accept only one client.
 ///
 /// # Errors
-/// Nobody does in time.
+/// Fails on timeout.
 pub fn await_listener(end: &Namespace, port: u16) -> Result<()> {
     let deadline = Instant::now() + Duration::from_secs(20);
     // `sl local_address rem_address st …`; state 0A is LISTEN.
@@ -271,19 +272,19 @@ pub fn await_listener(end: &Namespace, port: u16) -> Result<()> {
         if tables.lines().any(listens) {
             return Ok(());
         }
-        ensure!(Instant::now() < deadline, "nobody listens on port {port}");
+        ensure!(Instant::now() < deadline, "nothing is listening on port {port}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }
 
-/// Starts rsync's daemon at the second end; where things arrive.
+/// Starts an rsync daemon at the second end, and returns it with its target directory.
 ///
 /// # Errors
-/// It does not come up.
+/// Fails if it does not start.
 pub fn rsync_daemon(road: &Road, scratch: &Scratch, port: u16) -> Result<(Running, PathBuf)> {
     let to = scratch.fresh("to")?;
     let configuration = scratch.path().join("rsyncd.conf");
-    // Whoever still waits for a client that was stopped ends by itself.
+    // The timeout ends a session whose client was killed.
     let text = format!(
         "use chroot = no\nuid = 0\ngid = 0\ntimeout = 30\n[data]\npath = {}\nread only = no\n",
         to.display()
@@ -297,9 +298,9 @@ pub fn rsync_daemon(road: &Road, scratch: &Scratch, port: u16) -> Result<(Runnin
     Ok((daemon, to))
 }
 
-/// When a stream's start is over.
+/// Length of a stream's startup phase.
 pub const SETTLED: Duration = Duration::from_secs(2);
-/// Address of the end that payload leaves.
+/// Address of the sending end.
 pub const FIRST: &str = "10.78.0.1";
-/// Address of the other.
+/// Address of the receiving end.
 pub const SECOND: &str = "10.78.0.2";

@@ -1,4 +1,4 @@
-//! A directory in memory, gone with its owner, and the data that benches move.
+//! A temporary directory in memory, removed on drop, and generators for benchmark data.
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -11,16 +11,16 @@ use nix::fcntl::{FallocateFlags, fallocate};
 #[derive(Debug)]
 pub struct Scratch {
     path: PathBuf,
-    /// A tmpfs of its own is mounted there.
+    /// A dedicated tmpfs is mounted there.
     is_mounted: bool,
 }
 
 impl Scratch {
-    /// A new, empty one. With `DWCP_BENCH_HUGE=1` its files have huge pages, which only root can ask for: small ones,
-    /// which tmpfs has otherwise, cost whoever writes a new file more time than the bytes do.
+    /// Creates an empty directory. With `DWCP_BENCH_HUGE=1` it uses huge pages, which requires root. With tmpfs's
+    /// default small pages, allocating a new file's pages takes longer than writing its bytes.
     ///
     /// # Errors
-    /// `/dev/shm` cannot be written, or nothing mounted there.
+    /// Fails if `/dev/shm` is not writable or the mount fails.
     pub fn new() -> Result<Self> {
         let path = PathBuf::from(format!("/dev/shm/dwcp-bench-{}", std::process::id()));
         fs::create_dir(&path).with_context(|| path.display().to_string())?;
@@ -37,17 +37,17 @@ impl Scratch {
         Ok(scratch)
     }
 
-    /// Has so many bytes of free memory stay with this machine, for the files that arrive. A virtual one gives free blocks
-    /// of 2 MiB back to its host (free page reporting), and waits five times as long for them as it takes to fill them: that
-    /// would be measured, and differently in each run. So they are written once, and a page here and there is kept.
+    /// Keeps `bytes` of free memory backed by the host, for the files to be received. A VM returns free 2 MiB blocks to
+    /// its host (free page reporting), and getting them back takes five times as long as filling them, which would
+    /// distort each run differently. This therefore writes the memory once and keeps scattered pages allocated.
     ///
     /// # Errors
-    /// The memory does not suffice.
+    /// Fails if there is not enough memory.
     pub fn keep_free(&self, bytes: u64) -> Result<()> {
         const RUN: u64 = 512 << 10;
         const PAGE: u64 = 4096;
         if self.is_mounted {
-            // Huge pages need such blocks whole.
+            // Huge pages need those blocks to be entirely free.
             return Ok(());
         }
         let mut file = File::create(self.path.join("kept-free"))?;
@@ -57,11 +57,11 @@ impl Scratch {
         Ok((0..runs).try_for_each(|at| fallocate(&file, hole, (at * RUN) as i64, (RUN - PAGE) as i64))?)
     }
 
-    /// The same for huge pages, none of which can be kept: they are written and freed just before they are needed. The
-    /// kernel waits two seconds before it reports them (`PAGE_REPORTING_DELAY`, mm/page_reporting.c).
+    /// The equivalent for huge pages, which cannot be held that way: writes and frees them just before they are needed.
+    /// The kernel waits two seconds before it reports them (`PAGE_REPORTING_DELAY`, mm/page_reporting.c).
     ///
     /// # Errors
-    /// The memory does not suffice.
+    /// Fails if there is not enough memory.
     pub fn warm_free(&self, bytes: u64) -> Result<()> {
         if self.is_mounted {
             let path = self.path.join("warmed");
@@ -72,16 +72,16 @@ impl Scratch {
         Ok(())
     }
 
-    /// Where it is.
+    /// The directory's path.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Removes what a run left in a sub-directory, and makes it anew.
+    /// Returns an empty subdirectory, removing any leftovers.
     ///
     /// # Errors
-    /// As the file system says.
+    /// Any file system error.
     pub fn fresh(&self, name: &str) -> Result<PathBuf> {
         let path = self.path.join(name);
         if path.exists() {
@@ -91,14 +91,14 @@ impl Scratch {
         Ok(path)
     }
 
-    /// A file of bytes that no codec shortens.
+    /// Creates an incompressible file.
     ///
     /// # Errors
-    /// The memory does not suffice.
+    /// Fails if there is not enough memory.
     pub fn file(&self, name: &str, bytes: u64) -> Result<PathBuf> {
         let path = self.path.join(name);
         let mut file = File::create(&path)?;
-        // Files of different names have nothing in common: differences would be sent otherwise.
+        // Seed by name, so that different files share no content and are not sent as deltas.
         let seed = name.bytes().fold(0x9E37_79B9_7F4A_7C15, |seed: u64, byte| {
             (seed ^ u64::from(byte)).wrapping_mul(0x0100_0000_01B3)
         });
@@ -112,11 +112,11 @@ impl Scratch {
         Ok(path)
     }
 
-    /// A tree of small files, a hundred to a directory; returns their bytes. Sizes are as skewed as those of real
-    /// trees: half of them are below an eighth of the largest.
+    /// Creates a tree of small files, 100 per directory, and returns it with its total size. Sizes are skewed as in
+    /// real trees: half are below an eighth of the largest.
     ///
     /// # Errors
-    /// The memory does not suffice.
+    /// Fails if there is not enough memory.
     pub fn tree(&self, name: &str, files: u64, bytes_mean: u64) -> Result<(PathBuf, u64)> {
         let root = self.fresh(name)?;
         let mut noise = Noise(0xD1B5_4A32_D192_ED03);
@@ -134,27 +134,27 @@ impl Scratch {
         Ok((root, total))
     }
 
-    /// A tree of files of one size, a hundred to a directory, that nothing makes smaller.
+    /// Creates a tree of incompressible files of equal size, 100 per directory.
     ///
     /// # Errors
-    /// The memory does not suffice.
+    /// Fails if there is not enough memory.
     pub fn equal_files(&self, name: &str, files: u64, bytes: u64) -> Result<PathBuf> {
         let mut noise = Noise(0xA076_1D64_78BD_642F);
         self.equal_files_of(name, (0..files).map(|_| noise.bytes(bytes as usize)))
     }
 
-    /// The same of what this machine has below `/usr/share`: its files, cut up.
+    /// Creates a tree of equal-size files from pieces of the files under `/usr/share`.
     ///
     /// # Errors
-    /// There are too few of them, or the memory does not suffice.
+    /// Fails if there are too few such files or not enough memory.
     pub fn equal_real_files(&self, name: &str, files: u64, bytes: u64) -> Result<PathBuf> {
         let mut found = Vec::new();
-        let mut folders = vec![PathBuf::from("/usr/share")];
-        while let Some(folder) = folders.pop() {
-            for entry in fs::read_dir(&folder)?.flatten() {
+        let mut pending = vec![PathBuf::from("/usr/share")];
+        while let Some(directory) = pending.pop() {
+            for entry in fs::read_dir(&directory)?.flatten() {
                 let metadata = entry.metadata()?;
                 if metadata.is_dir() {
-                    folders.push(entry.path());
+                    pending.push(entry.path());
                 } else if metadata.is_file() && metadata.len() >= bytes {
                     found.push(entry.path());
                 }
@@ -163,7 +163,7 @@ impl Scratch {
         found.sort();
         let mut parts = Vec::new();
         for path in found {
-            // No file is to be most of it.
+            // Keep any one file from dominating the set.
             let mut file = File::open(path)?.take(PARTS_MAX * bytes);
             let mut part = vec![0; bytes as usize];
             while (parts.len() as u64) < files && file.read_exact(&mut part).is_ok() {
@@ -191,7 +191,7 @@ const PARTS_MAX: u64 = 16;
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        // Nothing can be done about what cannot be removed.
+        // Cleanup is best effort.
         if self.is_mounted {
             drop(Command::new("umount").arg(&self.path).status());
         }
@@ -199,27 +199,27 @@ impl Drop for Scratch {
     }
 }
 
-/// Checks that a copy has the bytes of its source.
+/// Verifies that a copy has the same content as its source.
 ///
 /// # Errors
-/// It has not.
+/// Fails if they differ.
 pub fn same(source: &Path, copy: &Path) -> Result<()> {
     let digest = |path: &Path| -> Result<blake3::Hash> {
         let mut hasher = blake3::Hasher::new();
         std::io::copy(&mut File::open(path).with_context(|| path.display().to_string())?, &mut hasher)?;
         Ok(hasher.finalize())
     };
-    ensure!(digest(source)? == digest(copy)?, "{} is not {}", copy.display(), source.display());
+    ensure!(digest(source)? == digest(copy)?, "{} differs from {}", copy.display(), source.display());
     Ok(())
 }
 
-/// Bytes that no codec shortens, by a seed that is not 0.
+/// Returns incompressible bytes. `seed` must not be 0.
 #[must_use]
 pub fn noise(length: usize, seed: u64) -> Vec<u8> {
     Noise(seed).bytes(length)
 }
 
-/// Bytes that no codec shortens, from a seed that is not 0.
+/// A generator of incompressible bytes. The seed must not be 0.
 #[derive(Debug)]
 pub struct Noise(pub u64);
 
@@ -231,7 +231,7 @@ impl Noise {
         self.0
     }
 
-    /// So many more.
+    /// Returns the next `length` bytes.
     pub fn bytes(&mut self, length: usize) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(length + 8);
         while bytes.len() < length {

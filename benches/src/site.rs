@@ -1,4 +1,4 @@
-//! A whole node for a bench: a real control and a real dataplane in a directory of their own, asked over HTTP.
+//! A full node for benchmarks: a real control and dataplane in their own directory, queried over HTTP.
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::http::Connection;
 use crate::peers::free_port;
 
-/// A running node. Its processes end with it.
+/// A running node. Its processes are killed on drop.
 pub struct Site {
     name: &'static str,
     home: PathBuf,
@@ -25,10 +25,10 @@ pub struct Site {
 }
 
 impl Site {
-    /// Starts a node whose one worker has this core, and waits until it is ready.
+    /// Starts a node with one worker on `core`, and waits until it is ready.
     ///
     /// # Errors
-    /// It does not come up.
+    /// Fails if it does not start.
     pub fn start(home: PathBuf, name: &'static str, core: u16) -> Result<Self> {
         for part in ["state", "run", "export"] {
             fs::create_dir_all(home.join(part))?;
@@ -49,17 +49,17 @@ impl Site {
         let config = home.join("dwcp.yaml").display().to_string();
         let control = start("dwcp-control", &["--config", &config])?;
         let site = Self { name, home, core, api, peer_address, dataplane, control };
-        site.until("ready", || Some(site.ask("/ready").ok()?["ready"] == true).filter(|ready| *ready))?;
+        site.until("ready", || Some(site.get_json("/ready").ok()?["ready"] == true).filter(|ready| *ready))?;
         Ok(site)
     }
 
-    /// Makes the other one known, reachable at `dial` (empty = it dials us), and lets it write `export`.
+    /// Adds `other` as a peer at `dial` (empty if it dials us), with write access to `export`.
     ///
     /// # Errors
-    /// The plan is not taken.
+    /// Fails if the configuration is not applied.
     pub fn meet(&self, other: &Self, dial: &str) -> Result<()> {
-        let identity = other.until("known by its fingerprint", || {
-            other.ask("/api/v1/dwcp/status").ok()?["fingerprint"].as_str().map(str::to_owned)
+        let identity = other.until("reporting its fingerprint", || {
+            other.get_json("/api/v1/dwcp/status").ok()?["fingerprint"].as_str().map(str::to_owned)
         })?;
         let address = if dial.is_empty() { String::new() } else { format!("address: '{dial}', ") };
         let lists = format!(
@@ -68,11 +68,11 @@ impl Site {
             other.name,
             self.home.join("export").display(),
         );
-        let generation = || self.ask("/api/v1/dwcp/stats").ok()?["node"]["plan_generation"].as_u64();
+        let generation = || self.get_json("/api/v1/dwcp/stats").ok()?["node"]["plan_generation"].as_u64();
         let before = generation();
         configure(&self.home, self.name, self.core, &self.api, &self.peer_address, &lists)?;
         kill(Pid::from_raw(self.control.id() as i32), Signal::SIGHUP)?;
-        self.until("in force with its plan", || generation().filter(|now| Some(*now) != before))?;
+        self.until("reconfigured", || generation().filter(|now| Some(*now) != before))?;
         Ok(())
     }
 
@@ -94,45 +94,45 @@ impl Site {
         self.dataplane.id()
     }
 
-    /// Where things arrive.
+    /// The export directory.
     #[must_use]
     pub fn export(&self) -> PathBuf {
         self.home.join("export")
     }
 
-    /// Orders a transfer to the peer's export; its number.
+    /// Submits a transfer to the peer's export and returns its ID.
     ///
     /// # Errors
-    /// It is refused.
+    /// Fails if the request is rejected.
     pub fn order(&self, peer: &str, source: &Path, lanes: u16) -> Result<u64> {
         let body = serde_json::json!({
             "direction": "send", "peer": peer, "sources": [source.to_string_lossy()], "destination": "data/",
             "options": { "streams": lanes },
         });
         let mut connection = Connection::open(&self.api)?;
-        let (status, answer) = connection.post("/api/v1/dwcp/transfers", &body.to_string())?;
-        ensure!(status == 201, "{}", String::from_utf8_lossy(answer));
-        let answer: Value = serde_json::from_slice(answer)?;
-        answer["id"].as_u64().context("a transfer without a number")
+        let (status, response) = connection.post("/api/v1/dwcp/transfers", &body.to_string())?;
+        ensure!(status == 201, "{}", String::from_utf8_lossy(response));
+        let response: Value = serde_json::from_slice(response)?;
+        response["id"].as_u64().context("the response has no transfer ID")
     }
 
-    /// The transfer as it is now.
+    /// Returns a transfer's current status.
     ///
     /// # Errors
-    /// There is no answer.
+    /// Fails if the request fails.
     pub fn transfer(&self, id: u64) -> Result<Value> {
-        self.ask(&format!("/api/v1/dwcp/transfers/{id}"))
+        self.get_json(&format!("/api/v1/dwcp/transfers/{id}"))
     }
 
-    fn ask(&self, path: &str) -> Result<Value> {
+    fn get_json(&self, path: &str) -> Result<Value> {
         let mut connection = Connection::open(&self.api)?;
         Ok(serde_json::from_slice(connection.get(path)?.1)?)
     }
 
-    fn until<T>(&self, what: &str, mut look: impl FnMut() -> Option<T>) -> Result<T> {
-        let deadline = Instant::now() + PATIENCE;
+    fn until<T>(&self, what: &str, mut poll: impl FnMut() -> Option<T>) -> Result<T> {
+        let deadline = Instant::now() + TIMEOUT;
         while Instant::now() < deadline {
-            if let Some(found) = look() {
+            if let Some(found) = poll() {
                 return Ok(found);
             }
             std::thread::sleep(Duration::from_millis(5));
@@ -144,7 +144,7 @@ impl Site {
 impl Drop for Site {
     fn drop(&mut self) {
         for child in [&mut self.control, &mut self.dataplane] {
-            // It may have ended before.
+            // It may already have exited.
             drop(child.kill());
             drop(child.wait());
         }
@@ -160,4 +160,4 @@ fn configure(home: &Path, name: &str, core: u16, api: &str, peer: &str, lists: &
     Ok(fs::write(home.join("dwcp.yaml"), text)?)
 }
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);

@@ -1,5 +1,5 @@
-//! The rate of strangers: the generic cell rate algorithm (ITU-T I.371, virtual scheduling), a bucket that holds one
-//! second's worth and is one number. Called per packet of an unknown source.
+//! Rate limiting for unknown sources with the generic cell rate algorithm (ITU-T I.371, virtual scheduling). It is
+//! equivalent to a token bucket with a one-second burst, and its state is one timestamp. Called per packet.
 use dwcp_abi::bpf::{mapped, source_slot};
 
 /// Returns the slot of the bucket that limits `source`. All addresses of an IPv6 /64 share one, because a single host can
@@ -10,12 +10,12 @@ pub fn slot(source: &[u32; 4]) -> u32 {
     source_slot(&if is_ipv4 { mapped(source[3]) } else { [source[0], source[1], 0, 0] })
 }
 
-/// Takes a packet out of a rate at which packets are `gap_ns` apart; says whether there was one. `spent_ns` is up to when the
-/// rate has been used; 0 = it never was.
+/// Returns whether a packet conforms to a rate of one per `gap_ns`, and charges it if so. `spent_ns` is the time up to
+/// which the allowance has been used; 0 means unused.
 #[inline(always)]
 pub fn take(spent_ns: &mut u64, now_ns: u64, gap_ns: u64) -> bool {
-    // What was not used for longer than a second is gone. A clock that stands between two ticks is as good: what
-    // passes in a second is the same.
+    // Unused allowance expires after one second. A coarse clock is sufficient, because the same number of packets
+    // passes per second.
     let oldest_ns = now_ns.saturating_sub(NS_PER_S);
     let from_ns = if *spent_ns > oldest_ns { *spent_ns } else { oldest_ns };
     let until_ns = from_ns + gap_ns;
@@ -35,7 +35,8 @@ mod tests {
 
     const START_NS: u64 = 7 * NS_PER_S;
 
-    /// Packets that pass in `seconds` when one comes every `every_ns` and the clock moves in steps of `tick_ns`.
+    /// Counts the packets that pass in `seconds` if one arrives every `every_ns` and the clock advances in steps of
+    /// `tick_ns`.
     fn passed(per_s: u64, every_ns: u64, seconds: u64, tick_ns: u64) -> u64 {
         let mut spent_ns = 0;
         let times = (0..seconds * NS_PER_S / every_ns).map(|number| START_NS + number * every_ns);
@@ -43,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_gets_the_rate_and_one_second_at_once() {
+    fn flood_is_limited_to_rate_plus_burst() {
         for (every_ns, tick_ns) in [(100, 1), (1_000, 4_000_000), (9_999, 10_000_000)] {
             let passed = passed(200, every_ns, 3, tick_ns);
             assert!((795..=801).contains(&passed), "{passed} of 200 + 3 × 200 at {every_ns} ns");
@@ -51,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stays_below_the_rate_always_passes() {
+    fn traffic_below_the_rate_passes() {
         assert_eq!(passed(200, 6_000_000, 6, 4_000_000), 1000);
     }
 
@@ -61,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_goes_back_takes_nothing_away() {
+    fn backward_clock_consumes_no_allowance() {
         let mut spent_ns = START_NS;
         assert!(!take(&mut spent_ns, START_NS - 5, 1000));
         assert_eq!(spent_ns, START_NS);

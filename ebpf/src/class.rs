@@ -1,5 +1,5 @@
-//! Chooses the class of a packet or connection from what is known of it. Called per packet and per new connection; the
-//! tables are the caller's.
+//! Selects the traffic class of a packet or connection. Called per packet and per new connection; the caller supplies
+//! the lookup tables.
 use dwcp_abi::bpf::{
     Class, Direction, FlowKey, PORT_OWN, PORT_PEER, TUNNEL_DSCP, USES_CGROUPS, USES_DSCP, USES_MARKS,
     USES_TUPLES,
@@ -7,25 +7,25 @@ use dwcp_abi::bpf::{
 
 use crate::parse::{Kind, Reading, Segment};
 
-/// Where the numbers of ports, connections and the like come from: maps in the kernel, plain tables in tests.
+/// The classification tables: BPF maps in the kernel, plain tables in tests.
 pub trait Tables {
-    /// Which tables hold anything: `USES_…` bits. The others are not asked.
+    /// `USES_…` bits for the non-empty tables. The others are not queried.
     fn uses(&self) -> u64;
-    /// Class number of a connection, where one is set.
+    /// The class number configured for a connection, if any.
     fn tuple(&self, key: &FlowKey) -> Option<u32>;
-    /// Class number of this packet's mark, where one is set.
+    /// The class number configured for this packet's mark, if any.
     fn mark(&self) -> Option<u32>;
-    /// Class number of this packet's control group, where one is set.
+    /// The class number configured for this packet's cgroup, if any.
     fn cgroup(&self) -> Option<u32>;
-    /// Value of a protocol's port, where one is set: class number, perhaps with `PORT_OWN` and `PORT_PEER`.
+    /// The class number configured for a port, if any, possibly with `PORT_OWN` and `PORT_PEER` set.
     fn port(&self, protocol: u8, port: u16) -> Option<u32>;
     /// Whether a peer has this address.
     fn is_peer(&self, address: &[u32; 4]) -> bool;
-    /// Class number of a DSCP value, where one is set.
+    /// The class number configured for a DSCP value, if any.
     fn dscp(&self, dscp: u8) -> Option<u32>;
 }
 
-/// What was chosen.
+/// The result of classification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Verdict {
     /// The class.
@@ -37,7 +37,7 @@ pub struct Verdict {
 impl Verdict {
     const OTHER: Self = Self { class: Class::Other, is_own: false };
 
-    /// A number that this version does not know is [`Class::Other`], and so is [`NOTHING`].
+    /// Unknown class numbers and [`NOTHING`] map to [`Class::Other`].
     #[inline(always)]
     fn of(value: u32) -> Self {
         match Class::from_number(value & !(OWN | PEER)) {
@@ -47,10 +47,9 @@ impl Verdict {
     }
 }
 
-/// The class of a packet: the most particular table that knows it decides. First the connection, then the mark, the
-/// control group, the ports, at last the DSCP. Fragments and damaged packets are [`Class::Other`] whatever they say.
-/// Lanes for tunnels are told from the others by the DSCP that they are sent with; where the network wipes it out, what
-/// arrives on them counts as bulk.
+/// Classifies a packet by the most specific table that matches: connection, mark, cgroup, ports, then DSCP. Fragments
+/// and malformed packets are always [`Class::Other`]. Tunnel lanes are recognised by their DSCP; if the network clears
+/// it, their incoming packets count as bulk.
 #[inline(always)]
 pub fn class_of(reading: &Reading, direction: Direction, tables: &impl Tables) -> Verdict {
     let has_ports = match reading.kind {
@@ -71,7 +70,7 @@ pub fn class_of(reading: &Reading, direction: Direction, tables: &impl Tables) -
         found = number(tables.cgroup());
     }
     if found == NOTHING && has_ports {
-        // The peer's port is the destination of what leaves and the source of what arrives.
+        // The peer's port is the destination on egress and the source on ingress.
         found = end(segment.protocol, segment.destination_port, &segment.destination, tables);
         if found == NOTHING {
             found = end(segment.protocol, segment.source_port, &segment.source, tables);
@@ -87,15 +86,15 @@ pub fn class_of(reading: &Reading, direction: Direction, tables: &impl Tables) -
     verdict
 }
 
-/// What one end says by its port.
+/// Looks up the port of one endpoint.
 #[inline(always)]
 fn end(protocol: u8, port: u16, address: &[u32; 4], tables: &impl Tables) -> u32 {
     let value = number(tables.port(protocol, port));
     if value == NOTHING || value & PEER == 0 || tables.is_peer(address) { value } else { NOTHING }
 }
 
-/// An `Option` that lives across calls of helpers would have the compiler copy what a `None` leaves undefined, which
-/// the verifier refuses.
+/// Unwraps immediately. If an `Option` lives across helper calls, the compiler copies the uninitialised payload of a
+/// `None`, which the verifier rejects.
 #[inline(always)]
 fn number(found: Option<u32>) -> u32 {
     found.unwrap_or(NOTHING)
@@ -122,7 +121,7 @@ pub fn flow_key(segment: &Segment, direction: Direction) -> FlowKey {
     }
 }
 
-/// No table says anything.
+/// No table matched.
 const NOTHING: u32 = u32::MAX;
 const OWN: u32 = PORT_OWN as u32;
 const PEER: u32 = PORT_PEER as u32;
@@ -197,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn protocols_have_ports_of_their_own() {
+    fn ports_are_per_protocol() {
         let tables = Fixed::default();
         let tcp = class_of(&segment(PROTOCOL_TCP, 1, 7000, 0), Direction::Egress, &tables);
         assert_eq!(tcp, Verdict { class: Class::Bulk, is_own: true });
@@ -206,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_of_peers_count_at_their_addresses_only() {
+    fn peer_ports_match_only_at_peer_addresses() {
         let tables = Fixed::default();
         // From the address 1 to the address 2, which is a peer's.
         assert_eq!(tcp(&tables, 40000, 7003, 0), Class::Bulk);
@@ -216,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn lanes_for_tunnels_are_told_by_their_dscp() {
+    fn tunnel_lanes_are_recognised_by_dscp() {
         let tables = Fixed { uses: USES_DSCP, ..Fixed::default() };
         let verdict =
             |port| class_of(&segment(PROTOCOL_TCP, 1, port, TUNNEL_DSCP), Direction::Egress, &tables);
@@ -226,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn dscp_decides_where_no_port_does_and_only_where_it_is_used() {
+    fn dscp_applies_only_if_enabled_and_no_port_matches() {
         let tables = Fixed { uses: USES_DSCP, ..Fixed::default() };
         assert_eq!(tcp(&tables, 1, 2, 10), Class::Tunnel);
         assert_eq!(tcp(&tables, 1, 7000, 10), Class::Bulk);
@@ -240,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn the_most_particular_table_wins() {
+    fn most_specific_table_wins() {
         let mut tables = Fixed { uses: USES_CGROUPS, cgroup: Some(2), mark: Some(3), ..Fixed::default() };
         assert_eq!(tcp(&tables, 1, 7000, 0), Class::Tunnel);
         tables.uses |= USES_MARKS;
@@ -250,7 +249,7 @@ mod tests {
         let (local, remote) = (mapped(1), mapped(2));
         tables.tuple = Some(FlowKey { local, remote, ports: FlowKey::join_ports(1, 7000), protocol: 6 });
         assert_eq!(tcp(&tables, 1, 7000, 0), Class::Consensus);
-        let answer = Segment {
+        let reply = Segment {
             protocol: PROTOCOL_TCP,
             dscp: 0,
             source_port: 7000,
@@ -258,13 +257,13 @@ mod tests {
             source: remote,
             destination: local,
         };
-        let answer = Reading { kind: Kind::Segment, segment: answer };
-        let answer = class_of(&answer, Direction::Ingress, &tables);
-        assert_eq!(answer.class, Class::Consensus, "both ways are one connection");
+        let reply = Reading { kind: Kind::Segment, segment: reply };
+        let reply = class_of(&reply, Direction::Ingress, &tables);
+        assert_eq!(reply.class, Class::Consensus, "both directions belong to one connection");
     }
 
     #[test]
-    fn what_cannot_be_told_is_other() {
+    fn unclassifiable_packets_are_other() {
         let tables = Fixed { uses: USES_MARKS, mark: Some(1), ..Fixed::default() };
         assert_eq!(tcp(&Fixed::default(), 1, 7002, 0), Class::Other);
         for kind in [Kind::Fragment, Kind::NotIp, Kind::Odd(Oddity::Truncated)] {

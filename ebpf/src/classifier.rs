@@ -1,6 +1,6 @@
-//! The tc programs of each interface: they count every packet in its class, give it the class's priority and, where
-//! the interface keeps departure times, the aggregate's. Runs per packet with bottom halves disabled, so a core's slots
-//! have one writer.
+//! The tc programs on each interface. They count every packet in its class, set the class's priority and, on interfaces
+//! with `fq`, stamp the aggregate's departure time. They run with bottom halves disabled, so per-CPU slots have one
+//! writer.
 use aya_ebpf::{
     bindings::{TC_ACT_SHOT, TC_ACT_UNSPEC},
     helpers::{bpf_ktime_get_coarse_ns, bpf_skb_cgroup_id},
@@ -21,14 +21,14 @@ use dwcp_ebpf::{
 
 use crate::maps::{self, Kernel};
 
-/// Counts what arrives.
+/// Counts incoming packets.
 #[classifier]
 fn dwcp_ingress(context: TcContext) -> i32 {
     account(&context, Direction::Ingress);
     TC_ACT_UNSPEC
 }
 
-/// Counts what leaves, and says when.
+/// Counts outgoing packets and sets their priority and departure time.
 #[classifier]
 fn dwcp_egress(context: TcContext) -> i32 {
     let (reading, verdict, uses) = account(&context, Direction::Egress);
@@ -46,8 +46,8 @@ fn dwcp_egress(context: TcContext) -> i32 {
     schedule(&context, &reading.segment, verdict, policy)
 }
 
-/// What both directions do. Packets are always passed on with `TC_ACT_UNSPEC`: with `TC_ACT_OK` no filter behind this
-/// one would see them.
+/// Classifies and counts a packet in either direction. The callers pass packets on with `TC_ACT_UNSPEC`, because
+/// `TC_ACT_OK` would hide them from later filters.
 #[inline(always)]
 fn account(context: &TcContext, direction: Direction) -> (Reading, Verdict, u64) {
     let reading = read(context);
@@ -56,7 +56,7 @@ fn account(context: &TcContext, direction: Direction) -> (Reading, Verdict, u64)
     // SAFETY: the context pointer is the program's argument, valid for the whole run; the verifier checks the field.
     let mark = unsafe { (*skb).mark };
     let cgroup = if uses & USES_CGROUPS != 0 && direction as u32 == Direction::Egress as u32 {
-        // SAFETY: as above; the helper answers 0 where the packet has no socket.
+        // SAFETY: as above; the helper returns 0 if the packet has no socket.
         unsafe { bpf_skb_cgroup_id(skb) }
     } else {
         0
@@ -65,7 +65,7 @@ fn account(context: &TcContext, direction: Direction) -> (Reading, Verdict, u64)
     count(context, direction, verdict);
     match reading.kind {
         Kind::Odd(oddity) => note_odd(context, direction, oddity),
-        // Connections are followed at their socket.
+        // The sockops program tracks TCP connections.
         Kind::Segment if reading.segment.protocol == PROTOCOL_UDP && verdict.class.number() != 0 => {
             note_flow(context, direction, &reading.segment, verdict);
         }
@@ -80,13 +80,13 @@ fn count(context: &TcContext, direction: Direction, verdict: Verdict) {
     let Some(slot) = maps::DWCP_COUNTERS.get_ptr_mut(counter_index(direction, verdict.class)) else {
         return;
     };
-    // SAFETY: the kernel gave this core's slot, which is valid for the whole run and has no other writer meanwhile.
+    // SAFETY: this is the current CPU's slot, which is valid for the whole run and has no concurrent writer.
     let counter = unsafe { &mut *slot };
     counter.packets = counter.packets.wrapping_add(segments(context));
     counter.bytes = counter.bytes.wrapping_add(u64::from(context.len()));
 }
 
-/// Packets that this one is on the wire.
+/// The number of wire packets that this GSO packet represents.
 #[inline(always)]
 fn segments(context: &TcContext) -> u64 {
     // SAFETY: the context pointer is the program's argument, valid for the whole run; the verifier checks the field.
@@ -94,7 +94,7 @@ fn segments(context: &TcContext) -> u64 {
     u64::from(segments.max(1))
 }
 
-/// Writes a classed datagram into the flow table.
+/// Records a classified datagram in the flow table.
 #[inline(always)]
 fn note_flow(context: &TcContext, direction: Direction, segment: &Segment, verdict: Verdict) {
     let key = flow_key(segment, direction);
@@ -112,12 +112,12 @@ fn note_flow(context: &TcContext, direction: Direction, segment: &Segment, verdi
             Direction::Egress => (flow.packets_sent, flow.bytes_sent) = (packets, bytes),
             Direction::Ingress => (flow.packets_received, flow.bytes_received) = (packets, bytes),
         }
-        // A table that takes no more shows fewer flows.
+        // If the insert fails, the flow is only missing from the statistics.
         let _full = maps::DWCP_FLOWS.insert(key, flow, 0);
         return;
     };
-    // SAFETY: entries of this map are preallocated: the pointer stays valid for the run. Two cores that write the same
-    // flow at once may lose a packet of its count; nothing is decided by it.
+    // SAFETY: entries of this map are preallocated, so the pointer stays valid for the run. Two CPUs that update one
+    // flow concurrently may lose a count, which affects only statistics.
     let flow = unsafe { &mut *entry };
     flow.last_ns = now;
     flow.class = u64::from(verdict.class.number());
@@ -142,7 +142,7 @@ fn schedule(context: &TcContext, segment: &Segment, verdict: Verdict, policy: &C
     if !maps::has_fq(interface) {
         return TC_ACT_UNSPEC;
     }
-    // Good to a tick, and a fraction of the exact one's cost.
+    // The coarse clock is accurate to a tick and much cheaper than the exact one.
     // SAFETY: reads a clock.
     let now = unsafe { bpf_ktime_get_coarse_ns() };
     let Some(clock) = maps::clock(aggregate(&segment.destination, verdict.class.number()), now) else {
@@ -150,8 +150,8 @@ fn schedule(context: &TcContext, segment: &Segment, verdict: Verdict, policy: &C
     };
     // SAFETY: as for `ifindex`.
     let (wanted, length) = unsafe { ((*skb).tstamp, (*skb).wire_len) };
-    // SAFETY: a slot of an array is valid for the whole run. Two cores that come at the same instant share a place, as in
-    // Cilium; this target has no atomics.
+    // SAFETY: an array slot is valid for the whole run. This target has no atomics, so two CPUs that race may get the
+    // same departure time, as in Cilium.
     let clock_ns = unsafe { read_volatile(clock) };
     match departure(now, wanted, clock_ns, length, policy.peer_bytes_per_s) {
         Departure::Now { next_ns } => {
@@ -193,14 +193,14 @@ fn note_odd(context: &TcContext, direction: Direction, oddity: Oddity) {
     *odd = odd.wrapping_add(1);
 }
 
-/// Reads the headers where they lie: a helper call for each would cost as much as everything else together.
+/// Parses the headers by direct packet access. A helper call per header would cost as much as the rest of the program.
 #[inline(always)]
 pub(crate) fn read(context: &TcContext) -> Reading {
     let reading = parse::read(&Frame::of(context));
     if reading.kind != Kind::Odd(Oddity::Truncated) {
         return reading;
     }
-    // Some drivers leave headers in fragments. They are brought together, and the pointers are asked for anew.
+    // Some drivers leave headers in non-linear fragments. Pull them into the linear part and reload the pointers.
     if context.pull_data(PULLED_BYTES.min(context.len())).is_err() {
         return reading;
     }
@@ -227,10 +227,10 @@ impl Packet for Frame {
         if at + N > self.end {
             return None;
         }
-        // SAFETY: the bytes end before the packet's linear part does; the verifier proves it again.
+        // SAFETY: the range is within the packet's linear part, which the verifier also proves.
         Some(unsafe { read_unaligned(at as *const [u8; N]) })
     }
 }
 
-/// Every header that is followed: Ethernet, two tags, IPv6, four extensions of the largest size, TCP.
+/// The longest header chain that is parsed: Ethernet, two VLAN tags, IPv6, four maximum-size extensions and TCP.
 const PULLED_BYTES: u32 = 14 + 2 * 4 + 40 + 4 * 2048 + 20;

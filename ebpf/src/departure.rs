@@ -1,34 +1,35 @@
-//! When a packet of an aggregate may leave: the earliest departure time of Carousel (Saeed et al., SIGCOMM 2017), as
-//! Cilium's bandwidth manager stamps it (bpf/lib/edt.h). Called per packet by the egress program.
+//! Earliest departure time (EDT) scheduling for an aggregate, as in Carousel (Saeed et al., SIGCOMM 2017) and Cilium's
+//! bandwidth manager (bpf/lib/edt.h). Called per packet by the egress program.
 
-/// What becomes of a packet.
+/// The scheduling decision for a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Departure {
-    /// Leaves as it would; the aggregate's clock is set to this, in nanoseconds.
+    /// Send without extra delay, and advance the aggregate's clock to `next_ns`.
     Now {
         /// When the next packet may leave.
         next_ns: u64,
     },
-    /// The aggregate is busy: this packet leaves when its clock says.
+    /// The aggregate is at its rate limit, so delay the packet.
     Wait {
-        /// When, in nanoseconds.
+        /// The departure time in nanoseconds.
         at_ns: u64,
         /// When the next packet may leave.
         next_ns: u64,
     },
-    /// It would leave after the horizon.
+    /// The departure time would be beyond the horizon.
     Drop,
 }
 
-/// Decides for a packet of `length` bytes, which wants to leave at `wanted_ns`, of an aggregate whose clock says
-/// `clock_ns`. `now_ns` may be as old as a tick: TCP stamps its packets exactly, and others may make up for a tick.
+/// Schedules a packet of `length` bytes with the requested departure time `wanted_ns`, in an aggregate whose clock is
+/// at `clock_ns`. `now_ns` may be up to a tick old: TCP stamps its packets exactly, and other senders may catch up by a
+/// tick.
 #[inline(always)]
 #[must_use]
 pub fn departure(now_ns: u64, wanted_ns: u64, clock_ns: u64, length: u32, bytes_per_s: u64) -> Departure {
-    // TCP stamps what it paces itself; that is kept where it is later.
+    // TCP stamps the packets that it paces. Keep that stamp if it is later.
     let wanted_ns = if wanted_ns > now_ns { wanted_ns } else { now_ns };
     let at_ns = if clock_ns > wanted_ns { clock_ns } else { wanted_ns };
-    // Also what a sender stamps by another clock: nobody's wish moves the aggregate's clock further than this.
+    // This also catches stamps from a different clock, so no sender can move the aggregate's clock beyond the horizon.
     if at_ns - now_ns > HORIZON_NS {
         return Departure::Drop;
     }
@@ -37,7 +38,7 @@ pub fn departure(now_ns: u64, wanted_ns: u64, clock_ns: u64, length: u32, bytes_
     if at_ns == wanted_ns { Departure::Now { next_ns } } else { Departure::Wait { at_ns, next_ns } }
 }
 
-/// Packets that would wait longer are dropped: what sends them does not listen. Cilium's value.
+/// Packets that would wait longer are dropped, because their sender ignores backpressure. The value is Cilium's.
 pub const HORIZON_NS: u64 = 2 * NS_PER_S;
 const NS_PER_S: u64 = 1_000_000_000;
 
@@ -45,7 +46,7 @@ const NS_PER_S: u64 = 1_000_000_000;
 mod tests {
     use super::*;
 
-    /// Ten packets at once through 1 MB/s: when each leaves.
+    /// A burst of ten packets at a rate of 1 MB/s.
     #[test]
     fn a_burst_is_spread_at_the_rate() {
         let (now, mut clock, mut times) = (5_000, 0, Vec::new());
@@ -67,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_aggregate_saves_nothing_up() {
+    fn idle_aggregate_accumulates_no_credit() {
         let idle = departure(9_000_000_000, 0, 1_000, 1500, 1_500_000);
         assert_eq!(idle, Departure::Now { next_ns: 9_001_000_000 });
     }
@@ -75,13 +76,13 @@ mod tests {
     const WAIT_AT_6_000: Departure = Departure::Wait { at_ns: 6_000, next_ns: 6_001 };
 
     #[test]
-    fn a_later_wish_of_the_sender_is_kept() {
+    fn later_sender_timestamp_is_kept() {
         assert_eq!(departure(1_000, 5_000, 4_000, 1, 1_000_000_000), Departure::Now { next_ns: 5_001 });
         assert_eq!(departure(1_000, 5_000, 6_000, 1, 1_000_000_000), WAIT_AT_6_000);
     }
 
     #[test]
-    fn beyond_the_horizon_packets_go() {
+    fn packets_beyond_the_horizon_are_dropped() {
         let last = departure(7, 0, 7 + HORIZON_NS, 1, 1_000_000_000);
         assert_eq!(last, Departure::Wait { at_ns: 7 + HORIZON_NS, next_ns: 8 + HORIZON_NS });
         assert_eq!(departure(7, 0, 8 + HORIZON_NS, 1, 1_000_000_000), Departure::Drop);

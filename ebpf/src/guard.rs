@@ -1,7 +1,6 @@
-//! The guard of the peer port, first on the way in. It looks at TCP to that port of this host only. What a known
-//! address sends passes; of all others so many packets a second. It runs behind the network card's reassembly and
-//! before every other filter, and asks nothing of the driver: attaching it never resets a link, as attaching XDP does
-//! on many cards.
+//! The guard: an ingress filter for TCP to this host's peer port. Packets from known addresses pass, and all others are
+//! rate-limited. It runs after GRO and before all other tc filters. It needs no driver support, so attaching it never
+//! resets a link, as attaching XDP does on many NICs.
 use aya_ebpf::{
     bindings::{TC_ACT_SHOT, TC_ACT_UNSPEC},
     helpers::bpf_jiffies64,
@@ -16,11 +15,11 @@ use dwcp_ebpf::{
 
 use crate::{classifier::read, maps};
 
-/// Drops what strangers send too fast to the peer port.
+/// Drops packets to the peer port from unknown sources that exceed their rate.
 #[classifier]
 fn dwcp_guard(context: TcContext) -> i32 {
     let Some(rules) = maps::DWCP_GUARD.get(0) else { return TC_ACT_UNSPEC };
-    // Damaged packets have no port that could be trusted; they are the kernel's to drop.
+    // Malformed packets have no trustworthy port; the kernel drops them.
     let Reading { kind, segment } = read(&context);
     if kind != Kind::Segment
         || segment.protocol != PROTOCOL_TCP
@@ -29,7 +28,7 @@ fn dwcp_guard(context: TcContext) -> i32 {
     {
         return TC_ACT_UNSPEC;
     }
-    let decided = judge(&segment.source, rules);
+    let decided = check_source(&segment.source, rules);
     maps::count(&maps::DWCP_GUARDED, decided as u32);
     match decided {
         Guarded::Known | Guarded::Stranger => TC_ACT_UNSPEC,
@@ -38,21 +37,20 @@ fn dwcp_guard(context: TcContext) -> i32 {
 }
 
 #[inline(always)]
-fn judge(source: &[u32; 4], rules: &GuardRules) -> Guarded {
+fn check_source(source: &[u32; 4], rules: &GuardRules) -> Guarded {
     if maps::is_known(source, rules) {
         return Guarded::Known;
     }
-    // The tick: the verifier makes one read of memory out of it, where any clock is a call.
+    // Use jiffies: the verifier inlines this helper as one memory read, while any clock is a call.
     // SAFETY: reads a counter.
     let now_ns = unsafe { bpf_jiffies64() } * rules.tick_ns;
     let Some(spent) = maps::DWCP_SOURCES.get_ptr_mut(bucket::slot(source)) else { return Guarded::Stranger };
-    // SAFETY: a slot of an array is valid for the whole run. Two cores that take from the same rate at once may both
-    // get its last packet.
+    // SAFETY: an array slot is valid for the whole run. Two CPUs that race on one bucket may both get its last token.
     if !bucket::take(unsafe { &mut *spent }, now_ns, rules.source_gap_ns) {
         return Guarded::SourceRate;
     }
     let Some(spent) = maps::DWCP_TOTAL.get_ptr_mut(0) else { return Guarded::Stranger };
-    // SAFETY: this core's slot, valid for the whole run, with no other writer meanwhile.
+    // SAFETY: this is the current CPU's slot, which is valid for the whole run and has no concurrent writer.
     if bucket::take(unsafe { &mut *spent }, now_ns, rules.total_gap_ns) {
         Guarded::Stranger
     } else {

@@ -1,6 +1,6 @@
-//! The pure half of the kernel programs: reading headers ([`parse`]), choosing a class ([`class`]), rates of
-//! connections ([`pace`]), aggregates ([`departure`]) and strangers ([`bucket`]). Called by `main.rs` inside the kernel
-//! and by tests on the host. It touches no map and holds no `unsafe`.
+//! The pure logic of the eBPF programs: header parsing ([`parse`]), classification ([`class`]), and rate limits for
+//! connections ([`pace`]), aggregates ([`departure`]) and unknown sources ([`bucket`]). `main.rs` calls it in the
+//! kernel, and tests call it on the host. It accesses no maps and has no `unsafe` code.
 #![cfg_attr(not(test), no_std)]
 
 pub mod bucket;

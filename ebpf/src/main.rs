@@ -1,6 +1,6 @@
-//! The kernel programs, which the dataplane's loader attaches: [`classifier`] to egress and ingress of each interface,
-//! [`guard`] before it, [`socket`] to a control group. On the host this file is a stub; `cargo xtask build-ebpf` builds
-//! the real thing.
+//! The eBPF programs that the dataplane attaches: [`classifier`] to the egress and ingress of each interface, [`guard`]
+//! before it, and [`socket`] to a cgroup. On the host this file is a stub; `cargo xtask build-ebpf` builds the
+//! programs.
 #![cfg_attr(target_arch = "bpf", no_std, no_main)]
 #![cfg_attr(
     target_arch = "bpf",
@@ -19,7 +19,7 @@ mod maps;
 #[cfg(target_arch = "bpf")]
 mod socket;
 
-/// What the kernel is told about the licence; no helper that is used here asks for a particular one.
+/// The licence declared to the kernel. None of the helpers used here requires a particular one.
 #[cfg(target_arch = "bpf")]
 #[unsafe(link_section = "license")]
 #[unsafe(no_mangle)]

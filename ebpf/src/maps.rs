@@ -1,4 +1,4 @@
-//! Every map of the kernel programs, and the tables that classes are chosen by. Names and meanings: `dwcp_abi::bpf`.
+//! All BPF maps, and the classification tables built on them. `dwcp_abi::bpf` documents their names and layouts.
 use aya_ebpf::{
     bindings::{BPF_SK_STORAGE_GET_F_CREATE, bpf_sock},
     btf_maps::SkStorage,
@@ -58,34 +58,35 @@ pub(crate) static DWCP_SOURCES: Array<u64> = Array::with_max_entries(SOURCES_LEN
 #[map]
 pub(crate) static DWCP_TOTAL: PerCpuArray<u64> = PerCpuArray::with_max_entries(1, 0);
 
-/// The kernel makes storage of sockets only with types that it is told of.
+/// The kernel requires BTF type information for socket storage.
 #[btf_map]
 static DWCP_HELD: SkStorage<Held> = SkStorage::new();
 
-/// The state of the tables at this moment.
+/// The tables' current generation and in-use bits.
 #[inline(always)]
 pub(crate) fn switch() -> Switch {
     DWCP_SWITCH.get(0).copied().unwrap_or_default()
 }
 
-/// What holds for a class.
+/// The policy of a class.
 #[inline(always)]
 pub(crate) fn policy(class: u32) -> Option<&'static ClassPolicy> {
     DWCP_POLICY.get(class)
 }
 
-/// Whether an interface keeps departure times.
+/// Whether an interface has `fq`, which honours departure times.
 #[inline(always)]
 pub(crate) fn has_fq(interface: u32) -> bool {
     DWCP_FQ.get(fq_slot(interface)).is_some_and(|&found| found == interface)
 }
 
-/// The clock of an aggregate. Where both of its slot are in use by others it shares one: rates are kept.
+/// Returns an aggregate's clock. If other aggregates occupy both entries of its slot, it shares one, which still
+/// enforces the limits.
 #[inline(always)]
 pub(crate) fn clock(aggregate: u64, now_ns: u64) -> Option<*mut u64> {
     let clocks = DWCP_DEPARTURES.get_ptr_mut(departure_slot(aggregate))?;
-    // SAFETY: slots of an array are valid for the whole run. Two cores that write one at once may give one aggregate's
-    // packet the other's time.
+    // SAFETY: array slots are valid for the whole run. Two CPUs that race on one may give a packet another aggregate's
+    // departure time.
     let [one, other] = unsafe { &mut *clocks };
     let found = if one.aggregate == aggregate {
         one
@@ -114,21 +115,21 @@ pub(crate) fn is_local(address: &[u32; 4]) -> bool {
     holds(&DWCP_LOCAL, local_slots(address), address)
 }
 
-/// Whether one of its slots has the address.
+/// Whether either of the address's two slots contains it.
 #[inline(always)]
 fn holds(table: &Array<[u32; 4]>, [first, second]: [u32; 2], address: &[u32; 4]) -> bool {
     let has = |slot| table.get(slot).is_some_and(|found| found == address);
-    // Empty slots hold zeroes, and no connection comes from there.
+    // Empty slots hold the unspecified address, from which no connection comes.
     *address != [0; 4] && (has(first) || has(second))
 }
 
-/// What is remembered of a socket.
+/// Returns a socket's saved pacing rate, if it has one.
 #[inline(always)]
 pub(crate) fn held(socket: *mut bpf_sock) -> Option<*mut Held> {
     storage(socket, 0)
 }
 
-/// The same, with room made for it where there is none.
+/// Returns a socket's saved pacing rate, creating the entry if necessary.
 #[inline(always)]
 pub(crate) fn hold(socket: *mut bpf_sock) -> Option<*mut Held> {
     storage(socket, BPF_SK_STORAGE_GET_F_CREATE)
@@ -137,27 +138,27 @@ pub(crate) fn hold(socket: *mut bpf_sock) -> Option<*mut Held> {
 #[inline(always)]
 fn storage(socket: *mut bpf_sock, flags: u32) -> Option<*mut Held> {
     let map = (&raw const DWCP_HELD).cast_mut().cast();
-    // SAFETY: the map is storage of sockets; the verifier wants a socket that is none of null, and checks it.
+    // SAFETY: the map is socket storage, and the verifier checks that the socket is not null.
     let found = unsafe { bpf_sk_storage_get(map, socket.cast(), ptr::null_mut(), flags.into()) };
     (!found.is_null()).then_some(found.cast())
 }
 
-/// Adds one to a counter of this core.
+/// Increments a per-CPU counter.
 #[inline(always)]
 pub(crate) fn count(counters: &PerCpuArray<u64>, index: u32) {
     let Some(slot) = counters.get_ptr_mut(index) else { return };
-    // SAFETY: the kernel gave this core's slot, which is valid for the whole run and has no other writer meanwhile.
+    // SAFETY: this is the current CPU's slot, which is valid for the whole run and has no concurrent writer.
     let counter = unsafe { &mut *slot };
     *counter = counter.wrapping_add(1);
 }
 
-/// The tables in the kernel, asked for one packet or connection.
+/// The BPF maps as classification tables for one packet or connection.
 pub(crate) struct Kernel {
     /// [`Switch::uses`].
     pub(crate) uses: u64,
     /// `skb->mark`; 0 = none.
     pub(crate) mark: u32,
-    /// Id of its control group; 0 = none.
+    /// The cgroup ID; 0 = none.
     pub(crate) cgroup: u64,
 }
 
@@ -169,7 +170,7 @@ impl Tables for Kernel {
 
     #[inline(always)]
     fn tuple(&self, key: &FlowKey) -> Option<u32> {
-        // SAFETY: entries are four plain bytes; a change by user space meanwhile gives the old or the new number.
+        // SAFETY: entries are four plain bytes, so a concurrent update from user space yields the old or the new value.
         let number = unsafe { DWCP_TUPLES.get(key) };
         number.copied()
     }

@@ -1,29 +1,29 @@
-//! Which rate a connection gets: the policy's, but never above what its owner had set. Called by the socket program
-//! where a connection begins or the policy changes.
+//! Computes a connection's pacing rate: the policy's limit, but never more than the application had set. The sockops
+//! program calls it when a connection starts or the policy changes.
 use dwcp_abi::bpf::Held;
 
-/// What to make of a socket whose rate is `found` (0 = this kernel does not tell) and of which `held` is remembered,
-/// where the policy's ceiling is so many bytes per second (0 = none).
+/// Returns the new pacing state of a socket. `found` is its current rate (0 if the kernel does not report it), `held`
+/// is the saved state, and `policy` is the limit in bytes per second (0 for none).
 #[inline(always)]
 #[must_use]
 pub const fn hold(found: u32, held: Held, policy: u64) -> Held {
-    let is_as_we_left_it = held.set != 0 && (found == 0 || found == held.set);
+    let is_unchanged = held.set != 0 && (found == 0 || found == held.set);
     let own = match found {
-        _ if is_as_we_left_it => held.own,
+        _ if is_unchanged => held.own,
         0 => UNPACED,
-        // Whoever has changed it since is its owner.
+        // The application has changed the rate since it was last set here.
         found => found,
     };
     Held { own, set: rate(own, policy) }
 }
 
-/// What to write into the socket (SO_MAX_PACING_RATE, four bytes: all that a program may write).
+/// The value for SO_MAX_PACING_RATE. An eBPF program can write only four bytes of it.
 #[inline(always)]
 const fn rate(own: u32, policy: u64) -> u32 {
     if policy == 0 || policy >= own as u64 { own } else { policy as u32 }
 }
 
-/// No ceiling (`~0U` in `sk_setsockopt`, net/core/sock.c). What is faster than 34 Gbit/s is not held back either.
+/// No limit (`~0U` in `sk_setsockopt`, net/core/sock.c). Limits above 34 Gbit/s are not enforced either.
 pub const UNPACED: u32 = u32::MAX;
 
 #[cfg(test)]
@@ -31,14 +31,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lower_ceiling_counts() {
+    fn lower_limit_applies() {
         assert_eq!(rate(UNPACED, 1_000_000), 1_000_000);
         assert_eq!(rate(500_000, 1_000_000), 500_000);
         assert_eq!(rate(UNPACED, u64::MAX), UNPACED);
     }
 
     #[test]
-    fn without_a_policy_the_owner_gets_back_what_it_had() {
+    fn removing_policy_restores_application_rate() {
         for (own, found) in [(UNPACED, UNPACED), (UNPACED, 0), (5_000_000, 5_000_000)] {
             let held = hold(found, Held::default(), 1_000_000);
             assert_eq!(held, Held { own, set: 1_000_000 });
@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn an_owner_that_changes_its_mind_is_heard() {
+    fn application_rate_change_is_honoured() {
         let held = Held { own: UNPACED, set: 1_000_000 };
         assert_eq!(hold(700_000, held, 1_000_000), Held { own: 700_000, set: 700_000 });
         assert_eq!(hold(3_000_000, held, 0), Held { own: 3_000_000, set: 3_000_000 });

@@ -1,36 +1,36 @@
-//! Reads the headers of one Ethernet frame as far as the ports. Called per packet by the classifier and the guard. It follows at
-//! most two VLAN tags and four IPv6 extension headers, reads nothing that the packet does not hold, and gives up
-//! rather than guess: a fragment has no ports, not even the first one.
+//! Parses an Ethernet frame's headers up to the ports, for the classifier and the guard. It follows at most two VLAN
+//! tags and four IPv6 extension headers, never reads past the packet, and never guesses: even a first fragment has no
+//! ports.
 use dwcp_abi::bpf::{address_words, mapped};
 
 /// Bytes of a packet, from the link layer's header on.
 pub trait Packet {
-    /// `N` bytes at `offset`; `None` where the packet ends before.
+    /// Returns `N` bytes at `offset`, or `None` if the packet is too short.
     fn bytes<const N: usize>(&self, offset: usize) -> Option<[u8; N]>;
 }
 
-/// What the headers say. Every field is always written, also where it means nothing: the verifier refuses programs that
-/// copy what was never set.
+/// The parsed headers. Every field is always initialised, even if it is meaningless, because the verifier rejects
+/// programs that copy uninitialised memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Reading {
     /// How far the headers could be read.
     pub kind: Kind,
-    /// Its ends; whole where the kind is [`Kind::Segment`].
+    /// The endpoints; complete only for [`Kind::Segment`].
     pub segment: Segment,
 }
 
 /// How far the headers of a packet could be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// TCP or UDP, whole.
+    /// An unfragmented TCP or UDP packet.
     Segment,
-    /// IP without ports that we read: other protocols, unknown extension headers. Its DSCP is known.
+    /// IP without parsed ports: other protocols or unknown extension headers. The DSCP is valid.
     Ip,
     /// Part of an IP packet.
     Fragment,
     /// ARP, LLDP and the like.
     NotIp,
-    /// A header contradicts itself or is cut short.
+    /// A header is inconsistent or truncated.
     Odd(Oddity),
 }
 
@@ -55,13 +55,13 @@ pub struct Segment {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Oddity {
-    /// It ends inside a header.
+    /// The packet ends inside a header.
     Truncated = 1,
     /// More VLAN tags than [`VLAN_TAGS_MAX`].
     VlanDepth = 2,
     /// EtherType and IP version differ.
     Version = 3,
-    /// A header length is impossible.
+    /// A header length is invalid.
     HeaderLength = 4,
     /// More IPv6 extension headers than [`EXTENSIONS_MAX`].
     ExtensionDepth = 5,
@@ -92,8 +92,8 @@ fn read_into(packet: &impl Packet, segment: &mut Segment) -> Kind {
 /// More tags than allowed.
 struct TooDeep;
 
-/// EtherType behind all VLAN tags (`None`: truncated) and the offset of what follows it. The outermost tag is often
-/// not in the packet but beside it (`skb->vlan_tci`); nothing needs to be done for that one.
+/// Returns the EtherType after all VLAN tags (`None` if truncated) and the offset of the next header. The outermost tag
+/// is often in `skb->vlan_tci` instead of the packet, and then needs no handling.
 #[inline(always)]
 fn ether_type(packet: &impl Packet) -> Result<(Option<u16>, usize), TooDeep> {
     let mut offset = ETHER_TYPE_OFFSET;
@@ -174,7 +174,7 @@ fn transport(packet: &impl Packet, offset: usize, protocol: u8, segment: &mut Se
         }
         PROTOCOL_UDP => {
             let header: [u8; UDP_HEADER_LENGTH] = packet.bytes(offset)?;
-            // A length of 0 is a jumbogram's (RFC 2675); shorter than the header it is impossible.
+            // A length of 0 marks a jumbogram (RFC 2675). Any other length below the header's is invalid.
             let length = usize::from(u16::from_be_bytes([header[4], header[5]]));
             if length != 0 && length < UDP_HEADER_LENGTH {
                 return Some(Kind::Odd(Oddity::HeaderLength));

@@ -1,12 +1,12 @@
-//! The program of a control group's TCP sockets: classes each connection, holds it to its class's rate while it runs
-//! and writes what the kernel knows of it into the flow table. Needs no queueing discipline: TCP paces itself.
+//! The sockops program for a cgroup's TCP sockets. It classifies each connection, enforces its class's rate, and copies
+//! its TCP statistics to the flow table. It needs no qdisc, because TCP paces itself.
 //!
-//! Runs at a connection's beginning and end, and of those that have a class at each measured round trip: that is where
-//! a policy which changed meanwhile is noticed. A connection that stood before the program was attached is not seen.
+//! It runs when a connection opens and closes and, for classified connections, at each RTT measurement, which is when
+//! it notices policy changes. It does not see connections that were established before it was attached.
 //!
-//! What packets are told by is asked of the socket: its mark, and the DSCP that it sends with, once a second again, as
-//! a program may say so late. Its control group no helper of these programs tells; marks that the firewall makes are on
-//! packets only. What a socket's owner had set is remembered beside the socket: the flow table forgets.
+//! Classification uses the socket's mark and outgoing DSCP, which are re-read once a second because an application may
+//! set them late. No sockops helper returns the cgroup, and firewall marks exist only on packets. The application's own
+//! pacing rate is saved in socket storage, because the flow table evicts entries.
 use aya_ebpf::{
     EbpfContext as _,
     bindings::{
@@ -43,11 +43,11 @@ fn dwcp_socket(context: SockOpsContext) -> u32 {
         BPF_SOCK_OPS_STATE_CB if context.arg(1) == TCP_CLOSE => close(&context),
         _ => {}
     }
-    // 1 = the operation goes on; the reply stays 0, which every operation takes for "no opinion".
+    // Returning 1 lets the operation continue. The reply stays 0, which every operation treats as the default.
     1
 }
 
-/// Congestion control, before the first packet where we connect.
+/// Sets the congestion control. For outgoing connections this runs before the first packet.
 #[inline(always)]
 fn begin(context: &SockOpsContext) {
     let Some(key) = key(context) else { return };
@@ -59,7 +59,7 @@ fn begin(context: &SockOpsContext) {
     }
 }
 
-/// Sets the congestion control that the policy names, if it names one.
+/// Sets the policy's congestion control, if it specifies one.
 #[inline(always)]
 fn control(context: &SockOpsContext, policy: &ClassPolicy) {
     let mut name = match policy.congestion {
@@ -68,13 +68,13 @@ fn control(context: &SockOpsContext, policy: &ClassPolicy) {
         3 => *b"reno\0\0\0\0",
         _ => return,
     };
-    // A kernel that lacks it leaves the socket as it is, which is what the host's administrator chose.
+    // If the kernel lacks the algorithm, the socket keeps the host's default.
     // SAFETY: the context is the program's argument; name and length are those of the buffer on this stack.
     let _lacking =
         unsafe { bpf_setsockopt(context.as_ptr(), SOL_TCP, TCP_CONGESTION, name.as_mut_ptr().cast(), 8) };
 }
 
-/// A connection stands: into the table with it, if it has a class.
+/// Handles an established connection, and adds it to the flow table if it has a class.
 #[inline(always)]
 fn open(context: &SockOpsContext) {
     let Some(key) = key(context) else { return };
@@ -94,25 +94,25 @@ fn open(context: &SockOpsContext) {
         return;
     }
     measure(context, &mut flow);
-    // A full table drops what was not seen for longest.
+    // A full table evicts the least recently seen flow.
     let _full = maps::DWCP_FLOWS.insert(key, flow, 0);
     let flags = context.cb_flags() | BPF_SOCK_OPS_RTT_CB_FLAG | BPF_SOCK_OPS_STATE_CB_FLAG;
-    // A kernel without these calls (before 5.3) paces, and does not follow.
+    // Kernels before 5.3 lack these callbacks: they pace the connection but do not track it.
     let _lacking = context.set_cb_flags(flags as i32);
 }
 
-/// A round trip was measured.
+/// Handles an RTT measurement.
 #[inline(always)]
 fn follow(context: &SockOpsContext) {
     let Some(key) = key(context) else { return };
     let Some(entry) = maps::DWCP_FLOWS.get_ptr_mut(key) else {
-        // The table dropped it, or another program followed it before this one.
+        // The flow was evicted, or an earlier instance of this program tracked it.
         return open(context);
     };
-    // SAFETY: entries of this map are preallocated: the pointer stays valid for the run. The socket is locked, so that
-    // this is its only writer.
+    // SAFETY: entries of this map are preallocated, so the pointer stays valid for the run. The socket is locked, so
+    // this is the only writer.
     let flow = unsafe { &mut *entry };
-    // It is raised after every change of a table or policy.
+    // The generation increases with every change of a table or policy.
     let generation = maps::switch().generation;
     let is_changed = flow.generation != generation;
     let before = flow.last_ns;
@@ -142,17 +142,17 @@ fn close(context: &SockOpsContext) {
     flow.state = FlowState::Closed as u64;
 }
 
-/// Holds the socket to the policy's rate, or gives it back what its owner had set.
+/// Applies the policy's rate to the socket, or restores the application's own rate.
 #[inline(always)]
 fn pace(context: &SockOpsContext, flow: &mut Flow, policy: &ClassPolicy) {
     let socket = field(context.ops, |s| unsafe { &raw const (*s).__bindgen_anon_2.sk });
     if socket.is_null() {
         return;
     }
-    // What was never changed is nothing to be given back.
+    // Without a limit, create no storage: a socket that was never changed has nothing to restore.
     let held = if policy.flow_bytes_per_s == 0 { maps::held(socket) } else { maps::hold(socket) };
     let Some(held) = held else { return };
-    // SAFETY: the entry lives as long as the socket, which is locked, so that this is its only user.
+    // SAFETY: the entry lives as long as the socket, which is locked, so this is its only user.
     let held = unsafe { &mut *held };
     let found = option(context, SOL_SOCKET, SO_MAX_PACING_RATE);
     let wanted = hold(found, *held, policy.flow_bytes_per_s);
@@ -168,7 +168,7 @@ fn pace(context: &SockOpsContext, flow: &mut Flow, policy: &ClassPolicy) {
     }
 }
 
-/// An option of the socket; 0 where this kernel does not tell programs.
+/// Reads a socket option. Returns 0 if this kernel does not expose it to eBPF.
 #[inline(always)]
 fn option(context: &SockOpsContext, level: i32, name: i32) -> u32 {
     let mut value = 0_u32;
@@ -180,7 +180,7 @@ fn option(context: &SockOpsContext, level: i32, name: i32) -> u32 {
     if refused == 0 { value } else { 0 }
 }
 
-/// Copies the kernel's figures of the connection.
+/// Copies the connection's TCP statistics.
 #[inline(always)]
 fn measure(context: &SockOpsContext, flow: &mut Flow) {
     let socket = context.ops;
@@ -189,7 +189,7 @@ fn measure(context: &SockOpsContext, flow: &mut Flow) {
     flow.packets_sent = u64::from(field(socket, |s| unsafe { &raw const (*s).segs_out }));
     flow.packets_received = u64::from(field(socket, |s| unsafe { &raw const (*s).segs_in }));
     flow.retransmits = u64::from(field(socket, |s| unsafe { &raw const (*s).total_retrans }));
-    // The kernel keeps eighths.
+    // The kernel stores the smoothed RTT times eight.
     flow.rtt_us = u64::from(field(socket, |s| unsafe { &raw const (*s).srtt_us })) / 8;
     let least = field(socket, |s| unsafe { &raw const (*s).rtt_min });
     flow.rtt_min_us = if least == u32::MAX { 0 } else { u64::from(least) };
@@ -217,12 +217,12 @@ fn classed(context: &SockOpsContext, key: &FlowKey) -> Verdict {
     class_of(&Reading { kind: Kind::Segment, segment }, Direction::Egress, &tables)
 }
 
-/// The connection's ends; `None` for other families.
+/// The connection's flow key; `None` for other address families.
 #[inline(always)]
 fn key(context: &SockOpsContext) -> Option<FlowKey> {
     let socket = context.ops;
-    // Everything is read, whatever the family: of two reads of which one happens the compiler makes one at a computed
-    // place, which the verifier refuses. Of wider fields it wants each word read by itself.
+    // Read every field regardless of the family. Otherwise the compiler merges the conditional reads into one at a
+    // computed offset, which the verifier rejects. The verifier also requires wide fields to be read word by word.
     let word = |s: fn(*mut bpf_sock_ops) -> *const u32| field(socket, s);
     let local4 = word(|s| unsafe { &raw const (*s).local_ip4 });
     let remote4 = word(|s| unsafe { &raw const (*s).remote_ip4 });
@@ -239,7 +239,7 @@ fn key(context: &SockOpsContext) -> Option<FlowKey> {
         word(|s| unsafe { &raw const (*s).remote_ip6[3] }),
     ];
     let local_port = word(|s| unsafe { &raw const (*s).local_port }) as u16;
-    // In the order of the wire, in the upper half on little-endian machines (sock_ops_convert_ctx_access).
+    // In network byte order, in the upper half on little-endian machines (sock_ops_convert_ctx_access).
     let remote_port = u32::from_be(word(|s| unsafe { &raw const (*s).remote_port })) as u16;
     let (local, remote) = match context.family() {
         AF_INET => (mapped(local4), mapped(remote4)),
@@ -250,7 +250,7 @@ fn key(context: &SockOpsContext) -> Option<FlowKey> {
     Some(FlowKey { local, remote, ports, protocol: u32::from(PROTOCOL_TCP) })
 }
 
-/// Reads one field of the context, not merged with others.
+/// Reads one context field. The volatile read keeps the compiler from merging it with others.
 #[inline(always)]
 fn field<T: Copy>(socket: *mut bpf_sock_ops, place: fn(*mut bpf_sock_ops) -> *const T) -> T {
     // SAFETY: the context pointer is the program's argument, valid for the whole run; the verifier checks the field.
@@ -259,7 +259,7 @@ fn field<T: Copy>(socket: *mut bpf_sock_ops, place: fn(*mut bpf_sock_ops) -> *co
 
 /// Tables that a connection can be looked up in.
 const SOCKET_TABLES: u64 = USES_TUPLES | USES_MARKS | USES_DSCP;
-/// 2³⁰: a shift.
+/// A power of two, so that the division is a shift.
 const ABOUT_A_SECOND_NS: u64 = 1 << 30;
 /// include/net/tcp_states.h.
 const TCP_CLOSE: u32 = 7;

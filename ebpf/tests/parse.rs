@@ -1,4 +1,4 @@
-//! Packets, whole and damaged, against the header reader of the kernel programs.
+//! Tests the eBPF header parser with valid and malformed packets.
 mod frames;
 
 use dwcp_abi::bpf::mapped;
@@ -18,7 +18,7 @@ impl Packet for Frame<'_> {
     }
 }
 
-/// What is read: the ends only where they are whole.
+/// The parser's result, with the endpoints only if they are valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Found {
     Segment(Segment),
@@ -57,7 +57,7 @@ const fn segment(protocol: u8, [source, destination]: [[u32; 4]; 2]) -> Found {
 }
 
 #[test]
-fn every_packet_is_taken_as_what_it_is() {
+fn every_case_parses_as_expected() {
     for Case { name, bytes, expected } in cases() {
         let found = match read(&bytes) {
             Found::Segment(segment) => {
@@ -138,7 +138,7 @@ fn other_protocols_have_their_dscp_only() {
 }
 
 #[test]
-fn contradictions_are_odd() {
+fn inconsistent_headers_are_malformed() {
     let odd = |payload: &[u8], ether_type| read(&ethernet(&[], ether_type, payload));
     assert_eq!(odd(&ipv6(6, &tcp()), IPV4), Found::Odd(Oddity::Version));
     assert_eq!(odd(&ipv4(6, 0, &tcp()), IPV6), Found::Odd(Oddity::Version));
@@ -168,7 +168,7 @@ fn every_cut_is_truncated_and_never_a_wrong_port() {
     ];
     for (bytes, expected) in whole.into_iter().zip([TCP, TCP6]) {
         assert_eq!(read(&bytes), expected);
-        // The last six bytes of the TCP header are not looked at.
+        // The parser does not read the last six bytes of the TCP header.
         for length in 0..bytes.len() - 6 {
             let reading = read(&bytes[..length]);
             assert_eq!(reading, Found::Odd(Oddity::Truncated), "{length} of {} bytes", bytes.len());
@@ -177,7 +177,7 @@ fn every_cut_is_truncated_and_never_a_wrong_port() {
 }
 
 #[test]
-fn noise_never_panics() {
+fn random_bytes_never_panic() {
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     for round in 0..200_000_u32 {
         let mut bytes = Vec::new();

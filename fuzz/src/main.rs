@@ -1,5 +1,5 @@
-//! Coverage-guided fuzzing of the decoders: libFuzzer around one target of [`targets`], which `DWCP_FUZZ` names.
-//! `cargo xtask fuzz` builds this with the instruments that it needs.
+//! Coverage-guided fuzzing of the decoders. libFuzzer runs the target in [`targets`] that `DWCP_FUZZ` selects. `cargo
+//! xtask fuzz` builds this with the required instrumentation.
 #![no_main]
 mod targets;
 
@@ -14,10 +14,10 @@ static CHOSEN: LazyLock<&Target> = LazyLock::new(|| {
     found.unwrap_or_else(|| panic!("DWCP_FUZZ={name} names no target"))
 });
 
-fuzz_target!(init: sow(), |bytes: &[u8]| (CHOSEN.run)(bytes));
+fuzz_target!(init: write_seeds(), |bytes: &[u8]| (CHOSEN.run)(bytes));
 
-/// Puts the target's seeds where libFuzzer will look for what it knows: `DWCP_FUZZ_CORPUS`.
-fn sow() {
+/// Writes the target's seeds to libFuzzer's corpus directory, `DWCP_FUZZ_CORPUS`.
+fn write_seeds() {
     let Some(corpus) = std::env::var_os("DWCP_FUZZ_CORPUS") else { return };
     for (number, seed) in (CHOSEN.seeds)().iter().enumerate() {
         let file = std::path::Path::new(&corpus).join(format!("seed-{number}"));

@@ -1,8 +1,8 @@
-//! What is fuzzed: functions from any bytes to nothing, which panic where a decoder does what it must not. Guided by
-//! coverage (`cargo xtask fuzz`) and, with few inputs, in every test run (`tests/tests/fuzz_targets.rs`), so that they
+//! Fuzz targets: functions that take arbitrary bytes and panic if a decoder misbehaves. `cargo xtask fuzz` runs them
+//! with coverage guidance. `tests/tests/fuzz_targets.rs` runs them with a few inputs in every test run, so that they
 //! keep working.
 //!
-//! Checksums keep nobody out who knows the format, and would keep a fuzzer out: they are made right here.
+//! The targets compute valid checksums, because a checksum would stop a fuzzer but not an attacker.
 use std::sync::LazyLock;
 
 use dwcp_abi::codec::Encoded;
@@ -16,17 +16,17 @@ use dwcp_hde::{
 };
 use miniz_oxide::deflate::compress_to_vec;
 
-/// One of them.
+/// A fuzz target.
 pub(crate) struct Target {
-    /// As `cargo xtask fuzz` takes it.
+    /// The name for `cargo xtask fuzz`.
     pub(crate) name: &'static str,
-    /// Takes any bytes.
+    /// Runs the target on arbitrary bytes.
     pub(crate) run: fn(&[u8]),
-    /// Inputs to begin with, which get far.
+    /// Initial inputs that reach deep into the decoder.
     pub(crate) seeds: fn() -> Vec<Vec<u8>>,
 }
 
-/// All of them.
+/// All fuzz targets.
 pub(crate) const TARGETS: &[Target] = &[
     Target { name: "wire", run: |bytes| chosen(WIRE, bytes), seeds: || one_each(WIRE) },
     Target { name: "link", run: |bytes| chosen(LINK, bytes), seeds: || one_each(LINK) },
@@ -43,14 +43,14 @@ pub(crate) const TARGETS: &[Target] = &[
 
 type Check = fn(&[u8]);
 
-/// What a decoder accepts is a value: written and read again it is the same.
+/// Any value that a decoder accepts must survive encoding and decoding again.
 macro_rules! values {
     ($($type:ty),* $(,)?) => {
         &[$(|bytes: &[u8]| {
             let Ok(value) = <$type>::decode(bytes) else { return };
             let mut again = vec![0; 64 << 10];
-            let length = value.encode(&mut again).expect("what was read can be written");
-            let read = <$type>::decode(&again[..length]).expect("what was written can be read");
+            let length = value.encode(&mut again).expect("a decoded value can be encoded");
+            let read = <$type>::decode(&again[..length]).expect("an encoded value can be decoded");
             assert_eq!(format!("{value:?}"), format!("{read:?}"));
         }),*]
     };
@@ -107,7 +107,8 @@ const LINK: &[Check] = values![
     disk::VersionNote<'_>,
 ];
 
-/// A header that is accepted was written like that. Its last four bytes are its checksum, or any where it has none.
+/// An accepted header must re-encode to the same bytes. Its last four bytes are set to a checksum, which is harmless
+/// for headers without one.
 macro_rules! headers {
     ($($type:ty: $length:expr),* $(,)?) => {
         &[$(|bytes: &[u8]| {
@@ -121,7 +122,7 @@ macro_rules! headers {
     };
 }
 
-/// What stands in front of frames, blocks and files.
+/// The headers of frames, blocks and files.
 const HEADS: &[Check] = headers![
     wire::FrameHeader: wire::FRAME_HEADER_BYTES,
     wire::TunnelHeader: wire::TUNNEL_HEADER_BYTES,
@@ -130,7 +131,7 @@ const HEADS: &[Check] = headers![
     disk::SealedHeader: disk::SEALED_HEADER_BYTES,
 ];
 
-/// One of each, in the same order.
+/// One seed per header type, in the order of [`HEADS`].
 fn head_seeds() -> Vec<Vec<u8>> {
     let kind = wire::FrameKind::Chunk;
     let frame = wire::FrameHeader { kind, flags: 1, length: 9, job: 8, sequence: 7, payload_crc: 6 };
@@ -150,7 +151,7 @@ fn head_seeds() -> Vec<Vec<u8>> {
     heads.iter().enumerate().map(|(number, head)| [&[number as u8][..], &head[..]].concat()).collect()
 }
 
-/// The first byte says whose bytes the others are.
+/// The first byte selects the check for the remaining bytes.
 fn chosen(all: &[Check], bytes: &[u8]) {
     let Some((first, rest)) = bytes.split_first() else { return };
     all[usize::from(*first) % all.len()](rest);
@@ -160,14 +161,14 @@ fn one_each(all: &[Check]) -> Vec<Vec<u8>> {
     (0..all.len()).map(|number| [&[number as u8][..], &[1; 40]].concat()).collect()
 }
 
-/// Entries of a pack, behind the digest.
+/// The entries of a pack, after the digest.
 fn pack(bytes: &[u8]) {
     for entry in wire::Pack::new(bytes).filter_map(Result::ok) {
         let is_root = entry.name.is_empty() && entry.header.kind == wire::EntryKind::Directory;
-        assert!(is_root || wire::check_name(entry.name).is_ok(), "a pack hands out a name that escapes");
+        assert!(is_root || wire::check_name(entry.name).is_ok(), "a pack yields a name that escapes");
         let is_link = entry.header.kind == wire::EntryKind::HardLink;
-        assert!(!is_link || wire::check_name(entry.content).is_ok(), "a pack hands out a link that escapes");
-        assert!(wire::extras(entry.extra).count() <= entry.extra.len(), "records that take no room");
+        assert!(!is_link || wire::check_name(entry.content).is_ok(), "a pack yields a link that escapes");
+        assert!(wire::extras(entry.extra).count() <= entry.extra.len(), "zero-length extension records");
     }
 }
 
@@ -189,13 +190,13 @@ fn pack_seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// What the other end may name.
-struct Here<'a> {
+/// The baseline and dictionary that a block may reference.
+struct Resolver<'a> {
     baseline: MemoryBaseline<'a>,
     dictionary: &'a Dictionary,
 }
 
-impl Known for Here<'_> {
+impl Known for Resolver<'_> {
     fn baseline(&self, _id: ContentId) -> Option<&dyn Baseline> {
         Some(&self.baseline)
     }
@@ -209,14 +210,14 @@ impl Known for Here<'_> {
     }
 }
 
-/// Learned once: that takes longer than all else here.
+/// Trained only once, because training is slower than everything else here.
 static DICTIONARY: LazyLock<Dictionary> = LazyLock::new(|| {
     let samples: Vec<Vec<u8>> = (0..700).map(sample).collect();
     let samples: Vec<&[u8]> = samples.iter().map(Vec::as_slice).collect();
-    dwcp_hde::train(&samples, None).expect("they are alike")
+    dwcp_hde::train(&samples, None).expect("the inputs are similar")
 });
 
-/// One of many small objects of a kind.
+/// One of many small, similar objects.
 fn sample(number: u32) -> Vec<u8> {
     let line = |at: u32| {
         let value = (number * 31 + at).wrapping_mul(2_654_435_761);
@@ -225,11 +226,11 @@ fn sample(number: u32) -> Vec<u8> {
     (0..14).map(line).collect::<String>().into_bytes()
 }
 
-/// Room behind a block, which must stay as it is.
+/// Guard bytes after the output, which must not be modified.
 const MARGIN: usize = 64;
 const PLAIN_MAX: usize = 16 * 1024;
 
-/// Codec, two bytes of plain length, coded bytes: under a header that is in order.
+/// The input is a codec byte, a two-byte plain length and the payload. It is wrapped in a valid header.
 fn block(bytes: &[u8]) {
     let Some(([codec, low, high], coded)) = bytes.split_first_chunk() else { return };
     let (codec, names) = CODECS[usize::from(*codec) % CODECS.len()];
@@ -245,14 +246,14 @@ fn block(bytes: &[u8]) {
     };
     let block = [&header.to_bytes()[..], name, coded].concat();
     let base = if codec == BlockCodec::Archive { ARCHIVE.clone() } else { base() };
-    let here = Here { baseline: MemoryBaseline::new(&base), dictionary: &DICTIONARY };
+    let resolver = Resolver { baseline: MemoryBaseline::new(&base), dictionary: &DICTIONARY };
     let mut plain = vec![0xcd; plain_length + MARGIN];
-    let decoded = Decoder::new(limits()).decode_with(&block, plain_length as u32, &here, &mut plain);
+    let decoded = Decoder::new(limits()).decode_with(&block, plain_length as u32, &resolver, &mut plain);
     assert!(decoded.is_err() || decoded == Ok(plain_length));
     assert!(plain[plain_length..].iter().all(|byte| *byte == 0xcd), "wrote past the block");
 }
 
-/// What the first byte says.
+/// The codecs that the first byte selects from.
 const CODECS: [(BlockCodec, Names); 9] = [
     (BlockCodec::Delta, Names::Baseline),
     (BlockCodec::Lz4, Names::Nothing),
@@ -270,7 +271,7 @@ fn name_bytes(names: Names) -> usize {
 }
 
 fn limits() -> Limits {
-    Limits::new(PLAIN_MAX as u32, 1000).expect("they are within their bounds")
+    Limits::new(PLAIN_MAX as u32, 1000).expect("the limits are valid")
 }
 
 /// A baseline with repetitions.
@@ -278,7 +279,7 @@ fn base() -> Vec<u8> {
     (0..20_000_u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 27) as u8 ^ (at / 700) as u8).collect()
 }
 
-/// The coded bytes of real blocks.
+/// The payloads of real blocks.
 fn block_seeds() -> Vec<Vec<u8>> {
     let base = base();
     let mut plain = base[3000..9000].to_vec();
@@ -297,39 +298,44 @@ fn block_seeds() -> Vec<Vec<u8>> {
                 let plain = if codec == BlockCodec::Same { exact } else { &plain };
                 encoder
                     .encode_delta(plain, &against, 3000, 3, &mut out)
-                    .expect("there is room")
+                    .expect("the buffer is large enough")
                     .encoded
                     .length
             }
             BlockCodec::Archive => {
-                unpacked(&mut encoder, &deflated(5), &mut out).expect("it is much the same")
+                unpacked(&mut encoder, &deflated(5), &mut out).expect("the archives are similar")
             }
             BlockCodec::Reference => {
-                let encoded =
-                    encoder.encode_reference(&plain, &baseline, 3, &mut out).expect("there is room");
+                let encoded = encoder
+                    .encode_reference(&plain, &baseline, 3, &mut out)
+                    .expect("the buffer is large enough");
                 encoded.map_or(0, |encoded| encoded.length)
             }
             BlockCodec::Zstd if names == Names::Dictionary => {
-                let prepared = PreparedDictionary::new(&DICTIONARY, 3).expect("there is memory");
-                encoder.encode_with_dictionary(&sample(9), &prepared, &mut out).expect("there is room").length
+                let prepared = PreparedDictionary::new(&DICTIONARY, 3).expect("allocation succeeds");
+                encoder
+                    .encode_with_dictionary(&sample(9), &prepared, &mut out)
+                    .expect("the buffer is large enough")
+                    .length
             }
             BlockCodec::Raw | BlockCodec::Lz4 | BlockCodec::Snappy | BlockCodec::Zstd => {
                 let level = *codec.levels().start();
                 let choice = dwcp_hde::Choice::new(codec, level).expect("it has that level");
-                encoder.encode(&plain, choice, &mut out).expect("there is room").length
+                encoder.encode(&plain, choice, &mut out).expect("the buffer is large enough").length
             }
         };
         let Some(coded) = out[..length].get(BLOCK_HEADER_BYTES + name_bytes(names)..) else { continue };
-        let header =
-            BlockHeader::from_bytes(out.first_chunk().expect("it has a header")).expect("it is ours");
+        let header = BlockHeader::from_bytes(out.first_chunk().expect("it has a header"))
+            .expect("the header is valid");
         let [low, high, ..] = header.plain_length.to_le_bytes();
         seeds.push([&[number as u8, low, high][..], coded].concat());
     }
     let (mut repeats, mut out) = (Repeats::default(), vec![0; 2 * PLAIN_MAX]);
     for (before, plain) in [(&base[..0], &base[..PLAIN_MAX]), (&base[..], &base[..PLAIN_MAX])] {
         let mut own = Own { before: &MemoryBaseline::new(before), repeats: &mut repeats };
-        let encoded =
-            encoder.encode_repeats((plain, &mut own), baseline.id(), 3, &mut out).expect("there is room");
+        let encoded = encoder
+            .encode_repeats((plain, &mut own), baseline.id(), 3, &mut out)
+            .expect("the buffer is large enough");
         let coded = encoded.map(|encoded| &out[BLOCK_HEADER_BYTES + 16..encoded.length]);
         assert_eq!(coded.is_none(), before.is_empty(), "the second one repeats the first");
         seeds.extend(coded.map(|coded| [&[0][..], &(PLAIN_MAX as u16).to_le_bytes(), coded].concat()));
@@ -339,7 +345,7 @@ fn block_seeds() -> Vec<Vec<u8>> {
 
 static ARCHIVE: LazyLock<Vec<u8>> = LazyLock::new(|| deflated(0));
 
-/// Two streams of deflate, of which the last has a small object more.
+/// Two deflate streams, of which the second ends with the sample `more`.
 fn deflated(more: u32) -> Vec<u8> {
     let stream = |numbers: &[u32]| {
         compress_to_vec(&numbers.iter().flat_map(|number| sample(*number)).collect::<Vec<u8>>(), 6)
@@ -347,43 +353,44 @@ fn deflated(more: u32) -> Vec<u8> {
     [stream(&[10, 11, 12, 13, 14, 15]), b"between".to_vec(), stream(&[20, 21, 22, 23, 24, 25, more])].concat()
 }
 
-/// The length of a block for `plain` against [`ARCHIVE`], if it gains.
+/// Encodes `plain` against [`ARCHIVE`]. Returns the block's length if it is smaller.
 fn unpacked(encoder: &mut Encoder, plain: &[u8], out: &mut [u8]) -> Option<usize> {
     let baseline = MemoryBaseline::new(&ARCHIVE);
     let map = ArchiveMap::draw(&baseline).expect("it is in memory");
     let encoded = encoder.encode_archive((plain, Some(&baseline)), (&baseline, &map), (1, usize::MAX), out);
-    Some(encoded.expect("there is room")?.length)
+    Some(encoded.expect("the buffer is large enough")?.length)
 }
 
-/// A file that may be an archive: a sender reads those of anybody. What is made of it comes back.
+/// A sender parses untrusted files as archives. Whatever it encodes must round-trip.
 fn archive(bytes: &[u8]) {
     let (plain, mut block) = (&bytes[..bytes.len().min(PLAIN_MAX)], vec![0; 2 * PLAIN_MAX]);
     drop(ArchiveMap::draw(&MemoryBaseline::new(plain)));
     let Some(length) = unpacked(&mut Encoder::new(limits()), plain, &mut block) else { return };
-    let (here, mut again) =
-        (Here { baseline: MemoryBaseline::new(&ARCHIVE), dictionary: &DICTIONARY }, plain.to_vec());
-    let decoded = Decoder::new(limits()).decode_with(&block[..length], plain.len() as u32, &here, &mut again);
+    let (resolver, mut again) =
+        (Resolver { baseline: MemoryBaseline::new(&ARCHIVE), dictionary: &DICTIONARY }, plain.to_vec());
+    let decoded =
+        Decoder::new(limits()).decode_with(&block[..length], plain.len() as u32, &resolver, &mut again);
     assert!(decoded.is_ok() && again == plain, "{decoded:?}");
 }
 
-/// A dictionary of another end, and a block that was made with it.
+/// Loads a peer's dictionary and round-trips a block with it.
 fn dictionary(bytes: &[u8]) {
     let Ok(dictionary) = Dictionary::new(bytes) else { return };
     let (plain, mut block) = (sample(3), vec![0; 2 * PLAIN_MAX]);
-    let prepared = PreparedDictionary::new(&dictionary, 3).expect("it was tried");
+    let prepared = PreparedDictionary::new(&dictionary, 3).expect("the dictionary was validated");
     let encoded = Encoder::new(limits()).encode_with_dictionary(&plain, &prepared, &mut block);
-    let block = &block[..encoded.expect("there is room").length];
-    let here = Here { baseline: MemoryBaseline::new(&plain), dictionary: &dictionary };
+    let block = &block[..encoded.expect("the buffer is large enough").length];
+    let resolver = Resolver { baseline: MemoryBaseline::new(&plain), dictionary: &dictionary };
     let mut again = vec![0; plain.len()];
-    let decoded = Decoder::new(limits()).decode_with(block, plain.len() as u32, &here, &mut again);
-    assert!(decoded.is_err() || again == plain, "other bytes with a checksum that fits");
+    let decoded = Decoder::new(limits()).decode_with(block, plain.len() as u32, &resolver, &mut again);
+    assert!(decoded.is_err() || again == plain, "wrong data with a matching checksum");
 }
 
 fn dictionary_seeds() -> Vec<Vec<u8>> {
     vec![DICTIONARY.bytes().to_vec(), DICTIONARY.bytes()[..1000].to_vec()]
 }
 
-/// A signature of another end, and this end's file cut by it.
+/// Matches a local file against a peer's signature.
 fn signature(bytes: &[u8]) {
     let file = base();
     let mut copies = Copies::new(bytes);
@@ -396,7 +403,7 @@ fn signature(bytes: &[u8]) {
         assert!(part.target >= end && part.length > 0, "parts overlap");
         end = part.target + part.length;
     }
-    assert!(end <= file.len() as u64, "more is copied than there is");
+    assert!(end <= file.len() as u64, "copies extend past the end of the file");
     let known = (ContentId([0; 16]), &copied[..]);
     let plain = &file[..PLAIN_MAX];
     let encoded =
@@ -413,35 +420,37 @@ fn signature_seeds() -> Vec<Vec<u8>> {
     vec![signature.clone(), [&signature[8..], &signature[..16]].concat()]
 }
 
-/// A patch of another end for a file of this one; and a factor, a length and sums, as another end tells them of its
-/// file.
+/// Uses the input both as a peer's patch for a local file, and as a peer's factor, length and block checksums.
 fn patch(bytes: &[u8]) {
     let file = base();
-    if let Ok(Some(made)) = dwcp_hde::apply_patch(bytes, &file) {
-        assert!(bytes.starts_with(&dwcp_hde::content_id(&made).0), "other bytes than the patch names");
+    if let Ok(Some(patched)) = dwcp_hde::apply_patch(bytes, &file) {
+        assert!(
+            bytes.starts_with(&dwcp_hde::content_id(&patched).0),
+            "the result does not match the patch's content ID"
+        );
     }
-    let Some((factor, told)) = bytes.split_first_chunk() else { return };
-    let Some((length, sums)) = told.split_first_chunk() else { return };
+    let Some((factor, request)) = bytes.split_first_chunk() else { return };
+    let Some((length, sums)) = request.split_first_chunk() else { return };
     let (factor, length) = (u64::from_le_bytes(*factor), u32::from_le_bytes(*length));
     if let Some(patch) = dwcp_hde::make_patch(&file, factor, (length, sums)) {
         assert!(patch.len() < file.len());
-        assert!(dwcp_hde::apply_patch(&patch, &file).is_ok(), "what was made is a patch");
+        assert!(dwcp_hde::apply_patch(&patch, &file).is_ok(), "a generated patch is valid");
     }
 }
 
 fn patch_seeds() -> Vec<Vec<u8>> {
     let file = base();
-    let mut former = file.clone();
-    former.splice(9000..9100, *b"something that was there");
+    let mut old = file.clone();
+    old.splice(9000..9100, *b"something that was there");
     let factor = 0x1234_5678_9abc_def0_u64;
-    let (length, sums) = (former.len() as u32, dwcp_hde::block_sums(&former, factor));
-    let told = [&factor.to_le_bytes()[..], &length.to_le_bytes(), &sums].concat();
+    let (length, sums) = (old.len() as u32, dwcp_hde::block_sums(&old, factor));
+    let request = [&factor.to_le_bytes()[..], &length.to_le_bytes(), &sums].concat();
     let (length, sums) = (file.len() as u32, dwcp_hde::block_sums(&file, factor));
-    vec![told, dwcp_hde::make_patch(&former, factor, (length, &sums)).expect("they are alike")]
+    vec![request, dwcp_hde::make_patch(&old, factor, (length, &sums)).expect("the inputs are similar")]
 }
 
-/// Which protocol, then a message between replicas. What it means has one encoding, or two replicas would sign
-/// different bytes.
+/// A protocol byte followed by a replica message. Encodings must be canonical, or two replicas would sign different
+/// bytes.
 fn consensus(bytes: &[u8]) {
     let Some((protocol, message)) = bytes.split_first() else { return };
     if let Some(again) = reencoded(PROTOCOLS[usize::from(*protocol) % PROTOCOLS.len()], message) {
@@ -452,14 +461,14 @@ fn consensus(bytes: &[u8]) {
 const PROTOCOLS: [ProtocolKind; 4] =
     [ProtocolKind::Pbft, ProtocolKind::Bullshark, ProtocolKind::ProBft, ProtocolKind::Raft];
 
-/// A message of each kind, as far as zeros are one: epoch, whether it is the protocol's own, its kind, its fields.
+/// A zero-filled message of each kind: the epoch, a flag for protocol-specific messages, the kind and the fields.
 fn consensus_seeds() -> Vec<Vec<u8>> {
     let kinds = (0..PROTOCOLS.len() as u8).flat_map(|protocol| (0..2).map(move |own| (protocol, own)));
     let message = |(protocol, own), kind| [&[protocol][..], &[0; 8], &[own, kind], &[0; 200]].concat();
     kinds.flat_map(|head| (0..16).map(move |kind| message(head, kind))).collect()
 }
 
-/// A frame between members of a cluster, with what one of them tells of itself.
+/// A cluster frame that carries a gossip message.
 fn state(bytes: &[u8]) {
     let Some((head, message)) = bytes.split_first_chunk() else { return };
     if let Ok((kind, length)) = wire::read_cluster_frame_header(head) {
@@ -479,7 +488,7 @@ fn state_seeds() -> Vec<Vec<u8>> {
     };
     let entries = vec![(Stamp(4), entry(b"k", Some(b"v".to_vec()))), (Stamp(5), entry(b"l", None))];
     let node = NodeId(3);
-    let hello = Hello { question: 1, seen: vec![Wanted { node, told: Told::ByYou, spans }] };
+    let hello = Hello { question: 1, seen: vec![Wanted { node, request: Told::ByYou, spans }] };
     let offers = vec![Offer { node, end: Stamp(6), sum: 8 }];
     let sections = vec![Section { node, from: Stamp(2), to: Stamp(6), entries }];
     let answer = Answer { question: 1, more: true, offers, sections };

@@ -1,9 +1,9 @@
-//! `bench bookkeeping`: instructions of two dataplanes beside those that the bytes themselves cost. A file of noise
-//! goes over loopback, encrypted and hashed, under valgrind's callgrind, which counts the same however busy the machine
-//! is. What copies, encrypts, hashes, compresses or checks bytes is counted apart; the rest decides, writes frames, and
-//! speaks with the kernel, whose own instructions are not counted. Target: under 2 % of a core for each Gbit/s.
+//! `bench bookkeeping`: the instruction overhead of two dataplanes, excluding per-byte work. An incompressible file is
+//! sent over loopback, encrypted and hashed, under valgrind's callgrind, whose counts do not depend on machine load.
+//! Functions that copy, encrypt, hash, compress or checksum the payload are counted separately. The rest is scheduling,
+//! framing and system calls; kernel instructions are not counted. Target: under 2 % of a core per Gbit/s.
 //!
-//! callgrind knows no io_uring, so the workers use epoll: a system call more for each operation.
+//! callgrind does not support io_uring, so the workers use epoll, which adds a system call per operation.
 use std::collections::HashMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -28,13 +28,13 @@ fn main() -> Result<()> {
     }
     let scratch = Scratch::new()?;
     let (few, many) = (count(&scratch, FEW)?, count(&scratch, MANY)?);
-    // What a start costs is in both.
+    // Both runs include the startup cost, so the difference excludes it.
     let grown = |(name, &count): (&String, &u64)| {
         let more = count.saturating_sub(few.get(name).copied().unwrap_or(0));
         (name.clone(), more as f64 / ((MANY - FEW) << 20) as f64)
     };
     let (payload, mut rest): (Vec<_>, Vec<_>) =
-        many.iter().map(grown).partition(|(name, _)| goes_over_bytes(name));
+        many.iter().map(grown).partition(|(name, _)| is_per_byte(name));
     let sum = |functions: &[(String, f64)]| functions.iter().map(|(_, per_byte)| per_byte).sum::<f64>();
     let (payload_per_byte, rest_per_byte) = (sum(&payload), sum(&rest));
     let share = rest_per_byte * BYTES_PER_GBIT / CORE;
@@ -54,23 +54,23 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// Own instructions by function.
+/// Exclusive instruction counts by function.
 type Counts = HashMap<String, u64>;
 
-fn goes_over_bytes(name: &str) -> bool {
+fn is_per_byte(name: &str) -> bool {
     PAYLOAD_NAMES.iter().any(|part| name.contains(part))
 }
 
-/// Sends so many MiB in a process of its own, whose dataplanes are counted.
+/// Sends `mib` MiB in a child process and counts its dataplanes' instructions.
 fn count(scratch: &Scratch, mib: u64) -> Result<Counts> {
-    let folder = scratch.fresh("counts")?;
-    fs::create_dir_all(&folder)?;
+    let directory = scratch.fresh("counts")?;
+    fs::create_dir_all(&directory)?;
     let program = std::env::current_exe()?;
-    let wrapped = folder.join("dataplane");
+    let wrapped = directory.join("dataplane");
     let dataplane = program.with_file_name("dwcp-dataplane");
     let line = format!(
         "#!/bin/sh\nexec valgrind --quiet --tool=callgrind --callgrind-out-file={}/out.%p {} \"$@\"\n",
-        folder.display(),
+        directory.display(),
         dataplane.display()
     );
     fs::write(&wrapped, line)?;
@@ -80,7 +80,7 @@ fn count(scratch: &Scratch, mib: u64) -> Result<Counts> {
     let status = inner.env("DWCP_BENCH_MIB", mib.to_string()).status()?;
     ensure!(status.success(), "the transfer under callgrind: {status}");
     let mut counts = Counts::new();
-    for entry in fs::read_dir(&folder)? {
+    for entry in fs::read_dir(&directory)? {
         let path = entry?.path();
         if path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"out.")) {
             add(&mut counts, &path)?;
@@ -100,8 +100,7 @@ fn transfer() -> Result<()> {
     pair.end()
 }
 
-/// Adds the functions' own instructions in a file of callgrind's (its format: "Callgrind Format Specification" of
-/// valgrind's manual).
+/// Adds the exclusive counts from a callgrind output file (see "Callgrind Format Specification" in valgrind's manual).
 fn add(counts: &mut Counts, path: &Path) -> Result<()> {
     let text = fs::read(path).with_context(|| path.display().to_string())?;
     let text = String::from_utf8_lossy(&text);
@@ -128,9 +127,9 @@ fn add(counts: &mut Counts, path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The word by which this program is told to be the transfer.
+/// The argument that makes this program run the transfer.
 const TRANSFER: &str = "--transfer";
-/// Parts of the names of functions that go over every byte. callgrind has no names for those of BLAKE3 in assembly.
+/// Substrings of the names of per-byte functions. callgrind shows BLAKE3's assembly only as addresses.
 const PAYLOAD_NAMES: [&str; 16] = [
     "0x", "gear", "memcpy", "memmove", "memset", "memcmp", "crc", "blake3", "aes", "gcm", "ghash", "ZSTD",
     "HUF_", "FSE_", "HIST_", "lz4",
@@ -140,7 +139,7 @@ const FEW: u64 = 64;
 const MANY: u64 = 320;
 const LISTED: usize = 12;
 const BYTES_PER_GBIT: f64 = 125e6;
-/// Instructions a second: one for each cycle at 3 GHz.
+/// Instructions per second: one per cycle at 3 GHz.
 const CORE: f64 = 3e9;
-/// Number of that backend in the order to a dataplane.
+/// The epoll backend's number in the attach request.
 const EPOLL: &str = "2";

@@ -1,10 +1,10 @@
-//! `bench codecs`: every object of `../shared/data/hde` in plain blocks of 512 KiB, codec by codec: the figures that
-//! the cost model begins with (`crates/hde/src/cost.rs`), and what noise costs. One thread; its own CPU time counts, a
-//! minute on a quiet machine. A word behind the name selects the objects that contain it; `DWCP_BENCH_LEVEL_MAX` leaves
-//! out Zstandard's slower levels.
+//! `bench codecs`: compresses every object of `../shared/data/hde` in 512 KiB blocks with each codec. This yields the
+//! cost model's initial estimates (`crates/hde/src/cost.rs`) and the overhead on incompressible data. It measures one
+//! thread's CPU time and takes a minute on an idle machine. An argument selects the objects whose name contains it;
+//! `DWCP_BENCH_LEVEL_MAX` skips the slower Zstandard levels.
 //!
-//! Targets: three quarters of the bytes saved; raw blocks and those of LZ4 decoded at 1.5 GB/s; noise at 0.97 of the rate
-//! without compression, and choosing takes a core under 1 % of the time in which a line of 10 Gbit/s carries it.
+//! Targets: 75 % of the bytes saved; raw and LZ4 blocks decoded at 1.5 GB/s; incompressible data at 0.97 of the rate
+//! without compression, with codec selection using under 1 % of a core at 10 Gbit/s.
 use anyhow::{Result, ensure};
 use dwcp_benches::data;
 use dwcp_benches::measure::{median, thread_cpu_s};
@@ -65,7 +65,7 @@ fn choices() -> Result<Vec<Choice>> {
     [Ok(Choice::RAW), Ok(Choice::LZ4), Ok(Choice::SNAPPY)].into_iter().chain(zstd).collect()
 }
 
-/// What the probe expects of all blocks together.
+/// The total compressed size that the probe predicts.
 fn expected_bytes(blocks: &[&[u8]]) -> f64 {
     let mut probe = Probe::new();
     let expected = |block: &&[u8]| {
@@ -90,18 +90,18 @@ fn measure(blocks: &[&[u8]], choice: Choice) -> Result<(usize, f64, f64)> {
         decode_s += thread_cpu_s()? - encoded;
         encode_s += encoded - start;
         bytes += length;
-        ensure!(plain[..decoded] == **block, "a block came back wrong");
+        ensure!(plain[..decoded] == **block, "a block did not round-trip");
     }
     Ok((bytes, encode_s, decode_s))
 }
 
-/// What does not compress.
+/// Results for incompressible data.
 struct Noise {
-    /// Of choosing and encoding.
+    /// Throughput of selection plus encoding.
     mb_per_s: f64,
-    /// To the rate where nothing is chosen.
+    /// Ratio to the throughput with compression off.
     ratio: f64,
-    /// Of a core's time while [`LINE_MB_PER_S`] pass, for choosing alone.
+    /// Percentage of a core spent on selection at [`LINE_MB_PER_S`].
     line_percent: f64,
 }
 
@@ -114,7 +114,7 @@ fn noise() -> Result<Noise> {
     let mut encoder = Encoder::new(limits);
     let mut coded = vec![1; encoded_length_max(BLOCK_BYTES)];
     let mut rate = |configured| -> Result<f64> {
-        // As fast as the core: a slower one has time for more looks.
+        // Assume a link as fast as the core, because a slower one leaves time for more probes.
         let conditions =
             Conditions { link_bytes_per_s: Some(5_000_000_000), cores_thousandths: 1000, configured };
         let (mut chooser, mut memory) = (Chooser::new(), ObjectMemory::default());

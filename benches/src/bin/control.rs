@@ -1,9 +1,9 @@
-//! `bench control`: what control itself costs where there is much to say and to remember. A scrape with 64 cores and 100
-//! peers (target: 5 ms), memory with 100,000 transfers in the history after every page of it was asked for (target:
-//! 100 MiB), and the time from its start until transfers are taken (target: 1 s).
+//! `bench control`: control's own cost at scale. It measures a metrics scrape with 64 cores and 100 peers (target: 5
+//! ms), memory after listing a history of 100,000 transfers (target: 100 MiB), and the time from startup until
+//! transfers are accepted (target: 1 s).
 //!
-//! The 64 cores are 64 workers of a real dataplane, idle, on however many cores there are; the peers are configured and
-//! away. On a busy machine the CPU time of a scrape says more than its duration, so both are printed.
+//! The 64 cores are 64 idle workers of a real dataplane, however many CPUs exist. The peers are configured but
+//! unreachable. On a busy machine a scrape's CPU time is more reliable than its duration, so both are printed.
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -20,22 +20,22 @@ use serde_json::Value;
 
 fn main() -> Result<()> {
     let scratch = Scratch::new()?;
-    let place = Place::new(scratch.fresh("control")?)?;
-    let dataplane = place.start("dwcp-dataplane", &[])?;
+    let node = NodeDir::new(scratch.fresh("control")?)?;
+    let dataplane = node.start("dwcp-dataplane", &[])?;
     let mut starts = Vec::new();
     for _ in 0..STARTS {
-        let (control, start_s) = place.control()?;
+        let (control, start_s) = node.control()?;
         starts.push(start_s);
         drop(control);
     }
-    let (control, _) = place.control()?;
-    let scrape = scrape(&place, &control)?;
+    let (control, _) = node.control()?;
+    let scrape = scrape(&node, &control)?;
     drop(control);
 
     let jobs = setting("DWCP_BENCH_JOBS", 100_000);
-    remember(&place.home.join("state/control.db"), jobs)?;
-    let (control, start_s) = place.control()?;
-    let listed = list(&place)?;
+    insert_history(&node.home.join("state/control.db"), jobs)?;
+    let (control, start_s) = node.control()?;
+    let listed = list(&node)?;
     let memory = peak_resident_bytes(control.0.id())?;
     drop((control, dataplane));
 
@@ -45,7 +45,7 @@ fn main() -> Result<()> {
         "from start to ready: {start:.3} s, median of {STARTS} (target 1); with the history {start_s:.3} s"
     );
     println!(
-        "a scrape of {CORES} cores and {PEERS} peers, {} bytes: median {:.3} ms, 99 of 100 {:.3} ms (target 5), \
+        "a scrape of {CORES} cores and {PEERS} peers, {} bytes: median {:.3} ms, p99 {:.3} ms (target 5), \
          {:.3} ms of CPU",
         scrape.bytes, scrape.median_ms, scrape.p99_ms, scrape.cpu_ms
     );
@@ -66,23 +66,23 @@ fn main() -> Result<()> {
 }
 
 /// A node's directory and address.
-struct Place {
+struct NodeDir {
     home: PathBuf,
     api: String,
 }
 
-/// A process that ends with the value.
+/// A child process, killed on drop.
 struct Running(Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It may have ended before.
+        // It may already have exited.
         drop(self.0.kill());
         drop(self.0.wait());
     }
 }
 
-impl Place {
+impl NodeDir {
     fn new(home: PathBuf) -> Result<Self> {
         for part in ["state", "run"] {
             fs::create_dir_all(home.join(part))?;
@@ -114,14 +114,14 @@ impl Place {
             .with_context(|| format!("{}: build it first, as cargo xtask bench does", path.display()))
     }
 
-    /// A control, and the seconds until it was ready.
+    /// Starts control, and returns it with the seconds until it was ready.
     fn control(&self) -> Result<(Running, f64)> {
         let config = self.home.join("dwcp.yaml").display().to_string();
         let begin = Instant::now();
         let control = self.start("dwcp-control", &["--config", &config])?;
-        while begin.elapsed() < PATIENCE {
-            let answer = Connection::open(&self.api).ok();
-            if answer.is_some_and(|mut open| open.get("/ready").is_ok_and(|(status, _)| status == 200)) {
+        while begin.elapsed() < TIMEOUT {
+            let connection = Connection::open(&self.api).ok();
+            if connection.is_some_and(|mut open| open.get("/ready").is_ok_and(|(status, _)| status == 200)) {
                 return Ok((control, begin.elapsed().as_secs_f64()));
             }
             std::thread::sleep(Duration::from_millis(2));
@@ -130,7 +130,7 @@ impl Place {
     }
 }
 
-/// What a scrape costs.
+/// The cost of a scrape.
 struct Scrape {
     bytes: usize,
     median_ms: f64,
@@ -138,8 +138,8 @@ struct Scrape {
     cpu_ms: f64,
 }
 
-fn scrape(place: &Place, control: &Running) -> Result<Scrape> {
-    let mut connection = Connection::open(&place.api)?;
+fn scrape(node: &NodeDir, control: &Running) -> Result<Scrape> {
+    let mut connection = Connection::open(&node.api)?;
     let (_, page) = connection.get("/metrics")?;
     let (bytes, text) = (page.len(), String::from_utf8_lossy(page).into_owned());
     let count = |start: &str| text.lines().filter(|line| line.starts_with(start)).count();
@@ -157,13 +157,13 @@ fn scrape(place: &Place, control: &Running) -> Result<Scrape> {
     Ok(Scrape { bytes, median_ms: median(seconds) * 1e3, p99_ms, cpu_ms: cpu_s * 1e3 / SCRAPES as f64 })
 }
 
-/// Writes transfers that ended a moment ago, as control would have: a week of them in one go.
-fn remember(database: &Path, jobs: u64) -> Result<()> {
+/// Inserts a week's worth of recently finished transfers, as control would have stored them.
+fn insert_history(database: &Path, jobs: u64) -> Result<()> {
     let now_ms = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?.as_millis() as i64;
     let mut connection = rusqlite::Connection::open(database)?;
     let transaction = connection.transaction()?;
     {
-        // One path, as a list of paths has it: its length, then its bytes.
+        // A path list with one entry: its length, then its bytes.
         let source = b"/srv/data/some/where/a-file-of-usual-length.bin";
         let sources = [&(source.len() as u16).to_le_bytes()[..], source].concat();
         let mut insert = transaction.prepare(
@@ -179,9 +179,9 @@ fn remember(database: &Path, jobs: u64) -> Result<()> {
     Ok(())
 }
 
-/// Every page of the history; how many transfers there are.
-fn list(place: &Place) -> Result<u64> {
-    let mut connection = Connection::open(&place.api)?;
+/// Lists every page of the history and returns the number of transfers.
+fn list(node: &NodeDir) -> Result<u64> {
+    let mut connection = Connection::open(&node.api)?;
     let (mut listed, mut cursor) = (0, None::<String>);
     loop {
         let more = cursor.map(|cursor| format!("&cursor={cursor}")).unwrap_or_default();
@@ -200,4 +200,4 @@ const CORES: usize = 64;
 const PEERS: usize = 100;
 const STARTS: usize = 5;
 const SCRAPES: usize = 500;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,8 +1,8 @@
-//! `bench file`: one large file from memory (tmpfs) to memory on the other node, both ends' CPU time together, against
-//! `iperf3 -P 1` for the same bytes, `cp` and rsync's daemon. Targets: at most 2.2 of iperf3 in clear and 3.2 encrypted;
-//! no longer than `cp`, and a third of rsync. The plain program shows what is left to gain: it reads, sends, receives and
-//! writes, with a checksum at both ends, and does nothing else. *Spliced* shows what the fewest copies gain: its bytes
-//! stay in the kernel, where nobody checks them.
+//! `bench file`: sends one large file from tmpfs to tmpfs on the other node, and compares both sides' total CPU time
+//! with `iperf3 -P 1` for the same bytes, `cp` and the rsync daemon. Targets: at most 2.2 times iperf3 in plaintext and
+//! 3.2 encrypted; no longer than `cp`, and a third of rsync. The *plain program* row shows the remaining headroom: it
+//! only reads, sends, receives and writes, with a checksum on both sides. The *spliced* row shows the gain from minimal
+//! copying: its bytes stay in the kernel and are not checked.
 use anyhow::Result;
 use dwcp_benches::node::{Cipher, Shape};
 use dwcp_benches::pair::Pair;
@@ -26,7 +26,7 @@ fn main() -> Result<()> {
     let scratch = Scratch::new()?;
     let warm = scratch.file("warm", 64 << 20)?;
     let source = scratch.file("source", bytes)?;
-    // Ours and the latest of another program lie there together.
+    // Our output and the latest output of another tool exist at the same time.
     scratch.keep_free(2 * bytes + (512 << 20))?;
     let room = || scratch.fresh("to").and_then(|to| scratch.warm_free(bytes).map(|()| to));
     let mut variants: Vec<Variant<'_>> = vec![

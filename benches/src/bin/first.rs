@@ -1,10 +1,10 @@
-//! `bench first`: the objects of `../shared/data/hde` sent for the first time over an emulated link of 200 Mbit/s and 50
-//! ms, from the order to the receipt, between ends that already talk. The node chooses codecs as it does out of the box;
-//! beside it are nodes that have one codec for everything. A word behind the name selects the objects that contain it.
-//! Then noise, which no codec shortens, over 1 Gbit/s and 20 ms, beside a node that tries nothing.
+//! `bench first`: sends the objects of `../shared/data/hde` for the first time over an emulated 200 Mbit/s, 50 ms link
+//! between connected nodes, timed from submission to completion. It compares the default adaptive codec selection with
+//! each fixed codec. An argument selects the objects whose name contains it. It then sends incompressible data over 1
+//! Gbit/s and 20 ms, and compares that with compression turned off.
 //!
-//! Targets: at most 1.05 of the time of the best fixed codec; three quarters of the bytes saved, all headers counted;
-//! noise at 0.97 of the rate without compression.
+//! Targets: at most 1.05 times the time of the best fixed codec; 75 % of the bytes saved, including all headers;
+//! incompressible data at 0.97 of the rate without compression.
 use std::cell::Cell;
 use std::fs;
 use std::path::Path;
@@ -76,12 +76,13 @@ fn main() -> Result<()> {
 
 fn noise(scratch: &Scratch, warm: &Path) -> Result<()> {
     let source = scratch.file("noise", NOISE_BYTES)?;
-    let untried = Transport { codec: 0, ..defaults() };
-    let variants = [("noise, chosen", defaults()), ("noise, none", untried)].map(|(label, transport)| {
-        let source = &source;
-        let send = move || Ok(Some(send(scratch, &LINKS[0], transport, warm, (source, NOISE_BYTES))?.0));
-        (label.to_owned(), Box::new(send) as _)
-    });
+    let uncompressed = Transport { codec: 0, ..defaults() };
+    let variants =
+        [("noise, chosen", defaults()), ("noise, none", uncompressed)].map(|(label, transport)| {
+            let source = &source;
+            let send = move || Ok(Some(send(scratch, &LINKS[0], transport, warm, (source, NOISE_BYTES))?.0));
+            (label.to_owned(), Box::new(send) as _)
+        });
     let report = Report::run("first, noise", setting("DWCP_BENCH_ROUNDS", 3), variants.into())?;
     report.print();
     let rate = report.wall_ratio("noise, none");
@@ -91,7 +92,8 @@ fn noise(scratch: &Scratch, warm: &Path) -> Result<()> {
 
 const NOISE_BYTES: u64 = 250_000_000;
 
-/// Nodes and a link of their own, so that nothing was there before. Also says what the link carried to the receiver.
+/// Uses new nodes and a new link, so that no state carries over. Also returns the bytes that the link carried to the
+/// receiver.
 fn send(
     scratch: &Scratch,
     link: &'static LinkRow,

@@ -1,12 +1,11 @@
-//! `bench health`: how control answers `/health`, and now and then what people ask, while a real transfer keeps the
-//! dataplanes' core busy, whether its answers cost the transfer anything, and how many it gives on one core. Targets:
-//! 99 of 100 within 1 ms, goodput within 1 % at 1,000 requests per second, 10,000 requests per second.
+//! `bench health`: measures control's latency for `/health` and occasional API requests while a transfer saturates the
+//! dataplanes' core, the effect of those requests on the transfer, and control's request rate on one core. Targets: p99
+//! within 1 ms, goodput within 1 % at 1,000 requests per second, and 10,000 requests per second.
 //!
-//! The workers of both sides share core 0 and keep it busy; control and client have core 1, as control keeps off the
-//! cores of workers. What the transfer pays is told by the CPU time of the dataplanes, too: one transfer's duration
-//! differs more from the next one's than by the target. The client asks by a clock and runs ahead of everything else
-//! (SCHED_FIFO, where it may). Beside control it asks a thread that only sends the same bytes back: what that one takes
-//! on this machine at this moment is the floor that no server gets below.
+//! Both sides' workers share core 0. Control and the client use core 1, since control avoids the workers' cores. The
+//! effect on the transfer is also measured as the dataplanes' CPU time, because transfer durations vary by more than
+//! the target. The client sends on a fixed schedule, with SCHED_FIFO if permitted. It also queries a thread that only
+//! returns a fixed response; that latency is the floor for any server on this machine at that moment.
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 use std::path::Path;
@@ -31,19 +30,20 @@ fn main() -> Result<()> {
     sched_setaffinity(Pid::from_raw(0), &core(1)?)?;
     receiver.meet(&sender, "")?;
     sender.meet(&receiver, &receiver.peer_address)?;
-    // The first one opens the lanes and touches the buffers.
-    transfer(&sender, &receiver, &source, &Asking::Not)?;
+    // The first transfer opens the lanes and touches the buffers.
+    transfer(&sender, &receiver, &source, &RequestLoad::Off)?;
 
     let floor = floor()?;
-    let mut idle = ask_for(&sender, &floor, IDLE)?;
-    let (mut busy, mut times, mut costs) = (Answers::default(), Vec::new(), Vec::new());
+    let mut idle = send_requests(&sender, &floor, IDLE)?;
+    let (mut busy, mut times, mut costs) = (Latencies::default(), Vec::new(), Vec::new());
     for round in 0..setting("DWCP_BENCH_ROUNDS", 10) {
-        let asking = Asking::Steadily(floor.clone());
-        // Whoever comes second finds what the first one left: caches, and the host's mood.
-        let order = if round % 2 == 0 { [&Asking::Not, &asking] } else { [&asking, &Asking::Not] };
+        let requests = RequestLoad::Steady(floor.clone());
+        // Alternate the order, because the second run inherits the caches and host state of the first.
+        let order =
+            if round % 2 == 0 { [&RequestLoad::Off, &requests] } else { [&requests, &RequestLoad::Off] };
         let mut sent = Vec::new();
-        for asking in order {
-            sent.push(transfer(&sender, &receiver, &source, asking)?);
+        for requests in order {
+            sent.push(transfer(&sender, &receiver, &source, requests)?);
         }
         if round % 2 == 1 {
             sent.reverse();
@@ -53,16 +53,16 @@ fn main() -> Result<()> {
         costs.push(disturbed.cpu_s / undisturbed.cpu_s);
         busy.extend(disturbed.answers);
     }
-    let (per_s, per_cpu_s) = most(&sender)?;
+    let (per_s, per_cpu_s) = max_request_rate(&sender)?;
 
     print("nothing else: floor", &mut idle.floor);
-    for (path, answers) in ASKED.iter().zip(&mut idle.control) {
+    for (path, answers) in ROUTES.iter().zip(&mut idle.control) {
         print(&format!("nothing else: {path}"), answers);
     }
     let floor_p99 = print("dataplane busy: floor", &mut busy.floor);
-    let asked = ASKED.iter().zip(&mut busy.control);
+    let route = ROUTES.iter().zip(&mut busy.control);
     let p99s: Vec<f64> =
-        asked.map(|(path, answers)| print(&format!("dataplane busy: {path}"), answers)).collect();
+        route.map(|(path, answers)| print(&format!("dataplane busy: {path}"), answers)).collect();
     let p99 = p99s[0];
     let (goodput, cost) = (median(times), median(costs));
     let (ms, floor_ms) = (p99 * 1e3, floor_p99 * 1e3);
@@ -90,21 +90,21 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// Whether somebody asks for `/health` during a transfer, and for what the thread at that address sends back.
+/// Whether requests are sent during a transfer, and the address of the floor server.
 #[derive(Debug)]
-enum Asking {
-    Not,
-    Steadily(String),
+enum RequestLoad {
+    Off,
+    Steady(String),
 }
 
-/// Seconds of every answer: of the floor, and of control to each of [`ASKED`].
+/// Response times in seconds: of the floor server, and of control for each of [`ROUTES`].
 #[derive(Debug, Default)]
-struct Answers {
+struct Latencies {
     floor: Vec<f64>,
-    control: [Vec<f64>; ASKED.len()],
+    control: [Vec<f64>; ROUTES.len()],
 }
 
-impl Answers {
+impl Latencies {
     fn extend(&mut self, more: Self) {
         self.floor.extend(more.floor);
         for (all, more) in self.control.iter_mut().zip(more.control) {
@@ -113,7 +113,7 @@ impl Answers {
     }
 }
 
-/// A thread that answers every request with as many bytes as `/health` has, and does nothing else; its address.
+/// Starts a thread that only returns a response as large as that of `/health`. Returns its address.
 fn floor() -> Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?.to_string();
@@ -124,7 +124,7 @@ fn floor() -> Result<String> {
             let (mut stream, _) = listener.accept()?;
             stream.set_nodelay(true)?;
             let mut request = [0; 1024];
-            // One request is one segment; at its end comes the next connection.
+            // Each request is one segment. At EOF, accept the next connection.
             while stream.read(&mut request).is_ok_and(|length| length > 0) {
                 stream.write_all(answer.as_bytes())?;
             }
@@ -135,15 +135,15 @@ fn floor() -> Result<String> {
 
 /// One transfer.
 struct Sent {
-    /// What the job itself took.
+    /// The duration that the job reports.
     elapsed_s: f64,
     /// CPU time of both dataplanes.
     cpu_s: f64,
-    answers: Answers,
+    answers: Latencies,
 }
 
-/// Sends the source, and asks meanwhile.
-fn transfer(from: &Site, to: &Site, source: &Path, asking: &Asking) -> Result<Sent> {
+/// Sends the source, optionally with concurrent requests.
+fn transfer(from: &Site, to: &Site, source: &Path, requests: &RequestLoad) -> Result<Sent> {
     let cpu = || -> Result<Duration> { Ok(process_cpu(from.dataplane())? + process_cpu(to.dataplane())?) };
     let arrived = to.export().join("source");
     if arrived.exists() {
@@ -151,11 +151,11 @@ fn transfer(from: &Site, to: &Site, source: &Path, asking: &Asking) -> Result<Se
     }
     let before = cpu()?;
     let id = from.order("right", source, LANES)?;
-    let mut answers = Answers::default();
+    let mut answers = Latencies::default();
     loop {
-        match asking {
-            Asking::Not => std::thread::sleep(LOOK),
-            Asking::Steadily(floor) => answers.extend(ask_for(from, floor, LOOK)?),
+        match requests {
+            RequestLoad::Off => std::thread::sleep(POLL_INTERVAL),
+            RequestLoad::Steady(floor) => answers.extend(send_requests(from, floor, POLL_INTERVAL)?),
         }
         let now = from.transfer(id)?;
         match now["state"].as_str() {
@@ -169,31 +169,32 @@ fn transfer(from: &Site, to: &Site, source: &Path, asking: &Asking) -> Result<Se
     }
 }
 
-/// Asks by the clock for so long, control and floor in turn.
-fn ask_for(site: &Site, floor: &str, time: Duration) -> Result<Answers> {
+/// Sends requests on a fixed schedule for `time`, alternating between control and the floor server.
+fn send_requests(site: &Site, floor: &str, time: Duration) -> Result<Latencies> {
     let (address, floor) = (site.api().to_owned(), floor.to_owned());
-    let client = std::thread::spawn(move || -> Result<Answers> {
-        ahead_of_everything();
+    let client = std::thread::spawn(move || -> Result<Latencies> {
+        raise_priority();
         let (mut control, mut plain) = (Connection::open(&address)?, Connection::open(&floor)?);
-        control.time(ASKED[0])?;
+        control.time(ROUTES[0])?;
         plain.time("/")?;
         let start = Instant::now();
-        let mut answers = Answers::default();
+        let mut answers = Latencies::default();
         for turn in 0.. {
             let due = start + Duration::from_secs(1) / (2 * PER_S) * turn;
             if due >= start + time {
                 break;
             }
             std::thread::sleep(due.saturating_duration_since(Instant::now()));
-            // Counted from the request on: a late one must not make the other's next one late.
+            // Latency is measured from the actual send, so a slow response does not inflate the other server's next
+            // one.
             if turn % 2 == 0 {
-                // Probes ask all the time, people now and then.
-                let asked = match turn / 2 % 10 {
+                // Health probes are constant; operator requests are occasional.
+                let route = match turn / 2 % 10 {
                     3 => 1,
                     7 => 2,
                     _ => 0,
                 };
-                answers.control[asked].push(control.time(ASKED[asked])?.as_secs_f64());
+                answers.control[route].push(control.time(ROUTES[route])?.as_secs_f64());
             } else {
                 answers.floor.push(plain.time("/")?.as_secs_f64());
             }
@@ -203,15 +204,15 @@ fn ask_for(site: &Site, floor: &str, time: Duration) -> Result<Answers> {
     client.join().map_err(|_| anyhow::anyhow!("the client panicked"))?
 }
 
-/// As many requests as there is time for, over some connections, control alone on its core.
-fn most(site: &Site) -> Result<(f64, f64)> {
+/// Measures the maximum request rate over several connections, with control alone on its core.
+fn max_request_rate(site: &Site) -> Result<(f64, f64)> {
     let pid = Pid::from_raw(site.control() as i32);
     sched_setaffinity(pid, &core(1)?)?;
     sched_setaffinity(Pid::from_raw(0), &core(0)?)?;
     let mut connections =
         (0..CONNECTIONS).map(|_| Connection::open(site.api())).collect::<Result<Vec<_>>>()?;
     let (start, before, mut count) = (Instant::now(), process_cpu(site.control())?, 0);
-    while start.elapsed() < MOST {
+    while start.elapsed() < SATURATION_TIME {
         for connection in &mut connections {
             connection.send("GET", "/health", "")?;
         }
@@ -230,14 +231,14 @@ fn core(number: usize) -> Result<CpuSet> {
     Ok(set)
 }
 
-/// Without the right to, the client's own waiting is in the figures.
-fn ahead_of_everything() {
+/// Without permission for real-time priority, the results include the client's scheduling delay.
+fn raise_priority() {
     if let Err(error) = dwcp_sys::scheduling::run_ahead() {
-        println!("bench health: the client waits for its turn like everybody else: {error}");
+        println!("bench health: the client runs without real-time priority: {error}");
     }
 }
 
-/// Prints a line of percentiles, and gives the 99th in seconds.
+/// Prints a line of percentiles and returns the p99 in seconds.
 fn print(label: &str, answers: &mut [f64]) -> f64 {
     answers.sort_by(f64::total_cmp);
     let at = |share: f64| answers.get((answers.len() as f64 * share) as usize).copied().unwrap_or(f64::NAN);
@@ -254,12 +255,12 @@ fn print(label: &str, answers: &mut [f64]) -> f64 {
     p99
 }
 
-const ASKED: [&str; 3] = ["/health", "/api/v1/dwcp/status", "/api/v1/dwcp/transfers"];
+const ROUTES: [&str; 3] = ["/health", "/api/v1/dwcp/status", "/api/v1/dwcp/transfers"];
 const LANES: u16 = 4;
 const FLOOR_BYTES: usize = 2560;
 const PER_S: u32 = 1000;
 const CONNECTIONS: usize = 32;
 const IDLE: Duration = Duration::from_secs(2);
-const MOST: Duration = Duration::from_secs(3);
-/// How often the transfer is looked at.
-const LOOK: Duration = Duration::from_millis(100);
+const SATURATION_TIME: Duration = Duration::from_secs(3);
+/// Interval at which the transfer is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);

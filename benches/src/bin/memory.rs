@@ -1,11 +1,9 @@
-//! `bench memory`: the most memory that two dataplanes with default settings ever hold, while a large file, many small
-//! files and many lanes pass, and how fast the files pass. Target: under 256 MiB each. Then the next version of the large
-//! file passes over 1 Gbit/s, as its differences to the one before: that may take 32 MiB more for each worker and a fifth
-//! of the file, however large that is.
+//! `bench memory`: the peak memory and speed of two default dataplanes with a large file, many small files and many
+//! lanes. Target: under 256 MiB each. A new version of the large file is then sent as a delta over 1 Gbit/s, which may
+//! take another 32 MiB per worker plus a fifth of the file's size.
 //!
-//! `DWCP_BENCH_FILES` is the number of small files, which have 133 MB together; a word behind the name selects the rows
-//! that contain it. A million, `DWCP_BENCH_FILES=1000000 cargo xtask bench memory "files, 1 workers"`, take 10 GB of
-//! memory.
+//! `DWCP_BENCH_FILES` sets the number of small files, which total 133 MB. An argument selects the rows that contain it.
+//! A million files (`DWCP_BENCH_FILES=1000000 cargo xtask bench memory "files, 1 workers"`) need 10 GB of memory.
 use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::path::Path;
@@ -69,7 +67,7 @@ fn main() -> Result<()> {
 
 const NEXT_VERSION: &str = "next version of the file, 1 workers";
 
-/// One in a hundred mebibytes is new, and all that follows the first of them has moved.
+/// The new version inserts 1 MiB after every 100 MiB, which shifts all later data.
 fn next_version(scratch: &Scratch, source: &Path) -> Result<Option<Value>> {
     if let Some(reason) = unavailable() {
         println!("{NEXT_VERSION}: skipped: {reason}");
@@ -101,12 +99,12 @@ fn next_version(scratch: &Scratch, source: &Path) -> Result<Option<Value>> {
         "seconds": seconds, "bytes": bytes, "sent_bytes": sent, "met": met })))
 }
 
-/// Writes the next version in place of a file; how long it is.
+/// Replaces a file with its next version and returns the new length.
 fn change(path: &Path) -> Result<u64> {
     const PART: usize = 100 << 20;
-    let former = path.with_extension("former");
-    std::fs::rename(path, &former)?;
-    let (mut from, mut to) = (File::open(&former)?, File::create_new(path)?);
+    let old = path.with_extension("former");
+    std::fs::rename(path, &old)?;
+    let (mut from, mut to) = (File::open(&old)?, File::create_new(path)?);
     let mut buffer = vec![0; PART];
     loop {
         let mut length = 0;
@@ -120,6 +118,6 @@ fn change(path: &Path) -> Result<u64> {
         File::open("/dev/urandom")?.read_exact(&mut buffer[..1 << 20])?;
         to.write_all(&buffer[..1 << 20])?;
     }
-    std::fs::remove_file(former)?;
+    std::fs::remove_file(old)?;
     Ok(to.metadata()?.len())
 }

@@ -1,5 +1,5 @@
-//! `bench small`: 10,000 small files (133 MB) from memory to memory on the other node, both ends' CPU time together,
-//! against `cp -r` (target: at most 1.6 of it) and rsync's daemon.
+//! `bench small`: sends 10,000 small files (133 MB) from tmpfs to tmpfs on the other node, and compares both sides'
+//! total CPU time with `cp -r` (target: at most 1.6 times) and the rsync daemon.
 use anyhow::Result;
 use dwcp_benches::node::{Cipher, Shape};
 use dwcp_benches::pair::Pair;

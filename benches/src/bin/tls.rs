@@ -10,14 +10,14 @@ fn main() -> Result<()> {
     let bytes = setting("DWCP_BENCH_MIB", 1024) << 20;
     let scratch = Scratch::new()?;
     let source = scratch.file("source", bytes)?;
-    // The file arrives twice, and the first stays until the second has its name.
+    // The file is sent twice, and the first copy exists until the second is renamed over it.
     scratch.keep_free(3 * bytes)?;
     let mut variants: Vec<Variant<'_>> = Vec::new();
     for (label, cipher) in [("clear, 4 lanes", Cipher::Clear), ("tls, 4 lanes", Cipher::Tls)] {
         let (scratch, source) = (&scratch, &source);
         let send = move || {
             let mut pair = Pair::start(scratch, Shape { workers: 1, lanes: 4, cipher })?;
-            // The first one opens the lanes and touches the buffers.
+            // The first transfer opens the lanes and touches the buffers.
             pair.send(source, bytes)?;
             pair.send(source, bytes).map(Some)
         };

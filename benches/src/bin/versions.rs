@@ -1,10 +1,11 @@
-//! `bench versions`: the next version of a file over an emulated link of 200 Mbit/s and 50 ms, from the order to the
-//! receipt, where the former one is at the receiver: two dataplanes as they come out of the box that have sent the
-//! former version, beside `rsync -z` and its daemon. Version pairs of `../shared/data/hde`; a word behind the name
-//! selects the pairs that contain it. Then the same once more as if the sender had never sent anything: the receiver's
-//! former version is from elsewhere. `DWCP_BENCH_SLOW=1` takes 100 Mbit/s and 80 ms, where archives are unpacked.
+//! `bench versions`: sends a new version of a file whose old version the receiver has, over an emulated 200 Mbit/s, 50
+//! ms link, timed from submission to completion. It compares two default dataplanes that transferred the old version
+//! with `rsync -z` and its daemon. It then repeats the transfer with the sender's baseline store emptied, as if the
+//! receiver's version came from elsewhere. The files are the version pairs of `../shared/data/hde`, and an argument
+//! selects the pairs whose name contains it. `DWCP_BENCH_SLOW=1` uses 100 Mbit/s and 80 ms, at which archives are
+//! unpacked.
 //!
-//! Targets: five times as fast as rsync over the set, and on no pair slower.
+//! Targets: five times as fast as rsync over the set, and not slower on any pair.
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -22,11 +23,11 @@ use dwcp_benches::scratch::{Scratch, same};
 use dwcp_benches::setting;
 use dwcp_wan::{Emulator, unavailable};
 
-/// One way to send one version.
+/// The result of sending one version by one method.
 #[derive(Debug, Clone, Copy, Default)]
 struct Sent {
     seconds: f64,
-    /// What crossed the link in the payload's direction, with all headers.
+    /// Bytes on the link in the forward direction, including all headers.
     bytes: u64,
 }
 
@@ -60,20 +61,20 @@ fn main() -> Result<()> {
     let (mut slower, mut rows) = (0, Vec::new());
     for pair in &pairs {
         let measured: Vec<[Sent; 4]> = (0..rounds).map(|_| measure(pair)).collect::<Result<_>>()?;
-        let figures = [0, 1, 2, 3].map(|way| Sent {
-            seconds: median(measured.iter().map(|round| round[way].seconds).collect()),
-            bytes: measured[0][way].bytes,
+        let results = [0, 1, 2, 3].map(|method| Sent {
+            seconds: median(measured.iter().map(|round| round[method].seconds).collect()),
+            bytes: measured[0][method].bytes,
         });
-        print(&pair.name, pair.target.len(), figures);
-        for (sum, sent) in all.iter_mut().zip(figures) {
+        print(&pair.name, pair.target.len(), results);
+        for (sum, sent) in all.iter_mut().zip(results) {
             sum.seconds += sent.seconds;
             sum.bytes += sent.bytes;
         }
-        slower += usize::from(figures[1].seconds > figures[2].seconds);
+        slower += usize::from(results[1].seconds > results[2].seconds);
         rows.push(serde_json::json!({
-            "pair": pair.name, "seconds": figures[1].seconds, "bytes": figures[1].bytes,
-            "rsync_seconds": figures[2].seconds, "rsync_bytes": figures[2].bytes,
-            "asked_seconds": figures[3].seconds, "asked_bytes": figures[3].bytes,
+            "pair": pair.name, "seconds": results[1].seconds, "bytes": results[1].bytes,
+            "rsync_seconds": results[2].seconds, "rsync_bytes": results[2].bytes,
+            "asked_seconds": results[3].seconds, "asked_bytes": results[3].bytes,
         }));
     }
     print("all", pairs.iter().map(|pair| pair.target.len()).sum(), all);
@@ -114,8 +115,8 @@ fn print(name: &str, plain: usize, [first, ours, rsync, asked]: [Sent; 4]) {
     );
 }
 
-/// The former version for the first time, the next one, and the next one by rsync; each pair of nodes on a link of its
-/// own.
+/// Measures, on a new link: the old version, the new version, the new version by rsync, and the new version without a
+/// stored baseline.
 fn measure(pair: &Pair) -> Result<[Sent; 4]> {
     let scratch = Scratch::new()?;
     let road = Road::lay(link())?;
@@ -154,10 +155,10 @@ fn timed(road: &Road, work: impl FnOnce() -> Result<()>) -> Result<Sent> {
 
 fn rsync(road: &Road, scratch: &Scratch, source: &Path, pair: &Pair) -> Result<Sent> {
     let (_daemon, to) = rsync_daemon(road, scratch, PORT)?;
-    let there = to.join(&pair.name);
-    fs::write(&there, &pair.baseline)?;
-    // Otherwise it may take two versions of the same second and size for the same.
-    fs::File::options().write(true).open(&there)?.set_modified(std::time::UNIX_EPOCH)?;
+    let destination = to.join(&pair.name);
+    fs::write(&destination, &pair.baseline)?;
+    // Otherwise rsync's quick check may skip a version with the same size and mtime.
+    fs::File::options().write(true).open(&destination)?.set_modified(std::time::UNIX_EPOCH)?;
     let sent = timed(road, || {
         let mut client = Command::new("rsync");
         client.args(["-a", "-z"]).arg(source).arg(format!("rsync://{SECOND}:{PORT}/data/"));
@@ -165,10 +166,10 @@ fn rsync(road: &Road, scratch: &Scratch, source: &Path, pair: &Pair) -> Result<S
         ensure!(status.success(), "rsync: {status}");
         Ok(())
     })?;
-    same(source, &there)?;
+    same(source, &destination)?;
     Ok(sent)
 }
 
 const PORT: u16 = 5_202;
-/// Between two versions.
+/// Pause between two versions.
 const PAUSE: Duration = Duration::from_millis(500);

@@ -1,22 +1,22 @@
-//! Content that both ends have, and what blocks may name of it. The dataplane implements [`Baseline`] over files of its
-//! store; [`MemoryBaseline`] is for what is in memory or mapped.
+//! Baselines: content that both nodes have and that blocks can reference. The dataplane implements [`Baseline`] for the
+//! files in its store; [`MemoryBaseline`] wraps bytes that are in memory or mapped.
 use dwcp_abi::wire::ContentId;
 
-/// Content that blocks are coded against. Its bytes must be those of its name: whoever opens it checks that.
+/// Content that blocks are encoded against. The code that opens a baseline must verify it against its content ID.
 pub trait Baseline {
-    /// Its name.
+    /// The content ID.
     fn id(&self) -> ContentId;
 
-    /// Its bytes.
+    /// The length in bytes.
     fn length(&self) -> u64;
 
-    /// Reads from `offset` on until `out` is full.
+    /// Fills `out` from `offset`.
     ///
     /// # Errors
-    /// It ends before, or its storage fails.
+    /// Fails if the baseline is too short or its storage fails.
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BaselineError>;
 
-    /// All of it, where it is in memory. [`dwcp_abi::wire::BlockCodec::Reference`] needs it so.
+    /// The entire content, if it is in memory. [`dwcp_abi::wire::BlockCodec::Reference`] requires this.
     fn bytes(&self) -> Option<&[u8]> {
         None
     }
@@ -26,9 +26,9 @@ pub trait Baseline {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{length} bytes of the baseline at {offset} cannot be read")]
 pub struct BaselineError {
-    /// Where.
+    /// Offset of the read.
     pub offset: u64,
-    /// How many bytes were asked for.
+    /// Bytes requested.
     pub length: usize,
 }
 
@@ -40,13 +40,13 @@ pub struct MemoryBaseline<'a> {
 }
 
 impl<'a> MemoryBaseline<'a> {
-    /// Names bytes by their own digest, which takes a pass over them.
+    /// Hashes `bytes` to compute their content ID.
     #[must_use]
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { id: content_id(bytes), bytes }
     }
 
-    /// Bytes whose name is known already.
+    /// Wraps bytes whose content ID is already known.
     #[must_use]
     pub const fn named(id: ContentId, bytes: &'a [u8]) -> Self {
         Self { id, bytes }
@@ -76,13 +76,13 @@ impl Baseline for MemoryBaseline<'_> {
     }
 }
 
-/// The name of content: the first half of its BLAKE3 digest.
+/// Computes a content ID: the first half of the BLAKE3 digest.
 #[must_use]
 pub fn content_id(bytes: &[u8]) -> ContentId {
     id_of_digest(blake3::hash(bytes).as_bytes())
 }
 
-/// The name of content whose BLAKE3 digest is known.
+/// Derives the content ID from a BLAKE3 digest.
 #[must_use]
 pub fn id_of_digest(digest: &[u8; 32]) -> ContentId {
     let mut id = [0; dwcp_abi::wire::CONTENT_ID_BYTES];

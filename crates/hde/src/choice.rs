@@ -1,25 +1,25 @@
-//! A codec and its level: what configuration or a [`crate::Selector`] asks an encoder for.
+//! A codec and level, as requested from the encoder by the configuration or a [`crate::Selector`].
 use dwcp_abi::wire::BlockCodec;
 
-/// A codec with a level that it has.
+/// A codec with a valid level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Choice {
     codec: BlockCodec,
     level: u8,
 }
 
-/// A level that the codec does not have.
+/// The codec does not support the requested level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{codec:?} has no level {level}")]
 pub struct ChoiceError {
     /// The codec.
     pub codec: BlockCodec,
-    /// The level that was asked for.
+    /// The requested level.
     pub level: u8,
 }
 
 impl Choice {
-    /// The bytes as they are.
+    /// No compression.
     pub const RAW: Self = Self { codec: BlockCodec::Raw, level: 0 };
     /// LZ4.
     pub const LZ4: Self = Self { codec: BlockCodec::Lz4, level: 0 };
@@ -28,10 +28,10 @@ impl Choice {
     /// Zstandard at its default level.
     pub const ZSTD_3: Self = Self { codec: BlockCodec::Zstd, level: 3 };
 
-    /// A codec and one of [`BlockCodec::levels`].
+    /// Validates `level` against [`BlockCodec::levels`].
     ///
     /// # Errors
-    /// A level that the codec does not have.
+    /// Fails if the codec does not support the level.
     pub fn new(codec: BlockCodec, level: u8) -> Result<Self, ChoiceError> {
         if !codec.levels().contains(&level) {
             return Err(ChoiceError { codec, level });
@@ -45,13 +45,13 @@ impl Choice {
         self.codec
     }
 
-    /// The level; 0 where the codec has none.
+    /// The level; 0 if the codec has no levels.
     #[must_use]
     pub const fn level(self) -> u8 {
         self.level
     }
 
-    /// Zstandard at a level of our own tables.
+    /// Zstandard at a level that is known to be valid.
     pub(crate) const fn zstd(level: u8) -> Self {
         assert!(level >= 1 && level <= dwcp_abi::wire::ZSTD_LEVEL_MAX);
         Self { codec: BlockCodec::Zstd, level }

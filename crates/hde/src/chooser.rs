@@ -1,50 +1,50 @@
-//! Which codec a block gets. The dataplane asks a [`Chooser`] before it encodes a block, with an [`ObjectMemory`] per
-//! object and the [`Conditions`] of the moment. What decides is a [`Selector`], features in, choice out, and where that
-//! has no answer the [`CostModel`]. Nothing here reads a clock, waits, or knows where figures come from.
+//! Per-block codec selection. Before it encodes a block, the dataplane calls a [`Chooser`] with the object's
+//! [`ObjectMemory`] and the current [`Conditions`]. A [`Selector`] maps features to a choice, and the [`CostModel`] is
+//! the fallback. This module reads no clock and never blocks; the caller supplies all measurements.
 use dwcp_abi::wire::BlockCodec;
 
 use crate::{Choice, CostModel, Encoded, Estimate, Outcome, Probe};
 
-/// What the configuration says (`compression.algorithm` and `compression.level`).
+/// The configured compression (`compression.algorithm` and `compression.level`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Configured {
-    /// This codec for everything that compresses.
+    /// Use this codec for all compressible data.
     Fixed(Choice),
-    /// Whatever makes the transfer end soonest.
+    /// Minimise the transfer time.
     Auto,
 }
 
-/// What holds for the session, whatever the block.
+/// Session-wide inputs to codec selection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Conditions {
-    /// What the link carries for this session, where it is known.
+    /// The link rate available to this session, if known.
     pub link_bytes_per_s: Option<u64>,
-    /// Cores that may encode for this session at once, in thousandths.
+    /// Cores available for encoding this session's blocks, in thousandths.
     pub cores_thousandths: u32,
-    /// What the configuration says.
+    /// The configured compression.
     pub configured: Configured,
 }
 
-/// All that a selector knows of a block.
+/// A selector's inputs for one block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Features {
-    /// What the probe saw.
+    /// The probe's compressibility estimate.
     pub estimate: Estimate,
-    /// Bytes of the block.
+    /// Uncompressed length of the block.
     pub plain_length: usize,
-    /// What holds for the session.
+    /// Session-wide inputs.
     pub conditions: Conditions,
 }
 
-/// Decides on a codec. Must answer at once and the same for the same features: what it has learned is replaced from
-/// outside, between blocks.
+/// A codec selection policy. It must be deterministic and must not block. The owner updates any learned state between
+/// blocks.
 pub trait Selector {
-    /// The codec for a block with these features; none where it has no answer. A choice that the estimate rules out is
-    /// not tried.
+    /// Returns the codec for a block, or `None` to defer to the cost model. A choice that the estimate rules out is not
+    /// tried.
     fn select(&self, features: &Features) -> Option<Choice>;
 }
 
-/// Nothing was learned: the cost model decides.
+/// A selector that always defers to the cost model.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Unlearned;
 
@@ -54,7 +54,7 @@ impl Selector for Unlearned {
     }
 }
 
-/// Chooses for one block after another.
+/// Selects a codec for each block.
 pub struct Chooser<S = Unlearned> {
     probe: Probe,
     selector: S,
@@ -62,7 +62,7 @@ pub struct Chooser<S = Unlearned> {
 }
 
 impl Chooser<Unlearned> {
-    /// A chooser that goes by the cost model alone.
+    /// Uses only the cost model.
     #[must_use]
     pub fn new() -> Self {
         Self::with_selector(Unlearned)
@@ -76,30 +76,30 @@ impl Default for Chooser<Unlearned> {
 }
 
 impl<S: Selector> Chooser<S> {
-    /// A chooser that asks `selector` first.
+    /// Consults `selector` before the cost model.
     #[must_use]
     pub fn with_selector(selector: S) -> Self {
         Self { probe: Probe::new(), selector, model: CostModel::new() }
     }
 
-    /// What is asked first, to be replaced between blocks.
+    /// The selector, for updating it between blocks.
     pub const fn selector_mut(&mut self) -> &mut S {
         &mut self.selector
     }
 
-    /// Takes note of what encoding a block with these features took.
+    /// Records the cost and result of encoding a block with these features.
     pub fn record(&mut self, choice: Choice, features: &Features, outcome: Outcome) {
         self.model.record(choice, features, outcome);
     }
 
-    /// What the selector is asked about a block.
+    /// Probes a block and returns its features.
     pub fn features(&mut self, plain: &[u8], conditions: &Conditions) -> Features {
         let estimate = self.probe.estimate(plain);
         Features { estimate, plain_length: plain.len(), conditions: *conditions }
     }
 
-    /// The choice for a block of the object that `memory` stands for. Raw at no cost while that says to skip; tell
-    /// [`ObjectMemory::record`] what came of it.
+    /// Selects the codec for a block of the object that `memory` tracks. Returns raw without probing while `memory` is
+    /// backing off. Report the result to [`ObjectMemory::record`].
     pub fn choose(&mut self, plain: &[u8], conditions: &Conditions, memory: &mut ObjectMemory) -> Choice {
         if conditions.configured == Configured::Fixed(Choice::RAW) || memory.skips() {
             return Choice::RAW;
@@ -111,26 +111,27 @@ impl<S: Selector> Chooser<S> {
                 self.selector.select(&features).unwrap_or_else(|| self.model.select(&features))
             }
         };
-        if pays(choice.codec(), features.estimate) {
+        if is_worthwhile(choice.codec(), features.estimate) {
             return choice;
         }
-        memory.miss(unseen_max(plain.len(), conditions.link_bytes_per_s));
+        memory.miss(skip_limit(plain.len(), conditions.link_bytes_per_s));
         Choice::RAW
     }
 }
 
-/// Most blocks of that length that go out unseen after a look: what the link carries in the time of two hundred looks.
-/// On a slow one that is less than a block, and each is looked at: zeros that go out as they are cost far more.
-fn unseen_max(plain_length: usize, link_bytes_per_s: Option<u64>) -> u8 {
+/// Maximum number of blocks to send unprobed after an incompressible one: what the link carries in the time of 200
+/// probes. On a slow link this is less than one block, so every block is probed, because sending zeros uncompressed
+/// would cost far more.
+fn skip_limit(plain_length: usize, link_bytes_per_s: Option<u64>) -> u8 {
     let Some(rate) = link_bytes_per_s else { return SKIP_BLOCKS_MAX };
-    let blocks = rate / (LOOKS_PER_S / 200) / plain_length.max(1) as u64;
+    let blocks = rate / (PROBES_PER_S / 200) / plain_length.max(1) as u64;
     u8::try_from(blocks).unwrap_or(u8::MAX).min(SKIP_BLOCKS_MAX)
 }
 
-/// Of one core, by what choosing costs in `cargo xtask bench codecs`.
-const LOOKS_PER_S: u64 = 50_000;
+/// Probes per second on one core, as measured by `cargo xtask bench codecs`.
+const PROBES_PER_S: u64 = 50_000;
 
-fn pays(codec: BlockCodec, estimate: Estimate) -> bool {
+fn is_worthwhile(codec: BlockCodec, estimate: Estimate) -> bool {
     match codec {
         BlockCodec::Raw
         | BlockCodec::Same
@@ -142,23 +143,23 @@ fn pays(codec: BlockCodec, estimate: Estimate) -> bool {
     }
 }
 
-/// What is remembered of an object: whether its latest blocks compressed. After one that did not, the next is not
-/// looked at; after each further one in a row, twice as many, as far as the link is fast enough.
+/// Per-object exponential backoff for incompressible data. After one incompressible block the next is not probed. Each
+/// further one in a row doubles the number skipped, up to a limit that depends on the link rate.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ObjectMemory {
     skips_left: u8,
     skips_next: u8,
 }
 
-/// Most blocks in a row that are not looked at.
+/// Maximum number of consecutive blocks that are not probed.
 pub const SKIP_BLOCKS_MAX: u8 = 32;
 
 impl ObjectMemory {
-    /// Takes note of a block that was encoded as `choice` said.
+    /// Records the result of encoding a block with `choice`.
     pub fn record(&mut self, choice: Choice, encoded: Encoded) {
         match (choice.codec(), encoded.codec) {
             (BlockCodec::Raw, _) => {}
-            // It was encoded in vain, which costs far more than a look.
+            // A wasted encoding costs far more than a probe.
             (_, BlockCodec::Raw) => self.miss(SKIP_BLOCKS_MAX),
             (
                 _,
@@ -201,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_link_gets_the_balanced_level() {
+    fn unknown_link_rate_selects_default_level() {
         assert_eq!(choose(Conditions { link_bytes_per_s: None, ..conditions(1, 1) }), Choice::ZSTD_3);
     }
 
@@ -217,37 +218,37 @@ mod tests {
         Encoded { length: 1, codec: BlockCodec::Raw }
     }
 
-    /// Blocks that are looked at among `count` blocks that never compress.
-    fn looked_at(count: usize, compressed: Option<usize>) -> Vec<usize> {
+    /// Returns the indices of the blocks that are probed, out of `count`. Only the block `compressed` gets smaller.
+    fn probed(count: usize, compressed: Option<usize>) -> Vec<usize> {
         let (mut chooser, mut memory) = (Chooser::new(), ObjectMemory::default());
-        let mut looked_at = Vec::new();
+        let mut probed = Vec::new();
         for block in 0..count {
             let choice = chooser.choose(TEXT, &conditions(100, 1000), &mut memory);
             let smaller = compressed == Some(block);
             let encoded = if smaller { Encoded { codec: choice.codec(), ..raw() } } else { raw() };
             memory.record(choice, encoded);
             if choice != Choice::RAW {
-                looked_at.push(block);
+                probed.push(block);
             }
         }
-        looked_at
+        probed
     }
 
     #[test]
-    fn blocks_that_do_not_compress_are_looked_at_ever_more_rarely() {
-        assert_eq!(looked_at(170, None), [0, 2, 5, 10, 19, 36, 69, 102, 135, 168]);
+    fn incompressible_blocks_back_off_exponentially() {
+        assert_eq!(probed(170, None), [0, 2, 5, 10, 19, 36, 69, 102, 135, 168]);
     }
 
     #[test]
-    fn one_that_compresses_ends_the_skipping() {
-        assert_eq!(looked_at(30, Some(19)), [0, 2, 5, 10, 19, 20, 22, 25]);
+    fn compressible_block_resets_backoff() {
+        assert_eq!(probed(30, Some(19)), [0, 2, 5, 10, 19, 20, 22, 25]);
     }
 
-    /// Behind it may be a disk image's zeros.
+    /// Incompressible data may be followed by zeros, as in a disk image.
     #[test]
-    fn noise_is_not_encoded_and_lets_as_much_out_unseen_as_a_look_is_worth() {
+    fn random_data_goes_raw_and_backoff_scales_with_link_rate() {
         let noise = crate::noise(64 * 1024, 1);
-        let unseen = |link_bytes_per_s| {
+        let skipped = |link_bytes_per_s| {
             let conditions = Conditions { link_bytes_per_s, ..conditions(1, 1000) };
             let (mut chooser, mut memory) = (Chooser::new(), ObjectMemory::default());
             for _ in 0..100 {
@@ -256,7 +257,7 @@ mod tests {
             memory.skips_next
         };
         let rates = [Some(0), Some(12_500_000), Some(125_000_000), Some(1_250_000_000), None];
-        assert_eq!(rates.map(unseen), [0, 0, 7, 32, 32]);
+        assert_eq!(rates.map(skipped), [0, 0, 7, 32, 32]);
     }
 
     struct Learned(Option<Choice>);
@@ -269,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_selector_without_an_answer_changes_nothing() {
+    fn selector_can_defer_to_cost_model() {
         let mut chooser = Chooser::with_selector(Learned(None));
         for mbit_per_s in [1, 100, 1000, 100_000] {
             let conditions = conditions(mbit_per_s, 1000);
@@ -280,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_learned_goes_before_the_cost_model() {
+    fn selector_overrides_cost_model() {
         let mut chooser = Chooser::with_selector(Learned(None));
         chooser.selector_mut().0 = Some(Choice::SNAPPY);
         assert_eq!(chooser.choose(TEXT, &conditions(1, 1), &mut ObjectMemory::default()), Choice::SNAPPY);

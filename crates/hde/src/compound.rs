@@ -1,21 +1,20 @@
-//! Several contents that serve as one baseline, one behind the other: a new file may have parts of all of them, as an
-//! archive has. Both ends make the same name for it without reading anything. Pure functions: the dataplane has the
-//! files.
+//! Compound baselines: several contents concatenated into one, because a new file (an archive, for example) may contain
+//! parts of each. Both nodes derive the same content ID without reading the data. The dataplane does the file I/O.
 use dwcp_abi::wire::Held;
 
 use crate::id_of_digest;
 
-/// Most contents of a compound.
+/// Maximum number of parts in a compound baseline.
 pub const PARTS_MAX: usize = 8;
 
-/// What these contents are together, in this order. One alone stays what it is.
+/// Returns the ID and length of the concatenation of `parts`. A single part is returned unchanged.
 #[must_use]
 pub fn compound(parts: &[Held]) -> Held {
     match parts {
         [] => Held::NOTHING,
         [only] => *only,
         _ => {
-            // No file has such a name by chance.
+            // Domain separation keeps the ID from colliding with that of a file.
             let mut names = blake3::Hasher::new_derive_key("dwcp 2026 compound baseline");
             let mut length = 0_u64;
             for part in parts {
@@ -27,7 +26,7 @@ pub fn compound(parts: &[Held]) -> Held {
     }
 }
 
-/// Which of these parts are in a compound: whoever made it may not have had them all.
+/// Finds the subset of `parts` that forms `whole`. The node that built it may not have had all of them.
 #[must_use]
 pub fn parts_of(whole: Held, parts: &[Held]) -> Option<Vec<Held>> {
     let parts = &parts[..parts.len().min(PARTS_MAX)];
@@ -44,7 +43,7 @@ mod tests {
     use crate::ContentId;
 
     #[test]
-    fn a_compound_tells_which_parts_it_has() {
+    fn parts_are_recovered_from_compound_id() {
         let part = |number: u8| Held { content: ContentId([number; 16]), length: number.into() };
         let parts = [1, 2, 3].map(part);
         for chosen in [&[1, 2, 3][..], &[1, 3], &[2]] {
@@ -52,7 +51,7 @@ mod tests {
             assert_eq!(parts_of(compound(&chosen), &parts), Some(chosen));
         }
         assert_eq!(compound(&parts).length, 6);
-        assert_eq!(parts_of(compound(&[part(2), part(1)]), &parts), None, "the order counts");
+        assert_eq!(parts_of(compound(&[part(2), part(1)]), &parts), None, "order matters");
         assert_eq!(parts_of(part(4), &parts), None);
         assert_eq!(parts_of(Held::NOTHING, &[]), None);
     }

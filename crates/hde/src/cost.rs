@@ -1,21 +1,20 @@
-//! Chooses what makes a transfer end soonest: codecs are compared by expected time. The dataplane gives what it
-//! measured ([`CostModel::record`]) and the conditions of the moment. A learned [`crate::Selector`] is asked first, and
-//! this is what answers while that has nothing to say.
+//! The cost model, which picks the codec with the shortest expected transfer time. The dataplane supplies measurements
+//! ([`CostModel::record`]) and the current conditions. It is the fallback if a [`crate::Selector`] makes no choice.
 //!
-//! Encoding, the link and decoding run at the same time for different blocks, so a stream moves at the pace of the
-//! slowest; a tenth of the encoding time is added, because cores have other work too. With the figures below this gives
-//! what was measured best on mixed files at each rate (level 12 at 10 Mbit/s, 9 at 50, 6 at 100, 3 at 300, 1 at 1000,
-//! LZ4 at 2500, none at 10000), and follows the data where it is not mixed.
+//! Encoding, transmission and decoding are pipelined, so the slowest stage sets the rate. A tenth of the encoding time
+//! is added, because the cores have other work. With the constants below, the model reproduces the best measured choice
+//! for mixed files at each rate (level 12 at 10 Mbit/s, 9 at 50, 6 at 100, 3 at 300, 1 at 1000, LZ4 at 2500, none at
+//! 10000), and it adapts to other data.
 use crate::{BlockCodec, Choice, Features};
 
-/// What a codec costs on this machine and gains on data so far.
+/// A codec's estimated speed on this machine and its ratio on recent data.
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Row {
     choice: Choice,
     /// Per plain byte, on one core.
     encode_ns: f64,
     decode_ns: f64,
-    /// Coded bytes for each that the probe expected; follows what is recorded.
+    /// Ratio of the actual to the probe's predicted output size (EWMA).
     factor: f64,
 }
 
@@ -25,19 +24,19 @@ pub struct CostModel {
     rows: Vec<Row>,
 }
 
-/// What one block took.
+/// The measured result of encoding one block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Outcome {
-    /// Bytes of the block.
+    /// Input bytes.
     pub plain_length: usize,
-    /// Bytes that it became.
+    /// Output bytes.
     pub coded_length: usize,
-    /// Nanoseconds of processor time.
+    /// CPU time in nanoseconds.
     pub encode_ns: u64,
 }
 
 impl CostModel {
-    /// With figures of another machine, which adapt to this one as blocks are recorded.
+    /// Starts with measurements from a reference machine, which adapt as blocks are recorded.
     #[must_use]
     pub fn new() -> Self {
         let row = |(choice, encode_mb_per_s, decode_mb_per_s, factor): (Choice, f64, f64, f64)| Row {
@@ -59,16 +58,18 @@ impl CostModel {
         best.map_or(Choice::RAW, |row| row.choice)
     }
 
-    /// Takes note of what encoding a block with these features took.
+    /// Updates the estimates with the result of encoding a block with these features.
     pub fn record(&mut self, choice: Choice, features: &Features, outcome: Outcome) {
         let expected = probed_share(features) * outcome.plain_length as f64;
         let Some(row) = self.rows.iter_mut().find(|row| row.choice == choice) else { return };
         if choice == Choice::RAW || outcome.plain_length == 0 || expected <= 0.0 {
             return;
         }
-        let follow = |known: &mut f64, seen: f64| *known += (seen - *known) * LEARNING_RATE;
-        follow(&mut row.encode_ns, outcome.encode_ns as f64 / outcome.plain_length as f64);
-        follow(&mut row.factor, (outcome.coded_length as f64 / expected).min(FACTOR_MAX));
+        let ewma = |estimate_so_far: &mut f64, sample: f64| {
+            *estimate_so_far += (sample - *estimate_so_far) * LEARNING_RATE
+        };
+        ewma(&mut row.encode_ns, outcome.encode_ns as f64 / outcome.plain_length as f64);
+        ewma(&mut row.factor, (outcome.coded_length as f64 / expected).min(FACTOR_MAX));
     }
 
     /// Expected nanoseconds per plain byte of a long stream of such blocks.
@@ -90,16 +91,16 @@ impl Default for CostModel {
     }
 }
 
-/// The smaller of what matches and byte frequencies promise.
+/// The compressed fraction predicted by the probe: the smaller of its match and entropy estimates.
 fn probed_share(features: &Features) -> f64 {
     let estimate = features.estimate;
     f64::from(estimate.matches_thousandths.min(estimate.entropy_thousandths)) / 1000.0
 }
 
-/// Encoding and decoding in MB/s of one core, and coded bytes for each that the probe expects. Speeds of LZ4, Snappy and
-/// levels 1, 3 and 9 were measured over version pairs and single objects on a quiet machine, LZ4's and Snappy's factors by
-/// `cargo xtask bench codecs`; the other factors follow from the codecs' sizes relative to LZ4's. Levels 6, 12 and 15 lie
-/// between and beyond those that were measured. All of them follow what is recorded.
+/// Initial estimates: encoding and decoding speed in MB/s per core, and the ratio of actual to predicted size. The
+/// speeds of LZ4, Snappy and levels 1, 3 and 9 were measured on version pairs and single objects on an idle machine.
+/// The factors of LZ4 and Snappy come from `cargo xtask bench codecs`; the others are derived from output sizes
+/// relative to LZ4. Levels 6, 12 and 15 are interpolated or extrapolated.
 const CODECS: [(Choice, f64, f64, f64); 9] = [
     (Choice::RAW, 30_000.0, 30_000.0, 1.0),
     (Choice::LZ4, 750.0, 1266.0, 1.436),
@@ -112,13 +113,13 @@ const CODECS: [(Choice, f64, f64, f64); 9] = [
     (Choice::zstd(15), 15.0, 741.0, 0.835),
 ];
 
-/// A codec's time and gain follow the latest hundred blocks or so.
+/// EWMA weight: the estimates reflect roughly the last hundred blocks.
 const LEARNING_RATE: f64 = 0.02;
 
-/// Share of encoding time that other work waits for.
+/// Fraction of the encoding time that is charged for delaying other work.
 const OTHER_WORK: f64 = 0.1;
 
-/// A codec never makes more of a block than this many times what the probe expected.
+/// Upper bound on a sample of the ratio of actual to predicted size.
 const FACTOR_MAX: f64 = 4.0;
 
 #[cfg(test)]
@@ -139,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn mixed_data_get_what_was_measured_best() {
+    fn mixed_data_gets_best_measured_codec() {
         let model = CostModel::new();
         for (mbit_per_s, level) in [(10, 12), (50, 9), (100, 6), (300, 3), (1000, 1)] {
             let choice = model.select(&features(mbit_per_s, 1000, 270, 800));
@@ -167,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_machine_is_noticed() {
+    fn adapts_to_slow_machine() {
         let mut model = CostModel::new();
         let features = features(300, 1000, 270, 800);
         assert_eq!(model.select(&features), Choice::zstd(3));
@@ -179,12 +180,12 @@ mod tests {
     }
 
     #[test]
-    fn figures_that_make_no_sense_do_no_harm() {
+    fn invalid_measurements_are_ignored() {
         let mut model = CostModel::new();
         let nothing = features(0, 0, 0, 0);
         let outcome = Outcome { plain_length: 0, coded_length: usize::MAX, encode_ns: u64::MAX };
         model.record(Choice::zstd(3), &nothing, outcome);
         assert_eq!(model, CostModel::new());
-        assert_ne!(model.select(&nothing), Choice::RAW, "nothing is slower than a link that stands still");
+        assert_ne!(model.select(&nothing), Choice::RAW, "any codec is faster than a stalled link");
     }
 }

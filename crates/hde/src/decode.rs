@@ -1,4 +1,4 @@
-//! Blocks to plain bytes. Called by the dataplane's workers for chunks that arrive; everything in a block is hostile.
+//! Block decoding, called by the dataplane's workers for received chunks. Everything in a block is untrusted.
 use dwcp_abi::codec::CodecError;
 use dwcp_abi::wire::{
     BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, ContentId, Names, REFERENCE_PLAIN_MAX, checksum,
@@ -10,9 +10,8 @@ use crate::codec::{lz4, reference, snappy, zstd};
 use crate::delta::apply::Applier;
 use crate::{Baseline, BaselineError, Dictionary, Limits};
 
-/// Decodes blocks, one after another. Its memory does not depend on what is decoded, but for what buffers
-/// take once there are delta blocks: up to four times the longest block and 3 MiB. Archives take
-/// some more.
+/// Decodes blocks sequentially. Memory use is constant, except that delta blocks need buffers of up to four times the
+/// longest block plus 3 MiB, and archive blocks somewhat more.
 pub struct Decoder {
     limits: Limits,
     zstd: DCtx<'static>,
@@ -20,21 +19,21 @@ pub struct Decoder {
     archives: Archives,
 }
 
-/// What the decoder's side has, by name.
+/// Resolves the content IDs that a block references.
 pub trait Known {
-    /// A baseline whose bytes have been compared with its name.
+    /// Returns a baseline that has been verified against its ID.
     fn baseline(&self, id: ContentId) -> Option<&dyn Baseline>;
 
-    /// A dictionary.
+    /// Returns a dictionary.
     fn dictionary(&self, id: ContentId) -> Option<&Dictionary>;
 
-    /// What lies before the block in its own object, whether it has arrived or not.
+    /// The part of the block's own object that precedes it. Some of it may not have been received yet.
     fn before(&self) -> Option<&dyn Baseline> {
         None
     }
 }
 
-/// Neither baselines nor dictionaries.
+/// A resolver with no baselines or dictionaries.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Nothing;
 
@@ -48,23 +47,23 @@ impl Known for Nothing {
     }
 }
 
-/// Why a block is refused. The block must be dropped and may be asked for again.
+/// Why a block could not be decoded. The caller must drop the block and may request it again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// Bytes that no encoder wrote, or wrote differently.
+    /// The block is malformed or damaged.
     #[error("block is corrupt: {field}")]
     Corrupt {
-        /// Where it shows.
+        /// The field that failed validation.
         field: &'static str,
     },
-    /// It stands for more than it may.
-    #[error("block is a bomb: {field} is {value}, above {max}")]
+    /// A size exceeds its limit, as in a decompression bomb.
+    #[error("block exceeds a limit: {field} is {value}, the maximum is {max}")]
     Bomb {
-        /// The field that says so.
+        /// The offending field.
         field: &'static str,
-        /// What it says.
+        /// Its value.
         value: u64,
-        /// The largest that is allowed here.
+        /// The largest allowed value.
         max: u64,
     },
     /// A version, codec, level or flag that this build does not know.
@@ -72,48 +71,47 @@ pub enum DecodeError {
     Unknown {
         /// The field.
         field: &'static str,
-        /// What it says.
+        /// Its value.
         value: u64,
     },
-    /// It was coded against a baseline that is not here, or not any more.
-    #[error("block needs a baseline that is not here: {0:?}")]
+    /// The block references a baseline that is not available.
+    #[error("block references a missing baseline: {0:?}")]
     BaselineMissing(ContentId),
-    /// It was coded with a dictionary that is not here.
-    #[error("block needs a dictionary that is not here: {0:?}")]
+    /// The block references a dictionary that is not available.
+    #[error("block references a missing dictionary: {0:?}")]
     DictionaryMissing(ContentId),
-    /// It repeats parts of its own object that are not there yet.
+    /// The block references earlier parts of its object that have not been written yet.
     #[error("block needs parts of its object that have not arrived")]
     Early,
-    /// The baseline is here, but its storage fails.
+    /// The baseline exists but cannot be read.
     #[error(transparent)]
     Baseline(#[from] BaselineError),
-    /// The block is in order, but the caller's buffer is too short for it.
-    #[error("block needs {needed} bytes of room and was given {available}")]
+    /// The block is valid, but the output buffer is too short.
+    #[error("block needs an output buffer of {needed} bytes, got {available}")]
     NoRoom {
-        /// Plain bytes of the block.
+        /// Decoded length of the block.
         needed: usize,
-        /// Bytes that were given.
+        /// Length of the output buffer.
         available: usize,
     },
 }
 
 impl Decoder {
-    /// Takes all memory that decoding needs.
+    /// Creates a decoder.
     ///
     /// # Panics
-    /// Where the allocator has no memory for zstd's context.
+    /// Panics if the zstd context cannot be allocated.
     #[must_use]
     pub fn new(limits: Limits) -> Self {
         Self { limits, zstd: DCtx::create(), delta: Applier::default(), archives: Archives::default() }
     }
 
-    /// Decodes the whole of `block`, which names nothing, to the front of `out` and says how many bytes that is: always
-    /// `plain_length_expected`. Bytes of `out` after those are never touched; what it holds after an error has no
-    /// meaning.
+    /// Decodes a block without references into the front of `out`. Returns the decoded length, which always equals
+    /// `plain_length_expected`. The rest of `out` is never modified; after an error the front is unspecified.
     ///
     /// # Errors
-    /// Any [`DecodeError`]. Lengths are compared with each other, with the limits and with `plain_length_expected`
-    /// before anything is decoded; the checksum after.
+    /// Any [`DecodeError`]. Lengths are checked against each other, the limits and `plain_length_expected` before
+    /// decoding, and the checksum afterwards.
     pub fn decode(
         &mut self,
         block: &[u8],
@@ -123,7 +121,7 @@ impl Decoder {
         self.decode_with(block, plain_length_expected, &Nothing, out)
     }
 
-    /// As [`Self::decode`], for blocks that may name baselines and dictionaries.
+    /// Like [`Self::decode`], for blocks that may reference baselines and dictionaries.
     ///
     /// # Errors
     /// Any [`DecodeError`].
@@ -131,7 +129,7 @@ impl Decoder {
         &mut self,
         block: &[u8],
         plain_length_expected: u32,
-        known: &dyn Known,
+        resolver: &dyn Known,
         out: &mut [u8],
     ) -> Result<usize, DecodeError> {
         let (header, rest) = self.open(block, plain_length_expected)?;
@@ -144,13 +142,13 @@ impl Decoder {
             Names::Nothing => self.decode_alone(header.codec, rest, plain)?,
             Names::Dictionary => {
                 let (id, coded) = named(rest)?;
-                let dictionary = known.dictionary(id).ok_or(DecodeError::DictionaryMissing(id))?;
+                let dictionary = resolver.dictionary(id).ok_or(DecodeError::DictionaryMissing(id))?;
                 zstd::decode_with(&mut self.zstd, dictionary, coded, plain)?;
             }
             Names::Baseline => {
                 let (id, coded) = named(rest)?;
-                let baseline = known.baseline(id).ok_or(DecodeError::BaselineMissing(id))?;
-                self.decode_against(header.codec, (baseline, known.before()), coded, plain)?;
+                let baseline = resolver.baseline(id).ok_or(DecodeError::BaselineMissing(id))?;
+                self.decode_against(header.codec, (baseline, resolver.before()), coded, plain)?;
             }
         }
         if checksum(plain) != header.plain_crc {
@@ -206,7 +204,7 @@ impl Decoder {
         size_of::<Self>() + self.zstd.sizeof() + self.delta.memory_bytes() + self.archives.memory_bytes()
     }
 
-    /// Checks all that the header alone can show. The bytes after it are as many as it says.
+    /// Parses and validates the header, including the length of the payload that follows it.
     fn open<'a>(&self, block: &'a [u8], expected: u32) -> Result<(BlockHeader, &'a [u8]), DecodeError> {
         let Some((head, coded)) = block.split_first_chunk::<BLOCK_HEADER_BYTES>() else {
             return Err(DecodeError::Corrupt { field: "block header" });
@@ -238,7 +236,7 @@ impl Decoder {
     }
 }
 
-/// The name and the coded bytes after it.
+/// Splits the content ID from the payload.
 fn named(rest: &[u8]) -> Result<(ContentId, &[u8]), DecodeError> {
     let (id, coded) = rest.split_first_chunk().ok_or(DecodeError::Corrupt { field: "block name" })?;
     Ok((ContentId(*id), coded))

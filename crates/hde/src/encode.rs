@@ -1,5 +1,5 @@
-//! Plain bytes to blocks. Called by the dataplane's workers and helper threads for chunks that leave the node; chooses
-//! nothing itself (see [`crate::Chooser`]) but to send raw what did not get small enough.
+//! Block encoding, called by the dataplane's workers and helper threads for outgoing chunks. The caller selects the
+//! codec (see [`crate::Chooser`]); this module only falls back to raw if the result is not small enough.
 use dwcp_abi::wire::{
     BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, CONTENT_ID_BYTES, ContentId, Names, checksum,
 };
@@ -11,8 +11,8 @@ use crate::delta::encode::{Coded, DeltaEncoder};
 use crate::delta::{Against, Own, Segment};
 use crate::{ArchiveMap, Baseline, Choice, Copied, Limits, MemoryBaseline, PreparedDictionary};
 
-/// Encodes blocks, one after another. Holds every codec's tables: about 1.2 times the longest block, and what zstd
-/// takes for the levels that were used.
+/// Encodes blocks sequentially. Holds the tables of every codec: about 1.2 times the longest block, plus zstd's memory
+/// for the levels used.
 pub struct Encoder {
     limits: Limits,
     scratch: Vec<u8>,
@@ -23,58 +23,58 @@ pub struct Encoder {
     archives: Archives,
 }
 
-/// What an encoder made.
+/// The result of encoding a block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Encoded {
-    /// Bytes of the block, header included.
+    /// Length of the block, including its header.
     pub length: usize,
-    /// How they are coded: as chosen, or raw.
+    /// The codec used: the requested one, or raw.
     pub codec: BlockCodec,
 }
 
-/// What an encoder made of a block and a baseline.
+/// The result of encoding a block against a baseline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EncodedDelta {
     /// The block.
     pub encoded: Encoded,
-    /// Where in the baseline the bytes after this block are expected.
+    /// The expected baseline offset of the next block.
     pub hint_next: u64,
     /// Plain bytes that are not in the baseline.
     pub literals: usize,
 }
 
-/// Why there is no block.
+/// Why a block could not be encoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum EncodeError {
-    /// More plain bytes than the limits allow.
+    /// The input exceeds the block size limit.
     #[error("a block of {length} plain bytes is above the limit of {max}")]
     TooLong {
-        /// Plain bytes given.
+        /// Length of the input.
         length: usize,
-        /// Most that are taken.
+        /// The limit.
         max: usize,
     },
     /// The output is shorter than [`encoded_length_max`].
-    #[error("the block may need {needed} bytes and was given {available}")]
+    #[error("block may need an output buffer of {needed} bytes, got {available}")]
     NoRoom {
-        /// Bytes that must be there.
+        /// Required length of the output buffer.
         needed: usize,
-        /// Bytes that are.
+        /// Its actual length.
         available: usize,
     },
 }
 
-/// Longest block that `plain_length` bytes can become: what does not get smaller is stored.
+/// Maximum block length for `plain_length` input bytes. Incompressible data is stored raw.
 #[must_use]
 pub const fn encoded_length_max(plain_length: usize) -> usize {
     BLOCK_HEADER_BYTES + plain_length
 }
 
 impl Encoder {
-    /// Takes the memory that does not depend on the data.
+    /// Allocates the fixed-size buffers.
     ///
     /// # Panics
-    /// Where the allocator has no memory for zstd's context.
+    /// Panics if the zstd context cannot be allocated.
     #[must_use]
     pub fn new(limits: Limits) -> Self {
         let plain = limits.plain_length_max();
@@ -90,11 +90,11 @@ impl Encoder {
         }
     }
 
-    /// Writes a block that stands for `plain` to the front of `out`. It is raw where it was chosen so, where the choice
-    /// did not gain the limits' ratio, and where a codec failed.
+    /// Encodes `plain` as a block at the front of `out`. The block is raw if `choice` is raw, if the codec misses the
+    /// minimum ratio, or if it fails.
     ///
     /// # Errors
-    /// [`EncodeError::TooLong`] above the limits, [`EncodeError::NoRoom`] where `out` is shorter than
+    /// [`EncodeError::TooLong`] if `plain` exceeds the limit; [`EncodeError::NoRoom`] if `out` is shorter than
     /// [`encoded_length_max`].
     pub fn encode(&mut self, plain: &[u8], choice: Choice, out: &mut [u8]) -> Result<Encoded, EncodeError> {
         self.check(plain, out, self.limits.plain_length_max())?;
@@ -119,9 +119,9 @@ impl Encoder {
         Ok(Encoded { length: BLOCK_HEADER_BYTES + coded_length, codec: choice.codec() })
     }
 
-    /// Writes a block that stands for `plain` as its differences to a baseline. `hint` is where in the baseline its first
-    /// byte is expected: its own offset at first, then [`EncodedDelta::hint_next`] of the block before. `level` is
-    /// Zstandard's for what remains. Where the baseline does not help the block is coded plain, at that level.
+    /// Encodes `plain` as a delta against a baseline. `hint` is the expected baseline offset of its first byte:
+    /// initially its own offset, then the previous block's [`EncodedDelta::hint_next`]. `level` is the Zstandard level
+    /// for the delta's streams, and for plain compression if the baseline does not help.
     ///
     /// # Errors
     /// As [`Self::encode`].
@@ -136,8 +136,8 @@ impl Encoder {
         self.encode_delta_in((plain, None), against, hint, level, out)
     }
 
-    /// The same for a block that may repeat what came before it in its `own` object. The decoder's side has to have that
-    /// first ([`crate::Known::before`]).
+    /// Like [`Self::encode_delta`], but the block may also reference earlier parts of its `own` object. The decoder
+    /// must have those first ([`crate::Known::before`]).
     ///
     /// # Errors
     /// As [`Self::encode`].
@@ -166,8 +166,8 @@ impl Encoder {
         }
     }
 
-    /// Writes a block that stands for `plain`, of which the baseline has nothing, with what it repeats of its `own` object.
-    /// None where that is little.
+    /// Encodes a block that has no match in the baseline, using only repeats from its `own` object. Returns `None` if
+    /// there are too few.
     ///
     /// # Errors
     /// As [`Self::encode`].
@@ -186,9 +186,9 @@ impl Encoder {
             .map(|coded| Encoded { length: finish(plain, coded, level, baseline, out), codec: coded.codec }))
     }
 
-    /// Writes a block that stands for `plain`, a part of an archive in gzip or zip, as the differences of what is in it to
-    /// what is in the baseline. What lies `before` it in its object says how its first bytes are coded; the decoder does not
-    /// need that. None, and `out` stays as it is, where that block would not be shorter than `below` bytes.
+    /// Encodes `plain`, part of a gzip or zip archive, as a delta of deflate tokens. `before`, the preceding part of
+    /// the object, supplies the Huffman codes for the first bytes; the decoder does not need it. Returns `None` and
+    /// leaves `out` unchanged unless the block is shorter than `below` bytes.
     ///
     /// # Errors
     /// As [`Self::encode`].
@@ -215,7 +215,7 @@ impl Encoder {
         Ok(Some(Encoded { length: finish(plain, coded, level, against.0.id(), out), codec: coded.codec }))
     }
 
-    /// Writes a block that stands for `plain`, which the caller has found at `offset` of a baseline as it is.
+    /// Encodes `plain`, which the caller has found unchanged at `offset` of a baseline.
     ///
     /// # Errors
     /// As [`Self::encode`].
@@ -237,8 +237,8 @@ impl Encoder {
         Ok(EncodedDelta { encoded, hint_next, literals: 0 })
     }
 
-    /// Writes a block that stands for `plain`, which begins at `offset` of its file, as the parts that a baseline has too and
-    /// what is left. `copied` are those of the whole file, in order. Where it has none the block is coded plain, at `level`.
+    /// Encodes `plain`, which starts at `offset` of its file, as baseline copies and literals. `copied` lists the
+    /// copies for the whole file, in order. A block without copies is compressed normally at `level`.
     ///
     /// # Errors
     /// As [`Self::encode`].
@@ -269,14 +269,15 @@ impl Encoder {
         Ok(Encoded { length: finish(plain, coded, level, baseline, out), codec: coded.codec })
     }
 
-    /// What the latest call of [`Self::encode_delta`], which was for `plain`, did not find in the baseline, and runs that
-    /// stand for themselves.
+    /// Returns the literals of the last [`Self::encode_delta`] call, which must have been for `plain`: the unmatched
+    /// bytes and any runs stored verbatim.
     pub(crate) fn delta_literals(&mut self, plain: &[u8]) -> &[u8] {
         self.delta.literals(plain)
     }
 
-    /// Writes a [`BlockCodec::Reference`] block of up to [`dwcp_abi::wire::REFERENCE_PLAIN_MAX`] bytes, whatever the
-    /// limits say of others; none where it does not gain their ratio, or the baseline is not in memory or too long.
+    /// Writes a [`BlockCodec::Reference`] block of up to [`dwcp_abi::wire::REFERENCE_PLAIN_MAX`] bytes, regardless of
+    /// the normal size limit. Returns `None` if it misses the minimum ratio, or if the baseline is too long or not in
+    /// memory.
     ///
     /// # Errors
     /// As [`Self::encode`].
@@ -298,8 +299,8 @@ impl Encoder {
         Ok(Some(Encoded { length: finish(plain, coded, level, baseline.id(), out), codec }))
     }
 
-    /// Writes a [`BlockCodec::Reference`] block for what comes after up to a mebibyte of the same stream, which both ends
-    /// remember; as [`Self::encode`] does with `choice` where that past is of no use.
+    /// Writes a [`BlockCodec::Reference`] block against `past`, up to 1 MiB of stream history that both sides retain.
+    /// Falls back to [`Self::encode`] with `choice` if the history does not help.
     ///
     /// # Errors
     /// As [`Self::encode`].
@@ -321,7 +322,7 @@ impl Encoder {
         Ok(Encoded { length: finish(plain, coded, level, past.id(), out), codec })
     }
 
-    /// Writes a block that stands for `plain` with a dictionary; raw where that does not gain the limits' ratio.
+    /// Encodes `plain` with a dictionary, or raw if that misses the minimum ratio.
     ///
     /// # Errors
     /// As [`Self::encode`].
@@ -359,7 +360,7 @@ impl Encoder {
             + self.archives.memory_bytes()
     }
 
-    /// Where the coded bytes of a block go that names something; as long as they may be.
+    /// The payload area of a block that has a content ID, limited to the size that the minimum ratio allows.
     fn room<'a>(&self, plain: &[u8], out: &'a mut [u8]) -> &'a mut [u8] {
         let length = self.limits.coded_length_max(plain.len()).saturating_sub(CONTENT_ID_BYTES);
         out.get_mut(DELTA_AT..DELTA_AT + length).unwrap_or_default()
@@ -389,7 +390,7 @@ impl Encoder {
     }
 }
 
-/// Writes what stands before the coded bytes of a block against a baseline. The length of the block.
+/// Writes the header and content ID of a block that references a baseline. Returns the block's length.
 fn finish(plain: &[u8], coded: Coded, level: u8, baseline: ContentId, out: &mut [u8]) -> usize {
     let header = BlockHeader {
         codec: coded.codec,
@@ -404,5 +405,5 @@ fn finish(plain: &[u8], coded: Coded, level: u8, baseline: ContentId, out: &mut 
     DELTA_AT + coded.length
 }
 
-/// Where the coded bytes begin.
+/// Offset of the payload in a block that has a content ID.
 const DELTA_AT: usize = BLOCK_HEADER_BYTES + CONTENT_ID_BYTES;

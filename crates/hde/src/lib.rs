@@ -1,9 +1,9 @@
-//! Blocks in, blocks out: compression as pure functions over bytes.
+//! Compression and delta encoding as pure functions over bytes.
 //!
-//! The dataplane's workers and their helper threads own one [`Encoder`], [`Decoder`] and [`Chooser`] each. A block is
-//! independent of every other block: its header (`dwcp_abi::wire::BlockHeader`) says how it is coded, how long it is on
-//! both sides, and what the plain bytes' checksum must be. Nothing here opens, sends, waits, or reads a clock; memory
-//! is taken when a codec is made or first used, not per block.
+//! Each dataplane worker and helper thread owns one [`Encoder`], [`Decoder`] and [`Chooser`]. A block is
+//! self-describing: its header (`dwcp_abi::wire::BlockHeader`) holds the codec, both lengths and the checksum of the
+//! plain bytes. This crate does no I/O, never blocks and reads no clock. Memory is allocated when a codec is created or
+//! first used, not per block.
 mod archive;
 mod baseline;
 mod choice;
@@ -45,7 +45,7 @@ pub use probe::{Estimate, Probe};
 pub use signature::{Copied, Copies, Cutter, ENTRY_BYTES, SIGNATURE_BYTES_MAX, SignedChunk};
 pub use versions::{ChainError, Discard, ObjectFigures, Relief, VersionRecord, VersionRules, Versions};
 
-/// Bytes for unit tests that nothing makes smaller. Their anchors stand nowhere in those of another seed.
+/// Incompressible test data. Different seeds share no anchors.
 #[cfg(test)]
 pub(crate) fn noise(length: usize, seed: u64) -> Vec<u8> {
     let mut state = seed;

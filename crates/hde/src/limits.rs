@@ -1,38 +1,38 @@
-//! Bounds of encoders and decoders, as the configuration sets them.
+//! Configured limits of encoders and decoders.
 use dwcp_abi::wire::BLOCK_PLAIN_MAX;
 
-/// What an encoder or decoder may be asked to do; checked once, here.
+/// Validated limits for an encoder or decoder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
     plain_length_max: u32,
     ratio_min_thousandths: u32,
 }
 
-/// Why limits are not taken.
+/// A limit is out of range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum LimitsError {
-    /// No block can be that long.
-    #[error("blocks of {plain_length_max} bytes: from 1 to {BLOCK_PLAIN_MAX} are possible")]
+    /// The block size is out of range.
+    #[error("block size {plain_length_max} must be between 1 and {BLOCK_PLAIN_MAX} bytes")]
     PlainLength {
-        /// What was asked for, in bytes.
+        /// The requested size in bytes.
         plain_length_max: u32,
     },
-    /// Blocks would be kept that are longer than their plain bytes, or none would ever be.
+    /// The ratio would accept blocks that grow, or would accept none.
     #[error(
-        "compression ratio {ratio_min_thousandths}/1000: from 1000 to {RATIO_MAX_THOUSANDTHS} are possible"
+        "compression ratio {ratio_min_thousandths}/1000 must be between 1000 and {RATIO_MAX_THOUSANDTHS} thousandths"
     )]
     Ratio {
-        /// What was asked for, in thousandths.
+        /// The requested ratio in thousandths.
         ratio_min_thousandths: u32,
     },
 }
 
 impl Limits {
-    /// Blocks of at most `plain_length_max` bytes, kept compressed where plain to coded length is more than
-    /// `ratio_min_thousandths` (`compression.min_compression_ratio`: 1.1 is 1100).
+    /// Limits blocks to `plain_length_max` bytes. A block stays compressed only if its compression ratio exceeds
+    /// `ratio_min_thousandths` (`compression.min_compression_ratio`; 1.1 is 1100).
     ///
     /// # Errors
-    /// A length of 0 or above [`BLOCK_PLAIN_MAX`], a ratio under 1 or above a million.
+    /// Fails if the length is 0 or above [`BLOCK_PLAIN_MAX`], or if the ratio is below 1 or above a million.
     pub const fn new(plain_length_max: u32, ratio_min_thousandths: u32) -> Result<Self, LimitsError> {
         if plain_length_max == 0 || plain_length_max > BLOCK_PLAIN_MAX {
             return Err(LimitsError::PlainLength { plain_length_max });
@@ -43,13 +43,13 @@ impl Limits {
         Ok(Self { plain_length_max, ratio_min_thousandths })
     }
 
-    /// Most plain bytes of a block.
+    /// Maximum decoded length of a block.
     #[must_use]
     pub const fn plain_length_max(self) -> usize {
         self.plain_length_max as usize
     }
 
-    /// Most coded bytes of a block that is kept compressed: less than `plain_length` over the ratio.
+    /// Largest compressed size that still beats the minimum ratio.
     #[must_use]
     pub(crate) const fn coded_length_max(self, plain_length: usize) -> usize {
         let below = (plain_length as u64 * 1000).saturating_sub(1);
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn senseless_limits_are_refused() {
+    fn out_of_range_limits_are_rejected() {
         assert!(Limits::new(0, 1100).is_err());
         assert!(Limits::new(BLOCK_PLAIN_MAX + 1, 1100).is_err());
         assert!(Limits::new(1, 999).is_err());

@@ -1,11 +1,11 @@
-//! Differences of small files, as rsync finds them (Tridgell, "Efficient Algorithms for Sorting and Synchronization",
-//! 1999, chapter 3): one end tells a sum of each block of its version, the other looks for those at every byte of its
-//! own, and sends what lies between. Pure functions: the dataplane reads the files and sends the bytes.
+//! The rsync algorithm for small files (Tridgell, "Efficient Algorithms for Sorting and Synchronization", 1999, chapter
+//! 3). The receiver sends a checksum for each block of its version. The sender searches for them at every byte offset
+//! of its own, and sends the unmatched bytes. The dataplane does the I/O.
 //!
-//! A sum is the last 40 bits of a polynomial over the block's bytes (Karp and Rabin, "Efficient randomized
-//! pattern-matching algorithms", 1987), which moves on by a byte in one multiplication. Its factor is drawn for each
-//! answer, and its modulus is a prime: nobody can prepare blocks that have the same sum. Where two have it by chance,
-//! once in some million files, the whole content's name shows it.
+//! The checksum is the low 40 bits of a polynomial rolling hash (Karp and Rabin, "Efficient randomized pattern-matching
+//! algorithms", 1987), which advances by one multiplication per byte. The factor is random for each reply and the
+//! modulus is prime, so collisions cannot be prepared. A chance collision, about once in a few million files, is
+//! detected by the file's content ID.
 use dwcp_abi::codec::{CodecError, Encoded as _, Reader, Writer};
 use dwcp_abi::wire::{
     BLOCK_SUM_BYTES, PATCH_HEAD_BYTES, PATCH_STEP_BYTES, PATCHED_BYTES_MAX, PatchHead, PatchStep,
@@ -13,8 +13,8 @@ use dwcp_abi::wire::{
 
 use crate::baseline::content_id;
 
-/// The sums of a file's blocks, as `dwcp_abi::wire::FormerFile` tells them, with the factor of the answer. The last one
-/// is of as many bytes as the others: that of a few would tell what they are.
+/// Computes a file's block checksums for `dwcp_abi::wire::FormerFile`, with the reply's `factor`. The last checksum
+/// covers a full-length block, because one over a few bytes would reveal them.
 #[must_use]
 pub fn block_sums(file: &[u8], factor: u64) -> Vec<u8> {
     let (polynomial, bytes) = (Polynomial::new(factor), block_bytes(file.len()));
@@ -24,14 +24,14 @@ pub fn block_sums(file: &[u8], factor: u64) -> Vec<u8> {
     sums.flat_map(|sum| sum.to_le_bytes().into_iter().take(BLOCK_SUM_BYTES)).collect()
 }
 
-/// Bytes of the sums of a file that has `length`.
+/// Total size of the checksums for a file of `length` bytes.
 #[must_use]
 pub fn block_sums_bytes(length: usize) -> usize {
     length.div_ceil(block_bytes(length)) * BLOCK_SUM_BYTES
 }
 
-/// What makes `file` of a version that has `length` bytes and these sums, made with this factor. None where that saves
-/// less than a quarter of it, or no small file has such sums.
+/// Builds a patch that produces `file` from an old version with this `length` and these checksums. Returns `None` if it
+/// saves less than a quarter, or if the length and checksums are not valid for a small file.
 #[must_use]
 pub fn make_patch(file: &[u8], factor: u64, (length, sums): (u32, &[u8])) -> Option<Vec<u8>> {
     let steps = Blocks::new(length as usize, sums)?.find_in(file, &Polynomial::new(factor));
@@ -51,36 +51,36 @@ pub fn make_patch(file: &[u8], factor: u64, (length, sums): (u32, &[u8])) -> Opt
     Some(patch)
 }
 
-/// Makes a file of its former version. None where that is not the one that the patch was made for; where the patch has
-/// been applied already, it stays as it is.
+/// Applies a patch to a file's old version. Returns `None` if the patch was made for different content. A file that is
+/// already patched is returned unchanged.
 ///
 /// # Errors
-/// It is no patch.
-pub fn apply_patch(patch: &[u8], former: &[u8]) -> Result<Option<Vec<u8>>, CodecError> {
+/// Fails if the patch is malformed.
+pub fn apply_patch(patch: &[u8], old: &[u8]) -> Result<Option<Vec<u8>>, CodecError> {
     let mut reader = Reader::new(patch);
     let head = PatchHead::read(&mut reader)?;
-    let made = build(head, reader, former)?.filter(|made| content_id(made) == head.content);
-    Ok(made.or_else(|| (content_id(former) == head.content).then(|| former.to_vec())))
+    let patched = build(head, reader, old)?.filter(|patched| content_id(patched) == head.content);
+    Ok(patched.or_else(|| (content_id(old) == head.content).then(|| old.to_vec())))
 }
 
-fn build(head: PatchHead, mut rest: Reader<'_>, former: &[u8]) -> Result<Option<Vec<u8>>, CodecError> {
+fn build(head: PatchHead, mut rest: Reader<'_>, old: &[u8]) -> Result<Option<Vec<u8>>, CodecError> {
     let length = head.length as usize;
-    demand(length, PATCHED_BYTES_MAX)?;
+    check_length(length, PATCHED_BYTES_MAX)?;
     let mut steps = Reader::new(rest.bytes((head.steps as usize).saturating_mul(PATCH_STEP_BYTES))?);
-    let mut made = Vec::with_capacity(length);
+    let mut patched = Vec::with_capacity(length);
     while steps.remaining() > 0 {
         let PatchStep { literal, start, copied } = PatchStep::read(&mut steps)?;
         let (start, copied) = (start as usize, copied as usize);
-        made.extend_from_slice(rest.bytes(literal as usize)?);
-        demand(made.len() + copied, length)?;
-        let Some(copied) = former.get(start..start + copied) else { return Ok(None) };
-        made.extend_from_slice(copied);
+        patched.extend_from_slice(rest.bytes(literal as usize)?);
+        check_length(patched.len() + copied, length)?;
+        let Some(copied) = old.get(start..start + copied) else { return Ok(None) };
+        patched.extend_from_slice(copied);
     }
     rest.finish()?;
-    Ok(Some(made))
+    Ok(Some(patched))
 }
 
-fn demand(length: usize, max: usize) -> Result<(), CodecError> {
+fn check_length(length: usize, max: usize) -> Result<(), CodecError> {
     if length <= max {
         return Ok(());
     }
@@ -88,20 +88,20 @@ fn demand(length: usize, max: usize) -> Result<(), CodecError> {
     Err(CodecError::TooLarge { field: "bytes of a patched file", value, max })
 }
 
-/// Blocks that the other end has.
+/// The blocks of the receiver's file.
 struct Blocks {
-    /// Bytes of its file.
+    /// Length of that file.
     length: usize,
-    /// Bytes of a block. Where that does not come out even, the last one begins inside the one before.
+    /// Block size. If it does not divide the file's length, the last block overlaps the previous one.
     bytes: usize,
     sums: Vec<u64>,
-    /// Those of the blocks before such a last one in order, and which blocks have them.
+    /// Sorted checksums with their block numbers, excluding an overlapping last block.
     sorted: Vec<(u64, u32)>,
-    /// A bit for the first 12 bits of each of them: most places have no block, and cost this look.
+    /// A bitmap of the checksums' top 12 bits. It rejects most offsets cheaply.
     seen: [u64; 64],
 }
 
-/// Literal bytes, and what follows them.
+/// Literal bytes and the copy that follows them.
 type Step<'a> = (&'a [u8], PatchStep);
 
 impl Blocks {
@@ -120,15 +120,15 @@ impl Blocks {
         sorted.sort_unstable();
         let mut seen = [0; 64];
         for (sum, _) in &sorted {
-            let (word, bit) = place(*sum);
+            let (word, bit) = bitmap_position(*sum);
             seen[word] |= 1 << bit;
         }
         Some(Self { length, bytes, sums, sorted, seen })
     }
 
-    /// Which block has this sum; `next` if that one has.
+    /// Finds a block with this checksum, preferring `next`.
     fn find(&self, sum: u64, next: usize) -> Option<usize> {
-        let (word, bit) = place(sum);
+        let (word, bit) = bitmap_position(sum);
         if self.seen[word] >> bit & 1 == 0 {
             return None;
         }
@@ -139,7 +139,7 @@ impl Blocks {
         Some(self.sorted[found].1 as usize)
     }
 
-    /// The steps that make a file.
+    /// Computes the steps that produce `file`.
     fn find_in<'a>(&self, file: &'a [u8], polynomial: &Polynomial) -> Vec<Step<'a>> {
         let mut steps = Vec::new();
         let leaving = polynomial.leaving(self.bytes);
@@ -167,7 +167,7 @@ impl Blocks {
         steps
     }
 
-    /// So many bytes at the file's end are those at the end of the other one, whose last block begins inside another.
+    /// Returns how many trailing bytes of `file` match the old file's overlapping last block.
     fn same_at_end(&self, file: &[u8], polynomial: &Polynomial) -> usize {
         let bytes = self.bytes.min(self.length);
         let end = file.len().checked_sub(bytes).map(|start| &file[start..]);
@@ -176,7 +176,7 @@ impl Blocks {
     }
 }
 
-/// Appends a step, or makes the last one longer where it goes on.
+/// Appends a step, or extends the last one if the copy is contiguous.
 fn add<'a>(steps: &mut Vec<Step<'a>>, literal: &'a [u8], (start, copied): (usize, usize)) {
     let (start, copied) = (start as u32, copied as u32);
     if literal.is_empty()
@@ -189,18 +189,18 @@ fn add<'a>(steps: &mut Vec<Step<'a>>, literal: &'a [u8], (start, copied): (usize
     }
 }
 
-/// Bytes of a block. A change costs about a block, which is compressed, and sums are not: that is least together near
-/// the root of twelve times the length, where one or two places have changed.
+/// The block size. A change costs about one block, which is compressed, while checksums are not. For one or two
+/// changes, the total is smallest near the square root of twelve times the length.
 fn block_bytes(length: usize) -> usize {
     (12 * length).isqrt().max(BLOCK_BYTES_MIN)
 }
 
 const BLOCK_BYTES_MIN: usize = 256;
 
-/// A polynomial over bytes at a factor below 2⁶⁰, modulo [`PRIME`]. Its values are right up to a multiple of that,
-/// which [`sum`] takes away.
+/// A polynomial hash with a factor below 2⁶⁰, modulo [`PRIME`]. Values are only partly reduced; [`sum`] completes the
+/// reduction.
 struct Polynomial {
-    /// Eight times the factor: the two words of a product are then what is above and below 2⁶¹.
+    /// The factor times eight, so that the two words of a product split it at 2⁶¹.
     factor: u64,
 }
 
@@ -213,14 +213,14 @@ impl Polynomial {
         block.iter().fold(0, |hash, byte| self.next(hash, u64::from(*byte)))
     }
 
-    /// Multiplies by the factor, and adds. With terms up to [`PRIME`] and a byte, no value exceeds 2⁶³ + 2⁹: the first
-    /// summand is at most half of the value before, the others stay below 2⁶¹ and 2⁶¹ + 2⁸.
+    /// Multiplies by the factor and adds `term`. With terms up to [`PRIME`] plus a byte, no value exceeds 2⁶³ + 2⁹: the
+    /// first summand is at most half the previous value, and the others stay below 2⁶¹ and 2⁶¹ + 2⁸.
     fn next(&self, hash: u64, term: u64) -> u64 {
         let product = u128::from(hash) * u128::from(self.factor);
         (product >> 64) as u64 + (product as u64 >> 3) + term
     }
 
-    /// What is added for each byte that leaves a window of this length when the next one enters.
+    /// For each byte value, the term that removes it from a window of `length` bytes as the next byte enters.
     fn leaving(&self, length: usize) -> [u64; 256] {
         let power = reduce((0..length).fold(1, |power, _| self.next(power, 0)));
         let mut value = 0;
@@ -232,7 +232,7 @@ impl Polynomial {
     }
 }
 
-/// A Mersenne prime: what is above it is added to what is below.
+/// A Mersenne prime, so reduction adds the high bits to the low bits.
 const PRIME: u64 = (1 << PRIME_BITS) - 1;
 const PRIME_BITS: usize = 61;
 
@@ -241,13 +241,13 @@ const fn reduce(value: u64) -> u64 {
     if folded >= PRIME { folded - PRIME } else { folded }
 }
 
-/// The lowest bits depend on all bytes: the last one has not been multiplied, and changes no others.
+/// Uses the lowest bits, because they depend on all bytes: the last byte is not multiplied and affects only them.
 const fn sum(hash: u64) -> u64 {
     reduce(hash) & ((1 << (8 * BLOCK_SUM_BYTES)) - 1)
 }
 
 /// Word and bit of a sum in [`Blocks::seen`].
-const fn place(sum: u64) -> (usize, u64) {
+const fn bitmap_position(sum: u64) -> (usize, u64) {
     let first = sum >> (8 * BLOCK_SUM_BYTES - 12);
     ((first / 64) as usize, first % 64)
 }

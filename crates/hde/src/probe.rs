@@ -1,30 +1,30 @@
-//! A cheap guess whether a block is worth compressing. Called by [`crate::Chooser`] for every block that is not skipped;
-//! it looks at 8 KiB of it, so it says nothing about matches over longer distances.
+//! A cheap estimate of a block's compressibility. [`crate::Chooser`] calls it for every block that is not skipped. It
+//! samples only 8 KiB, so it does not detect long-distance matches.
 use crate::codec::lz4::{Lz4Encoder, scratch_length};
 
-/// Looks at samples of blocks. Holds LZ4's tables and room for one sample.
+/// Samples blocks. Holds LZ4's tables and a buffer for one sample.
 pub struct Probe {
     lz4: Lz4Encoder,
     scratch: Box<[u8]>,
 }
 
-/// What a probe saw: expected coded bytes per thousand plain ones, by two kinds of redundancy.
+/// The expected compressed size in thousandths of the input, for two kinds of redundancy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Estimate {
-    /// By repeated strings: the samples under LZ4. Every codec gains from them.
+    /// From repeated strings, measured by compressing the samples with LZ4. Every codec benefits from these.
     pub matches_thousandths: u32,
-    /// By uneven byte frequencies: the samples' collision entropy. Only zstd gains from it.
+    /// From skewed byte frequencies, measured as collision entropy. Only zstd benefits from these.
     pub entropy_thousandths: u32,
 }
 
 impl Probe {
-    /// Takes all memory that probing needs.
+    /// Allocates the probe's buffers.
     #[must_use]
     pub fn new() -> Self {
         Self { lz4: Lz4Encoder::new(), scratch: vec![0; scratch_length(SAMPLE_BYTES)].into() }
     }
 
-    /// Looks at two samples of `plain`.
+    /// Estimates compressibility from two samples of `plain`.
     #[must_use]
     pub fn estimate(&mut self, plain: &[u8]) -> Estimate {
         let samples = samples(plain);
@@ -52,27 +52,27 @@ impl Default for Probe {
 }
 
 impl Estimate {
-    /// True where zstd is likely to save more than 2 %.
+    /// Whether zstd is likely to save more than 2 %.
     #[must_use]
     pub fn is_compressible(self) -> bool {
         self.matches_thousandths.min(self.entropy_thousandths) <= COMPRESSIBLE_THOUSANDTHS
     }
 
-    /// True where LZ4 and Snappy are likely to save more than 2 %.
+    /// Whether LZ4 and Snappy are likely to save more than 2 %.
     #[must_use]
     pub fn has_matches(self) -> bool {
         self.matches_thousandths <= COMPRESSIBLE_THOUSANDTHS
     }
 }
 
-/// The whole of a small block; of others the parts that begin at a third and two thirds of what lies before the last.
+/// Returns a small block whole; otherwise, samples at one third and two thirds of the possible offsets.
 fn samples(plain: &[u8]) -> [&[u8]; 2] {
     let Some(last) = plain.len().checked_sub(SAMPLE_BYTES) else { return [plain, &[]] };
     [last / 3, last * 2 / 3].map(|start| &plain[start..start + SAMPLE_BYTES])
 }
 
-/// Rényi entropy of order 2 of the first bytes of each sample, over the 8 bits of a byte. It needs one logarithm, lies
-/// below Shannon's, and 2048 bytes of noise come within 1 % of 1000.
+/// Rényi entropy of order 2 of the first bytes of each sample, in thousandths of 8 bits. It needs only one logarithm
+/// and is a lower bound on the Shannon entropy. For 2048 random bytes it is within 1 % of 1000.
 fn entropy_thousandths(samples: [&[u8]; 2]) -> u32 {
     let mut counts = [0_u32; 256];
     let heads = samples.map(|sample| &sample[..sample.len().min(HISTOGRAM_BYTES)]);
@@ -97,7 +97,7 @@ mod tests {
     use crate::noise;
 
     #[test]
-    fn noise_is_not_compressible() {
+    fn random_data_is_not_compressible() {
         let mut probe = Probe::new();
         for seed in 1..=500 {
             let plain = noise(64 * 1024, seed);
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn text_and_zeros_are() {
+    fn text_and_zeros_are_compressible() {
         let mut probe = Probe::new();
         let text = "A peer, disk or configuration may be wrong. ".repeat(2000).into_bytes();
         for plain in [text, vec![0; 1 << 20], vec![7; 100]] {

@@ -1,10 +1,9 @@
-//! What a file consists of, in less than a hundredth of its bytes, so that whoever has another version of it can tell
-//! which parts are there. One end signs its file, the other looks its own up in that ([`Copies`]) and sends the places
-//! of what it found ([`crate::Encoder::encode_copies`]). Pure functions: the dataplane reads the files and sends the
-//! bytes.
+//! File signatures, which describe a file in under 1 % of its size so that a node with another version can find the
+//! common parts. The receiver computes the signature. The sender looks up its own chunks in it ([`Copies`]) and sends
+//! references to the matches ([`crate::Encoder::encode_copies`]). The dataplane does the I/O.
 //!
-//! A signature is 8 bytes for each content-defined chunk: 40 bits of its hash above 24 bits of its length. Two chunks
-//! may be taken for each other, once in a hundred thousand files: the block's checksum shows that where it is decoded.
+//! A signature has 8 bytes per content-defined chunk: 40 bits of hash above 24 bits of length. Two chunks collide about
+//! once in 100,000 files, and the block's checksum detects this during decoding.
 use std::collections::HashMap;
 
 use fastcdc::v2020::FastCDC;
@@ -12,21 +11,21 @@ use fastcdc::v2020::FastCDC;
 /// A chunk of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SignedChunk {
-    /// Where it begins.
+    /// Its offset in the file.
     pub offset: u64,
-    /// What a signature says of it.
+    /// Its signature entry.
     pub entry: u64,
 }
 
 impl SignedChunk {
-    /// Its bytes.
+    /// Its length in bytes.
     #[must_use]
     pub const fn length(self) -> u64 {
         length_of(self.entry)
     }
 }
 
-/// Cuts a file that is given in parts (FastCDC, Xia et al. 2020) and names its chunks.
+/// Splits a file into content-defined chunks (FastCDC, Xia et al. 2020) and hashes them, incrementally.
 #[derive(Debug)]
 pub struct Cutter {
     mean: usize,
@@ -36,27 +35,27 @@ pub struct Cutter {
 }
 
 impl Cutter {
-    /// For a file that is compared with, or is itself, one of `signed_length` bytes. `seed` is the asking end's, and
-    /// new for each question: nobody can prepare a file whose chunks have the hashes of others.
+    /// Creates a chunker for a signed file of `signed_length` bytes, or for a file that is compared with it. The
+    /// requester picks a new `seed` for each request, so hash collisions cannot be prepared.
     #[must_use]
     pub fn new(signed_length: u64, seed: u64) -> Self {
         Self { mean: mean(signed_length), seed, offset: 0, pending: Vec::new() }
     }
 
-    /// Bytes of a chunk on the average, for a file of this length.
+    /// Mean chunk size for a file of this length.
     #[must_use]
     pub fn mean_bytes(signed_length: u64) -> u64 {
         mean(signed_length) as u64
     }
 
-    /// Takes the file's next bytes and hands out the chunks that are complete.
+    /// Consumes the file's next bytes and calls `found` for each complete chunk.
     pub fn push(&mut self, bytes: &[u8], found: impl FnMut(SignedChunk)) {
         self.pending.extend_from_slice(bytes);
-        // A cut is certain where the longest chunk would fit.
+        // A boundary is final only if a maximum-length chunk would fit.
         self.cut(self.mean * LONGEST, found);
     }
 
-    /// Hands out the last chunks.
+    /// Calls `found` for the remaining chunks.
     pub fn finish(mut self, found: impl FnMut(SignedChunk)) {
         self.cut(1, found);
     }
@@ -76,30 +75,30 @@ impl Cutter {
     }
 }
 
-/// A part of one file that another has, too.
+/// A range that two files have in common.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Copied {
-    /// Where it begins in the file that is sent.
+    /// Offset in the file being sent.
     pub target: u64,
-    /// Where in the one that was signed.
+    /// Offset in the signed file.
     pub base: u64,
-    /// Its bytes.
+    /// Length in bytes.
     pub length: u64,
 }
 
-/// Which parts of a file are in one that was signed.
+/// Matches a file's chunks against another file's signature.
 #[derive(Debug, Default)]
 pub struct Copies {
-    /// Entries in their order, each with its place in the signed file.
+    /// The entries in order, each with its offset in the signed file.
     signed: Vec<(u64, u64)>,
     first: HashMap<u64, u32>,
-    /// The entry that would go on with the latest copy.
+    /// The entry that would continue the latest copy.
     next: usize,
     copied: Vec<Copied>,
 }
 
 impl Copies {
-    /// Reads a signature. Entries beyond [`SIGNATURE_BYTES_MAX`] are left out.
+    /// Parses a signature. Entries beyond [`SIGNATURE_BYTES_MAX`] are ignored.
     #[must_use]
     pub fn new(signature: &[u8]) -> Self {
         let entries = signature.as_chunks().0.iter().take(SIGNATURE_BYTES_MAX / ENTRY_BYTES);
@@ -118,11 +117,11 @@ impl Copies {
         Self { signed, first, next: usize::MAX, copied: Vec::new() }
     }
 
-    /// Looks for the next chunk of the file that is to be sent.
+    /// Looks up the next chunk of the file being sent.
     pub fn look_up(&mut self, chunk: SignedChunk) {
-        let goes_on = self.signed.get(self.next).is_some_and(|(entry, _)| *entry == chunk.entry);
+        let continues = self.signed.get(self.next).is_some_and(|(entry, _)| *entry == chunk.entry);
         let known = || self.first.get(&chunk.entry).map(|index| *index as usize);
-        let found = if goes_on { Some(self.next) } else { known() };
+        let found = if continues { Some(self.next) } else { known() };
         let Some(index) = found else {
             self.next = usize::MAX;
             return;
@@ -138,7 +137,7 @@ impl Copies {
         }
     }
 
-    /// What was found, in the order of the file that is to be sent. What is looked up next may be of another one.
+    /// Returns the matches in target order, and resets the state so that another file can be looked up.
     #[must_use]
     pub fn take_copied(&mut self) -> Vec<Copied> {
         self.next = usize::MAX;
@@ -146,14 +145,14 @@ impl Copies {
     }
 }
 
-/// Most bytes of a signature: longer files have longer chunks.
+/// Maximum signature size. Longer files use longer chunks.
 pub const SIGNATURE_BYTES_MAX: usize = 64 * 1024 * ENTRY_BYTES;
 
 /// Bytes of a signature's entry.
 pub const ENTRY_BYTES: usize = 8;
 
-/// Most copies that are remembered of one file, 24 bytes each: as many as there are where every second chunk of the
-/// longest signature has changed. They stay while the file is sent, and so do those of a hundred others.
+/// Maximum copies stored per file, at 24 bytes each. This suffices if every second chunk of the longest signature has
+/// changed. The limit matters because a hundred files may be in flight, each holding its copies.
 const COPIES_MAX: usize = SIGNATURE_BYTES_MAX / ENTRY_BYTES / 2;
 
 const LENGTH_BITS: u32 = 24;
@@ -162,7 +161,7 @@ const fn length_of(entry: u64) -> u64 {
     entry & ((1 << LENGTH_BITS) - 1)
 }
 
-/// Bytes of a chunk on the average: the signature takes 0.8 % of a file, and less of one above 48 MB.
+/// Mean chunk size. The signature is 0.8 % of the file, and less for files above 48 MB.
 fn mean(signed_length: u64) -> usize {
     let least = signed_length.div_ceil((SIGNATURE_BYTES_MAX / ENTRY_BYTES) as u64 * 3 / 4);
     // The longest chunk must fit an entry.
@@ -171,7 +170,7 @@ fn mean(signed_length: u64) -> usize {
 
 const MEAN_MIN: u64 = 1024;
 const MEAN_MAX: u64 = 1 << 20;
-/// The shortest chunk is this part of the average, the longest so many times as long.
+/// The shortest chunk is the mean divided by this; the longest is the mean times `LONGEST`.
 const SHORTEST: usize = 4;
 const LONGEST: usize = 8;
 
@@ -186,7 +185,7 @@ fn hash(bytes: &[u8], seed: u64) -> u64 {
         let both = u128::from_le_bytes(*pair);
         (both as u64, (both >> 64) as u64)
     };
-    // Two states: a multiplication waits for the one before it.
+    // Two states shorten the dependency chain of the multiplications.
     let mut states = [seed ^ ODD[0], seed.rotate_left(32) ^ ODD[1]];
     for (at, pair) in pairs.iter().enumerate() {
         let (low, high) = words(pair);

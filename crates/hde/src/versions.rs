@@ -1,106 +1,106 @@
-//! Which versions a baseline store keeps, and in what form: the rules of its driver, without its files. The driver asks
-//! what to do, does it, and says what it did; records that it reads from disk are as hostile as a peer's.
+//! Retention policy of the baseline store: which versions to keep, and in what form. It does no I/O. The driver asks
+//! for the next step, performs it and reports the result. Records read from disk are untrusted.
 //!
-//! While there is room every version is kept as it is. Then, one step after another ([`Versions::relief`]): versions that
-//! another one followed at once go; former ones become differences to the newest of the same object; and what was of use
-//! longest ago goes.
+//! Within the size limit, every version is stored in full. Above it, [`Versions::relief`] first deletes versions that
+//! were quickly superseded, then converts older versions to deltas against the newest of the same object, and finally
+//! evicts the least recently used.
 //!
-//! Transfers wait while the driver asks: no answer goes through all versions for each of them.
+//! Transfers wait for these calls, so none of them may take quadratic time in the number of versions.
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use dwcp_abi::wire::ContentId;
 
-/// Most versions of a store, however short they are as differences: the record of each takes some hundred bytes of memory.
+/// Maximum number of versions, however small. Each record takes a few hundred bytes of memory.
 const VERSIONS_MAX: usize = 1 << 16;
 
-/// The configuration's bounds.
+/// The configured limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VersionRules {
-    /// Deltas that may stand between a stored version and a whole one (`compression.max_delta_chain`).
+    /// Maximum number of deltas between a stored version and a full one (`compression.max_delta_chain`).
     pub chain_max: u32,
-    /// Of versions that follow each other sooner, the newest is enough (`compression.baseline_interval`).
+    /// Of versions stored closer together than this, only the newest is needed (`compression.baseline_interval`).
     pub interval: Duration,
-    /// Bytes of the store (`compression.baseline_store_size`).
+    /// Size limit of the store (`compression.baseline_store_size`).
     pub bytes_max: u64,
 }
 
 /// A version on disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VersionRecord {
-    /// Its content.
+    /// Its content ID.
     pub content: ContentId,
-    /// What it is a version of, such as a path; empty where nobody knows.
+    /// The object that it is a version of, such as a path; empty if unknown.
     pub object: Arc<[u8]>,
-    /// What it is stored as differences to; none where it is whole.
+    /// The version that it is a delta against; `None` if it is stored in full.
     pub parent: Option<ContentId>,
     /// Bytes on disk.
     pub stored_bytes: u64,
-    /// Since when it is kept, on the driver's clock.
+    /// When it was stored, on the driver's clock.
     pub kept_at: Duration,
-    /// When it was last of use, on the same.
+    /// When it was last used, on the driver's clock.
     pub used_at: Duration,
 }
 
-/// What makes a store smaller.
+/// A step that shrinks the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Relief {
-    /// Delete these. Their records are gone.
+    /// Delete these versions. Their records have already been removed.
     Delete(Vec<ContentId>),
-    /// Store `version` as differences to `newest`, and say so by [`Versions::insert`]. Where that gains nothing,
-    /// [`Versions::remove`] it.
+    /// Store `version` as a delta against `newest`, then call [`Versions::insert`]. If the delta is no smaller, call
+    /// [`Versions::remove`].
     Pack {
-        /// A former version, which is whole.
+        /// An older version that is stored in full.
         version: ContentId,
-        /// The newest one of the same object.
+        /// The newest version of the same object.
         newest: ContentId,
     },
 }
 
-/// Versions that somebody wants to be rid of.
+/// Selects the versions to prune.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Discard<'a> {
-    /// Only those of this object, or of paths below it; empty = of all.
+    /// Only versions of this object or of paths below it; empty selects all.
     pub object: &'a [u8],
-    /// Only those that were not of use since then.
+    /// Only versions that have not been used since this time.
     pub unused_since: Duration,
-    /// As long as the store has more bytes than this.
+    /// Stop once the store is no larger than this.
     pub keep_bytes: u64,
 }
 
-/// All versions of an object together.
+/// Totals over all versions of an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObjectFigures {
-    /// The object; empty for all that are of nobody knows what.
+    /// The object; empty for versions whose object is unknown.
     pub object: Arc<[u8]>,
-    /// Versions.
+    /// Number of versions.
     pub versions: u32,
-    /// Those of them that are stored as differences.
+    /// Number of versions stored as deltas.
     pub packed: u32,
     /// Bytes on disk.
     pub stored_bytes: u64,
-    /// When the newest was kept.
+    /// When the newest version was stored.
     pub kept_at: Duration,
-    /// When one was last of use.
+    /// When any version was last used.
     pub used_at: Duration,
 }
 
-/// Why a version cannot be put together.
+/// Why a version cannot be reconstructed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ChainError {
-    /// It is not there, or what it builds on is not.
+    /// The version or one of its ancestors is missing.
     #[error("version {0:?} is not in the store")]
     Missing(ContentId),
-    /// Versions that build on each other.
-    #[error("version {0:?} builds on itself")]
+    /// The delta chain has a cycle.
+    #[error("the delta chain of version {0:?} has a cycle")]
     Cycle(ContentId),
-    /// More steps than the rules allow.
-    #[error("version {content:?} builds on more than {chain_max} others")]
+    /// The delta chain exceeds the limit.
+    #[error("the delta chain of version {content:?} is longer than {chain_max}")]
     TooLong {
-        /// The version that was asked for.
+        /// The requested version.
         content: ContentId,
-        /// Most steps.
+        /// The limit.
         chain_max: u32,
     },
 }
@@ -110,9 +110,9 @@ pub enum ChainError {
 pub struct Versions {
     rules: VersionRules,
     records: BTreeMap<ContentId, VersionRecord>,
-    /// Each version that is differences, behind what it builds on.
+    /// A `(parent, child)` pair for each version that is stored as a delta.
     children: BTreeSet<(ContentId, ContentId)>,
-    /// Of all records. Lengths on disk may be anything: their sum has room for that.
+    /// Total of all records. It is 128 bits wide because lengths read from disk may have any value.
     stored_bytes: u128,
 }
 
@@ -123,29 +123,29 @@ impl Versions {
         Self { rules, records: BTreeMap::new(), children: BTreeSet::new(), stored_bytes: 0 }
     }
 
-    /// What holds.
+    /// The current limits.
     #[must_use]
     pub const fn rules(&self) -> VersionRules {
         self.rules
     }
 
-    /// Other rules, for what is decided from now on.
+    /// Changes the limits for future decisions.
     pub const fn set_rules(&mut self, rules: VersionRules) {
         self.rules = rules;
     }
 
-    /// Versions that are on disk.
+    /// Number of versions on disk.
     #[must_use]
     pub fn count(&self) -> usize {
         self.records.len()
     }
 
-    /// Their names.
+    /// The content IDs of all versions.
     pub fn contents(&self) -> impl Iterator<Item = ContentId> + '_ {
         self.records.keys().copied()
     }
 
-    /// Takes note of a version that is on disk.
+    /// Records a version that is on disk.
     pub fn insert(&mut self, record: VersionRecord) {
         self.take(record.content);
         self.stored_bytes += u128::from(record.stored_bytes);
@@ -153,7 +153,7 @@ impl Versions {
         self.records.insert(record.content, record);
     }
 
-    /// Takes out one record, and not what builds on it.
+    /// Removes one record, but not its descendants.
     fn take(&mut self, content: ContentId) -> Option<VersionRecord> {
         let record = self.records.remove(&content)?;
         self.stored_bytes -= u128::from(record.stored_bytes);
@@ -163,13 +163,13 @@ impl Versions {
         Some(record)
     }
 
-    /// What is known of a version.
+    /// Returns a version's record.
     #[must_use]
     pub fn record(&self, content: ContentId) -> Option<&VersionRecord> {
         self.records.get(&content)
     }
 
-    /// A version was read or sent against, and so was what it builds on.
+    /// Marks a version and its ancestors as used.
     pub fn touch(&mut self, content: ContentId, now: Duration) {
         for content in self.chain(content).unwrap_or_default() {
             if let Some(record) = self.records.get_mut(&content) {
@@ -178,10 +178,10 @@ impl Versions {
         }
     }
 
-    /// The versions to read, from a whole one to `content`.
+    /// Returns the versions to read, from the full one to `content`.
     ///
     /// # Errors
-    /// [`ChainError`]: the version is of no use, and [`Self::remove`] says what to delete.
+    /// [`ChainError`] if the version is unusable. [`Self::remove`] then returns what to delete.
     pub fn chain(&self, content: ContentId) -> Result<Vec<ContentId>, ChainError> {
         let mut chain = Vec::new();
         let mut seen = HashSet::new();
@@ -200,25 +200,26 @@ impl Versions {
         Ok(chain)
     }
 
-    /// Takes out a version that is of no use, with all that build on it. What to delete.
+    /// Removes an unusable version and its descendants. Returns the versions to delete from disk.
     pub fn remove(&mut self, content: ContentId) -> Vec<ContentId> {
-        let (mut gone, mut next) = (Vec::new(), vec![content]);
+        let (mut removed, mut next) = (Vec::new(), vec![content]);
         while let Some(content) = next.pop() {
             next.extend(self.children(content));
             if self.take(content).is_some() {
-                gone.push(content);
+                removed.push(content);
             }
         }
-        gone
+        removed
     }
 
-    /// Whether a bound is not kept.
+    /// Whether the store exceeds its size or version limit.
     #[must_use]
     pub fn is_too_large(&self) -> bool {
         self.stored_bytes() > self.rules.bytes_max || self.records.len() > VERSIONS_MAX
     }
 
-    /// The next step to keep the store's bounds; none where they are kept. Nothing goes that others build on.
+    /// Returns the next step to shrink the store, or `None` if it is within its limits. Never deletes a version that
+    /// others depend on.
     pub fn relief(&mut self) -> Option<Relief> {
         if !self.is_too_large() {
             return None;
@@ -229,44 +230,44 @@ impl Versions {
         {
             return Some(pack);
         }
-        let gone = if hasty.is_empty() { self.evict(&former) } else { self.evict_hasty(hasty) };
-        (!gone.is_empty()).then_some(Relief::Delete(gone))
+        let removed = if hasty.is_empty() { self.evict(&former) } else { self.evict_hasty(hasty) };
+        (!removed.is_empty()).then_some(Relief::Delete(removed))
     }
 
-    /// Of former versions that may become differences, the one that was of use longest ago.
-    fn next_pack(&self, former: &Former) -> Option<Relief> {
+    /// Picks the least recently used older version that can become a delta.
+    fn next_pack(&self, former: &DeltaCandidates) -> Option<Relief> {
         let packable = former.iter().filter(|(version, _)| self.may_pack(**version));
         let (version, newest) = packable.min_by_key(|(version, _)| self.records.get(*version).map(by_use))?;
         Some(Relief::Pack { version: *version, newest: *newest })
     }
 
-    /// Differences make chains longer, and versions not fewer.
+    /// Converting to a delta lengthens chains and does not reduce the number of versions.
     fn may_pack(&self, whole: ContentId) -> bool {
         self.records.len() <= VERSIONS_MAX && self.depth_below(whole) < self.rules.chain_max
     }
 
     fn evict_hasty(&mut self, hasty: ByUse) -> Vec<ContentId> {
-        let mut gone = Vec::new();
+        let mut removed = Vec::new();
         for (_, content) in hasty {
             if !self.is_too_large() {
                 break;
             }
             self.take(content);
-            gone.push(content);
+            removed.push(content);
         }
-        gone
+        removed
     }
 
-    /// Takes out what nothing builds on, longest unused first, until the bounds are kept, or a chain has become so
-    /// short that its whole version may become differences instead.
-    fn evict(&mut self, former: &Former) -> Vec<ContentId> {
+    /// Evicts versions without dependants in LRU order. Stops when the store is within its limits, or when a chain has
+    /// become short enough for its full version to be converted to a delta instead.
+    fn evict(&mut self, former: &DeltaCandidates) -> Vec<ContentId> {
         let free = self.records.values().filter(|record| !self.is_needed(record.content));
-        let (mut free, mut gone) = (free.map(by_use).collect::<ByUse>(), Vec::new());
+        let (mut free, mut removed) = (free.map(by_use).collect::<ByUse>(), Vec::new());
         while self.is_too_large()
             && let Some((_, content)) = free.pop_first()
         {
             let parent = self.take(content).and_then(|record| record.parent);
-            gone.push(content);
+            removed.push(content);
             let Some(parent) = parent else { continue };
             let whole = self.chain(parent).ok().and_then(|chain| chain.first().copied());
             if whole.is_some_and(|whole| former.contains_key(&whole) && self.may_pack(whole)) {
@@ -276,26 +277,26 @@ impl Versions {
                 free.extend(self.records.get(&parent).map(by_use));
             }
         }
-        gone
+        removed
     }
 
-    /// Takes out what somebody wants to be rid of, longest unused first, with all that build on it. What to delete.
-    pub fn discard(&mut self, wish: Discard<'_>) -> Vec<ContentId> {
-        let is_meant = |record: &&VersionRecord| {
-            record.used_at <= wish.unused_since && is_within(&record.object, wish.object)
+    /// Removes the selected versions in LRU order, with their descendants. Returns the versions to delete from disk.
+    pub fn discard(&mut self, request: Discard<'_>) -> Vec<ContentId> {
+        let is_selected = |record: &&VersionRecord| {
+            record.used_at <= request.unused_since && is_within(&record.object, request.object)
         };
-        let meant: ByUse = self.records.values().filter(is_meant).map(by_use).collect();
-        let mut gone = Vec::new();
-        for (_, content) in meant {
-            if self.stored_bytes() <= wish.keep_bytes {
+        let selected: ByUse = self.records.values().filter(is_selected).map(by_use).collect();
+        let mut removed = Vec::new();
+        for (_, content) in selected {
+            if self.stored_bytes() <= request.keep_bytes {
                 break;
             }
-            gone.extend(self.remove(content));
+            removed.extend(self.remove(content));
         }
-        gone
+        removed
     }
 
-    /// Everything by object, what was of use last first.
+    /// Returns totals per object, most recently used first.
     #[must_use]
     pub fn figures(&self) -> Vec<ObjectFigures> {
         let mut all: HashMap<&Arc<[u8]>, ObjectFigures> = HashMap::new();
@@ -325,7 +326,7 @@ impl Versions {
         u64::try_from(self.stored_bytes).unwrap_or(u64::MAX)
     }
 
-    /// Versions of each object that is known, oldest first.
+    /// The versions of each known object, oldest first.
     fn objects(&self) -> BTreeMap<&[u8], Vec<&VersionRecord>> {
         let mut objects: BTreeMap<&[u8], Vec<&VersionRecord>> = BTreeMap::new();
         for record in self.records.values().filter(|record| !record.object.is_empty()) {
@@ -337,9 +338,10 @@ impl Versions {
         objects
     }
 
-    /// What may go at once, and what may become differences where chains are short enough.
-    fn candidates(&self) -> (ByUse, Former) {
-        let (mut hasty, mut former) = (ByUse::new(), Former::new());
+    /// Returns the versions that can be deleted immediately, and those that can become deltas if their chains are short
+    /// enough.
+    fn candidates(&self) -> (ByUse, DeltaCandidates) {
+        let (mut hasty, mut former) = (ByUse::new(), DeltaCandidates::new());
         for versions in self.objects().values() {
             hasty.extend(self.hasty(versions));
             former.extend(self.former(versions));
@@ -347,7 +349,7 @@ impl Versions {
         (hasty, former)
     }
 
-    /// Versions that came too soon after the one that stays before them, and were followed by another one.
+    /// Versions that were stored within the interval after the previous retained one, and have since been superseded.
     fn hasty(&self, versions: &[&VersionRecord]) -> Vec<(Duration, ContentId)> {
         let [first, between @ .., _newest] = versions else { return Vec::new() };
         let (mut hasty, mut before) = (Vec::new(), first.kept_at);
@@ -362,7 +364,7 @@ impl Versions {
         hasty
     }
 
-    /// Former versions of an object that are whole, each with the newest.
+    /// An object's older versions that are stored in full, each paired with the newest.
     fn former(&self, versions: &[&VersionRecord]) -> Vec<(ContentId, ContentId)> {
         let Some((newest, former)) = versions.split_last() else { return Vec::new() };
         if newest.parent.is_some() || newest.stored_bytes > self.rules.bytes_max {
@@ -372,7 +374,7 @@ impl Versions {
         whole.map(|record| (record.content, newest.content)).collect()
     }
 
-    /// What builds on a version, without others between them.
+    /// The versions that are direct deltas against `content`.
     fn children(&self, content: ContentId) -> impl Iterator<Item = ContentId> + '_ {
         let all = (content, ContentId([0; 16]))..=(content, ContentId([u8::MAX; 16]));
         self.children.range(all).map(|(_, child)| *child)
@@ -382,7 +384,8 @@ impl Versions {
         self.children(content).next().is_some()
     }
 
-    /// Longest way down from a whole version to what builds on it. That is a tree: this has no parent, the others one.
+    /// Depth of the delta tree below a full version. It has no cycles, because the root has no parent and every other
+    /// version has one.
     fn depth_below(&self, whole: ContentId) -> u32 {
         let (mut level, mut depth) = (vec![whole], 0);
         loop {
@@ -395,16 +398,16 @@ impl Versions {
     }
 }
 
-/// Versions, longest unused first.
+/// Versions in LRU order.
 type ByUse = BTreeSet<(Duration, ContentId)>;
-/// Former versions that are whole, each with the newest of the same object.
-type Former = HashMap<ContentId, ContentId>;
+/// Maps older full versions to the newest version of the same object.
+type DeltaCandidates = HashMap<ContentId, ContentId>;
 
 fn by_use(record: &VersionRecord) -> (Duration, ContentId) {
     (record.used_at, record.content)
 }
 
-/// Whether a path is this one, or below it.
+/// Whether `path` is `top` or below it.
 fn is_within(path: &[u8], top: &[u8]) -> bool {
     let top = top.strip_suffix(b"/").unwrap_or(top);
     path.strip_prefix(top).is_some_and(|rest| top.is_empty() || rest.is_empty() || rest[0] == b'/')
@@ -427,26 +430,30 @@ mod tests {
     const EVERYTHING: VersionRules =
         VersionRules { chain_max: 10, interval: Duration::ZERO, bytes_max: u64::MAX };
 
-    /// One look at all versions for each of them would take minutes.
+    /// A quadratic algorithm would take minutes here.
     #[test]
-    fn very_many_versions_go_in_one_step() {
+    fn many_versions_are_evicted_in_one_step() {
         let mut versions = Versions::new(EVERYTHING);
         for number in 0..VERSIONS_MAX as u32 + 1000 {
             let parent = number.is_multiple_of(2).then_some(number + 1);
             versions.insert(record(number, parent, 10));
         }
-        assert_eq!(versions.relief(), Some(Relief::Delete((0..1000).map(id).collect())), "they are too many");
+        assert_eq!(
+            versions.relief(),
+            Some(Relief::Delete((0..1000).map(id).collect())),
+            "over the version limit"
+        );
         assert_eq!(versions.relief(), None);
         versions.set_rules(VersionRules { bytes_max: 400_000, ..EVERYTHING });
-        let Some(Relief::Delete(gone)) = versions.relief() else { panic!("they are too long") };
-        assert_eq!((gone.len(), versions.count()), (VERSIONS_MAX - 40_000, 40_000));
+        let Some(Relief::Delete(removed)) = versions.relief() else { panic!("expected eviction by size") };
+        assert_eq!((removed.len(), versions.count()), (VERSIONS_MAX - 40_000, 40_000));
         assert_eq!(versions.relief(), None);
-        let gone = versions.discard(Discard { object: b"", unused_since: Duration::MAX, keep_bytes: 100 });
-        assert_eq!((gone.len(), versions.count(), versions.stored_bytes()), (39_990, 10, 100));
+        let removed = versions.discard(Discard { object: b"", unused_since: Duration::MAX, keep_bytes: 100 });
+        assert_eq!((removed.len(), versions.count(), versions.stored_bytes()), (39_990, 10, 100));
     }
 
     #[test]
-    fn bytes_are_counted_once_whatever_a_disk_says() {
+    fn size_accounting_survives_huge_and_replaced_records() {
         let mut versions = Versions::new(EVERYTHING);
         versions.insert(record(1, None, u64::MAX));
         versions.insert(record(2, Some(1), 5));

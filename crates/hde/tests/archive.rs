@@ -1,4 +1,4 @@
-//! Archives as the differences of what is in them: whoever has compressed, wherever they are cut, and whatever is no archive.
+//! Archive deltas with different compression levels, arbitrary chunk boundaries, and input that is not an archive.
 mod data;
 
 use data::{limits, mixed, next, text};
@@ -28,7 +28,7 @@ fn decode(block: &[u8], baseline: &[u8], length: usize) -> Result<Vec<u8>, Decod
     Decoder::new(limits()).decode_with(block, length as u32, &known, &mut plain).map(|_| plain)
 }
 
-/// The blocks of a target that is cut every so many bytes, each of which has come back; none for what gains nothing.
+/// Encodes `target` in chunks and checks that each round-trips. A chunk that gains nothing yields `None`.
 fn blocks(target: &[u8], baseline: &[u8], chunk: usize) -> Vec<Option<Vec<u8>>> {
     let known = MemoryBaseline::new(baseline);
     let (map, mut encoder) = (ArchiveMap::draw(&known).unwrap(), Encoder::new(limits()));
@@ -38,7 +38,7 @@ fn blocks(target: &[u8], baseline: &[u8], chunk: usize) -> Vec<Option<Vec<u8>>> 
         let encoded =
             encoder.encode_archive((plain, Some(&before)), (&known, &map), (3, usize::MAX), &mut block);
         block.truncate(encoded.unwrap()?.length);
-        assert!(decode(&block, baseline, plain.len()).unwrap() == plain, "part {number} came back wrong");
+        assert!(decode(&block, baseline, plain.len()).unwrap() == plain, "part {number} did not round-trip");
         Some(block)
     };
     target.chunks(chunk).enumerate().map(code).collect()
@@ -50,7 +50,7 @@ fn sent_percent(target: &[u8], baseline: &[u8], chunk: usize) -> usize {
     sent * 100 / target.len()
 }
 
-/// Streams of deflate with a few bytes between them, as containers have it.
+/// Deflate streams separated by a few bytes, as in a container format.
 fn archive<'a>(members: impl IntoIterator<Item = &'a [u8]>, level: u8) -> Vec<u8> {
     let member =
         |content: &[u8]| [&b"PK\x03\x04 the name of a member"[..], &compress_to_vec(content, level)].concat();
@@ -62,22 +62,22 @@ fn changed(content: &[u8], every: usize) -> Vec<u8> {
 }
 
 #[test]
-fn a_few_changes_cost_little_of_one_long_stream() {
+fn few_changes_in_long_stream_give_small_delta() {
     let content = text(3 << 20);
     for level in [1, 6, 9] {
-        let [former, next] =
+        let [old, next] =
             [&content, &changed(&content, 1 << 20)].map(|content| archive([&content[..]], level));
-        let sent = sent_percent(&next, &former, CHUNK);
+        let sent = sent_percent(&next, &old, CHUNK);
         assert!(sent <= 25, "{sent} % at level {level}");
     }
 }
 
-/// On a slow path chunks are cut into parts that are hardly longer than a block of deflate.
+/// On a slow path, chunks are barely longer than a deflate block.
 #[test]
-fn a_block_that_began_in_the_part_before_is_unpacked() {
+fn deflate_block_spanning_chunks_is_unpacked() {
     let content = text(2 << 20);
-    let [former, next] = [&content, &changed(&content, 2 << 20)].map(|content| archive([&content[..]], 6));
-    let sent = sent_percent(&next, &former, 32 << 10);
+    let [old, next] = [&content, &changed(&content, 2 << 20)].map(|content| archive([&content[..]], 6));
+    let sent = sent_percent(&next, &old, 32 << 10);
     assert!(sent <= 20, "{sent} %");
 }
 
@@ -92,46 +92,46 @@ fn members_are_found_in_any_order() {
 }
 
 #[test]
-fn archives_are_told_by_their_first_bytes() {
+fn archives_are_detected_by_magic() {
     let is = |bytes: &[u8]| ArchiveMap::is_for(&MemoryBaseline::new(bytes));
     assert!(is(b"PK\x03\x04...") && is(&[0x1f, 0x8b, 8, 0, 0]));
     assert!(!is(b"PK") && !is(b"\x7fELF...") && !is(b""));
 }
 
 #[test]
-fn another_archive_is_of_no_use() {
-    let (former, other) = (archive([&text(1 << 20)[..]], 6), archive([&mixed(1 << 20, 4)[..]], 6));
-    assert!(blocks(&other, &former, CHUNK).iter().all(Option::is_none));
+fn unrelated_archive_gives_no_delta() {
+    let (old, other) = (archive([&text(1 << 20)[..]], 6), archive([&mixed(1 << 20, 4)[..]], 6));
+    assert!(blocks(&other, &old, CHUNK).iter().all(Option::is_none));
 }
 
 #[test]
 fn a_damaged_block_or_baseline_is_refused() {
     let content = text(60_000);
-    let [former, next] =
+    let [old, next] =
         [&content, &changed(&content, 20_000)].map(|content| archive(content.chunks(25_000), 6));
-    let block = blocks(&next, &former, CHUNK).remove(0).expect("it gains");
+    let block = blocks(&next, &old, CHUNK).remove(0).expect("the delta is smaller");
     for at in BLOCK_HEADER_BYTES..block.len() {
         let mut damaged = block.clone();
         damaged[at] ^= 1 << (at % 8);
-        assert!(decode(&damaged, &former, next.len()).ok().is_none_or(|plain| plain == next), "byte {at}");
+        assert!(decode(&damaged, &old, next.len()).ok().is_none_or(|plain| plain == next), "byte {at}");
     }
     let mut refused = 0;
-    for at in (0..former.len()).step_by(37) {
-        let mut damaged = former.clone();
+    for at in (0..old.len()).step_by(37) {
+        let mut damaged = old.clone();
         damaged[at] ^= 4;
-        let made = decode(&block, &damaged, next.len());
-        refused += usize::from(made.is_err());
-        assert!(made.ok().is_none_or(|plain| plain == next), "byte {at} of the baseline");
+        let decoded = decode(&block, &damaged, next.len());
+        refused += usize::from(decoded.is_err());
+        assert!(decoded.ok().is_none_or(|plain| plain == next), "byte {at} of the baseline");
     }
-    assert!(refused > 100 && decode(&block, &former[..former.len() / 2], next.len()).is_err(), "{refused}");
+    assert!(refused > 100 && decode(&block, &old[..old.len() / 2], next.len()).is_err(), "{refused}");
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
-    /// Stored and fixed blocks, streams that break off, bits that are none of deflate's.
+    /// Covers stored and fixed blocks, truncated streams and invalid bits.
     #[test]
-    fn any_bits_come_back_however_they_are_cut(
+    fn any_bits_round_trip_at_any_chunk_size(
         seed in 1_u64..,
         level in 0_u8..=10,
         member in 100_usize..90_000,
@@ -139,12 +139,12 @@ proptest! {
         flips in 0_usize..12,
     ) {
         let content = [text(70_000), mixed(50_000, seed), text(30_000)].concat();
-        let former = archive(content.chunks(member), level);
+        let old = archive(content.chunks(member), level);
         let (mut target, mut state) = (archive(changed(&content, 40_000).chunks(member + 8), level), seed);
         for _ in 0..flips {
             let at = next(&mut state) as usize % target.len();
             target[at] ^= 1 << (state >> 61);
         }
-        blocks(&target, &former, chunk);
+        blocks(&target, &old, chunk);
     }
 }

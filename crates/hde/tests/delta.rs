@@ -1,5 +1,4 @@
-//! Blocks against baselines: any bytes come back, small changes take few bytes, and nothing that a liar writes decodes to
-//! something else.
+//! Delta blocks: any input round-trips, small changes give small deltas, and forged blocks never decode to wrong data.
 mod data;
 
 use std::cell::Cell;
@@ -12,7 +11,7 @@ use dwcp_hde::{
 };
 use proptest::prelude::*;
 
-/// One baseline, which may be a lie.
+/// A resolver with one baseline, whose content may not match its ID.
 struct One<'a> {
     id: ContentId,
     baseline: &'a dyn Baseline,
@@ -66,7 +65,7 @@ fn decode_named(
     Ok(out)
 }
 
-/// A later version: parts moved, taken out, repeated, new, and single bytes changed.
+/// A new version with moved, deleted, repeated and inserted ranges, and changed bytes.
 fn edited(baseline: &[u8], seed: u64, edits: usize) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut plain = baseline.to_vec();
@@ -89,7 +88,7 @@ fn edited(baseline: &[u8], seed: u64, edits: usize) -> Vec<u8> {
     plain
 }
 
-/// Blocks of every kind of delta that this baseline gives, with what they stand for.
+/// One block of each delta kind against this baseline, each with its plain bytes.
 fn blocks(baseline: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
     let plain = edited(baseline, 7, 40);
     let words: Vec<u8> = baseline
@@ -107,7 +106,7 @@ fn blocks(baseline: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
 }
 
 #[test]
-fn what_is_there_is_named_by_its_place() {
+fn unchanged_block_is_encoded_as_offset() {
     let baseline = mixed(300_000, 5);
     for (start, hint) in [(0, 0), (4096, 4096), (777, 0), (100_001, 5)] {
         let (codec, block) = encode(&baseline[start..start + 200_000 - start], &baseline, hint);
@@ -132,9 +131,9 @@ fn small_changes_take_few_bytes() {
 }
 
 #[test]
-fn entries_of_tables_are_found_though_no_number_stayed() {
+fn table_entries_match_when_all_numbers_change() {
     let mut state = 3;
-    // Groups of records: a size that stays, then members with a name, a type and an offset.
+    // Groups of records: an unchanged size, then members with a name, a type and an offset.
     let groups: Vec<Vec<[u32; 3]>> = (0..400)
         .map(|_| {
             let members = 3 + next(&mut state) as u32 % 30;
@@ -161,7 +160,7 @@ fn entries_of_tables_are_found_though_no_number_stayed() {
 }
 
 #[test]
-fn numbers_that_all_changed_a_little_are_found_out() {
+fn small_numeric_changes_use_word_differences() {
     let mut state = 9;
     let mut value = 0_u64;
     let noisy = |state: &mut u64| (0..60_000).map(|_| next(state)).collect::<Vec<_>>();
@@ -183,7 +182,7 @@ fn numbers_that_all_changed_a_little_are_found_out() {
 }
 
 #[test]
-fn what_has_nothing_in_common_goes_plain() {
+fn unrelated_data_is_sent_raw() {
     let noise: Vec<u8> = {
         let mut state = 3;
         (0..100_000).map(|_| next(&mut state) as u8).collect()
@@ -220,7 +219,7 @@ fn a_changed_byte_is_an_error() {
 }
 
 #[test]
-fn changes_under_headers_in_order_are_errors() {
+fn corrupt_payload_with_valid_header_is_rejected() {
     let baseline = [mixed(60_000, 2), text(60_000)].concat();
     let originals = blocks(&baseline);
     for seed in 1..=3_000_u64 {
@@ -229,7 +228,7 @@ fn changes_under_headers_in_order_are_errors() {
         let mut block = block.clone();
         let body = BLOCK_HEADER_BYTES + CONTENT_ID_BYTES;
         for _ in 0..=next(&mut state) % 4 {
-            // Heads and numbers are at the front.
+            // Headers and numbers are at the front.
             let reach = if seed % 2 == 0 { 80.min(block.len() - body) } else { block.len() - body };
             block[body + (next(&mut state) % reach as u64) as usize] = next(&mut state) as u8;
         }
@@ -239,7 +238,7 @@ fn changes_under_headers_in_order_are_errors() {
 }
 
 #[test]
-fn another_baseline_than_the_named_one_is_found_out() {
+fn wrong_baseline_is_detected() {
     let baseline = mixed(200_000, 31);
     let id = dwcp_hde::content_id(&baseline);
     for (block, plain) in blocks(&baseline) {
@@ -284,18 +283,18 @@ fn a_baseline_that_cannot_be_read_is_an_error() {
     }
 }
 
-/// A baseline that is not in memory, and says how often it was read.
-struct Far {
+/// A baseline that is not in memory and counts its reads.
+struct CountingBaseline {
     reads: Cell<usize>,
 }
 
-impl Far {
+impl CountingBaseline {
     fn byte(at: u64) -> u8 {
         (at.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8
     }
 }
 
-impl Baseline for Far {
+impl Baseline for CountingBaseline {
     fn id(&self) -> ContentId {
         ContentId([7; CONTENT_ID_BYTES])
     }
@@ -309,26 +308,27 @@ impl Baseline for Far {
     }
 }
 
-/// Each read is a system call where the baseline is a file, and a peer decides how many parts a block has.
+/// Each read of a file is a system call, and the peer controls the number of segments.
 #[test]
-fn short_segments_are_read_together_and_too_many_far_from_each_other_are_refused() {
+fn baseline_reads_are_coalesced_and_limited() {
     const SEGMENTS: u64 = 1 << 14;
     let decoded = |step: u64| {
-        // An odd factor: each place comes once, in no order.
+        // An odd factor visits each position once, in scrambled order.
         let place = |number: u64| number * 7919 % SEGMENTS * step;
         let copied = |number: u64| Copied { target: number * 16, base: place(number), length: 16 };
         let copied: Vec<Copied> = (0..SEGMENTS).map(copied).collect();
-        let bytes = |part: &Copied| (part.base..part.base + part.length).map(Far::byte);
+        let bytes = |part: &Copied| (part.base..part.base + part.length).map(CountingBaseline::byte);
         let plain: Vec<u8> = copied.iter().flat_map(bytes).collect();
-        let (far, mut block) = (Far { reads: Cell::new(0) }, vec![0; encoded_length_max(plain.len())]);
-        let known = (far.id(), &copied[..]);
+        let (counting, mut block) =
+            (CountingBaseline { reads: Cell::new(0) }, vec![0; encoded_length_max(plain.len())]);
+        let known = (counting.id(), &copied[..]);
         let encoded = Encoder::new(limits()).encode_copies((0, &plain), None, known, 3, &mut block).unwrap();
         assert_eq!(encoded.codec, BlockCodec::Delta);
         let (block, mut out) = (&block[..encoded.length], vec![0; plain.len()]);
-        let known = One { id: far.id(), baseline: &far };
+        let known = One { id: counting.id(), baseline: &counting };
         let result = Decoder::new(limits()).decode_with(block, plain.len() as u32, &known, &mut out);
-        assert!(result.is_err() || out == plain, "other bytes have come out");
-        (result, far.reads.get())
+        assert!(result.is_err() || out == plain, "decoded to wrong data");
+        (result, counting.reads.get())
     };
     let (result, reads) = decoded(64);
     assert!(result.is_ok() && reads < 100, "{result:?} with {reads} reads");
@@ -338,7 +338,7 @@ fn short_segments_are_read_together_and_too_many_far_from_each_other_are_refused
 }
 
 #[test]
-fn a_lie_about_the_codec_or_its_name_is_an_error() {
+fn forged_codec_or_missing_baseline_is_rejected() {
     let baseline = mixed(50_000, 41);
     let originals = blocks(&baseline);
     for (block, plain) in &originals {
@@ -360,7 +360,7 @@ fn a_lie_about_the_codec_or_its_name_is_an_error() {
 }
 
 #[test]
-fn baselines_that_are_only_read_in_parts_do() {
+fn windowed_baseline_round_trips() {
     let bytes = mixed(24 << 20, 53);
     let baseline = MemoryBaseline::new(&bytes);
     let coarse = CoarseIndex::new(&baseline).unwrap();
@@ -415,7 +415,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn any_version_of_any_baseline_comes_back(
+    fn edited_baseline_round_trips(
         length in prop_oneof![0..200_usize, 0..5_000_usize, 0..200_000_usize],
         seed: u64,
         edits in 0..60_usize,
@@ -434,7 +434,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_against_any_bytes_come_back(
+    fn arbitrary_target_and_baseline_round_trip(
         plain in proptest::collection::vec(any::<u8>(), 0..3000),
         baseline in proptest::collection::vec(any::<u8>(), 0..3000),
         hint: u64,

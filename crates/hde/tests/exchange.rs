@@ -1,4 +1,4 @@
-//! What both ends know of each other: signatures, versions, dictionaries.
+//! State that nodes share: signatures, stored versions and dictionaries.
 mod data;
 
 use std::sync::Arc;
@@ -17,7 +17,7 @@ fn noise(length: usize, seed: u64) -> Vec<u8> {
     (0..length).map(|_| next(&mut state) as u8).collect()
 }
 
-/// Signs one version, finds another one's parts in it, and sends that in blocks; the bytes of the signature and of the blocks.
+/// Signs `old`, matches `new` against the signature and encodes it. Returns the sizes of the signature and the blocks.
 fn by_signature(old: &[u8], new: &[u8], block_bytes: usize) -> (usize, usize) {
     let (seed, mut signature) = (new.len() as u64, Vec::new());
     let mut cutter = Cutter::new(old.len() as u64, seed);
@@ -61,7 +61,7 @@ impl Known for Baselines<'_> {
 }
 
 #[test]
-fn what_the_other_end_has_is_found_by_a_hundredth_of_it() {
+fn small_signature_finds_common_ranges() {
     let old = noise(8 << 20, 1);
     let new = [&old[5 << 20..], &noise(100_000, 2), &old[..5 << 20]].concat();
     let (signature, sent) = by_signature(&old, &new, 512 * 1024);
@@ -90,7 +90,7 @@ fn record(n: u8, parent: Option<u8>, used_s: u64) -> VersionRecord {
     }
 }
 
-/// A version of a file that was kept at a time.
+/// A version of `path` that was stored at `kept_s`.
 fn version_of(path: &str, n: u8, kept_s: u64) -> VersionRecord {
     VersionRecord { object: Arc::from(path.as_bytes()), ..record(n, None, kept_s) }
 }
@@ -102,7 +102,7 @@ fn versions(chain_max: u32, bytes_max: u64, records: &[VersionRecord]) -> Versio
     versions
 }
 
-/// Does what the rules say, a packed version taking a tenth.
+/// Performs all eviction steps. A delta takes a tenth of the full size.
 fn relieve(versions: &mut Versions) -> Vec<Relief> {
     let mut steps = Vec::new();
     while let Some(step) = versions.relief() {
@@ -116,7 +116,7 @@ fn relieve(versions: &mut Versions) -> Vec<Relief> {
 }
 
 #[test]
-fn former_versions_become_differences_before_anything_is_lost() {
+fn old_versions_become_deltas_before_eviction() {
     let mut store = versions(10, 250, &[]);
     store.insert(version_of("/a", 1, 1000));
     store.insert(version_of("/a", 2, 2000));
@@ -129,11 +129,11 @@ fn former_versions_become_differences_before_anything_is_lost() {
     assert_eq!(relieve(&mut store), [Relief::Pack { version: id(4), newest: id(5) }]);
     store.insert(version_of("/c", 6, 6000));
     let last = relieve(&mut store);
-    assert_eq!(last, [Relief::Delete([1, 2, 3].map(id).to_vec())], "nothing goes that others build on");
+    assert_eq!(last, [Relief::Delete([1, 2, 3].map(id).to_vec())], "deltas are evicted before their parent");
 }
 
 #[test]
-fn versions_that_follow_each_other_soon_go_first() {
+fn quickly_superseded_versions_are_evicted_first() {
     let mut store = versions(10, 450, &[]);
     for (n, kept_s) in [(1, 0), (2, 100), (3, 200), (4, 400), (5, 450)] {
         store.insert(version_of("/a", n, kept_s));
@@ -144,11 +144,11 @@ fn versions_that_follow_each_other_soon_go_first() {
     assert_eq!(relieve(&mut store), [Relief::Delete(vec![id(3)])]);
     store.set_rules(VersionRules { bytes_max: 250, ..rules });
     let step = Relief::Pack { version: id(1), newest: id(5) };
-    assert_eq!(relieve(&mut store), [step], "400 s lie between 1 and 4");
+    assert_eq!(relieve(&mut store), [step], "versions 1 and 4 are 400 s apart");
 }
 
 #[test]
-fn chains_end_where_the_rules_say() {
+fn chains_respect_length_limit() {
     for chain_max in [0, 1, 3, 10] {
         let mut store = versions(chain_max, 250, &[]);
         let mut longest = 0;
@@ -158,7 +158,7 @@ fn chains_end_where_the_rules_say() {
             for known in (0..=n).filter(|n| store.record(id(*n)).is_some()) {
                 longest = longest.max(store.chain(id(known)).unwrap().len());
             }
-            assert_eq!(store.record(id(n)).unwrap().parent, None, "the newest is whole");
+            assert_eq!(store.record(id(n)).unwrap().parent, None, "the newest is stored in full");
             assert!(store.stored_bytes() <= 250);
         }
         assert_eq!(longest, 1 + chain_max as usize);
@@ -166,7 +166,7 @@ fn chains_end_where_the_rules_say() {
 }
 
 #[test]
-fn chains_that_lie_are_errors() {
+fn invalid_chains_are_errors() {
     let cyclic = versions(10, 10_000, &[record(1, Some(2), 0), record(2, Some(3), 0), record(3, Some(1), 0)]);
     assert_eq!(cyclic.chain(id(1)), Err(ChainError::Cycle(id(1))));
     assert_eq!(versions(9, 9, &[record(1, Some(1), 0)]).chain(id(1)), Err(ChainError::Cycle(id(1))));
@@ -179,7 +179,7 @@ fn chains_that_lie_are_errors() {
 }
 
 #[test]
-fn what_is_discarded_fits_the_wish() {
+fn prune_removes_only_selected_versions() {
     let all = [
         version_of("/srv/a", 1, 10),
         version_of("/srv/a", 2, 20),
@@ -189,18 +189,18 @@ fn what_is_discarded_fits_the_wish() {
         VersionRecord { parent: Some(id(1)), ..version_of("/srv/a", 6, 5) },
     ];
     let at = Duration::from_secs;
-    let wish = Discard { object: b"", unused_since: at(1000), keep_bytes: 0 };
-    let gone = |wish| versions(10, 10_000, &all).discard(wish);
-    assert_eq!(gone(wish), [6, 1, 2, 3, 4, 5].map(id));
-    assert_eq!(gone(Discard { keep_bytes: 400, ..wish }), [6, 1].map(id));
-    assert_eq!(gone(Discard { unused_since: at(20), ..wish }), [6, 1, 2].map(id));
+    let request = Discard { object: b"", unused_since: at(1000), keep_bytes: 0 };
+    let removed = |request| versions(10, 10_000, &all).discard(request);
+    assert_eq!(removed(request), [6, 1, 2, 3, 4, 5].map(id));
+    assert_eq!(removed(Discard { keep_bytes: 400, ..request }), [6, 1].map(id));
+    assert_eq!(removed(Discard { unused_since: at(20), ..request }), [6, 1, 2].map(id));
     for object in [&b"/srv"[..], b"/srv/"] {
-        assert_eq!(gone(Discard { object, ..wish }), [6, 1, 2, 3].map(id));
+        assert_eq!(removed(Discard { object, ..request }), [6, 1, 2, 3].map(id));
     }
-    assert_eq!(gone(Discard { object: b"/srv/b/c", ..wish }), [id(3)]);
+    assert_eq!(removed(Discard { object: b"/srv/b/c", ..request }), [id(3)]);
     let mut store = versions(10, 10_000, &all);
     store.touch(id(6), at(60));
-    assert_eq!(store.discard(Discard { unused_since: at(20), ..wish }), [id(2)], "6 builds on 1");
+    assert_eq!(store.discard(Discard { unused_since: at(20), ..request }), [id(2)], "6 is a delta against 1");
     let figures = store.figures();
     let seen: Vec<_> =
         figures.iter().map(|figures| (&figures.object[..], figures.versions, figures.packed)).collect();
@@ -209,15 +209,15 @@ fn what_is_discarded_fits_the_wish() {
 }
 
 #[test]
-fn a_broken_version_takes_with_it_what_builds_on_it() {
+fn removing_version_removes_descendants() {
     let mut store = versions(
         10,
         1000,
         &[record(1, None, 1), record(2, Some(1), 2), record(3, Some(2), 3), record(4, None, 4)],
     );
-    let mut gone = store.remove(id(1));
-    gone.sort();
-    assert_eq!(gone, [id(1), id(2), id(3)]);
+    let mut removed = store.remove(id(1));
+    removed.sort();
+    assert_eq!(removed, [id(1), id(2), id(3)]);
     assert_eq!(store.stored_bytes(), 100);
 }
 
@@ -233,12 +233,12 @@ fn documents(count: u64, seed: u64) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn a_message_after_others_like_it_is_short() {
+fn history_shrinks_similar_messages() {
     let documents = documents(400, 5);
     let (mut encoder, mut decoder) = (Encoder::new(limits()), Decoder::new(limits()));
     let mut past = documents[..300].concat();
     for begins in [*b"{\"ho", 0xEC30_A437_u32.to_le_bytes()] {
-        // What begins like a trained dictionary is no past; nothing else goes wrong with it.
+        // History that starts with the dictionary magic is not used, but the block still round-trips.
         past[..4].copy_from_slice(&begins);
         let baseline = MemoryBaseline::new(&past);
         let (mut after, mut alone) = (0, 0);
@@ -271,7 +271,7 @@ impl Known for Dictionaries {
 }
 
 #[test]
-fn a_dictionary_is_learned_named_and_used() {
+fn trained_dictionary_round_trips() {
     let documents = documents(6000, 3);
     let samples: Vec<&[u8]> = documents.iter().map(Vec::as_slice).collect();
     let dictionary = train(&samples, None).unwrap();
@@ -306,7 +306,7 @@ fn a_dictionary_is_learned_named_and_used() {
 }
 
 #[test]
-fn dictionaries_are_not_made_of_too_little_or_of_noise() {
+fn training_rejects_few_or_random_samples() {
     let documents = documents(20, 3);
     let samples: Vec<&[u8]> = documents.iter().map(Vec::as_slice).collect();
     assert!(matches!(train(&samples, None), Err(DictionaryError::TooFew { .. })));
@@ -322,7 +322,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn any_file_comes_back_from_a_signature_of_any_other(length in 0..2_000_000_usize, seed: u64, block in 1..600_000_usize) {
+    fn signature_delta_round_trips(length in 0..2_000_000_usize, seed: u64, block in 1..600_000_usize) {
         let old = if seed.is_multiple_of(2) { mixed(length, seed) } else { text(length) };
         let at = length / 3;
         let new = [&old[at..], &noise(length / 50, seed), &old[..at / 2]].concat();

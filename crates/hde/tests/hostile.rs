@@ -1,4 +1,4 @@
-//! Blocks from a peer that lies: an error that names the field, or exactly the bytes that were encoded.
+//! Malformed and forged blocks must yield either an error that names the field, or exactly the original bytes.
 mod common;
 mod data;
 
@@ -10,7 +10,7 @@ use proptest::prelude::*;
 
 const PLAIN_LENGTH: u32 = 3000;
 
-/// A block of each codec that is coded as chosen.
+/// One block per codec, none of which fell back to raw.
 fn blocks(plain: &[u8]) -> Vec<Vec<u8>> {
     let mut encoder = Encoder::new(limits());
     let coded = |choice: Choice| {
@@ -21,7 +21,7 @@ fn blocks(plain: &[u8]) -> Vec<Vec<u8>> {
     choices().into_iter().map(coded).collect()
 }
 
-/// A block whose header is in order, as a liar who knows the format would make it.
+/// Builds a block with a valid header around an arbitrary payload.
 fn forge(codec: BlockCodec, plain_length: u32, plain: &[u8], coded: &[u8]) -> Vec<u8> {
     let coded_length = coded.len() as u32;
     let level = u8::from(codec == BlockCodec::Zstd);
@@ -57,12 +57,15 @@ fn a_changed_byte_is_an_error() {
             }
             block[at] = original;
         }
-        assert!(decode(&mut decoder, &block, PLAIN_LENGTH) == Ok(plain.clone()), "the decoder is as before");
+        assert!(
+            decode(&mut decoder, &block, PLAIN_LENGTH) == Ok(plain.clone()),
+            "the decoder still works after errors"
+        );
     }
 }
 
 #[test]
-fn a_changed_byte_under_a_header_in_order_is_an_error() {
+fn changed_header_byte_with_valid_crc_is_rejected() {
     let plain = text(PLAIN_LENGTH as usize);
     let mut decoder = Decoder::new(limits());
     for mut block in blocks(&plain) {
@@ -81,7 +84,7 @@ fn a_changed_byte_under_a_header_in_order_is_an_error() {
 }
 
 #[test]
-fn a_part_or_more_than_a_block_is_an_error() {
+fn truncated_or_extended_block_is_rejected() {
     let plain = text(PLAIN_LENGTH as usize);
     for block in blocks(&plain) {
         for end in 0..block.len() {
@@ -94,7 +97,7 @@ fn a_part_or_more_than_a_block_is_an_error() {
 }
 
 #[test]
-fn another_length_than_expected_is_refused_before_decoding() {
+fn unexpected_length_is_rejected_before_decoding() {
     for block in blocks(&text(PLAIN_LENGTH as usize)) {
         let field = "block plain length";
         let (value, max) = (u64::from(PLAIN_LENGTH), u64::from(PLAIN_LENGTH - 1));
@@ -107,13 +110,13 @@ fn another_length_than_expected_is_refused_before_decoding() {
 }
 
 #[test]
-fn lengths_that_lie_are_found() {
+fn forged_lengths_are_detected() {
     let plain = text(PLAIN_LENGTH as usize);
     for block in blocks(&plain).iter().skip(1) {
         let codec = BlockHeader::from_bytes(block.first_chunk().unwrap()).unwrap().codec;
-        for lie in [PLAIN_LENGTH - 1, PLAIN_LENGTH + 1, PLAIN_LENGTH * 2, PLAIN_MAX] {
-            let forged = forge(codec, lie, &plain, body(block));
-            assert!(decode_alone(&forged, lie).is_err(), "{codec:?} {lie}");
+        for wrong_length in [PLAIN_LENGTH - 1, PLAIN_LENGTH + 1, PLAIN_LENGTH * 2, PLAIN_MAX] {
+            let forged = forge(codec, wrong_length, &plain, body(block));
+            assert!(decode_alone(&forged, wrong_length).is_err(), "{codec:?} {wrong_length}");
         }
     }
 }
@@ -159,7 +162,7 @@ fn a_wide_window_is_a_bomb_and_a_dictionary_is_unknown() {
 }
 
 #[test]
-fn only_one_frame_and_nothing_else_is_a_block() {
+fn block_must_be_exactly_one_frame() {
     let corrupt = Err(DecodeError::Corrupt { field: "zstd frame" });
     let (first, second) = (text(2000), text(1000));
     let both = [&first[..], &second].concat();

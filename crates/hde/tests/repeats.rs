@@ -1,5 +1,5 @@
-//! Blocks that repeat what came before them in their own object.
-#[expect(dead_code, reason = "each program of tests uses a part")]
+//! Blocks that repeat earlier content of their own object.
+#[expect(dead_code, reason = "each test binary uses only some helpers")]
 mod data;
 
 use data::{limits, next};
@@ -11,9 +11,9 @@ use dwcp_hde::{
 const CHUNK: usize = 64 << 10;
 const UNNAMED: ContentId = ContentId([0; 16]);
 
-struct Here<'a>(MemoryBaseline<'a>, Option<MemoryBaseline<'a>>);
+struct Resolver<'a>(MemoryBaseline<'a>, Option<MemoryBaseline<'a>>);
 
-impl Known for Here<'_> {
+impl Known for Resolver<'_> {
     fn baseline(&self, _id: ContentId) -> Option<&dyn Baseline> {
         Some(&self.0)
     }
@@ -31,7 +31,7 @@ fn noise(length: usize, mut seed: u64) -> Vec<u8> {
     (0..length).map(|_| (next(&mut seed) >> 32) as u8).collect()
 }
 
-/// Blocks of the chunks with these numbers, coded in that order.
+/// Encodes the chunks with these numbers, in that order.
 fn blocks(object: &[u8], baseline: &[u8], order: &[usize]) -> Vec<Vec<u8>> {
     let (known, index) = (MemoryBaseline::new(baseline), Index::new(baseline));
     let against = Against::whole(&known, &index).unwrap();
@@ -49,11 +49,11 @@ fn blocks(object: &[u8], baseline: &[u8], order: &[usize]) -> Vec<Vec<u8>> {
 
 fn decode(block: &[u8], baseline: &[u8], before: Option<&[u8]>) -> Result<Vec<u8>, DecodeError> {
     let named = |bytes| MemoryBaseline::named(UNNAMED, bytes);
-    let (here, mut plain) = (Here(named(baseline), before.map(named)), vec![0; CHUNK]);
-    Decoder::new(limits()).decode_with(block, CHUNK as u32, &here, &mut plain).map(|_| plain)
+    let (resolver, mut plain) = (Resolver(named(baseline), before.map(named)), vec![0; CHUNK]);
+    Decoder::new(limits()).decode_with(block, CHUNK as u32, &resolver, &mut plain).map(|_| plain)
 }
 
-/// New records, the baseline, and half of each again: the records in another order.
+/// New records, the baseline, and half of each again, with the records reordered.
 fn object(baseline: &[u8]) -> Vec<u8> {
     let new = noise(CHUNK, 2);
     let again: Vec<u8> = new[..CHUNK / 2].chunks(256).rev().flatten().copied().collect();
@@ -61,7 +61,7 @@ fn object(baseline: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn what_is_new_is_sent_once_and_made_when_that_has_arrived() {
+fn repeat_decodes_once_its_pages_have_arrived() {
     let baseline = noise(CHUNK, 1);
     let object = object(&baseline);
     let block = blocks(&object, &baseline, &[0, 1, 2]).remove(2);
@@ -73,9 +73,9 @@ fn what_is_new_is_sent_once_and_made_when_that_has_arrived() {
     assert_eq!(decode(&block, &baseline, Some(&with_hole)), Err(DecodeError::Early));
 }
 
-/// Or two blocks could wait for each other.
+/// Otherwise two blocks could wait for each other.
 #[test]
-fn a_block_names_nothing_that_lies_behind_it_or_has_not_left() {
+fn block_never_references_later_or_unsent_pages() {
     let baseline = noise(CHUNK, 1);
     let object = object(&baseline);
     for (block, number) in blocks(&object, &baseline, &[2, 1, 0]).iter().zip([2, 1, 0]) {

@@ -1,4 +1,4 @@
-//! Blocks decode to what was encoded, whatever it was, and are never longer than promised.
+//! Any input round-trips through every codec, and no block exceeds its maximum length.
 mod common;
 mod data;
 
@@ -11,7 +11,7 @@ use dwcp_hde::{
 use proptest::prelude::*;
 
 #[test]
-fn every_codec_and_size_comes_back() {
+fn every_codec_and_size_round_trips() {
     let (mut encoder, mut decoder) = (Encoder::new(limits()), Decoder::new(limits()));
     let sizes = [0, 1, 2, 12, 13, 19, 20, 21, 255, 256, 4096, 65_534, 65_535, 65_536, 131_073, 1 << 20];
     for choice in choices() {
@@ -31,7 +31,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn any_mixture_comes_back(
+    fn mixed_data_round_trips(
         length in prop_oneof![0..2_000_usize, 0..70_000_usize, 0..=PLAIN_MAX as usize],
         seed: u64,
         which in 0..13_usize,
@@ -51,14 +51,14 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_come_back(plain in proptest::collection::vec(any::<u8>(), 0..5000), which in 0..13_usize) {
+    fn arbitrary_bytes_round_trip(plain in proptest::collection::vec(any::<u8>(), 0..5000), which in 0..13_usize) {
         let (_, block) = encode(&mut Encoder::new(limits()), &plain, choices()[which]);
         prop_assert!(decode(&mut Decoder::new(limits()), &block, plain.len() as u32) == Ok(plain));
     }
 }
 
 #[test]
-fn what_compresses_is_compressed_and_noise_goes_raw() {
+fn text_is_compressed_and_random_data_goes_raw() {
     let mut encoder = Encoder::new(limits());
     let noise: Vec<u8> = {
         let mut state = 7;
@@ -71,7 +71,7 @@ fn what_compresses_is_compressed_and_noise_goes_raw() {
 }
 
 #[test]
-fn what_gains_less_than_the_ratio_goes_raw() {
+fn block_below_minimum_ratio_goes_raw() {
     let plain = text(100_000);
     let mut any = Encoder::new(Limits::new(PLAIN_MAX, 1000).unwrap());
     let (encoded, _) = encode(&mut any, &plain, Choice::LZ4);
@@ -84,7 +84,7 @@ fn what_gains_less_than_the_ratio_goes_raw() {
 }
 
 #[test]
-fn same_input_gives_the_same_block_whatever_came_before() {
+fn encoding_is_independent_of_earlier_blocks() {
     let plain = text(200_000);
     let mut used = Encoder::new(limits());
     for choice in choices() {
@@ -112,7 +112,7 @@ fn memory_does_not_grow_with_blocks() {
 }
 
 #[test]
-fn what_does_not_fit_is_refused() {
+fn oversized_input_and_short_buffers_are_rejected() {
     let mut encoder = Encoder::new(Limits::new(1000, 1100).unwrap());
     let too_long = encoder.encode(&[0; 1001], Choice::LZ4, &mut [0; 2000]);
     assert_eq!(too_long, Err(EncodeError::TooLong { length: 1001, max: 1000 }));

@@ -1,32 +1,32 @@
-//! Which jobs are taken, and what becomes of interrupted ones. Called by control's jobs.
+//! Admission control and retry policy for control's jobs.
 use core::time::Duration;
 
-/// How many jobs may be unfinished at once.
+/// Limits the number of unfinished jobs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Admission {
-    /// The bound.
+    /// The limit.
     pub active_max: usize,
 }
 
-/// Why a job is not taken.
+/// Why a job is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
-    /// The configuration says `enabled: false`.
+    /// The configuration has `enabled: false`.
     Disabled,
-    /// Somebody drains the node.
+    /// The node is draining.
     Draining,
-    /// As many jobs are unfinished as may be.
+    /// The limit of unfinished jobs has been reached.
     Full {
-        /// The bound.
+        /// The limit.
         active_max: usize,
     },
 }
 
 impl Admission {
-    /// Whether one more job is taken. An open circuit breaker is no reason not to: the job waits.
+    /// Decides whether to accept another job. An open circuit breaker does not reject a job; the job waits.
     ///
     /// # Errors
-    /// Why it is not.
+    /// Returns the reason for the rejection.
     pub fn admit(&self, enabled: bool, draining: bool, active: usize) -> Result<(), Refusal> {
         if !enabled {
             return Err(Refusal::Disabled);
@@ -41,12 +41,12 @@ impl Admission {
     }
 }
 
-/// How often an interrupted job is tried.
+/// The retry policy for interrupted jobs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RetryPolicy {
-    /// Tries in all, the first one included.
+    /// Total attempts, including the first.
     pub attempts_max: u32,
-    /// Pause after the first try; it doubles.
+    /// Delay after the first attempt. It doubles with each retry.
     pub first_pause: Duration,
 }
 
@@ -56,17 +56,17 @@ impl Default for RetryPolicy {
     }
 }
 
-/// What becomes of an interrupted job.
+/// What to do with an interrupted job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RetryDecision {
-    /// The next try begins then.
+    /// Start the next attempt at this time.
     At(Duration),
-    /// It has failed.
+    /// Fail the job.
     GiveUp,
 }
 
 impl RetryPolicy {
-    /// The job's try number `attempt` (from 1) was interrupted at `now`.
+    /// Decides what to do after attempt number `attempt` (counted from 1) was interrupted at `now`.
     #[must_use]
     pub fn decide(&self, attempt: u32, now: Duration) -> RetryDecision {
         if attempt >= self.attempts_max {
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn pauses_double_and_five_tries_are_enough() {
+    fn delay_doubles_until_fifth_attempt() {
         let policy = RetryPolicy::default();
         let now = Duration::from_secs(100);
         for (attempt, pause_s) in [(1, 1), (2, 2), (3, 4), (4, 8)] {

@@ -1,9 +1,8 @@
-//! Pauses before tries: those of the configuration, then the last one for ever. Called by whoever reconnects or
-//! restarts.
+//! Backoff for reconnects and restarts: the configured delays in order, with the last one repeated indefinitely.
 use alloc::vec::Vec;
 use core::time::Duration;
 
-/// A sequence of pauses.
+/// A sequence of retry delays.
 #[derive(Debug, Clone)]
 pub struct Backoff {
     pauses: Vec<Duration>,
@@ -11,27 +10,27 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Pauses in order; the last one repeats. Without any, one second.
+    /// Uses `pauses` in order and repeats the last. An empty list means one second.
     #[must_use]
     pub fn new(pauses: &[Duration]) -> Self {
         let pauses = if pauses.is_empty() { Vec::from([Duration::from_secs(1)]) } else { pauses.to_vec() };
         Self { pauses, tries: 0 }
     }
 
-    /// The pause before the next try.
+    /// Returns the delay before the next attempt.
     pub fn next_pause(&mut self) -> Duration {
         let index = (self.tries as usize).min(self.pauses.len() - 1);
         self.tries = self.tries.saturating_add(1);
         self.pauses[index]
     }
 
-    /// Tries since the last success.
+    /// Attempts since the last success.
     #[must_use]
     pub fn tries(&self) -> u32 {
         self.tries
     }
 
-    /// A try worked: begin again with the first pause.
+    /// Resets the sequence after a successful attempt.
     pub fn handle_success(&mut self) {
         self.tries = 0;
     }

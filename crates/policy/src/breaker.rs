@@ -1,4 +1,4 @@
-//! Circuit breaker: holds work back while something keeps failing. One of those in [`crate::Breakers`].
+//! Circuit breaker: blocks work after repeated failures. Managed by [`crate::Breakers`].
 //!
 //! ```text
 //! closed ──failure_threshold failures in a row──► open ──timeout, or the cause was replaced──► half-open
@@ -7,18 +7,18 @@
 //!    └───────────────────────────────── success_threshold successes ────────────────────────────────┘
 //! ```
 //!
-//! What was under way when it opened, and works, is as good as a probe: an open breaker does not wait for its timeout
-//! then.
+//! If an operation that was in flight when the breaker opened succeeds, it counts as a probe, and the breaker does not
+//! wait for its timeout.
 use core::time::Duration;
 
-/// When the breaker changes its state.
+/// Thresholds for state changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BreakerLimits {
-    /// Failures in a row that open it.
+    /// Consecutive failures that open the breaker.
     pub failure_threshold: u32,
     /// How long it stays open.
     pub timeout: Duration,
-    /// Successes in a row that close it again.
+    /// Consecutive successes that close it again.
     pub success_threshold: u32,
 }
 
@@ -28,19 +28,19 @@ impl Default for BreakerLimits {
     }
 }
 
-/// Whether work passes.
+/// The state of a circuit breaker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum BreakerState {
-    /// Work passes.
+    /// Work is allowed.
     Closed,
-    /// Probes pass, one at a time, and one failure holds everything back again.
+    /// One probe at a time is allowed, and a single failure reopens the breaker.
     HalfOpen,
     /// Work waits.
     Open,
 }
 
 impl BreakerState {
-    /// The word for it.
+    /// The state's display name.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -50,7 +50,7 @@ impl BreakerState {
         }
     }
 
-    /// Value of its metric.
+    /// The state's metric value.
     #[must_use]
     pub fn code(self) -> u8 {
         match self {
@@ -61,13 +61,13 @@ impl BreakerState {
     }
 }
 
-/// The breaker.
+/// A circuit breaker.
 #[derive(Debug, Clone)]
 pub struct Breaker {
     limits: BreakerLimits,
     phase: Phase,
     failures_total: u64,
-    /// When something failed last that counted.
+    /// Time of the last counted failure.
     failed: Option<Duration>,
 }
 
@@ -99,15 +99,15 @@ impl Breaker {
         }
     }
 
-    /// Something failed that had begun at that time. Whatever was under way when a failure was counted may fail of the
-    /// same cause, at once or later: that counts no more.
+    /// Records the failure of an operation that started at `begun`. It is ignored if the operation was already in
+    /// flight at the last counted failure, because both may have the same cause.
     pub fn handle_failure_of(&mut self, begun: Duration, now: Duration) {
         if self.failed.is_none_or(|failed| begun >= failed) {
             self.handle_failure(now);
         }
     }
 
-    /// Something failed.
+    /// Records a failure.
     pub fn handle_failure(&mut self, now: Duration) {
         self.failures_total += 1;
         self.failed = Some(now);
@@ -121,7 +121,7 @@ impl Breaker {
         };
     }
 
-    /// Something worked.
+    /// Records a success.
     pub fn handle_success(&mut self, now: Duration) {
         self.state(now);
         let successes = match self.phase {
@@ -136,24 +136,24 @@ impl Breaker {
         };
     }
 
-    /// What failed was replaced (the dataplane was started anew): an open breaker need not wait for its timeout.
+    /// The failing component was replaced (the dataplane restarted), so an open breaker becomes half-open immediately.
     pub fn handle_replacement(&mut self) {
         if let Phase::Open { .. } = self.phase {
             self.phase = Phase::HalfOpen { successes: 0 };
         }
     }
 
-    /// Closes it, whatever was before.
+    /// Closes the breaker unconditionally.
     pub fn reset(&mut self) {
         self.phase = Phase::Closed { failures: 0 };
     }
 
-    /// Other limits from now on; the state stays.
+    /// Changes the limits and keeps the state.
     pub fn set_limits(&mut self, limits: BreakerLimits) {
         self.limits = limits;
     }
 
-    /// When an open breaker lets a probe through.
+    /// The time at which an open breaker becomes half-open.
     #[must_use]
     pub fn open_until(&self) -> Option<Duration> {
         match self.phase {
@@ -194,7 +194,7 @@ mod tests {
         proptest::collection::vec(step, 0..200)
     }
 
-    /// Looks at the whole history since the last change each time, instead of counting.
+    /// A reference model that examines the history since the last state change instead of keeping counters.
     struct Model {
         state: BreakerState,
         changed_ms: u64,
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn what_works_while_it_is_open_counts_as_a_probe() {
+    fn success_while_open_counts_as_probe() {
         for (success_threshold, state) in [(1, BreakerState::Closed), (2, BreakerState::HalfOpen)] {
             let mut breaker = Breaker::new(BreakerLimits { success_threshold, ..BreakerLimits::default() });
             (0..5).for_each(|_| breaker.handle_failure(Duration::ZERO));
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fails_together_counts_once() {
+    fn concurrent_failures_count_once() {
         let mut breaker = Breaker::new(BreakerLimits::default());
         let at = Duration::from_secs;
         (0..8).for_each(|begun| breaker.handle_failure_of(at(begun), at(10 + begun)));

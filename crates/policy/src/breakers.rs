@@ -1,7 +1,7 @@
-//! All circuit breakers of a node: one for the dataplane, which every job passes, and one for each peer. Control's jobs
-//! ask [`Breakers::permit`] before they start an attempt; what does not start waits, it does not fail.
+//! A node's circuit breakers: one for the dataplane, which applies to every job, and one per peer. Control calls
+//! [`Breakers::permit`] before it starts an attempt. A job that is not permitted waits and does not fail.
 //!
-//! While a breaker is half-open only probes pass: one attempt at a time that has not shown yet whether it works.
+//! A half-open breaker permits only one unproven attempt (a probe) at a time.
 use alloc::borrow::ToOwned;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -17,43 +17,43 @@ pub struct Breakers {
     limits: BreakerLimits,
 }
 
-/// Attempts that were started and have neither shown that they work nor ended.
+/// Counts of started attempts that have neither proved successful nor ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Unproven {
     /// To any peer.
     pub all: usize,
-    /// To the peer that is asked for.
+    /// To the peer in question.
     pub of_peer: usize,
 }
 
 /// Whether an attempt may start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Permit {
-    /// It may.
+    /// The attempt may start.
     Start,
-    /// The node's breaker holds it back.
+    /// The node's breaker blocks the attempt.
     WaitForNode,
-    /// The peer's breaker holds it back.
+    /// The peer's breaker blocks the attempt.
     WaitForPeer,
     /// There is no such peer.
     NoPeer,
 }
 
 impl Breakers {
-    /// Closed ones; peers come with [`Self::set_peers`].
+    /// Creates a closed node breaker. Add peers with [`Self::set_peers`].
     #[must_use]
     pub fn new(limits: BreakerLimits) -> Self {
         Self { overall: Breaker::new(limits), peers: BTreeMap::new(), limits }
     }
 
-    /// Other limits from now on; states stay.
+    /// Changes the limits and keeps the states.
     pub fn set_limits(&mut self, limits: BreakerLimits) {
         self.limits = limits;
         self.overall.set_limits(limits);
         self.peers.values_mut().for_each(|breaker| breaker.set_limits(of_peer(limits)));
     }
 
-    /// The peers that there are. Those that were there keep their state, the others are forgotten.
+    /// Replaces the set of peers. Peers that remain keep their state.
     pub fn set_peers<'a>(&mut self, names: impl Iterator<Item = &'a str>) {
         let mut before = core::mem::take(&mut self.peers);
         for name in names {
@@ -100,15 +100,15 @@ impl Breakers {
         self.peers.iter_mut().map(|(name, breaker)| (name.as_str(), breaker))
     }
 
-    /// An operator closes all.
+    /// Closes all breakers at an operator's request.
     pub fn reset(&mut self) {
         self.overall.reset();
         self.peers.values_mut().for_each(Breaker::reset);
     }
 }
 
-/// Limits of a peer's breaker. It opens before a job has used its attempts up: the job waits for its peer then, and is
-/// not given up.
+/// Limits for a peer's breaker. It opens before a job exhausts its attempts, so the job waits for the peer instead of
+/// failing.
 fn of_peer(limits: BreakerLimits) -> BreakerLimits {
     let attempts_max = RetryPolicy::default().attempts_max;
     BreakerLimits { failure_threshold: limits.failure_threshold.min(attempts_max), ..limits }
@@ -128,7 +128,7 @@ mod tests {
         breakers
     }
 
-    /// What a person would do with pencil and paper: the whole history of each breaker, read again for each answer.
+    /// A reference model that replays each breaker's whole history for every query.
     #[derive(Default)]
     struct Model {
         events: BTreeMap<usize, Vec<(u64, char)>>,
@@ -163,7 +163,7 @@ mod tests {
     }
 
     proptest! {
-        /// Failures of one peer never touch another; each answer is what the histories say.
+        /// One peer's failures never affect another peer, and every result matches the model.
         #[test]
         fn behave_like_the_model(steps in proptest::collection::vec((0_usize..4, 0_u8..9, 0_u64..8_000, 0_usize..2), 0..300)) {
             let mut breakers = breakers();
@@ -218,7 +218,7 @@ mod tests {
         let one = Unproven { all: 1, of_peer: 1 };
         assert_eq!(breakers.permit("a", none, at(29)), Permit::WaitForPeer);
         assert_eq!(breakers.permit("b", one, at(29)), Permit::Start);
-        assert_eq!(breakers.permit("stranger", one, at(29)), Permit::NoPeer);
+        assert_eq!(breakers.permit("unknown", one, at(29)), Permit::NoPeer);
         assert_eq!(breakers.permit("a", none, at(30)), Permit::Start);
         assert_eq!(breakers.permit("a", one, at(30)), Permit::WaitForPeer);
         breakers.peer("a").unwrap().handle_success(at(31));
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peers_breaker_opens_before_a_job_is_given_up() {
+    fn peer_breaker_opens_before_job_exhausts_attempts() {
         let limits = BreakerLimits { failure_threshold: 100, ..BreakerLimits::default() };
         let (mut new, mut changed) = (Breakers::new(limits), breakers());
         new.set_peers(PEERS.into_iter());
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reload_keeps_what_is_known() {
+    fn reload_preserves_breaker_state() {
         let mut breakers = breakers();
         let at = Duration::from_secs;
         for _ in 0..5 {

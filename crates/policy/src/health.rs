@@ -1,6 +1,6 @@
-//! Which state the whole node is in, from the states of its parts. Called once for every round of checks.
+//! Derives the node's health from the states of its components, once per round of health checks.
 
-/// A part of the node that has a state of its own.
+/// A part of the node with its own health state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Component {
     /// The control loop and its store.
@@ -31,7 +31,7 @@ impl Component {
         Self::Placement,
     ];
 
-    /// Short name, as older probes read it.
+    /// The short name that older health probes expect.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -45,7 +45,7 @@ impl Component {
         }
     }
 
-    /// What metrics call it.
+    /// The name used in metrics.
     #[must_use]
     pub fn metric_name(self) -> &'static str {
         match self {
@@ -63,15 +63,15 @@ impl Component {
 /// State of one component.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ComponentState {
-    /// Works.
+    /// Fully working.
     Healthy,
-    /// Works in part.
+    /// Partly working.
     Degraded,
-    /// Does not work.
+    /// Not working.
     Unhealthy,
-    /// Is being repaired.
+    /// Recovery is in progress.
     Recovering,
-    /// Has not worked yet.
+    /// Not yet working since startup.
     Starting,
     /// Turned off, or not part of this version.
     Disabled,
@@ -82,7 +82,7 @@ impl ComponentState {
     pub const ALL: [Self; 6] =
         [Self::Healthy, Self::Degraded, Self::Unhealthy, Self::Recovering, Self::Starting, Self::Disabled];
 
-    /// The word for it.
+    /// The state's display name.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -95,7 +95,7 @@ impl ComponentState {
         }
     }
 
-    /// Whether nobody needs to look at it.
+    /// Whether the state needs no attention.
     #[must_use]
     pub fn is_fine(self) -> bool {
         match self {
@@ -108,25 +108,25 @@ impl ComponentState {
 /// One component's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Report {
-    /// Which.
+    /// The component.
     pub component: Component,
-    /// How it is.
+    /// Its state.
     pub state: ComponentState,
 }
 
 /// State of the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Overall {
-    /// All that is enabled works.
+    /// All enabled components work.
     Healthy,
-    /// Data moves, but something enabled does not work.
+    /// Transfers work, but some enabled component does not.
     Degraded,
-    /// Data does not move.
+    /// Transfers do not work.
     Unhealthy,
 }
 
-/// Unhealthy while transport or the control loop failed or the breaker is open; degraded while anything else that is
-/// enabled does not work; else healthy.
+/// The node is unhealthy if the transport or the control loop has failed or the breaker is open. It is degraded if any
+/// other enabled component is not healthy.
 #[must_use]
 pub fn overall(reports: &[Report], breaker: crate::BreakerState) -> Overall {
     let failed = reports.iter().any(|report| {

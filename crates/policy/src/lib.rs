@@ -1,7 +1,7 @@
-//! The control core: health, circuit breakers, recovery, admission and retries of jobs.
+//! Control's policies: health, circuit breakers, recovery, and job admission and retries.
 //!
-//! Used by control, which brings the time. Nothing here reads a clock, opens a file or knows a socket: every point in
-//! time is a [`Duration`](core::time::Duration) since the caller's start, every answer follows from the inputs.
+//! This crate does no I/O and reads no clock. Times are passed in as a [`Duration`](core::time::Duration) since the
+//! caller started, so every result depends only on the inputs.
 #![cfg_attr(not(test), no_std)]
 
 extern crate alloc;

@@ -1,67 +1,66 @@
-//! Which protocol a cluster should use: by where its members stand, how many they are and how much they order. Pure; the
-//! caller brings the time and puts the answer to the cluster, which decides.
+//! Recommends a consensus protocol from a cluster's fault model, size and load. The caller supplies the time and
+//! proposes the result to the cluster, which decides.
 //!
-//! A change costs an epoch, so it is not made on a whim: the same wish must hold for several looks in a row, and for a
-//! while after a change there is none. No choice makes a cluster available that is not: where a quorum is missing, no
-//! change can be agreed on either.
+//! A switch costs an epoch change, so the selector has hysteresis: several consecutive samples must agree, and a dwell
+//! time follows each switch. A switch cannot restore availability, because it needs a quorum too.
 use core::time::Duration;
 
 /// A protocol that can be chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProtocolChoice {
-    /// Few members, short delays.
+    /// For few members and low latency.
     Pbft,
-    /// Much to order: every member proposes at once.
+    /// For high load: all members propose concurrently.
     Bullshark,
-    /// Many members, of whom the most trusted decide.
+    /// For many members: a committee of the most trusted decides.
     TPbft,
-    /// Very many members, all of whom vote, each before a sample of the others.
+    /// For very many members: all vote, and each sends its vote to a sample of the others.
     ProBft,
-    /// Members that stop and never lie.
+    /// For crash faults only.
     Raft,
 }
 
-/// What is assumed of members that fail.
+/// The fault model.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FaultAssumption {
-    /// They stop, and say nothing false: one owner, one site.
+    /// Faulty members only stop. This suits one owner at one site.
     Crash,
-    /// They may do anything.
+    /// Faulty members may behave arbitrarily.
     Byzantine,
 }
 
-/// What is seen of a cluster.
+/// A sample of the cluster's state.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct ClusterSight {
-    /// What is assumed of its members.
+    /// The fault model.
     pub faults: FaultAssumption,
-    /// How many they are.
+    /// Number of members.
     pub members: usize,
-    /// Commands applied in a second.
+    /// Commands applied per second.
     pub commands_per_s: f64,
 }
 
-/// Bounds between the choices.
+/// Thresholds for switching protocols.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct ProtocolLimits {
-    /// From so many members on a committee decides. Messages of PBFT grow with their square.
+    /// Use a committee from this many members on, because PBFT's message count is quadratic.
     pub committee_from: usize,
-    /// From so many members on samples decide. Of 50, samples of 36 hear a vote that all would hear else; and what a
-    /// committee of ten bears, three faulty members, is little among so many.
+    /// Use sampled votes from this many members on. With 50 members a vote goes to only 36 of them, and the three
+    /// faults that a committee of ten tolerates are few for a cluster of that size.
     pub samples_from: usize,
-    /// From so many commands in a second on all propose.
+    /// Let all members propose from this many commands per second on.
     pub load_from_per_s: f64,
-    /// A choice is left again only below this share of the bound that led to it.
+    /// Leave a protocol only below this fraction of the threshold that selected it.
     pub leave_below: f64,
-    /// So often in a row the same must be wanted.
+    /// Consecutive samples that must favour the same protocol.
     pub looks: u32,
-    /// After a change there is none for so long.
+    /// Minimum time between switches.
     pub dwell: Duration,
 }
 
 impl Default for ProtocolLimits {
-    /// A committee of ten says less than sixteen members among themselves from about there on; PBFT over the shared
-    /// mempool orders some thousand commands before its leader matters.
+    /// From about sixteen members on, a committee of ten sends fewer messages than the full membership. PBFT with the
+    /// shared mempool orders a few thousand commands per second before its leader becomes the bottleneck.
     fn default() -> Self {
         Self {
             committee_from: 16,
@@ -74,7 +73,7 @@ impl Default for ProtocolLimits {
     }
 }
 
-/// Chooses, and remembers what it needs for not choosing too often.
+/// Selects a protocol, with hysteresis.
 #[derive(Debug, Clone)]
 pub struct ProtocolSelector {
     limits: ProtocolLimits,
@@ -90,14 +89,14 @@ impl ProtocolSelector {
         Self { limits, present, changed: None, wanted: None }
     }
 
-    /// The cluster uses this protocol now, whoever chose it.
+    /// Records the protocol that the cluster now uses, whether or not this selector chose it.
     pub fn handle_present(&mut self, present: ProtocolChoice, now: Duration) {
         if present != self.present {
             (self.present, self.changed, self.wanted) = (present, Some(now), None);
         }
     }
 
-    /// One look; a protocol where the cluster should change to it now.
+    /// Processes a sample. Returns a protocol if the cluster should switch to it now.
     pub fn handle_sight(&mut self, sight: &ClusterSight, now: Duration) -> Option<ProtocolChoice> {
         let best = self.best(sight);
         if best == self.present {
@@ -109,11 +108,12 @@ impl ProtocolSelector {
             _ => 1,
         };
         self.wanted = Some((best, looks));
-        let rests = self.changed.is_some_and(|changed| now < changed + self.limits.dwell);
-        if looks < self.limits.looks || rests {
+        let is_dwelling = self.changed.is_some_and(|changed| now < changed + self.limits.dwell);
+        if looks < self.limits.looks || is_dwelling {
             return None;
         }
-        // Whether the cluster follows is told by `handle_present`; until then nothing more is wanted for a while.
+        // `handle_present` reports whether the cluster switches. Start the dwell time now to avoid repeating the
+        // proposal.
         (self.changed, self.wanted) = (Some(now), None);
         Some(best)
     }
@@ -125,7 +125,7 @@ impl ProtocolSelector {
         let many = held(ProtocolChoice::TPbft, limits.committee_from as f64);
         let samples = held(ProtocolChoice::ProBft, limits.samples_from as f64);
         let much = held(ProtocolChoice::Bullshark, limits.load_from_per_s);
-        // Members that only stop need a majority and two steps. With much to order every one of them proposes.
+        // Crash faults need only a majority and two steps (Raft). Under high load, all members propose (Bullshark).
         if sight.faults == FaultAssumption::Byzantine && sight.members as f64 >= samples {
             return ProtocolChoice::ProBft;
         }
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn one_look_is_not_enough() {
+    fn one_sample_does_not_cause_a_switch() {
         let mut selector = selector();
         for second in 0..100 {
             let load = if second % 3 == 2 { 0.0 } else { 5000.0 };
@@ -196,7 +196,7 @@ mod tests {
         }
     }
 
-    /// However the load swings, there is at most one change in each time of rest.
+    /// However the load varies, there is at most one switch per dwell time.
     #[test]
     fn flapping_is_bounded() {
         let mut selector = selector();

@@ -1,13 +1,14 @@
-//! How many requests a client may make. Called by control's HTTP for each request of another host; time is an argument.
+//! Per-client token bucket rate limiter. Control's HTTP server calls it for each request from another host, and passes
+//! in the time.
 //!
-//! A bucket for each client holds as many tokens as it may make requests in a minute, and fills at that rate. A client
-//! that stays away is forgotten once its bucket is full again, so that memory follows those who are there.
+//! Each bucket holds one minute's worth of requests and refills at that rate. An idle client can be evicted once its
+//! bucket is full again, so memory use tracks the active clients.
 use alloc::borrow::ToOwned;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use core::time::Duration;
 
-/// All buckets.
+/// The token buckets of all clients.
 #[derive(Debug, Clone)]
 pub struct RateLimiter {
     per_minute: u32,
@@ -22,25 +23,25 @@ struct Bucket {
     at: Duration,
 }
 
-/// What a client is told.
+/// The decision for one request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Verdict {
     /// Whether the request is served.
     pub is_served: bool,
-    /// How many more would be at this moment.
+    /// Requests that remain available now.
     pub left: u32,
-    /// Until one more is served; zero where one is.
+    /// Time until the next request can be served; zero if this one is served.
     pub retry_after: Duration,
 }
 
 impl RateLimiter {
-    /// So many requests a minute for each client, 0 = as many as they like, and at most so many clients at once.
+    /// Allows each client `per_minute` requests (0 means unlimited), and tracks at most `clients_max` clients.
     #[must_use]
     pub fn new(per_minute: u32, clients_max: usize) -> Self {
         Self { per_minute, clients_max, buckets: BTreeMap::new() }
     }
 
-    /// Another rate from now on.
+    /// Changes the rate. A new rate resets all buckets.
     pub fn set_rate(&mut self, per_minute: u32) {
         if per_minute != self.per_minute {
             self.per_minute = per_minute;
@@ -48,7 +49,7 @@ impl RateLimiter {
         }
     }
 
-    /// A client makes a request.
+    /// Decides whether to serve a client's request.
     pub fn handle_request(&mut self, client: &str, now: Duration) -> Verdict {
         if self.per_minute == 0 {
             return Verdict { is_served: true, left: u32::MAX, retry_after: Duration::ZERO };
@@ -58,7 +59,7 @@ impl RateLimiter {
             self.forget_idle(now);
         }
         if !self.buckets.contains_key(client) && self.buckets.len() >= self.clients_max {
-            // More clients than there is room for are all served as one that has used up what it may.
+            // The table is full, so treat a new client as having exhausted its quota.
             return Verdict { is_served: false, left: 0, retry_after: MINUTE };
         }
         let fresh = Bucket { level_milli: full_milli, at: now };
@@ -74,7 +75,7 @@ impl RateLimiter {
         Verdict { is_served, left, retry_after: Duration::from_millis(retry_ms) }
     }
 
-    /// Clients that are remembered.
+    /// Number of tracked clients.
     #[must_use]
     pub fn clients(&self) -> usize {
         self.buckets.len()
@@ -89,7 +90,8 @@ impl Bucket {
     fn fill(&mut self, per_minute: u64, now: Duration) {
         let elapsed_ms =
             u64::try_from(now.saturating_sub(self.at).min(MINUTE).as_millis()).unwrap_or(u64::MAX);
-        // Thousandths per millisecond: per_minute / 60. What is too short for one of them is not lost.
+        // The refill is `per_minute / 60` thousandths per millisecond. If that rounds to zero, keep the timestamp so
+        // that the elapsed time is not lost.
         let gained_milli = elapsed_ms * per_minute / 60;
         if gained_milli > 0 {
             self.level_milli = (self.level_milli + gained_milli).min(per_minute * MILLI);
@@ -109,7 +111,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_minute_holds_so_many_and_says_when_again() {
+    fn enforces_quota_and_reports_retry_after() {
         let mut limiter = RateLimiter::new(60, 10);
         let at = Duration::from_secs;
         let served = (0..100).filter(|_| limiter.handle_request("a", at(5)).is_served).count();
@@ -124,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_of_clients_costs_no_memory_and_passes() {
+    fn client_table_is_bounded_and_recovers() {
         let mut limiter = RateLimiter::new(60, 100);
         for client in 0..1000 {
             limiter.handle_request(&format!("{client}"), Duration::ZERO);
@@ -136,10 +138,10 @@ mod tests {
     }
 
     proptest! {
-        /// Against the definition: within any minute no client is served more than twice its minute's worth (a full
-        /// bucket and what flows in), and one that asks more slowly than its rate is always served.
+        /// In any minute, a client is served at most twice its quota (a full bucket plus the refill). A client that
+        /// stays below its rate is always served.
         #[test]
-        fn serves_what_it_should(per_minute in 1_u32..2000, steps in proptest::collection::vec(0_u64..500, 1..400)) {
+        fn served_requests_match_the_rate(per_minute in 1_u32..2000, steps in proptest::collection::vec(0_u64..500, 1..400)) {
             let mut limiter = RateLimiter::new(per_minute, 10);
             let (mut now_ms, mut served_ms) = (0_u64, Vec::new());
             for step in &steps {

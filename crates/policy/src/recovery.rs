@@ -1,5 +1,5 @@
-//! When a component that failed is tried again. Control owns one for each component that it can restart, tells it what
-//! its checks find, and does what [`Recovery::poll_try`] asks for.
+//! Schedules restarts of a failed component. Control has one [`Recovery`] per restartable component, reports health
+//! check results to it, and restarts the component when [`Recovery::poll_try`] returns true.
 //!
 //! ```text
 //! working ──failure──► waiting ──pause over──► (try) ──► waiting … ──last pause over──► given up
@@ -9,12 +9,12 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-/// How often and how soon.
+/// Retry limits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecoveryLimits {
-    /// Tries before the component counts as unhealthy.
+    /// Attempts before the component counts as unhealthy.
     pub tries_max: u32,
-    /// Pauses before them; the last one repeats, and also passes between the last try and its verdict.
+    /// Delays before the attempts. The last one repeats, and is also the wait for the result of the last attempt.
     pub pauses: Vec<Duration>,
 }
 
@@ -24,18 +24,18 @@ impl Default for RecoveryLimits {
     }
 }
 
-/// What is known of the component.
+/// The component's recovery state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RecoveryState {
-    /// It works.
+    /// The component works.
     Working,
-    /// It does not, and is being tried.
+    /// The component has failed and is being retried.
     Recovering,
-    /// It does not, and all tries were in vain. A check or a reset tries again.
+    /// All attempts failed. A health check or a reset triggers another.
     GivenUp,
 }
 
-/// The tries of one component.
+/// The recovery state machine of one component.
 #[derive(Debug, Clone)]
 pub struct Recovery {
     limits: RecoveryLimits,
@@ -52,25 +52,25 @@ enum Phase {
 }
 
 impl Recovery {
-    /// Of a component that works.
+    /// Starts in the working state.
     #[must_use]
     pub fn new(limits: RecoveryLimits) -> Self {
         Self { limits, phase: Phase::Working, tries_total: 0, successes_total: 0 }
     }
 
-    /// Other limits from the next pause on.
+    /// Changes the limits, starting with the next delay.
     pub fn set_limits(&mut self, limits: RecoveryLimits) {
         self.limits = limits;
     }
 
-    /// A look at the component found that it does not work.
+    /// Records a failed check of the component.
     pub fn handle_failure(&mut self, now: Duration) {
         if self.phase == Phase::Working {
             self.phase = self.begin(now.saturating_add(self.pause(0)));
         }
     }
 
-    /// A look at the component found that it works.
+    /// Records a successful check of the component.
     pub fn handle_success(&mut self) {
         let was_tried = match self.phase {
             Phase::Working => false,
@@ -81,21 +81,21 @@ impl Recovery {
         self.phase = Phase::Working;
     }
 
-    /// The interval of the health checks has passed: what was given up is tried once more.
+    /// Called at each health check interval. Schedules one more attempt if recovery was given up.
     pub fn handle_check(&mut self) {
         if let Phase::GivenUp { .. } = self.phase {
             self.phase = Phase::GivenUp { is_due: true };
         }
     }
 
-    /// An operator wants all tries again, the first at once.
+    /// Restarts all attempts at an operator's request, the first one immediately.
     pub fn reset(&mut self, now: Duration) {
         if self.phase != Phase::Working {
             self.phase = self.begin(now);
         }
     }
 
-    /// Whether to try now; true once for each try.
+    /// Returns true once for each attempt that is due.
     pub fn poll_try(&mut self, now: Duration) -> bool {
         let is_due = match self.phase {
             Phase::Working => false,
@@ -118,7 +118,7 @@ impl Recovery {
         is_due
     }
 
-    /// When [`Self::poll_try`] may have something new.
+    /// The next time to call [`Self::poll_try`].
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Duration> {
         match self.phase {
@@ -127,7 +127,7 @@ impl Recovery {
         }
     }
 
-    /// What is known.
+    /// The current state.
     #[must_use]
     pub fn state(&self) -> RecoveryState {
         match self.phase {
@@ -137,13 +137,13 @@ impl Recovery {
         }
     }
 
-    /// Tries since the start.
+    /// Attempts since startup.
     #[must_use]
     pub fn tries_total(&self) -> u64 {
         self.tries_total
     }
 
-    /// Recoveries since the start that took at least one try.
+    /// Recoveries since startup that took at least one attempt.
     #[must_use]
     pub fn successes_total(&self) -> u64 {
         self.successes_total
@@ -171,10 +171,10 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Seconds at which it is tried, looking ten times a second.
+    /// Polls ten times per second and returns the times of the attempts in seconds.
     fn tries(recovery: &mut Recovery, from_ms: u64, to_ms: u64) -> Vec<f64> {
-        let looks = (from_ms..to_ms).step_by(100);
-        looks
+        let polls = (from_ms..to_ms).step_by(100);
+        polls
             .filter(|ms| recovery.poll_try(Duration::from_millis(*ms)))
             .map(|ms| ms as f64 / 1000.0)
             .collect()
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_back_by_itself_is_no_recovery() {
+    fn spontaneous_recovery_is_not_counted() {
         let mut recovery = Recovery::new(RecoveryLimits::default());
         recovery.handle_failure(Duration::ZERO);
         recovery.handle_success();
@@ -220,8 +220,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever happens in whatever order: never more tries than failures, checks and resets allow, never one
-        /// while it works, and never two closer than the pause between them.
+        /// For any order of events, there are no more attempts than failures, checks and resets allow, none while the
+        /// component works, and none closer together than the delay.
         #[test]
         fn tries_are_bounded(steps in proptest::collection::vec((0_u8..6, 0_u64..3000), 0..300)) {
             let limits = RecoveryLimits::default();

@@ -1,23 +1,23 @@
-//! The link's acceptance in virtual time: what its core makes of round trips, of a stream that fills it, and of losses.
-//! What thread, devices and kernel add to that is measured with sockets, in `tests/tests/wan`.
+//! Accuracy tests of the link model in virtual time: RTT, throughput at saturation and loss rate. `tests/tests/wan`
+//! uses real sockets to measure the error that the thread, devices and kernel add.
 use crate::direction::Direction;
 use crate::emulator::Link;
 use crate::packet::Shape;
 use crate::relay::QUANTUM_NS;
 
-/// Most by which a round trip may be longer than was asked.
+/// Maximum excess over the configured RTT.
 const ERROR_NS_MAX: u64 = 250_000;
 
 #[test]
-fn round_trips_are_exact_and_leave_the_thread_its_time() {
+fn rtt_is_accurate_including_relay_quantum() {
     for round_trip_ms in [10, 50, 100, 200] {
         let one_way_us = round_trip_ms * 500;
         let [mut there, mut back] = directions(&format!("rate=1gbit,delay={one_way_us}us"), 1);
         there.handle_packet(0, 0, &segments(1));
-        back.handle_packet(there.poll_timeout().unwrap(), 0, &answer());
+        back.handle_packet(there.poll_timeout().unwrap(), 0, &ack_packet());
         let taken_ns = back.poll_timeout().unwrap();
         let error_ns = taken_ns.checked_sub(round_trip_ms * 1_000_000);
-        // Each way the thread may rest for a quantum before it sees what has come.
+        // In each direction, the relay may sleep for a quantum before it sees a packet.
         let is_exact = error_ns.is_some_and(|error_ns| error_ns + 2 * QUANTUM_NS <= ERROR_NS_MAX);
         assert!(is_exact, "{round_trip_ms} ms took {taken_ns} ns");
     }
@@ -25,7 +25,7 @@ fn round_trips_are_exact_and_leave_the_thread_its_time() {
 
 /// 1448 of the 1500 bytes of each segment are payload.
 #[test]
-fn a_stream_gets_what_headers_leave_of_a_gigabit() {
+fn goodput_is_link_rate_minus_headers() {
     let mut stream = Stream::new("rate=1gbit,delay=5ms,buffer=2bdp", 1_200);
     stream.run_until(100_000_000);
     let before = stream.arrived;
@@ -36,7 +36,7 @@ fn a_stream_gets_what_headers_leave_of_a_gigabit() {
 }
 
 #[test]
-fn any_seed_loses_as_much_as_was_asked() {
+fn loss_rate_is_accurate_for_any_seed() {
     for seed in 1..=10 {
         let [mut there, _] = directions("loss=1%", seed);
         for packet in 0..4_000 {
@@ -48,12 +48,12 @@ fn any_seed_loses_as_much_as_was_asked() {
     }
 }
 
-/// A connection that always has something to send, with a window that never changes. Its ends answer at once.
+/// A backlogged connection with a fixed window. Both endpoints respond immediately.
 struct Stream {
     there: Direction,
     back: Direction,
     now_ns: u64,
-    /// Segments that were sent, that arrived, and of which the sender has heard that they did.
+    /// Segments sent, delivered and acknowledged.
     sent: u64,
     arrived: u64,
     acknowledged: u64,
@@ -67,7 +67,7 @@ impl Stream {
         stream
     }
 
-    /// In packets as large as the kernel's, each named by its first segment.
+    /// Sends in packets as large as the kernel's. Each packet's ID is its first segment number.
     fn send(&mut self, count: u64) {
         let end = self.sent + count;
         while self.sent < end {
@@ -77,18 +77,18 @@ impl Stream {
         }
     }
 
-    /// Looks at the link every quantum, as the thread does while packets flow.
+    /// Polls the link once per quantum, as the relay does while packets flow.
     fn run_until(&mut self, end_ns: u64) {
         while self.now_ns < end_ns {
             self.now_ns += QUANTUM_NS;
             while let Some(run) = self.there.poll_departure(self.now_ns) {
                 self.arrived += u64::from(run.count);
-                // An answer's name is what it says: how much has arrived.
-                self.back.handle_packet(self.now_ns, self.arrived, &answer());
+                // An ACK's packet ID is the cumulative number of segments received.
+                self.back.handle_packet(self.now_ns, self.arrived, &ack_packet());
             }
-            while let Some(heard) = self.back.poll_departure(self.now_ns) {
-                let known = std::mem::replace(&mut self.acknowledged, heard.packet);
-                self.send(heard.packet - known);
+            while let Some(ack) = self.back.poll_departure(self.now_ns) {
+                let known = std::mem::replace(&mut self.acknowledged, ack.packet);
+                self.send(ack.packet - known);
             }
         }
     }
@@ -100,16 +100,16 @@ fn directions(link: &str, seed: u64) -> [Direction; 2] {
     [link.there, link.back].map(|spec| Direction::new(spec, round_trip_ns, seed))
 }
 
-/// So many full ones in one packet.
+/// A packet of `count` full segments.
 fn segments(count: u64) -> Shape {
     Shape::new(HEADER_BYTES, PAYLOAD_BYTES as u16, (count * PAYLOAD_BYTES) as usize)
 }
 
-fn answer() -> Shape {
+fn ack_packet() -> Shape {
     Shape::new(HEADER_BYTES, 0, 0)
 }
 
-/// Of IP and TCP with time stamps.
+/// IP and TCP headers with the timestamp option.
 const HEADER_BYTES: u16 = 52;
 const PAYLOAD_BYTES: u64 = 1_448;
 const SEGMENTS_PER_PACKET: u64 = 44;

@@ -1,5 +1,5 @@
-//! Where packets wait: one ring of bytes, filled in the order of arrival and emptied nearly in that order. A packet is
-//! read into it once and written out of it, whole or in parts, as often as its segments leave. Called by `relay`.
+//! A ring buffer for the packets in flight, filled in arrival order and released in nearly that order. `relay` reads
+//! each packet into it once, and writes its segments from there as they become due.
 use std::collections::VecDeque;
 
 use crate::direction::PacketId;
@@ -9,11 +9,11 @@ use crate::packet::Shape;
 #[derive(Debug)]
 pub(crate) struct Arena {
     bytes: Vec<u8>,
-    /// Where the next packet begins.
+    /// Offset of the next packet.
     head: usize,
-    /// Packets from the oldest that is still needed on.
+    /// All packets from the oldest one that is still needed.
     slots: VecDeque<Slot>,
-    /// Name of the first slot.
+    /// Packet ID of the first slot.
     first: PacketId,
 }
 
@@ -21,12 +21,11 @@ pub(crate) struct Arena {
 struct Slot {
     offset: usize,
     shape: Shape,
-    /// Segments that are still to leave.
+    /// Segments not yet delivered.
     left: u32,
 }
 
 impl Arena {
-    /// Room for so many bytes.
     pub(crate) fn new(capacity_bytes: usize) -> Self {
         Self {
             bytes: vec![0; capacity_bytes.max(2 * PACKET_BYTES_MAX)],
@@ -36,14 +35,14 @@ impl Arena {
         }
     }
 
-    /// Room for a packet of any size; `None` = full.
+    /// Returns space for a maximum-size packet, or `None` if the ring is full.
     pub(crate) fn room(&mut self) -> Option<&mut [u8]> {
         let Some(oldest) = self.slots.front() else {
             self.head = 0;
             return self.bytes.get_mut(..PACKET_BYTES_MAX);
         };
         let tail = oldest.offset;
-        // Full and empty would look alike if the head ever met the tail.
+        // The head must never reach the tail, or full and empty would be indistinguishable.
         if self.head > tail && self.bytes.len() - self.head < PACKET_BYTES_MAX {
             if tail <= PACKET_BYTES_MAX {
                 return None;
@@ -55,25 +54,25 @@ impl Arena {
         self.bytes.get_mut(self.head..self.head + PACKET_BYTES_MAX)
     }
 
-    /// The name that the packet in the room will have.
+    /// The ID that the next stored packet will get.
     pub(crate) fn next_id(&self) -> PacketId {
         self.first + self.slots.len() as u64
     }
 
-    /// Keeps the first bytes of the room until so many segments have left.
+    /// Stores the first `length` bytes of the space from [`Self::room`] until `left` segments have been released.
     pub(crate) fn keep(&mut self, length: usize, shape: Shape, left: u32) {
         debug_assert!(left > 0 && length <= PACKET_BYTES_MAX);
         self.slots.push_back(Slot { offset: self.head, shape, left });
         self.head += length;
     }
 
-    /// A packet's shape and its bytes, to the end of the ring.
+    /// Returns a packet's shape, and the bytes from its start to the end of the ring.
     pub(crate) fn packet(&self, id: PacketId) -> (Shape, &[u8]) {
         let slot = &self.slots[(id - self.first) as usize];
         (slot.shape, &self.bytes[slot.offset..])
     }
 
-    /// So many segments of a packet have left.
+    /// Records the delivery of some of a packet's segments.
     pub(crate) fn release(&mut self, id: PacketId, segments: u16) {
         self.slots[(id - self.first) as usize].left -= u32::from(segments);
         while self.slots.front().is_some_and(|slot| slot.left == 0) {
@@ -83,7 +82,7 @@ impl Arena {
     }
 }
 
-/// The largest IP packet with the header of the TUN driver before it.
+/// The largest IP packet plus the TUN header.
 const PACKET_BYTES_MAX: usize = 65_536 + 64;
 
 #[cfg(test)]
@@ -122,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_ring_says_so_and_recovers() {
+    fn full_ring_is_reported_and_recovers() {
         let mut arena = Arena::new(4 * PACKET_BYTES_MAX);
         let mut kept = 0;
         while arena.room().is_some() {
@@ -130,7 +129,7 @@ mod tests {
             kept += 1;
         }
         assert_eq!(kept, 4);
-        // A packet fits before the third one.
+        // Releasing the first two packets makes space for another.
         arena.release(1, 1);
         assert!(arena.room().is_none());
         arena.release(0, 1);

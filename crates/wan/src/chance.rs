@@ -1,12 +1,12 @@
-//! The one source of chance in a link: SplitMix64 (Steele, Lea, Flood: Fast Splittable Pseudorandom Number Generators,
-//! OOPSLA 2014). Not for secrets.
+//! The emulator's random number generator: SplitMix64 (Steele, Lea, Flood: Fast Splittable Pseudorandom Number
+//! Generators, OOPSLA 2014). It is not cryptographically secure.
 
 /// A seeded stream of numbers.
 #[derive(Debug, Clone)]
 pub(crate) struct Chance(u64);
 
 impl Chance {
-    /// The stream of a seed and a purpose: streams of other purposes are not disturbed by how often this one is asked.
+    /// Creates an independent stream for each purpose, so that draws for one do not affect the others.
     pub(crate) fn new(seed: u64, purpose: u64) -> Self {
         let mut mixer = Self(seed ^ purpose.wrapping_mul(0xd1b5_4a32_d192_ed03));
         Self(mixer.next())
@@ -20,12 +20,12 @@ impl Chance {
         mixed ^ (mixed >> 31)
     }
 
-    /// A share of 0.0..1.0.
+    /// A uniform value in 0.0..1.0.
     pub(crate) fn share(&mut self) -> f64 {
         (self.next() >> 11) as f64 / (1_u64 << 53) as f64
     }
 
-    /// True with this probability. Draws from the stream whatever it is.
+    /// Returns true with this probability. Always consumes one value from the stream.
     pub(crate) fn happens(&mut self, probability: f64) -> bool {
         self.share() < probability
     }
@@ -44,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn probabilities_are_kept() {
+    fn frequency_matches_probability() {
         let mut chance = Chance::new(7, 0);
         let hits = (0..100_000).filter(|_| chance.happens(0.25)).count();
         assert!((24_000..26_000).contains(&hits), "{hits}");

@@ -1,43 +1,42 @@
-//! What a link counted: segments by their fate, how long the queue was, how late the emulator itself was. Filled by
-//! `direction`, read while it runs and at its end.
+//! Link statistics: segment counts by outcome, queueing delay, and the emulator's own lateness. `direction` updates
+//! them, and they can be read during and after a run.
 use serde_json::{Value, json};
 
-/// Counters of one direction. Segments are packets as a wire would carry them.
+/// Counters for one direction. A segment is a packet as it would appear on the wire.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Segments that arrived, and their bytes with IP headers.
+    /// Segments that entered the link.
     pub segments: u64,
-    /// Bytes of them.
+    /// Their bytes, including IP headers.
     pub bytes: u64,
-    /// Segments that left, copies included.
+    /// Segments delivered, including duplicates.
     pub delivered: u64,
-    /// Bytes of them.
+    /// Their bytes.
     pub delivered_bytes: u64,
-    /// Segments that the loss model took.
+    /// Segments dropped by the loss model.
     pub lost: u64,
-    /// Segments that found the buffer full.
+    /// Segments dropped because the buffer was full.
     pub dropped: u64,
     /// Segments that arrived during an outage.
     pub outage: u64,
-    /// Segments that were doubled.
+    /// Segments that were duplicated.
     pub duplicated: u64,
-    /// Segments that were held back.
+    /// Segments that were delayed for reordering.
     pub reordered: u64,
-    /// Packets to a group of hosts, which no link between two ends carries.
+    /// Multicast packets, which the point-to-point link discards.
     pub multicast: u64,
-    /// Packets that the emulator could not carry, for want of memory or because they made no sense. Any of them makes
-    /// the run void.
+    /// Packets that were malformed or for which the emulator had no memory. Any such packet invalidates the run.
     pub refused: u64,
-    /// Nanoseconds in which the bottleneck had nothing to do, up to the last arrival.
+    /// Idle time of the bottleneck in nanoseconds, up to the last arrival.
     pub idle_ns: u64,
-    /// Time spent before the bottleneck, per segment that passed it.
+    /// Queueing delay of each segment that passed the bottleneck.
     pub queue: Delays,
-    /// How late segments left, the emulator's own fault.
+    /// How late the emulator delivered each segment.
     pub late: Delays,
 }
 
 impl Counters {
-    /// What was counted since an earlier look.
+    /// Returns the change since an earlier snapshot.
     #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
         Self {
@@ -73,7 +72,7 @@ impl Counters {
     }
 }
 
-/// Both directions and what the emulator cost, at one moment.
+/// The counters of both directions and the emulator's CPU time at one moment.
 #[derive(Debug, Clone, Default)]
 pub struct Snapshot {
     /// Nanoseconds since the start.
@@ -82,12 +81,12 @@ pub struct Snapshot {
     pub there: Counters,
     /// From the second end to the first.
     pub back: Counters,
-    /// CPU time of the emulator's thread in nanoseconds: what the kernel does with a delivered packet included.
+    /// CPU time of the relay thread in nanoseconds, including the kernel's processing of delivered packets.
     pub cpu_ns: u64,
 }
 
 impl Snapshot {
-    /// Why figures of this run are worth nothing; `None` = they are worth something.
+    /// Returns the reason if this run's measurements are invalid.
     #[must_use]
     pub fn void(&self) -> Option<String> {
         let refused = self.there.refused + self.back.refused;
@@ -109,13 +108,13 @@ impl Snapshot {
     }
 }
 
-/// A distribution of times: exact mean and maximum, quantiles to an eighth.
+/// A histogram of delays, with exact mean and maximum, and quantiles accurate to an eighth.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delays {
     count: u64,
     sum_ns: u64,
     max_ns: u64,
-    /// Eight steps to each power of two of microseconds.
+    /// Eight buckets per power of two, in microseconds.
     steps: Box<[u64; STEPS]>,
 }
 
@@ -133,19 +132,19 @@ impl Delays {
         self.steps[step(delay_ns)] += 1;
     }
 
-    /// Mean in nanoseconds; 0 of none.
+    /// The mean in nanoseconds; 0 if there are no samples.
     #[must_use]
     pub fn mean_ns(&self) -> u64 {
         self.sum_ns.checked_div(self.count).unwrap_or(0)
     }
 
-    /// Greatest in nanoseconds. Of a difference, the greatest ever.
+    /// The maximum in nanoseconds. In the result of [`Counters::since`] it still covers the whole run.
     #[must_use]
     pub fn max_ns(&self) -> u64 {
         self.max_ns
     }
 
-    /// What this share of all does not exceed, in nanoseconds, rounded up by at most an eighth.
+    /// The quantile `share` in nanoseconds, rounded up by at most an eighth.
     #[must_use]
     pub fn quantile_ns(&self, share: f64) -> u64 {
         let wanted = (self.count as f64 * share).ceil() as u64;
@@ -196,9 +195,9 @@ fn upper_ns(step: usize) -> u64 {
     ((eighth as u64 + 9) << power) * 1_000
 }
 
-/// Up to a minute.
+/// Covers delays of up to a minute.
 const STEPS: usize = 8 + 24 * 8;
-/// Above, delays and losses are the emulator's rather than the link's.
+/// Above this, the emulator causes more of the delay and loss than the configured link.
 const LATENESS_MEAN_NS_MAX: u64 = 500_000;
 
 #[cfg(test)]
@@ -231,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn differences_and_verdicts() {
+    fn snapshot_differences_and_validity() {
         let mut early = Snapshot::default();
         early.there.segments = 10;
         early.there.late.add(2_000_000);
@@ -253,23 +252,23 @@ mod tests {
             times_ns.iter().for_each(|&late_ns| counters.late.add(late_ns));
             counters
         };
-        let (bearable, too_late) = (late(&[0, 1_000_000]), late(&[0, 1_000_000, 510_000]));
+        let (acceptable, too_late) = (late(&[0, 1_000_000]), late(&[0, 1_000_000, 510_000]));
         let is_void = |there: &Counters, back: &Counters| {
             let snapshot = Snapshot { there: there.clone(), back: back.clone(), ..Snapshot::default() };
             snapshot.void().is_some()
         };
-        assert!(!is_void(&bearable, &bearable));
-        assert!(is_void(&too_late, &bearable) && is_void(&bearable, &too_late));
+        assert!(!is_void(&acceptable, &acceptable));
+        assert!(is_void(&too_late, &acceptable) && is_void(&acceptable, &too_late));
     }
 
     #[test]
-    fn json_tells_segments_by_their_fate_and_what_the_emulator_took() {
+    fn json_reports_outcomes_and_emulator_cost() {
         let mut there = Counters { segments: 9, lost: 4, dropped: 3, outage: 2, ..Counters::default() };
         there.late.add(500_000);
         let times = Snapshot { at_ns: 1_000_000_000, cpu_ns: 250_000_000, ..Snapshot::default() };
         let json = Snapshot { there, ..times }.json();
-        let told = ["segments", "lost", "dropped", "outage"].map(|name| json["there"][name].as_u64());
-        assert_eq!(told, [9, 4, 3, 2].map(Some));
+        let counts = ["segments", "lost", "dropped", "outage"].map(|name| json["there"][name].as_u64());
+        assert_eq!(counts, [9, 4, 3, 2].map(Some));
         assert_eq!((json["cpu_seconds"].as_f64(), json["seconds"].as_f64()), (Some(0.25), Some(1.0)));
         assert_eq!(json["there"]["late_ms"]["mean"].as_f64(), Some(0.5));
     }

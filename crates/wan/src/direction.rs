@@ -1,8 +1,9 @@
-//! The core: one direction of a link. Packets arrive, each of one or more segments; segments leave at their time, or
-//! not. No clock and no device: time is an argument, in nanoseconds from any start, and never runs backwards.
+//! The sans-I/O model of one direction of a link. Packets of one or more segments arrive, and each segment is delivered
+//! at its due time or dropped. The caller passes in monotonic time in nanoseconds.
 //!
-//! The clock of the bottleneck is one number: a segment is through at `busy = max(busy, arrival) + size / rate` and
-//! leaves `delay` later. What waits before it is `(busy - now) * rate`, and what does not fit into the buffer is dropped.
+//! The bottleneck is a single virtual clock: a segment finishes transmission at `busy = max(busy, arrival) + size /
+//! rate` and is delivered `delay` later. The queue holds `(busy - now) * rate` bytes, and a segment that does not fit
+//! in the buffer is dropped.
 use std::collections::{BinaryHeap, VecDeque};
 
 use crate::chance::Chance;
@@ -11,17 +12,17 @@ use crate::loss::Losses;
 use crate::packet::Shape;
 use crate::spec::Spec;
 
-/// Names a packet from its arrival until its last segment has left. The driver counts them up.
+/// Identifies a packet until its last segment is delivered. The driver assigns IDs sequentially.
 pub type PacketId = u64;
 
-/// Segments of one packet that leave now, together.
+/// Consecutive segments of one packet that are due now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Departure {
-    /// Whose.
+    /// The packet.
     pub packet: PacketId,
-    /// The first of them, counted from 0.
+    /// Index of the first segment, from 0.
     pub first: u16,
-    /// How many, in a row.
+    /// Number of segments.
     pub count: u16,
 }
 
@@ -30,21 +31,21 @@ pub struct Departure {
 pub struct Direction {
     spec: Spec,
     buffer_bytes: Option<u64>,
-    /// When the bottleneck has sent everything that it was given.
+    /// When the bottleneck will have drained its queue.
     busy_until_ns: u64,
     losses: Losses,
     duplicates: Chance,
     reorders: Chance,
-    swing: Swing,
-    /// Segments on their way, in the order in which they leave.
+    swing: Jitter,
+    /// Segments in flight, in delivery order.
     line: VecDeque<Flight>,
-    /// Those that do not keep the order.
+    /// Reordered and duplicated segments.
     strays: BinaryHeap<std::cmp::Reverse<Flight>>,
     counters: Counters,
 }
 
 impl Direction {
-    /// An idle direction on a path of this round trip, which buffers may be measured in.
+    /// Creates an idle direction. `round_trip_ns` sizes a buffer that is specified in BDPs.
     #[must_use]
     pub fn new(spec: Spec, round_trip_ns: u64, seed: u64) -> Self {
         Self {
@@ -53,7 +54,7 @@ impl Direction {
             losses: Losses::new(spec.loss, Chance::new(seed, 1)),
             duplicates: Chance::new(seed, 2),
             reorders: Chance::new(seed, 3),
-            swing: Swing::new(spec.jitter_ns, Chance::new(seed, 4)),
+            swing: Jitter::new(spec.jitter_ns, Chance::new(seed, 4)),
             line: VecDeque::new(),
             strays: BinaryHeap::new(),
             counters: Counters::default(),
@@ -61,7 +62,7 @@ impl Direction {
         }
     }
 
-    /// Takes a packet; how many of its segments will leave, copies included.
+    /// Accepts a packet. Returns how many segments will be delivered, including duplicates.
     pub fn handle_packet(&mut self, now_ns: u64, packet: PacketId, shape: &Shape) -> u32 {
         let is_out = self.spec.outages.iter().any(|outage| outage.covers(now_ns));
         let mut leaving = 0;
@@ -69,7 +70,7 @@ impl Direction {
             let size_bytes = shape.segment_bytes(segment);
             self.counters.segments += 1;
             self.counters.bytes += size_bytes;
-            // Each stream of chance is asked once a segment, whatever becomes of it.
+            // Draw from each random stream once per segment, whatever its outcome.
             let is_lost = self.losses.next();
             let is_doubled = self.spec.duplicate > 0.0 && self.duplicates.happens(self.spec.duplicate);
             let held_ns = self
@@ -108,12 +109,12 @@ impl Direction {
         leaving
     }
 
-    /// The next segments that are due; drained to `None` after each step in time.
+    /// Returns the next segments that are due. Call it until it returns `None` whenever time advances.
     pub fn poll_departure(&mut self, now_ns: u64) -> Option<Departure> {
         let first = self.next_due(now_ns)?;
         self.leave(now_ns, first);
         let mut departure = Departure { packet: first.packet, first: first.segment, count: 1 };
-        // What is due at once and belongs together leaves together.
+        // Merge consecutive due segments of the same packet.
         while let Some(next) = self.peek()
             && next.due_ns <= now_ns
             && next.packet == departure.packet
@@ -126,29 +127,29 @@ impl Direction {
         Some(departure)
     }
 
-    /// When the next segment is due; `None` while nothing is on its way.
+    /// When the next segment is due, or `None` if nothing is in flight.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<u64> {
         self.peek().map(|flight| flight.due_ns)
     }
 
-    /// What was counted so far.
+    /// The counters so far.
     #[must_use]
     pub fn counters(&self) -> &Counters {
         &self.counters
     }
 
-    /// A packet to a group of hosts was not taken.
+    /// Counts a discarded multicast packet.
     pub fn count_multicast(&mut self) {
         self.counters.multicast += 1;
     }
 
-    /// A packet could not be carried.
+    /// Counts a packet that the emulator could not forward.
     pub fn count_refused(&mut self) {
         self.counters.refused += 1;
     }
 
-    /// When a segment that arrives now is through the bottleneck; `None` = it finds no room.
+    /// Returns when a segment that arrives now finishes transmission, or `None` if the buffer is full.
     fn pass_bottleneck(&mut self, now_ns: u64, size_bytes: u64) -> Option<u64> {
         let Some(rate_bits_per_s) = self.spec.rate_bits_per_s else { return Some(now_ns) };
         let waiting_ns = self.busy_until_ns.saturating_sub(now_ns);
@@ -163,7 +164,7 @@ impl Direction {
         Some(self.busy_until_ns)
     }
 
-    /// Jitter overtakes nothing: a segment leaves with the one before it at the earliest.
+    /// Jitter does not reorder: a segment is never delivered before its predecessor.
     fn line_up(&mut self, mut flight: Flight) {
         if let Some(last) = self.line.back() {
             flight.due_ns = flight.due_ns.max(last.due_ns);
@@ -196,7 +197,7 @@ impl Direction {
     }
 }
 
-/// A segment on its way. Ordered by when it leaves.
+/// A segment in flight, ordered by due time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Flight {
     due_ns: u64,
@@ -205,17 +206,17 @@ struct Flight {
     size_bytes: u16,
 }
 
-/// Jitter: an extra delay that goes in straight lines between random points, so slowly that nothing is overtaken.
+/// Jitter: an extra delay that is interpolated linearly between random points, slowly enough not to reorder.
 #[derive(Debug)]
-struct Swing {
+struct Jitter {
     most_ns: u64,
     chance: Chance,
-    /// The line under way: from one time and value to another.
+    /// The current interval, as its start and end (time, value).
     from: (u64, f64),
     to: (u64, f64),
 }
 
-impl Swing {
+impl Jitter {
     fn new(most_ns: u64, chance: Chance) -> Self {
         Self { most_ns, chance, from: (0, 0.0), to: (0, 0.0) }
     }
@@ -224,8 +225,8 @@ impl Swing {
         if self.most_ns == 0 {
             return 0;
         }
-        let step_ns = SWING_NS_MIN.max(2 * self.most_ns);
-        // A pause needs no points that nobody sees.
+        let step_ns = JITTER_STEP_NS_MIN.max(2 * self.most_ns);
+        // After an idle period, skip the points that were never used.
         if now_ns >= self.to.0 + step_ns {
             self.to.0 = now_ns;
         }
@@ -239,7 +240,7 @@ impl Swing {
 }
 
 const NS_PER_S: u128 = 1_000_000_000;
-const SWING_NS_MIN: u64 = 10_000_000;
+const JITTER_STEP_NS_MIN: u64 = 10_000_000;
 
 #[cfg(test)]
 #[path = "direction_tests.rs"]

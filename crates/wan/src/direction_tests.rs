@@ -1,7 +1,7 @@
-//! A link in virtual time: what arrives, when, in which order, for links of every kind.
+//! Tests of delivery, timing and order for each link parameter, in virtual time.
 use super::*;
 
-/// A super-packet of full segments, as TCP makes them at an MTU of 1500.
+/// A GSO packet of full segments, as TCP sends at an MTU of 1500.
 fn packet(segments: u16) -> Shape {
     Shape::new(52, 1_448, 1_448 * usize::from(segments))
 }
@@ -10,7 +10,7 @@ fn direction(text: &str) -> Direction {
     Direction::new(text.parse().unwrap(), 20_000_000, 42)
 }
 
-/// Everything that leaves: time, packet, segment.
+/// Returns the time, packet and segment of every delivery.
 fn drain(direction: &mut Direction) -> Vec<(u64, PacketId, u16)> {
     let mut all = Vec::new();
     while let Some(due_ns) = direction.poll_timeout() {
@@ -22,7 +22,7 @@ fn drain(direction: &mut Direction) -> Vec<(u64, PacketId, u16)> {
     all
 }
 
-/// Which of so many segments arrive, sent in packets of that many.
+/// Sends `segments` segments in packets of `per_packet`, and returns the numbers of those delivered.
 fn arrivals(text: &str, segments: u64, per_packet: u16) -> Vec<u64> {
     let mut direction = direction(text);
     for id in 0..segments / u64::from(per_packet) {
@@ -35,7 +35,7 @@ fn arrivals(text: &str, segments: u64, per_packet: u16) -> Vec<u64> {
 }
 
 #[test]
-fn a_segment_takes_its_time() {
+fn latency_is_transmission_time_plus_delay() {
     let mut direction = direction("rate=1gbit,delay=10ms");
     assert_eq!(direction.handle_packet(5_000, 0, &packet(1)), 1);
     assert_eq!(direction.poll_timeout(), Some(5_000 + 12_000 + 10_000_000));
@@ -45,7 +45,7 @@ fn a_segment_takes_its_time() {
 }
 
 #[test]
-fn a_super_packet_is_spread_over_the_bottlenecks_clock() {
+fn gso_packet_is_paced_at_bottleneck_rate() {
     let mut direction = direction("rate=100mbit,delay=1ms");
     direction.handle_packet(0, 0, &packet(40));
     let left = drain(&mut direction);
@@ -56,7 +56,7 @@ fn a_super_packet_is_spread_over_the_bottlenecks_clock() {
 }
 
 #[test]
-fn what_is_due_together_leaves_together() {
+fn due_segments_are_delivered_together() {
     let mut direction = direction("rate=100mbit,delay=1ms");
     direction.handle_packet(0, 7, &packet(10));
     direction.handle_packet(0, 8, &packet(2));
@@ -68,9 +68,9 @@ fn what_is_due_together_leaves_together() {
 }
 
 #[test]
-fn the_rate_is_kept_to_the_segment() {
+fn delivery_rate_matches_link_rate() {
     let mut direction = direction("rate=50mbit,delay=1ms,buffer=64kib");
-    // Twice as much as fits, for ten seconds.
+    // Offer twice the link rate for ten seconds.
     for id in 0..10_000_u64 {
         direction.handle_packet(id * 1_000_000, id, &packet(8));
     }
@@ -105,7 +105,7 @@ fn lost_segments_use_the_bottleneck() {
 }
 
 #[test]
-fn an_outage_takes_everything_and_no_more() {
+fn outage_drops_exactly_its_interval() {
     let mut direction = direction("delay=1ms,outage=10ms+5ms");
     for ms in 0..20_u64 {
         direction.handle_packet(ms * 1_000_000, ms, &packet(1));
@@ -134,7 +134,7 @@ fn held_back_segments_are_overtaken() {
 }
 
 #[test]
-fn copies_arrive_once_more() {
+fn duplicates_are_delivered_twice() {
     let mut direction = direction("delay=1ms,duplicate=10%");
     let scheduled: u32 = (0..1_000).map(|id| direction.handle_packet(0, id, &packet(3))).sum();
     let left = drain(&mut direction);
@@ -144,7 +144,7 @@ fn copies_arrive_once_more() {
 }
 
 #[test]
-fn jitter_swings_within_its_bounds_and_overtakes_nothing() {
+fn jitter_is_bounded_and_does_not_reorder() {
     let mut direction = direction("delay=10ms,jitter=4ms");
     for id in 0..20_000_u64 {
         direction.handle_packet(id * 500_000, id, &packet(1));

@@ -1,4 +1,4 @@
-//! Sets a link up and takes it down: two namespaces, a device in each, addresses, the relay between them.
+//! Sets up and tears down a link: two network namespaces, a TUN device and addresses in each, and the relay thread.
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
@@ -22,53 +22,53 @@ pub struct Link {
     pub there: Spec,
     /// From the second end to the first.
     pub back: Spec,
-    /// Of all chance: the same seed and the same segments in the same order give the same losses.
+    /// Random seed. The same seed and sequence of segments give the same losses.
     pub seed: u64,
     /// Largest IP packet on the wire in bytes.
     pub mtu_bytes: u16,
-    /// Whether the ends may leave segmentation to the link. Off is slower and changes nothing else.
+    /// Whether to enable segmentation offload on the devices. Disabling it is slower but otherwise equivalent.
     pub offload: Offload,
 }
 
 impl Link {
-    /// Alike in both directions.
+    /// Uses the same specification for both directions.
     ///
     /// # Errors
-    /// The text describes no link.
+    /// Fails if `spec` is invalid.
     pub fn both_ways(spec: &str) -> Result<Self, SpecError> {
         let spec: Spec = spec.parse()?;
         Ok(Self { there: spec.clone(), back: spec, seed: 1, mtu_bytes: 1_500, offload: Offload::On })
     }
 
-    /// Delay there and back, in nanoseconds.
+    /// The base RTT in nanoseconds.
     #[must_use]
     pub fn round_trip_ns(&self) -> u64 {
         self.there.delay_ns + self.back.delay_ns
     }
 }
 
-/// Why a link cannot be made.
+/// Why a link could not be created.
 #[derive(Debug, Error)]
 pub enum StartError {
-    /// No network namespace, which needs CAP_SYS_ADMIN.
+    /// Creating a network namespace failed. It requires CAP_SYS_ADMIN.
     #[error("no network namespace: {0}")]
     Namespace(io::Error),
-    /// No TUN device, which needs `/dev/net/tun` and CAP_NET_ADMIN.
+    /// Opening a TUN device failed. It requires `/dev/net/tun` and CAP_NET_ADMIN.
     #[error("no TUN device: {0}")]
     Device(io::Error),
     /// The device cannot be configured.
-    #[error("set-up: {0}")]
+    #[error("cannot configure the link: {0}")]
     Configuration(io::Error),
 }
 
-/// Why no link can be made on this machine by this user; `None` = it can.
+/// Returns the reason if this user cannot create a link on this machine.
 #[must_use]
 pub fn unavailable() -> Option<String> {
     let probe = Link::both_ways("").map(|link| Emulator::start(&link).map(drop));
     probe.ok()?.err().map(|error| error.to_string())
 }
 
-/// A running link. Ends with the value, and everything in its namespaces with it.
+/// A running link. Dropping it stops the relay and releases both namespaces.
 #[derive(Debug)]
 pub struct Emulator {
     ends: [Namespace; 2],
@@ -80,16 +80,16 @@ impl Emulator {
     /// Addresses of the first end and of the second.
     pub const ADDRESSES: [IpAddr; 2] =
         [IpAddr::V4(Ipv4Addr::new(10, 78, 0, 1)), IpAddr::V4(Ipv4Addr::new(10, 78, 0, 2))];
-    /// The same by IPv6.
+    /// The IPv6 addresses of both ends.
     pub const ADDRESSES_6: [IpAddr; 2] = [
         IpAddr::V6(Ipv6Addr::new(0xfd78, 0, 0, 0, 0, 0, 0, 1)),
         IpAddr::V6(Ipv6Addr::new(0xfd78, 0, 0, 0, 0, 0, 0, 2)),
     ];
 
-    /// Makes the link.
+    /// Creates the link.
     ///
     /// # Errors
-    /// The system refuses a part of it.
+    /// Fails if a namespace or device cannot be created or configured.
     pub fn start(link: &Link) -> Result<Self, StartError> {
         let ends = [
             Namespace::new().map_err(StartError::Namespace)?,
@@ -104,7 +104,7 @@ impl Emulator {
             let direction = Direction::new(spec.clone(), link.round_trip_ns(), seed);
             Way::new(direction, arena_bytes(spec, link.round_trip_ns()))
         };
-        // Losses there and back have nothing to do with each other.
+        // Use independent random streams for the two directions.
         let ways = [way(&link.there, link.seed), way(&link.back, !link.seed)];
         let shared = Arc::new(Shared::default());
         let relay = Relay::new(tuns, ways, Arc::clone(&shared));
@@ -124,22 +124,22 @@ impl Emulator {
         &self.ends[1]
     }
 
-    /// What was counted up to a few milliseconds ago.
+    /// Returns the counters, at most a few milliseconds old.
     ///
     /// # Panics
-    /// When the relay has panicked.
+    /// Panics if the relay has panicked.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
-        self.shared.latest.lock().expect("the relay lives").clone()
+        self.shared.latest.lock().expect("the relay has not panicked").clone()
     }
 
-    /// Ends the link; what was counted in all.
+    /// Stops the link and returns the final counters.
     ///
     /// # Errors
-    /// The relay ended before, by an error of the system.
+    /// Fails if the relay stopped earlier because of a system error.
     ///
     /// # Panics
-    /// When the relay has panicked.
+    /// Panics if the relay has panicked.
     pub fn stop(mut self) -> io::Result<Snapshot> {
         let mut drops = 0;
         for end in &self.ends {
@@ -148,7 +148,7 @@ impl Emulator {
         self.shared.is_over.store(true, Ordering::Relaxed);
         let Some(thread) = self.thread.take() else { return Err(io::ErrorKind::NotFound.into()) };
         let mut snapshot = thread.join().expect("the relay does not panic")?;
-        // What a device dropped was never seen by the link; it makes the run as void as what the link refused.
+        // Packets that a device dropped never reached the model, so they also invalidate the run.
         snapshot.there.refused += drops;
         Ok(snapshot)
     }
@@ -158,7 +158,7 @@ impl Drop for Emulator {
     fn drop(&mut self) {
         self.shared.is_over.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
-            // Its figures are not wanted any more.
+            // The final counters are not needed.
             drop(thread.join());
         }
     }
@@ -168,14 +168,14 @@ fn configure(end: &Namespace, number: usize, mtu_bytes: u16) -> io::Result<()> {
     let (own, peer) = (number + 1, 2 - number);
     end.ip(&format!("link set dev {DEVICE} mtu {mtu_bytes} txqueuelen {DEVICE_PACKETS} up"))?;
     end.ip(&format!("address add 10.78.0.{own} peer 10.78.0.{peer}/32 dev {DEVICE}"))?;
-    // A kernel without IPv6 still makes a link.
+    // IPv6 is optional.
     if std::path::Path::new("/proc/sys/net/ipv6").exists() && mtu_bytes >= IPV6_MTU_BYTES_MIN {
         end.ip(&format!("address add fd78::{own} peer fd78::{peer}/128 dev {DEVICE} nodad"))?;
     }
     Ok(())
 }
 
-/// Room for what is on the way and in the buffer, headers of small packets included.
+/// Capacity for the packets in flight and in the buffer, including the headers of small packets.
 fn arena_bytes(spec: &Spec, round_trip_ns: u64) -> usize {
     let Some(rate_bits_per_s) = spec.rate_bits_per_s else { return ARENA_BYTES_UNLIMITED };
     let held_ns = spec.reorder.map_or(0, |reorder| reorder.delay_ns);
@@ -185,7 +185,7 @@ fn arena_bytes(spec: &Spec, round_trip_ns: u64) -> usize {
 }
 
 const DEVICE: &str = "wan0";
-/// Packets that a device holds until the relay reads them, every tenth of a millisecond.
+/// Device queue length. The relay drains it every 0.1 ms.
 const DEVICE_PACKETS: u32 = 10_000;
 const IPV6_MTU_BYTES_MIN: u16 = 1_280;
 const ARENA_BYTES_SPARE: usize = 4 << 20;

@@ -1,13 +1,11 @@
-//! A long link inside this machine: two network namespaces joined by a pair of TUN devices, and one thread between them
-//! that is the link. For tests and benches, which see rate, delay, loss and queues as on a real path, on kernels that
-//! have no netem; it ships nowhere.
+//! A WAN emulator for tests and benchmarks; it is not shipped. Two network namespaces are joined by a pair of TUN
+//! devices and a relay thread, which applies rate, delay, loss and queueing. It works on kernels without netem.
 //!
-//! What happens to a packet is decided per segment of the wire, also inside the super-packets that the kernel hands
-//! over, by a core without clock or device: [`direction`] (bottleneck, buffer, delays) with [`loss`]; [`packet`] knows
-//! the headers. Around it: [`relay`] moves the bytes, [`namespace`] holds the ends, [`emulator`] sets all of it up.
+//! A sans-I/O core decides the outcome of each wire segment, including those inside the kernel's GSO packets:
+//! [`direction`] models the bottleneck, buffer and delays, [`loss`] the losses, and [`packet`] handles the headers.
+//! Around it, [`relay`] moves the bytes, [`namespace`] holds the ends and [`emulator`] sets everything up.
 //!
-//! What it is not: a network. There is no competing traffic but what the user starts, and a path has one bottleneck a
-//! direction.
+//! It emulates one bottleneck per direction. The only cross traffic is what the user starts.
 #[cfg(test)]
 mod acceptance;
 mod arena;

@@ -1,23 +1,23 @@
-//! Which segments a link loses, whatever they carry: one answer a segment, in the order of their arrival, so that a
-//! seed loses the same ones however the kernel packs them. Called by `direction`.
+//! Packet loss models, called by `direction`. There is one decision per segment in arrival order, so a seed loses the
+//! same segments however the kernel batches them.
 use crate::chance::Chance;
 
-/// What is known of a link's losses. Probabilities are of 0.0..=1.0.
+/// A loss model. Probabilities are in 0.0..=1.0.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub enum Loss {
-    /// None.
+    /// No loss.
     #[default]
     None,
-    /// Each segment on its own.
+    /// Independent loss per segment.
     Random {
-        /// Of a segment.
+        /// Loss probability per segment.
         probability: f64,
     },
-    /// Each segment may begin a run of losses.
+    /// Each segment may start a burst of losses.
     Bursts {
-        /// That a run begins with this segment.
+        /// Probability that a segment starts a burst.
         probability: f64,
-        /// Segments of a run.
+        /// Segments per burst.
         length: u32,
     },
     /// Two states with a loss rate each, changed at random after each segment (Gilbert: Capacity of a Burst-Noise
@@ -35,13 +35,13 @@ pub enum Loss {
 }
 
 impl Loss {
-    /// Share of segments that are lost in the long run.
+    /// The long-run loss rate.
     #[must_use]
     pub fn mean(&self) -> f64 {
         match *self {
             Self::None => 0.0,
             Self::Random { probability } => probability,
-            // A run begins only outside of another: renewal of one good stretch and one run.
+            // Bursts do not overlap, so this is a renewal process of one loss-free interval and one burst.
             Self::Bursts { probability, length } => {
                 let run = probability * f64::from(length);
                 run / (run + 1.0 - probability)
@@ -55,12 +55,12 @@ impl Loss {
     }
 }
 
-/// A loss process under way.
+/// The state of a loss model.
 #[derive(Debug, Clone)]
 pub(crate) struct Losses {
     loss: Loss,
     chance: Chance,
-    /// Segments of the present run that are still to be lost.
+    /// Segments remaining in the current burst.
     left_of_run: u32,
     in_bad_state: bool,
 }

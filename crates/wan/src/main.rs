@@ -1,5 +1,5 @@
-//! `cargo xtask wan`: a long link by hand. Prints how to get to its ends, or runs a command at the first one, and says
-//! in JSON what the link counted.
+//! `cargo xtask wan`: an emulated link for manual use. Prints how to enter its ends, or runs a command at the first
+//! one, and then prints the link's counters as JSON.
 use std::io::Write as _;
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::os::unix::process::CommandExt as _;
@@ -12,8 +12,8 @@ use dwcp_wan::{Emulator, Link, Namespace, Spec, unavailable};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
-/// A long link in this machine: two network namespaces, 10.78.0.1 and 10.78.0.2 (fd78::1, fd78::2), and between them
-/// what you say. Needs root and /dev/net/tun.
+/// Emulate a WAN link between two network namespaces, 10.78.0.1 and 10.78.0.2 (fd78::1, fd78::2). Requires root and
+/// /dev/net/tun.
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask wan", after_help = EXAMPLES)]
 struct Arguments {
@@ -22,22 +22,22 @@ struct Arguments {
     /// buffer=1bdp|256kib outage=3s+500ms, separated by commas
     #[arg(long, value_name = "LINK")]
     there: Spec,
-    /// From the second end to the first; as --there where it is not given
+    /// From the second end to the first; defaults to --there
     #[arg(long, value_name = "LINK")]
     back: Option<Spec>,
-    /// Of all chance
+    /// Random seed
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Largest IP packet on the wire
     #[arg(long, value_name = "BYTES", default_value_t = 1_500)]
     mtu: u16,
-    /// Have the kernel cut packets into segments before the link sees them
+    /// Disable segmentation offload, so that the kernel segments packets before the link
     #[arg(long)]
     no_offload: bool,
-    /// Shell command that runs at the second end meanwhile, as a server
+    /// Shell command to run in the background at the second end, such as a server
     #[arg(long, value_name = "COMMAND")]
     server: Option<String>,
-    /// Command at the first end; without one the link stands until standard input ends
+    /// Command to run at the first end; without one, the link stays up until standard input closes
     #[arg(last = true)]
     command: Vec<String>,
 }
@@ -67,22 +67,22 @@ fn run(arguments: Arguments) -> Result<ExitCode, Box<dyn std::error::Error>> {
     };
     let emulator = Emulator::start(&link)?;
     let shell = |line: String| {
-        // A group of its own: what the shell starts ends with it.
-        at(emulator.second(), Command::new("sh").args(["-c", &line]).process_group(0))
+        // Use a separate process group, so that the shell's children can be killed with it.
+        spawn_in(emulator.second(), Command::new("sh").args(["-c", &line]).process_group(0))
     };
     let mut server = arguments.server.map(shell).transpose()?;
     let ended = if arguments.command.is_empty() {
-        stand(&emulator)?;
+        run_interactively(&emulator)?;
         ExitCode::SUCCESS
     } else {
-        // A server that is still coming up refuses its first client.
+        // Give the server time to start, or it would refuse its first client.
         std::thread::sleep(Duration::from_millis(if server.is_some() { 300 } else { 0 }));
         let mut command = Command::new(&arguments.command[0]);
-        let status = at(emulator.first(), command.args(&arguments.command[1..]))?.wait()?;
+        let status = spawn_in(emulator.first(), command.args(&arguments.command[1..]))?.wait()?;
         ExitCode::from(status.code().unwrap_or(1) as u8)
     };
     if let Some(server) = &mut server {
-        // A server that has ended by itself has no group any more.
+        // The group no longer exists if the server has already exited.
         killpg(Pid::from_raw(server.id().cast_signed()), Signal::SIGKILL).unwrap_or_default();
         server.wait()?;
     }
@@ -90,17 +90,17 @@ fn run(arguments: Arguments) -> Result<ExitCode, Box<dyn std::error::Error>> {
     Ok(ended)
 }
 
-fn at(end: &Namespace, command: &mut Command) -> std::io::Result<Child> {
+fn spawn_in(end: &Namespace, command: &mut Command) -> std::io::Result<Child> {
     end.run(|| command.spawn())
 }
 
-/// Says how to get to the ends, and waits for the end of standard input.
-fn stand(emulator: &Emulator) -> std::io::Result<()> {
+/// Prints how to enter the ends, and waits until standard input closes.
+fn run_interactively(emulator: &Emulator) -> std::io::Result<()> {
     let process = std::process::id();
     for (name, end) in [("first", emulator.first()), ("second", emulator.second())] {
         println!("{name} end:  nsenter --net=/proc/{process}/fd/{}", end.as_fd().as_raw_fd());
     }
-    println!("the link stands until standard input ends (Ctrl-D)");
+    println!("the link stays up until standard input closes (Ctrl-D)");
     std::io::stdout().flush()?;
     Command::new("cat").stdout(Stdio::null()).status()?;
     Ok(())
@@ -109,4 +109,4 @@ fn stand(emulator: &Emulator) -> std::io::Result<()> {
 const EXAMPLES: &str = "Examples:
   cargo xtask wan --there rate=100mbit,delay=40ms,loss=0.1% -- ping -c 5 10.78.0.2
   cargo xtask wan --there rate=1gbit,delay=50ms --server 'iperf3 -s -1' -- iperf3 -c 10.78.0.2 -P 8
-  cargo xtask wan --there rate=1gbit,delay=10ms      (then nsenter into the ends that it names)";
+  cargo xtask wan --there rate=1gbit,delay=10ms      (then nsenter with the commands that it prints)";

@@ -1,5 +1,5 @@
-//! One end of a link: a network namespace without a name, which is gone when nobody is in it any more. Work is done in it
-//! on threads of its own; processes that such a thread starts live in it too.
+//! One end of a link: an anonymous network namespace, which disappears with its last user. Work runs in it on dedicated
+//! threads, and processes started from those threads inherit it.
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -15,27 +15,27 @@ pub struct Namespace {
 }
 
 impl Namespace {
-    /// A new one, in which nothing is but a loopback device that is up.
+    /// Creates a namespace that contains only a loopback device, which is up.
     ///
     /// # Errors
-    /// The system's error; `PermissionDenied` without CAP_SYS_ADMIN.
+    /// Any system error; `PermissionDenied` without CAP_SYS_ADMIN.
     pub fn new() -> io::Result<Self> {
-        let made = on_a_thread(|| {
+        let file = on_a_thread(|| {
             unshare(CloneFlags::CLONE_NEWNET)?;
             File::open("/proc/thread-self/ns/net")
         })?;
-        let namespace = Self { file: made };
+        let namespace = Self { file };
         namespace.ip("link set dev lo up")?;
         Ok(namespace)
     }
 
-    /// Does something inside, on a thread of its own.
+    /// Runs `work` in the namespace, on a dedicated thread.
     ///
     /// # Errors
-    /// The namespace cannot be entered, or `work` says so.
+    /// Fails if the namespace cannot be entered or `work` fails.
     ///
     /// # Panics
-    /// When `work` does.
+    /// Panics if `work` panics.
     pub fn run<T: Send, E: Send + From<io::Error>>(
         &self,
         work: impl FnOnce() -> Result<T, E> + Send,
@@ -46,42 +46,42 @@ impl Namespace {
         })
     }
 
-    /// Runs `ip` of iproute2 inside, with arguments separated by spaces.
+    /// Runs iproute2's `ip` in the namespace, with space-separated arguments.
     ///
     /// # Errors
-    /// It is not installed or complains; the error says what it said.
+    /// Fails if `ip` is not installed or fails; the error includes its output.
     pub fn ip(&self, arguments: &str) -> io::Result<()> {
         self.run(|| {
             let output = Command::new("ip").args(arguments.split(' ')).stdin(Stdio::null()).output()?;
             if output.status.success() {
                 return Ok(());
             }
-            let complaint = String::from_utf8_lossy(&output.stderr);
-            Err(io::Error::other(format!("ip {arguments}: {}", complaint.trim())))
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            Err(io::Error::other(format!("ip {arguments}: {}", stderr.trim())))
         })
     }
 
-    /// Sets a variable of the namespace, for example `net/ipv4/tcp_rmem`.
+    /// Sets a sysctl in the namespace, for example `net/ipv4/tcp_rmem`.
     ///
     /// # Errors
-    /// The system's error.
+    /// Any system error.
     pub fn set(&self, variable: &str, value: &str) -> io::Result<()> {
         self.run(|| fs::write(format!("/proc/sys/{variable}"), value))
     }
 
-    /// What TCP counted inside so far.
+    /// Reads the namespace's TCP counters.
     ///
     /// # Errors
-    /// The system's error; `InvalidData` where the file reads differently.
+    /// Any system error; `InvalidData` if the file has an unexpected format.
     pub fn tcp_totals(&self) -> io::Result<TcpTotals> {
         let text: String = self.run(|| fs::read_to_string("/proc/thread-self/net/snmp"))?;
         TcpTotals::parse(&text).ok_or_else(|| io::ErrorKind::InvalidData.into())
     }
 
-    /// Packets that a device dropped before anybody read them.
+    /// Returns the number of packets that a device dropped before they were read.
     ///
     /// # Errors
-    /// The system's error; `InvalidData` where the file reads differently.
+    /// Any system error; `InvalidData` if the file has an unexpected format.
     pub(crate) fn device_drops(&self, device: &str) -> io::Result<u64> {
         let text: String = self.run(|| fs::read_to_string("/proc/thread-self/net/dev"))?;
         transmit_drops(&text, device).ok_or_else(|| io::ErrorKind::InvalidData.into())
@@ -94,12 +94,12 @@ impl AsFd for Namespace {
     }
 }
 
-/// Segments that TCP sent, as RFC 4022 counts them.
+/// TCP segment counters, as defined in RFC 4022.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TcpTotals {
-    /// All that carry something, repeats excluded.
+    /// Segments sent, excluding retransmissions.
     pub sent: u64,
-    /// Sent again.
+    /// Segments retransmitted.
     pub resent: u64,
 }
 
@@ -115,7 +115,7 @@ impl TcpTotals {
     }
 }
 
-/// `name: 8 figures of reception, then bytes packets errors drops …` of transmission.
+/// Each line is `name:`, eight receive counters, and then the transmit counters `bytes packets errors drops …`.
 fn transmit_drops(text: &str, device: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.trim().strip_prefix(device)?.strip_prefix(':'))?;
     line.split_whitespace().nth(8 + 3)?.parse().ok()

@@ -1,10 +1,10 @@
-//! Headers: what a packet from the TUN driver looks like on the wire, and how a run of its segments becomes a packet of
-//! its own. The kernel hands over super-packets: headers once, and payload that belongs into many segments
-//! (`struct virtio_net_hdr` before it says of which size). Checksums of payload are never computed: both ends leave
-//! them to a device that is not there. Called by `relay`; `direction` needs only the [`Shape`].
+//! Parses packets from the TUN driver, and builds a new packet from a run of their segments. The kernel passes GSO
+//! packets: one set of headers and the payload of many segments, whose size is in the preceding `struct
+//! virtio_net_hdr`. Payload checksums are never computed, because both ends offload them to the virtual device. Called
+//! by `relay`; `direction` needs only the [`Shape`].
 use std::ops::Range;
 
-/// How a packet is cut.
+/// How a packet divides into segments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shape {
     header_bytes: u16,
@@ -13,28 +13,28 @@ pub struct Shape {
     kind: Kind,
 }
 
-/// What has to be rebuilt.
+/// Which headers must be rebuilt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// Nothing: a packet of one segment, passed on as it is.
+    /// None: the packet is a single segment and is forwarded unchanged.
     Whole,
     Tcp,
     Udp,
 }
 
-/// What a packet is to a link.
+/// The result of parsing a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Seen {
     /// One or more segments from one end to the other.
     Packet(Shape),
-    /// For a group of hosts.
+    /// A multicast packet.
     Multicast,
-    /// Not IP, or headers that contradict each other.
+    /// Not IP, or inconsistent headers.
     Malformed,
 }
 
 impl Shape {
-    /// A packet of that many bytes of headers and of payload, and of segments of so much payload.
+    /// Describes a packet by its header length, payload per segment and total payload.
     #[must_use]
     pub fn new(header_bytes: u16, segment_payload_bytes: u16, payload_bytes: usize) -> Self {
         Self { header_bytes, segment_payload_bytes, payload_bytes: payload_bytes as u32, kind: Kind::Whole }
@@ -47,13 +47,13 @@ impl Shape {
         segments.clamp(1, u16::MAX.into()) as u16
     }
 
-    /// Length of a segment on the wire, headers of IP included.
+    /// Length of a segment on the wire, including IP headers.
     #[must_use]
     pub fn segment_bytes(&self, segment: u16) -> u64 {
         u64::from(self.header_bytes) + self.payload(segment, 1).len() as u64
     }
 
-    /// Which payload bytes a run of segments has.
+    /// The payload range of a run of segments.
     fn payload(&self, first: u16, count: u16) -> Range<usize> {
         let size = usize::from(self.segment_payload_bytes);
         let end = (usize::from(first) + usize::from(count)) * size;
@@ -61,7 +61,7 @@ impl Shape {
     }
 }
 
-/// Looks at a packet behind its `virtio_net_hdr`.
+/// Parses a packet that starts with its `virtio_net_hdr`.
 #[must_use]
 pub fn look(bytes: &[u8]) -> Seen {
     let Some((virtual_header, packet)) = bytes.split_first_chunk() else { return Seen::Malformed };
@@ -72,7 +72,7 @@ pub fn look(bytes: &[u8]) -> Seen {
     shape(&VirtualHeader::parse(virtual_header), packet).map_or(Seen::Malformed, Seen::Packet)
 }
 
-/// Whether the destination is a group; `None` = no IP packet.
+/// Whether the destination is a multicast address; `None` if this is not an IP packet.
 fn multicast(packet: &[u8]) -> Option<bool> {
     match packet.first()? >> 4 {
         4 if packet.len() >= IPV4_BYTES => Some(packet[16] >= 224),
@@ -125,8 +125,8 @@ pub struct Headers {
 }
 
 impl Headers {
-    /// Makes a packet of a run of segments. `bytes` begins with the packet's `virtio_net_hdr`; the range is that of the
-    /// payload in it.
+    /// Builds the headers for a run of segments. `bytes` starts with the packet's `virtio_net_hdr`, and the returned
+    /// range is the run's payload within it.
     #[must_use]
     pub fn of_run(bytes: &[u8], shape: &Shape, first: u16, count: u16) -> (Self, Range<usize>) {
         let mut headers = Self { bytes: [0; _], length: VirtualHeader::BYTES };
@@ -170,7 +170,7 @@ impl Headers {
     }
 }
 
-/// The sequence number moves on; what is said once per train stays with its first or last segment (RFC 9293, RFC 3168).
+/// Advances the sequence number. CWR stays on the first segment, FIN and PSH on the last (RFC 9293, RFC 3168).
 fn rewrite_tcp(tcp: &mut [u8], shape: &Shape, first: u16, count: u16) {
     let sequence = u32::from_be_bytes([tcp[4], tcp[5], tcp[6], tcp[7]]);
     let moved = sequence.wrapping_add(u32::from(first) * u32::from(shape.segment_payload_bytes));
@@ -183,7 +183,7 @@ fn rewrite_tcp(tcp: &mut [u8], shape: &Shape, first: u16, count: u16) {
     }
 }
 
-/// Lengths, the identification (which segmentation counts up) and the checksum of IP itself.
+/// Updates the length, the identification (which increments per segment) and the IP header checksum.
 fn rewrite_ip(headers: &mut [u8], total_bytes: usize, first: u16) {
     if headers[0] >> 4 == 6 {
         put(headers, 4, (total_bytes - IPV6_BYTES) as u16);
@@ -198,7 +198,7 @@ fn rewrite_ip(headers: &mut [u8], total_bytes: usize, first: u16) {
     put(headers, 10, sum);
 }
 
-/// What stands in the field of a checksum that is left to the device: the sum over the pseudo-header (RFC 9293 §3.1).
+/// The pseudo-header sum, which the checksum field holds when checksumming is offloaded (RFC 9293 §3.1).
 fn pseudo_sum(headers: &[u8], kind: Kind, transport_bytes: usize) -> u16 {
     let addresses = if headers[0] >> 4 == 6 { &headers[8..40] } else { &headers[12..20] };
     let protocol = if kind == Kind::Tcp { PROTOCOL_TCP } else { PROTOCOL_UDP };
@@ -274,7 +274,7 @@ const IPV4_BYTES: usize = 20;
 const IPV6_BYTES: usize = 40;
 const TCP_BYTES: usize = 20;
 const UDP_BYTES: usize = 8;
-/// IPv6 with some extensions, and the longest header of TCP.
+/// Enough for IPv6 with some extension headers and the longest TCP header.
 const HEADERS_BYTES_MAX: usize = 256;
 
 #[cfg(test)]

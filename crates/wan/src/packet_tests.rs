@@ -1,23 +1,23 @@
-//! Super-packets of every kind cut into runs, runs cut again, and what a receiver would check of each.
+//! Splits GSO packets of every kind into runs, splits those again, and validates each as a receiver would.
 use proptest::prelude::*;
 
 use super::*;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Made {
+enum Variant {
     Tcp4,
     Tcp6,
     Udp4,
     Udp6,
 }
 
-const ALL: [Made; 4] = [Made::Tcp4, Made::Tcp6, Made::Udp4, Made::Udp6];
+const ALL: [Variant; 4] = [Variant::Tcp4, Variant::Tcp6, Variant::Udp4, Variant::Udp6];
 const OPTIONS_BYTES: usize = 12;
 
-/// As the kernel hands it over.
-fn super_packet(made: Made, segment_bytes: u16, payload_bytes: usize, sequence: u32) -> Vec<u8> {
-    let is_six = matches!(made, Made::Tcp6 | Made::Udp6);
-    let is_tcp = matches!(made, Made::Tcp4 | Made::Tcp6);
+/// Builds a GSO packet as the kernel passes it.
+fn gso_packet(variant: Variant, segment_bytes: u16, payload_bytes: usize, sequence: u32) -> Vec<u8> {
+    let is_six = matches!(variant, Variant::Tcp6 | Variant::Udp6);
+    let is_tcp = matches!(variant, Variant::Tcp4 | Variant::Tcp6);
     let transport = if is_six { IPV6_BYTES } else { IPV4_BYTES };
     let transport_bytes = if is_tcp { TCP_BYTES + OPTIONS_BYTES } else { UDP_BYTES };
     let total = transport + transport_bytes + payload_bytes;
@@ -71,7 +71,7 @@ fn shape_of(bytes: &[u8]) -> Shape {
     }
 }
 
-/// What a receiver checks of a packet of one segment, once a device has completed its checksum.
+/// Validates a single-segment packet as a receiver would, after a device has completed its checksum.
 fn check(bytes: &[u8]) {
     let header = VirtualHeader::parse(bytes.first_chunk().unwrap());
     let packet = &bytes[VirtualHeader::BYTES..];
@@ -83,7 +83,7 @@ fn check(bytes: &[u8]) {
         (words(&packet[2..4]) as usize, packet[9], &packet[12..20])
     };
     assert_eq!(length, packet.len());
-    // The device sums from the start to the end, over what stands in the field, and puts the complement there.
+    // The device sums from `csum_start` to the end, including the checksum field, and stores the complement there.
     let mut completed = packet.to_vec();
     let sum = !folded(words(&packet[transport..]));
     put(&mut completed, transport + usize::from(header.checksum_offset), sum);
@@ -98,25 +98,29 @@ fn check(bytes: &[u8]) {
 }
 
 #[test]
-fn every_segment_is_a_sound_packet() {
-    for made in ALL {
-        let bytes = super_packet(made, 1_400, 10_000, 0xffff_f000);
+fn every_segment_is_a_valid_packet() {
+    for variant in ALL {
+        let bytes = gso_packet(variant, 1_400, 10_000, 0xffff_f000);
         let shape = shape_of(&bytes);
-        assert_eq!(shape.segments(), 8, "{made:?}");
+        assert_eq!(shape.segments(), 8, "{variant:?}");
         let mut payload: Vec<u8> = Vec::new();
         for segment in 0..8 {
             let single = run(&bytes, segment, 1);
             check(&single);
-            assert_eq!((single[1], single.len() as u64), (0, 10 + shape.segment_bytes(segment)), "{made:?}");
+            assert_eq!(
+                (single[1], single.len() as u64),
+                (0, 10 + shape.segment_bytes(segment)),
+                "{variant:?}"
+            );
             payload.extend(&single[10 + usize::from(shape.header_bytes)..]);
         }
-        assert_eq!(payload, bytes[10 + usize::from(shape.header_bytes)..], "{made:?}");
+        assert_eq!(payload, bytes[10 + usize::from(shape.header_bytes)..], "{variant:?}");
     }
 }
 
 #[test]
 fn flags_of_tcp_stay_with_their_segment() {
-    let bytes = super_packet(Made::Tcp4, 1_000, 3_000, 0xffff_ff00);
+    let bytes = gso_packet(Variant::Tcp4, 1_000, 3_000, 0xffff_ff00);
     let flags = |first, count| run(&bytes, first, count)[10 + IPV4_BYTES + 13];
     assert_eq!(flags(0, 1), 0x10 | TCP_CWR);
     assert_eq!(flags(1, 1), 0x10);
@@ -129,32 +133,32 @@ fn flags_of_tcp_stay_with_their_segment() {
 
 #[test]
 fn a_packet_of_one_segment_passes_untouched() {
-    let mut bytes = super_packet(Made::Udp4, 0, 700, 0);
+    let mut bytes = gso_packet(Variant::Udp4, 0, 700, 0);
     bytes[1] = SEGMENTATION_NONE;
     assert_eq!(run(&bytes, 0, 1), bytes);
     assert_eq!((shape_of(&bytes).segments(), shape_of(&bytes).segment_bytes(0)), (1, 728));
 }
 
 #[test]
-fn groups_of_hosts_are_told_apart() {
-    let mut bytes = super_packet(Made::Udp4, 1_000, 3_000, 0);
+fn multicast_is_detected() {
+    let mut bytes = gso_packet(Variant::Udp4, 1_000, 3_000, 0);
     bytes[10 + 16] = 224;
     assert_eq!(look(&bytes), Seen::Multicast);
-    let mut bytes = super_packet(Made::Udp6, 1_000, 3_000, 0);
+    let mut bytes = gso_packet(Variant::Udp6, 1_000, 3_000, 0);
     bytes[10 + 24] = 0xff;
     assert_eq!(look(&bytes), Seen::Multicast);
 }
 
 proptest! {
     #[test]
-    fn runs_of_runs_are_runs(
-        made in 0..4_usize,
+    fn splitting_twice_equals_splitting_once(
+        variant in 0..4_usize,
         segment_bytes in 8..9_000_u16,
         payload_bytes in 100..60_000_usize,
         sequence: u32,
         places: [prop::sample::Index; 4],
     ) {
-        let bytes = super_packet(ALL[made], segment_bytes, payload_bytes, sequence);
+        let bytes = gso_packet(ALL[variant], segment_bytes, payload_bytes, sequence);
         let segments = usize::from(shape_of(&bytes).segments());
         let first = places[0].index(segments);
         let count = 1 + places[1].index(segments - first);
@@ -162,13 +166,13 @@ proptest! {
         prop_assert_eq!(usize::from(shape_of(&outer).segments()), count);
         let inner_first = places[2].index(count);
         let inner_count = 1 + places[3].index(count - inner_first);
-        // One of a run's own segments is what it would have been of the whole.
+        // Splitting a run again gives the same result as splitting the original packet.
         let direct = run(&bytes, (first + inner_first) as u16, inner_count as u16);
         prop_assert_eq!(run(&outer, inner_first as u16, inner_count as u16), direct);
     }
 
     #[test]
-    fn any_bytes_are_looked_at_without_harm(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
+    fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
         if let Seen::Packet(shape) = look(&bytes) {
             for segment in 0..shape.segments().min(50) {
                 run(&bytes, segment, 1);

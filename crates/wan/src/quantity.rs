@@ -1,32 +1,32 @@
-//! Numbers with units, as people write them: `1gbit`, `50ms`, `0.1%`, `256kib`. Called by `spec`.
+//! Parses numbers with units for `spec`: `1gbit`, `50ms`, `0.1%`, `256kib`.
 
-/// Reads a rate; bits per second.
+/// Parses a rate into bits per second.
 pub(crate) fn rate_bits_per_s(text: &str) -> Option<u64> {
     scaled(text, &[("gbit", 1e9), ("mbit", 1e6), ("kbit", 1e3), ("bit", 1.0)])
 }
 
-/// Reads a time; nanoseconds.
+/// Parses a duration into nanoseconds.
 pub(crate) fn time_ns(text: &str) -> Option<u64> {
     scaled(text, &[("ms", 1e6), ("us", 1e3), ("ns", 1.0), ("s", 1e9)])
 }
 
-/// Reads a size; bytes.
+/// Parses a size into bytes.
 pub(crate) fn size_bytes(text: &str) -> Option<u64> {
     scaled(text, &[("gib", 1024.0 * MIB), ("mib", MIB), ("kib", 1024.0), ("b", 1.0)])
 }
 
-/// Reads a probability: a percentage.
+/// Parses a percentage into a probability.
 pub(crate) fn probability(text: &str) -> Option<f64> {
     let percent = number(text.strip_suffix('%')?)?;
     (percent <= 100.0).then_some(percent / 100.0)
 }
 
-/// The first unit that the text ends with.
+/// Scales the number by the first unit that matches the end of the text.
 fn scaled(text: &str, units: &[(&str, f64)]) -> Option<u64> {
     let (number_text, factor) =
         units.iter().find_map(|(unit, factor)| Some((text.strip_suffix(unit)?, factor)))?;
     let value = number(number_text)? * factor;
-    // Far above anything that makes sense, far below where a float loses whole numbers.
+    // The limit is far above any sensible value and within the range in which a float represents integers exactly.
     (value <= 1e15).then_some(value.round() as u64)
 }
 
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense() {
+    fn invalid_values_are_rejected() {
         for text in ["", "gbit", "-1gbit", "1", "nanms", "1e300gbit", "infs"] {
             assert_eq!(rate_bits_per_s(text), None, "{text}");
             assert_eq!(time_ns(text), None, "{text}");

@@ -1,5 +1,5 @@
-//! The thread that is the link: reads packets from either device, asks the core what becomes of them, and writes those
-//! that are due to the other device. Started by `emulator`. Payload is read once and written from where it lies.
+//! The relay thread, started by `emulator`. It reads packets from both devices, passes them to the link model, and
+//! writes those that are due to the other device. Payload is read once and written without further copies.
 use std::io::{self, IoSlice};
 use std::os::fd::AsFd as _;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,16 +17,16 @@ use crate::counters::Snapshot;
 use crate::direction::Direction;
 use crate::packet::{Headers, Seen, look};
 
-/// What the thread and its owner share.
+/// State shared between the thread and its owner.
 #[derive(Debug, Default)]
 pub(crate) struct Shared {
-    /// Set by the owner: end.
+    /// Set by the owner to stop the thread.
     pub(crate) is_over: AtomicBool,
-    /// Renewed every few milliseconds. The thread never waits for it.
+    /// Updated every few milliseconds. The thread never blocks on this lock.
     pub(crate) latest: Mutex<Snapshot>,
 }
 
-/// One direction, with the packets that are on it.
+/// One direction and its packets in flight.
 #[derive(Debug)]
 pub(crate) struct Way {
     direction: Direction,
@@ -34,19 +34,19 @@ pub(crate) struct Way {
 }
 
 impl Way {
-    /// An empty one that can hold so many bytes of packets.
+    /// Creates an empty direction that can hold `arena_bytes` of packets.
     pub(crate) fn new(direction: Direction, arena_bytes: usize) -> Self {
         Self { direction, arena: Arena::new(arena_bytes) }
     }
 
-    /// Takes what waits in a device, up to a bound.
-    fn receive(&mut self, from: &Tun, scratch: &mut [u8], start: Instant) -> Turn {
-        for taken in 0..PACKETS_PER_TURN_MAX {
+    /// Reads a bounded batch of packets from a device.
+    fn receive(&mut self, from: &Tun, scratch: &mut [u8], start: Instant) -> Activity {
+        for taken in 0..BATCH_PACKETS_MAX {
             let room = self.arena.room();
             let is_full = room.is_none();
             let place = room.unwrap_or(&mut *scratch);
             let Ok(length) = from.receive(place) else {
-                return if taken > 0 { Turn::Moved } else { Turn::Idle };
+                return if taken > 0 { Activity::Moved } else { Activity::Idle };
             };
             let now_ns = nanoseconds(start);
             match look(&place[..length]) {
@@ -60,12 +60,12 @@ impl Way {
                 Seen::Packet(_) | Seen::Malformed => self.direction.count_refused(),
             }
         }
-        Turn::Moved
+        Activity::Moved
     }
 
-    /// Writes what is due.
-    fn deliver(&mut self, to: &Tun, start: Instant) -> Turn {
-        let mut turn = Turn::Idle;
+    /// Writes the segments that are due.
+    fn deliver(&mut self, to: &Tun, start: Instant) -> Activity {
+        let mut turn = Activity::Idle;
         while let Some(departure) = self.direction.poll_departure(nanoseconds(start)) {
             let (shape, bytes) = self.arena.packet(departure.packet);
             let (headers, payload) = Headers::of_run(bytes, &shape, departure.first, departure.count);
@@ -74,27 +74,27 @@ impl Way {
                 self.direction.count_refused();
             }
             self.arena.release(departure.packet, departure.count);
-            turn = Turn::Moved;
+            turn = Activity::Moved;
         }
         turn
     }
 }
 
-/// What a turn did.
+/// Whether a loop iteration moved any packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Turn {
+enum Activity {
     Moved,
     Idle,
 }
 
-/// Everything the thread has.
+/// The relay thread's state.
 #[derive(Debug)]
 pub(crate) struct Relay {
     /// The device at each end.
     tuns: [Tun; 2],
-    /// Each from the device of its number to the other one.
+    /// `ways[i]` carries packets from `tuns[i]` to the other device.
     ways: [Way; 2],
-    /// Where packets go that there is no room for.
+    /// Receives the packets that do not fit in the arena.
     scratch: Vec<u8>,
     start: Instant,
     published_ns: u64,
@@ -107,26 +107,26 @@ impl Relay {
         Self { tuns, ways, scratch, start: Instant::now(), published_ns: 0, shared }
     }
 
-    /// Until the owner ends it; the last figures.
+    /// Runs until the owner stops it, and returns the final counters.
     ///
     /// # Errors
-    /// The system's error.
+    /// Any system error.
     pub(crate) fn run(mut self) -> io::Result<Snapshot> {
         // Timers of ordinary threads may be 50 µs late (PR_SET_TIMERSLACK(2const)).
         nix::sys::prctl::set_timerslack(1)?;
-        // Where this is not allowed, the figures of lateness say whether it mattered.
+        // If raising the priority is not permitted, the lateness counters show whether it mattered.
         run_before_others().unwrap_or_default();
-        // Pairs with the owner's store; nothing else is passed by it.
+        // Pairs with the owner's store. The flag publishes no other data.
         while !self.shared.is_over.load(Ordering::Relaxed) {
-            let turn_ns = nanoseconds(self.start);
+            let iteration_ns = nanoseconds(self.start);
             let turn = self.turn();
-            self.publish(turn_ns)?;
-            self.wait(turn, turn_ns)?;
+            self.publish(iteration_ns)?;
+            self.wait(turn, iteration_ns)?;
         }
         self.snapshot()
     }
 
-    fn turn(&mut self) -> Turn {
+    fn turn(&mut self) -> Activity {
         let [first, second] = &self.tuns;
         let [there, back] = &mut self.ways;
         let turns = [
@@ -135,14 +135,15 @@ impl Relay {
             there.deliver(second, self.start),
             back.deliver(first, self.start),
         ];
-        if turns.contains(&Turn::Moved) { Turn::Moved } else { Turn::Idle }
+        if turns.contains(&Activity::Moved) { Activity::Moved } else { Activity::Idle }
     }
 
-    /// Sleeps until something can be due. While packets flow they are looked at every quantum and not one by one.
-    fn wait(&self, turn: Turn, turn_ns: u64) -> io::Result<()> {
+    /// Sleeps until something can be due. While packets flow, the thread polls once per quantum instead of waking for
+    /// each.
+    fn wait(&self, turn: Activity, iteration_ns: u64) -> io::Result<()> {
         let now_ns = nanoseconds(self.start);
-        if turn == Turn::Moved {
-            let left_ns = (turn_ns + QUANTUM_NS).saturating_sub(now_ns);
+        if turn == Activity::Moved {
+            let left_ns = (iteration_ns + QUANTUM_NS).saturating_sub(now_ns);
             std::thread::sleep(Duration::from_nanos(left_ns));
             return Ok(());
         }
@@ -178,9 +179,9 @@ fn nanoseconds(start: Instant) -> u64 {
     start.elapsed().as_nanos() as u64
 }
 
-const PACKETS_PER_TURN_MAX: usize = 256;
-/// Short against any delay that is worth emulating, long against a wake-up.
+const BATCH_PACKETS_MAX: usize = 256;
+/// Short compared with any delay worth emulating, but long compared with a wake-up.
 pub(crate) const QUANTUM_NS: u64 = 100_000;
-/// How late the end may be noticed.
+/// Longest wait, which bounds the time to notice a stop request.
 const WAIT_NS_MAX: u64 = 20_000_000;
 const PUBLISH_NS: u64 = 5_000_000;

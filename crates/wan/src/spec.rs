@@ -1,5 +1,5 @@
-//! What one direction of a link is like, as text and as values: `rate=1gbit,delay=50ms,loss=0.1%`. Read from command
-//! lines and tests; `direction` obeys it.
+//! The parameters of one direction of a link, and their text form: `rate=1gbit,delay=50ms,loss=0.1%`. Command lines and
+//! tests supply them, and `direction` applies them.
 use std::str::FromStr;
 
 use crate::loss::Loss;
@@ -10,37 +10,37 @@ use crate::quantity::{probability, rate_bits_per_s, size_bytes, time_ns};
 pub struct Spec {
     /// Rate of the bottleneck in bits per second, IP headers included; `None` = no bottleneck.
     pub rate_bits_per_s: Option<u64>,
-    /// Time that every segment takes behind the bottleneck, in nanoseconds.
+    /// Propagation delay after the bottleneck, in nanoseconds.
     pub delay_ns: u64,
-    /// Most by which the delay swings above `delay_ns`, in nanoseconds. It swings slowly and overtakes nothing.
+    /// Maximum extra delay in nanoseconds. It varies slowly and does not reorder.
     pub jitter_ns: u64,
-    /// Which segments are lost behind the bottleneck; they have used its time.
+    /// Loss after the bottleneck, so lost segments still consume its capacity.
     pub loss: Loss,
     /// Which segments are held back, so that later ones overtake them.
     pub reorder: Option<Reorder>,
     /// Probability that a segment arrives twice.
     pub duplicate: f64,
-    /// Room before the bottleneck.
+    /// The bottleneck's buffer.
     pub buffer: Buffer,
-    /// When nothing arrives at the bottleneck.
+    /// Periods in which all segments are dropped.
     pub outages: Vec<Outage>,
 }
 
 /// Segments that are held back.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Reorder {
-    /// Of a segment.
+    /// Probability per segment.
     pub probability: f64,
-    /// How long, in nanoseconds.
+    /// Extra delay in nanoseconds.
     pub delay_ns: u64,
 }
 
-/// Room before a bottleneck; what does not fit is dropped (tail drop).
+/// The size of a bottleneck's tail-drop buffer.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Buffer {
-    /// So many bytes.
+    /// In bytes.
     Bytes(u64),
-    /// So many times what the link holds in one round trip.
+    /// In multiples of the bandwidth-delay product.
     RoundTrips(f64),
 }
 
@@ -50,12 +50,12 @@ impl Default for Buffer {
     }
 }
 
-/// A time without link, counted from the emulator's start, in nanoseconds.
+/// A period in which the link is down, in nanoseconds since the emulator started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Outage {
-    /// First moment.
+    /// Start time.
     pub start_ns: u64,
-    /// How long.
+    /// Duration.
     pub length_ns: u64,
 }
 
@@ -65,22 +65,22 @@ impl Outage {
     }
 }
 
-/// Why a text describes no link.
+/// Why a link specification is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
-    /// A part is no `key=value` with a known key.
-    #[error("'{0}': there are {KEYS}")]
+    /// An item is not `key=value` with a known key.
+    #[error("unknown key '{0}'; valid keys with examples: {KEYS}")]
     UnknownKey(String),
-    /// A value does not read as what it should be.
-    #[error("'{0}': {1}")]
+    /// A value is invalid.
+    #[error("'{0}': expected {1}")]
     Value(String, &'static str),
-    /// More outages than anybody needs.
+    /// The specification has too many outages.
     #[error("at most {OUTAGES_MAX} outages")]
     TooManyOutages,
 }
 
 impl Spec {
-    /// How many bytes the buffer holds on a path of this round trip; `None` = no bound.
+    /// The buffer size in bytes for this RTT; `None` means unlimited.
     pub(crate) fn buffer_bytes(&self, round_trip_ns: u64) -> Option<u64> {
         let rate_bits_per_s = self.rate_bits_per_s?;
         Some(match self.buffer {
@@ -159,7 +159,7 @@ fn reorder(value: &str) -> Result<Reorder, &'static str> {
         let (share, held) = value.split_once('@')?;
         Some(Reorder { probability: probability(share)?, delay_ns: delay(held).ok()? })
     };
-    read().ok_or("a share and how long it is held back, as 1%@5ms")
+    read().ok_or("a percentage and a delay, such as 1%@5ms")
 }
 
 fn buffer(value: &str) -> Result<Buffer, &'static str> {
@@ -167,7 +167,7 @@ fn buffer(value: &str) -> Result<Buffer, &'static str> {
     let times = times.filter(|times| (0.0..=100.0).contains(times)).map(Buffer::RoundTrips);
     times
         .or_else(|| size_bytes(value).map(Buffer::Bytes))
-        .ok_or("a size, as 256kib, or round trips, as 1.5bdp")
+        .ok_or("a size such as 256kib, or a multiple of the BDP such as 1.5bdp")
 }
 
 fn outage(value: &str) -> Result<Outage, &'static str> {
@@ -175,7 +175,7 @@ fn outage(value: &str) -> Result<Outage, &'static str> {
         let (start, length) = value.split_once('+')?;
         Some(Outage { start_ns: time_ns(start)?, length_ns: time_ns(length)? })
     };
-    read().ok_or("start and length, as 3s+500ms")
+    read().ok_or("a start and a duration, such as 3s+500ms")
 }
 
 const KEYS: &str =
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_can_be_said() {
+    fn all_keys_are_parsed() {
         let spec = read(
             "rate=1gbit, delay=50ms,jitter=2ms,loss=0.1%,reorder=1%@5ms,duplicate=2%,buffer=256kib,outage=1s+20ms",
         );
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_say_what_was_expected() {
+    fn invalid_specs_are_rejected() {
         assert!(matches!("speed=1".parse::<Spec>(), Err(SpecError::UnknownKey(_))));
         let wrong =
             ["rate=fast", "rate=0bit", "delay=11s", "loss=1", "loss=1%/2%", "loss=1%x0", "reorder=1%"];

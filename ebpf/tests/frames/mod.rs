@@ -1,7 +1,7 @@
-//! Packets of every kind that the header reader tells apart, and what it has to make of them. Read by `parse.rs` on this
-//! host, and run through the kernel by the dataplane's tests of the programs.
+//! Test packets for every path through the header parser, with the expected results. `parse.rs` runs them on the host,
+//! and the dataplane's eBPF tests run them in the kernel.
 
-/// A packet with the way that it has to be taken.
+/// A packet and its expected result.
 pub(crate) struct Case {
     pub(crate) name: &'static str,
     pub(crate) bytes: Vec<u8>,
@@ -20,10 +20,10 @@ pub(crate) enum Expected {
     Odd,
 }
 
-/// Of every IP packet here.
+/// The DSCP of every IP packet here.
 pub(crate) const DSCP: u8 = 10;
 
-/// One packet for each path through the reader.
+/// One packet for each path through the parser.
 pub(crate) fn cases() -> Vec<Case> {
     let case = |name, bytes: Vec<u8>, expected| Case { name, bytes, expected };
     let four = |bytes: &[u8]| ethernet(&[], IPV4, bytes);

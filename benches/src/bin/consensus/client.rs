@@ -1,4 +1,5 @@
-//! The client: keeps so many transactions in flight at each replica, and sees how many each has applied.
+//! The load generator: keeps a fixed number of transactions in flight at each replica, and tracks how many each has
+//! applied.
 use std::collections::VecDeque;
 use std::io::{BufReader, Read as _, Write as _};
 use std::net::TcpStream;
@@ -13,12 +14,12 @@ use dwcp_benches::setting;
 use super::row::{Row, Signed};
 use super::{PAYLOAD_BYTES, signatures, wire};
 
-/// What a window came to.
+/// Results of one measurement window.
 pub(super) struct Figures {
     pub(super) seconds: f64,
     /// Applied by the slowest replica within the window.
     pub(super) transactions: u64,
-    /// Of all replicas and of this process.
+    /// CPU time of all replicas and this process.
     pub(super) cpu_s: f64,
     /// Transactions in a batch, on average.
     pub(super) batch: f64,
@@ -27,24 +28,24 @@ pub(super) struct Figures {
 
 impl Figures {
     pub(super) fn latency_ms(&self, per_mille: usize) -> f64 {
-        let place = (self.latencies.len() * per_mille / 1000).min(self.latencies.len().saturating_sub(1));
-        self.latencies.get(place).map_or(f64::NAN, |latency| latency.as_secs_f64() * 1e3)
+        let index = (self.latencies.len() * per_mille / 1000).min(self.latencies.len().saturating_sub(1));
+        self.latencies.get(index).map_or(f64::NAN, |latency| latency.as_secs_f64() * 1e3)
     }
 }
 
-/// One replica as its client sees it.
+/// The client's view of one replica.
 #[derive(Default)]
-struct Seen {
+struct Progress {
     applied: AtomicU64,
     batches: AtomicU64,
     refused: AtomicU64,
     latencies: Mutex<Vec<Duration>>,
 }
 
-/// Drives all replicas for a window, each over a connection of its own.
+/// Drives all replicas for one window, each over its own connection.
 ///
 /// # Errors
-/// A replica is gone, or refuses transactions: then nothing that was counted means anything.
+/// Fails if a replica exits or rejects transactions, which invalidates the measurement.
 pub(super) fn drive(
     row: &Row,
     window: Duration,
@@ -53,29 +54,30 @@ pub(super) fn drive(
 ) -> Result<Figures> {
     let mut all = Vec::new();
     for number in 0..row.replicas {
-        let seen = Arc::new(Seen::default());
-        let (stream, row, writer) = (connect(number)?, *row, Arc::clone(&seen));
-        // It ends with its connection, when the replica does.
+        let progress = Arc::new(Progress::default());
+        let (stream, row, writer) = (connect(number)?, *row, Arc::clone(&progress));
+        // The thread ends when the replica closes the connection.
         std::thread::spawn(move || serve(stream, number, row, &writer));
-        all.push(seen);
+        all.push(progress);
     }
     std::thread::sleep(Duration::from_secs(2));
-    all.iter().for_each(|seen| seen.latencies.lock().unwrap_or_else(PoisonError::into_inner).clear());
-    // Who only follows fetches what it applies, later.
+    all.iter().for_each(|progress| progress.latencies.lock().unwrap_or_else(PoisonError::into_inner).clear());
+    // Count only voters: non-voting replicas fetch and apply later.
     let voters: Vec<_> =
         row.plan()?.committee.iter().map(|voter| Arc::clone(&all[usize::from(voter.0)])).collect();
-    let slowest = || voters.iter().map(|seen| seen.applied.load(Ordering::Relaxed)).min().unwrap_or(0);
+    let slowest =
+        || voters.iter().map(|progress| progress.applied.load(Ordering::Relaxed)).min().unwrap_or(0);
     let batches = || voters[0].batches.load(Ordering::Relaxed);
     let own = || process_cpu(std::process::id());
     let (begin, before, cpu_before) = (Instant::now(), (slowest(), batches()), cpu()? + own()?);
     std::thread::sleep(window);
     let (seconds, after, cpu_after) =
         (begin.elapsed().as_secs_f64(), (slowest(), batches()), cpu()? + own()?);
-    let refused: u64 = all.iter().map(|seen| seen.refused.load(Ordering::Relaxed)).sum();
+    let refused: u64 = all.iter().map(|progress| progress.refused.load(Ordering::Relaxed)).sum();
     ensure!(refused == 0, "{refused} transactions were refused");
     let mut latencies: Vec<Duration> = Vec::new();
-    for seen in &all {
-        latencies.extend(seen.latencies.lock().unwrap_or_else(PoisonError::into_inner).iter());
+    for progress in &all {
+        latencies.extend(progress.latencies.lock().unwrap_or_else(PoisonError::into_inner).iter());
     }
     latencies.sort_unstable();
     let transactions = after.0 - before.0;
@@ -83,26 +85,26 @@ pub(super) fn drive(
     Ok(Figures { seconds, transactions, cpu_s: (cpu_after - cpu_before).as_secs_f64(), batch, latencies })
 }
 
-/// Transactions that are under way at each replica: what three quarters of the batches that may be can hold, and no
-/// more than is done within the window.
+/// Transactions in flight per replica: enough to fill three quarters of the allowed batches, but no more than can
+/// complete within the window.
 fn in_flight(row: &Row) -> u64 {
     let batches = row.batch_bytes as u64 * 48 / (PAYLOAD_BYTES as u64 + 20);
     batches.min(if row.signed == Signed::Each { 1024 } else { 16_384 })
 }
 
-/// Sends what may be in flight, then waits for news of what was applied.
-fn serve(mut stream: TcpStream, replica: u16, row: Row, seen: &Seen) -> Result<()> {
+/// Fills the in-flight window, then waits for the replica's progress report.
+fn serve(mut stream: TcpStream, replica: u16, row: Row, progress: &Progress) -> Result<()> {
     let in_flight = setting("DWCP_BENCH_IN_FLIGHT", in_flight(&row));
-    let mut answers = BufReader::new(stream.try_clone()?);
+    let mut reports = BufReader::new(stream.try_clone()?);
     let mut frame = Vec::new();
     wire::write_frame(&mut frame, &[7; PAYLOAD_BYTES * FRAME as usize])?;
     let (mut sent, mut own) = (0, 0);
-    // When frames were sent, and how many transactions had been sent with each.
+    // Each frame's cumulative transaction count and send time.
     let mut times = VecDeque::new();
     loop {
         while sent + FRAME <= own + in_flight {
             let payloads = &mut frame[wire::LENGTH_BYTES..];
-            // No two have the same bytes.
+            // Make each payload unique.
             for (number, payload) in (sent..).zip(payloads.chunks_mut(PAYLOAD_BYTES)) {
                 payload[..8].copy_from_slice(&(u64::from(replica) << 48 | number).to_le_bytes());
             }
@@ -120,21 +122,21 @@ fn serve(mut stream: TcpStream, replica: u16, row: Row, seen: &Seen) -> Result<(
             stream.write_all(&frame)?;
         }
         let mut bytes = [0; 32];
-        answers.read_exact(&mut bytes)?;
-        let count = |place: usize| {
-            bytes[8 * place..8 * place + 8].iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte))
+        reports.read_exact(&mut bytes)?;
+        let count = |index: usize| {
+            bytes[8 * index..8 * index + 8].iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte))
         };
-        seen.applied.store(count(0), Ordering::Relaxed);
-        seen.batches.store(count(1), Ordering::Relaxed);
-        seen.refused.store(count(3), Ordering::Relaxed);
+        progress.applied.store(count(0), Ordering::Relaxed);
+        progress.batches.store(count(1), Ordering::Relaxed);
+        progress.refused.store(count(3), Ordering::Relaxed);
         own = count(2);
-        // Batches of one author are applied in their order: so many applied are the first so many sent.
+        // One author's batches are applied in order, so the applied transactions are a prefix of those sent.
         while times.front().is_some_and(|(last, _)| *last <= own) {
             let took = times.pop_front().map(|(_, at): (u64, Instant)| at.elapsed());
-            seen.latencies.lock().unwrap_or_else(PoisonError::into_inner).extend(took);
+            progress.latencies.lock().unwrap_or_else(PoisonError::into_inner).extend(took);
         }
     }
 }
 
-/// Transactions that are sent at a time.
+/// Transactions per frame.
 pub(super) const FRAME: u64 = 128;

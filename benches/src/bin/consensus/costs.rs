@@ -1,5 +1,5 @@
-//! What a replica's work costs a core: the figures by which the simulator's machines spend their time, under the names
-//! that they have there (`crates/consensus/tests/simulation/cluster.rs`).
+//! Measures the CPU cost of a replica's basic operations. The simulator uses these values under the same names
+//! (`crates/consensus/tests/simulation/cluster.rs`).
 use std::hint::black_box;
 use std::io::{BufWriter, Write as _};
 use std::net::TcpListener;
@@ -11,10 +11,10 @@ use dwcp_consensus::{Buffers, Check, Crypto, Ed25519, ReplicaId, Signature};
 use super::row::{members, random, signing};
 use super::wire;
 
-/// Prints them, in nanoseconds of CPU time.
+/// Prints the costs in nanoseconds of CPU time.
 ///
 /// # Errors
-/// There is no loopback.
+/// Fails if loopback is unavailable.
 pub(super) fn print() -> Result<()> {
     let members = members(MANY as u16);
     let keys = (0..MANY as u16).map(|number| {
@@ -22,7 +22,7 @@ pub(super) fn print() -> Result<()> {
         keys.ok().context("keys of the bench")
     });
     let keys = keys.collect::<Result<Vec<_>>>()?;
-    // As long as what replicas sign.
+    // The same length as the statements that replicas sign.
     let statement = [7; 81];
     let signatures: Vec<Signature> = keys.iter().map(|keys| keys.sign(&statement)).collect();
     let checks: Vec<Check<'_>> = (0..)
@@ -47,7 +47,7 @@ pub(super) fn print() -> Result<()> {
     Ok(())
 }
 
-/// Nanoseconds of a piece of work, the middle of some rounds.
+/// The median time of one call of `work`, in nanoseconds.
 fn each<T>(count: u32, work: impl Fn() -> T) -> Result<f64> {
     let rounds = (0..9).map(|_| {
         let begun = thread_cpu_s()?;
@@ -57,12 +57,11 @@ fn each<T>(count: u32, work: impl Fn() -> T) -> Result<f64> {
     Ok(median(rounds.collect::<Result<_>>()?))
 }
 
-/// Nanoseconds of a message that is sealed, sent, received, opened and hashed, at each of the two ends: half of what
-/// both have.
+/// Nanoseconds to seal, send, receive, open and hash a message, averaged over the two ends.
 fn message(bytes: usize, count: usize) -> Result<f64> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?;
-    let hears = std::thread::spawn(move || -> Result<f64> {
+    let receiver = std::thread::spawn(move || -> Result<f64> {
         let mut stream = wire::server(listener.accept()?.0, true)?;
         let mut buffers = Buffers::default();
         let begun = thread_cpu_s()?;
@@ -78,14 +77,14 @@ fn message(bytes: usize, count: usize) -> Result<f64> {
         wire::write_frame(&mut stream, &payload)?;
         stream.flush()?;
     }
-    let spoke = thread_cpu_s()? - begun;
-    let heard = hears.join().ok().context("the listener panicked")??;
-    Ok((spoke + heard) / 2.0 * 1e9 / count as f64)
+    let send_s = thread_cpu_s()? - begun;
+    let receive_s = receiver.join().ok().context("the listener panicked")??;
+    Ok((send_s + receive_s) / 2.0 * 1e9 / count as f64)
 }
 
-/// Signatures of a certificate of few and of many.
+/// Signatures in a small and in a large certificate.
 const FEW: usize = 5;
 const MANY: usize = 64;
-/// A vote, and a full batch.
+/// The sizes of a vote and of a full batch.
 const SMALL_BYTES: usize = 150;
 const LARGE_BYTES: usize = 500_000;

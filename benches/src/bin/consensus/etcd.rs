@@ -1,5 +1,5 @@
-//! etcd beside our Raft: three members on loopback, whose records lie where ours do, written to by its own `etcdctl
-//! check perf`, a key at a time from many clients. Only the members' CPU time counts.
+//! etcd as a reference for our Raft: three members on loopback, with their logs on the same storage as ours. `etcdctl
+//! check perf` writes one key per request from many clients. Only the members' CPU time is counted.
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -10,25 +10,25 @@ use dwcp_benches::peers::installed;
 use dwcp_benches::scratch::Scratch;
 use serde_json::Value;
 
-/// Prints its row; a line where it is not installed.
+/// Prints etcd's row, or a notice if it is not installed.
 ///
 /// # Errors
-/// It does not come up, or says something else than expected.
+/// Fails if etcd does not start or its output is unexpected.
 pub(super) fn measure(scratch: &Scratch) -> Result<()> {
     if !(installed("etcd") && installed("etcdctl")) {
         println!("bench consensus: skipped: etcd is not installed (etcd-server, etcd-client)");
         return Ok(());
     }
-    let folder = scratch.fresh("etcd")?;
-    let members = (0..MEMBERS).map(|number| Member::start(number, &folder)).collect::<Result<Vec<_>>>()?;
+    let directory = scratch.fresh("etcd")?;
+    let members = (0..MEMBERS).map(|number| Member::start(number, &directory)).collect::<Result<Vec<_>>>()?;
     let cpu = || members.iter().map(|member| process_cpu(member.0.id())).sum::<Result<Duration>>();
     let begun = Instant::now();
     while let Err(error) = revision() {
-        ensure!(begun.elapsed() < Duration::from_secs(20), "etcd does not come up: {error:#}");
+        ensure!(begun.elapsed() < Duration::from_secs(20), "etcd did not start: {error:#}");
         std::thread::sleep(Duration::from_millis(100));
     }
     let (begun, first, cpu_before) = (Instant::now(), revision()?, cpu()?);
-    // It ends with an error where the cluster is slower than it thinks right.
+    // The exit status is ignored: the check fails if the cluster is slower than etcd expects.
     control(&["check", "perf", "--load=l"]).output()?;
     let (seconds, writes) = (begun.elapsed().as_secs_f64(), (revision()? - first) as f64);
     let cpu_s = (cpu()? - cpu_before).as_secs_f64();
@@ -47,12 +47,12 @@ pub(super) fn measure(scratch: &Scratch) -> Result<()> {
     Ok(())
 }
 
-/// How often something was written so far.
+/// The number of writes so far.
 fn revision() -> Result<i64> {
     let output = control(&["endpoint", "status", "--write-out=json"]).output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
-    let answer: Value = serde_json::from_slice(&output.stdout)?;
-    answer[0]["Status"]["header"]["revision"].as_i64().context("etcd's answer has no revision")
+    let response: Value = serde_json::from_slice(&output.stdout)?;
+    response[0]["Status"]["header"]["revision"].as_i64().context("etcd's answer has no revision")
 }
 
 fn control(words: &[&str]) -> Command {
@@ -62,14 +62,14 @@ fn control(words: &[&str]) -> Command {
     command
 }
 
-/// A process that is ended with the row.
+/// An etcd process, killed on drop.
 struct Member(Child);
 
 impl Member {
-    fn start(number: usize, folder: &Path) -> Result<Self> {
+    fn start(number: usize, directory: &Path) -> Result<Self> {
         let all: Vec<_> = (0..MEMBERS).map(|other| format!("m{other}={}", url(other, PEERS))).collect();
         let mut command = Command::new("etcd");
-        command.arg(format!("--name=m{number}")).arg("--data-dir").arg(folder.join(number.to_string()));
+        command.arg(format!("--name=m{number}")).arg("--data-dir").arg(directory.join(number.to_string()));
         for (word, port) in [
             ("listen-peer-urls", PEERS),
             ("initial-advertise-peer-urls", PEERS),
@@ -86,7 +86,7 @@ impl Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // It may already have exited.
         drop(self.0.kill());
         drop(self.0.wait());
     }

@@ -1,11 +1,11 @@
-//! `bench consensus`: replicas as processes of their own on loopback, one client process (this one) with a connection
-//! to each. A transaction counts when the slowest replica that votes has applied it, by the order that is certain.
+//! `bench consensus`: each replica is a process on loopback, and this process is the client, with a connection to each.
+//! A transaction counts once the slowest voting replica has applied it in the final order.
 //!
-//! Replicas use the crate as control does (one thread, one replica through epochs), without control's HTTP and its
-//! commands: what is measured is agreement, the network between the replicas, and records as the row says. The
-//! application only counts. Arguments choose rows: tables (speed, signed, raft, committee, far, scaling), protocols,
-//! durabilities; or `costs`, what single pieces of the work cost. Beside Raft stands etcd. Rows of `far` have their
-//! replicas at two sites with a long link between them (`crates/wan`), whose CPU time is among theirs.
+//! Replicas use the consensus crate as control does (one thread, one replica across epochs), but without control's HTTP
+//! API and commands. The benchmark therefore measures consensus, the network between the replicas, and the row's log
+//! durability; the application only counts. Arguments select rows by table (speed, signed, raft, committee, far,
+//! scaling), protocol or durability. `costs` measures individual operations. The raft table includes etcd. In the `far`
+//! table the replicas are at two sites joined by an emulated link (`crates/wan`), whose CPU time is included.
 mod client;
 mod costs;
 mod etcd;
@@ -52,7 +52,7 @@ fn main() -> Result<()> {
         let mut measured = Vec::new();
         for row in rows {
             if is_wanted(&[table, row.protocol.name(), row.durability.name()]) {
-                measured.extend(measure(row, &scratch, window)?.map(|figures| (row, figures)));
+                measured.extend(measure(row, &scratch, window)?.map(|stats| (row, stats)));
             }
         }
         if table == "raft" && is_wanted(&[table, "etcd"]) {
@@ -68,7 +68,7 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// `None` where this machine has no link for a row that needs one.
+/// Returns `None` if the row needs an emulated link and this machine cannot create one.
 fn measure(row: Row, scratch: &Scratch, window: Duration) -> Result<Option<Figures>> {
     let link = match row.delay_ms {
         0 => None,
@@ -81,9 +81,9 @@ fn measure(row: Row, scratch: &Scratch, window: Duration) -> Result<Option<Figur
         },
     };
     let end = |number| link.as_ref().map(|link| [link.first(), link.second()][site(number)]);
-    let folder = scratch.fresh("replicas")?;
-    std::fs::create_dir_all(&folder)?;
-    let replicas = (0..row.replicas).map(|number| Replica::start(row, number, end(number), &folder));
+    let directory = scratch.fresh("replicas")?;
+    std::fs::create_dir_all(&directory)?;
+    let replicas = (0..row.replicas).map(|number| Replica::start(row, number, end(number), &directory));
     let replicas = replicas.collect::<Result<Vec<_>>>()?;
     let pids: Vec<u32> = replicas.iter().map(|replica| replica.0.id()).collect();
     let connect = |number| {
@@ -91,20 +91,20 @@ fn measure(row: Row, scratch: &Scratch, window: Duration) -> Result<Option<Figur
         end(number).map_or_else(dial, |end| end.run(dial))
     };
     let cpu = || pids.iter().map(|pid| process_cpu(*pid)).sum();
-    let figures = client::drive(&row, window, connect, cpu).with_context(|| format!("{row:?}"))?;
-    ensure!(figures.transactions > 0, "nothing was applied: {row:?}");
+    let stats = client::drive(&row, window, connect, cpu).with_context(|| format!("{row:?}"))?;
+    ensure!(stats.transactions > 0, "nothing was applied: {row:?}");
     let resident = pids.iter().map(|pid| peak_resident_bytes(*pid)).collect::<Result<Vec<_>>>()?;
-    show(&row, &figures, resident.into_iter().max().unwrap_or(0));
+    show(&row, &stats, resident.into_iter().max().unwrap_or(0));
     drop(replicas);
     let counted = link.map(Emulator::stop).transpose()?;
     if let Some(void) = counted.and_then(|counted| counted.void()) {
         println!("  {void}");
     }
-    Ok(Some(figures))
+    Ok(Some(stats))
 }
 
-fn show(row: &Row, figures: &Figures, resident_bytes: u64) {
-    let (seconds, count) = (figures.seconds, figures.transactions as f64);
+fn show(row: &Row, stats: &Figures, resident_bytes: u64) {
+    let (seconds, count) = (stats.seconds, stats.transactions as f64);
     let replicas = match (row.seats, row.delay_ms) {
         (Some(seats), _) => format!("{seats} of {}", row.replicas),
         (None, 0) => row.replicas.to_string(),
@@ -118,23 +118,28 @@ fn show(row: &Row, figures: &Figures, resident_bytes: u64) {
         row.batch_bytes / 1000,
         row.signed.name(),
         count / seconds,
-        figures.cpu_s * 1e6 / count,
-        figures.cpu_s / seconds,
-        figures.latency_ms(500),
-        figures.latency_ms(990),
-        figures.batch,
+        stats.cpu_s * 1e6 / count,
+        stats.cpu_s / seconds,
+        stats.latency_ms(500),
+        stats.latency_ms(990),
+        stats.batch,
         resident_bytes >> 20,
     );
 }
 
-/// A process that is ended with the row.
+/// A replica process, killed on drop.
 struct Replica(Child);
 
 impl Replica {
-    fn start(row: Row, number: u16, end: Option<&Namespace>, folder: &std::path::Path) -> Result<Self> {
+    fn start(row: Row, number: u16, end: Option<&Namespace>, directory: &std::path::Path) -> Result<Self> {
         let program = std::env::current_exe()?;
         let mut command = Command::new(program);
-        command.arg("--replica").args(row.words()).arg(number.to_string()).arg(folder).stdin(Stdio::null());
+        command
+            .arg("--replica")
+            .args(row.words())
+            .arg(number.to_string())
+            .arg(directory)
+            .stdin(Stdio::null());
         let mut spawn = || command.spawn();
         let child = match end {
             Some(end) => end.run(spawn),
@@ -146,7 +151,7 @@ impl Replica {
 
 impl Drop for Replica {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // It may already have exited.
         drop(self.0.kill());
         drop(self.0.wait());
     }

@@ -1,5 +1,5 @@
-//! The picture in `docs/benchmarks/agreement.svg`: how many transactions a second of CPU time agrees on, by size of a batch, a line for each
-//! number of replicas. CPU time and not wall time, so that neighbours on the machine do not show in it.
+//! Draws `docs/benchmarks/agreement.svg`: transactions ordered per CPU-second by batch size, with one line per replica
+//! count. It uses CPU time instead of wall time, so that other load on the machine does not affect it.
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -9,17 +9,17 @@ use anyhow::{Context as _, Result};
 use super::client::Figures;
 use super::row::Row;
 
-/// By replicas, then by bytes of a full batch: transactions for each CPU-second.
+/// Transactions per CPU-second, by replica count and then by batch size.
 type Lines = BTreeMap<u16, BTreeMap<usize, f64>>;
 
-/// Writes the picture of a table's rows; where it is now.
+/// Writes the plot of a table's rows and returns its path.
 ///
 /// # Errors
-/// The file cannot be written.
+/// Fails if the file cannot be written.
 pub(super) fn write(measured: &[(Row, Figures)]) -> Result<PathBuf> {
     let mut lines = Lines::new();
-    for (row, figures) in measured {
-        let rate = figures.transactions as f64 / figures.cpu_s;
+    for (row, stats) in measured {
+        let rate = stats.transactions as f64 / stats.cpu_s;
         lines.entry(row.replicas).or_default().insert(row.batch_bytes, rate);
     }
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/benchmarks/agreement.svg");
@@ -97,10 +97,10 @@ fn draw(lines: &Lines) -> String {
 }
 
 fn put(svg: &mut String, element: &str) {
-    writeln!(svg, "{element}").expect("a string takes everything");
+    writeln!(svg, "{element}").expect("writing to a String cannot fail");
 }
 
-/// The distance of the lines behind a picture up to `highest`: 1, 2 or 5 with zeros, and at most ten of them.
+/// The grid spacing for values up to `highest`: 1, 2 or 5 times a power of ten, giving at most ten lines.
 fn step(highest: f64) -> f64 {
     let power = 10_f64.powf(highest.log10().floor());
     [0.1, 0.2, 0.5, 1.0]

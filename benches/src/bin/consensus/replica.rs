@@ -1,5 +1,5 @@
-//! One replica: a thread for it, one for each connection. Tells its client after each turn how many transactions it has
-//! applied, of how many batches, and how many of them were the client's own.
+//! A replica process, with one thread for the replica and one per connection. After each loop iteration it reports to
+//! its client the number of applied transactions and batches, and how many of the transactions were the client's.
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Read, Write as _};
 use std::net::SocketAddr;
@@ -22,7 +22,7 @@ enum Event {
         from: u16,
         bytes: Bytes,
     },
-    /// Transactions of the client, one after the other, and how many came before.
+    /// The client's concatenated transactions, and the number of the first.
     Submit {
         first: u64,
         payloads: Bytes,
@@ -42,8 +42,8 @@ impl Maker for Keys {
         Some(Config {
             batch_bytes_max: batch_bytes,
             block_batches_max: block_batches,
-            // The application's state is a number. Until a checkpoint payload stays in memory, which has to be found
-            // first.
+            // The application's state is one number, so checkpoints are cheap. Payload stays in memory until a
+            // checkpoint, and allocating that memory takes time.
             checkpoint_interval: config.checkpoint_interval / 4,
             ..config
         })
@@ -61,7 +61,9 @@ impl Maker for Keys {
 }
 
 pub(super) fn run(arguments: &[String]) -> Result<()> {
-    let [words @ .., number, folder] = arguments else { bail!("a row, a number and a folder") };
+    let [words @ .., number, directory] = arguments else {
+        bail!("expected a row, a replica number and a directory")
+    };
     let (row, me): (Row, u16) = (Row::parse(words)?, number.parse()?);
     let tls = row.tls;
     let (sender, events) = sync_channel(4096);
@@ -70,22 +72,22 @@ pub(super) fn run(arguments: &[String]) -> Result<()> {
     std::thread::spawn(move || -> Result<()> {
         for stream in replicas.incoming() {
             let (stream, incoming) = (wire::server(stream?, tls)?, incoming.clone());
-            std::thread::spawn(move || hear(stream, &incoming));
+            std::thread::spawn(move || receive_messages(stream, &incoming));
         }
         Ok(())
     });
     let outgoing =
-        (0..row.replicas).map(|number| (number != me).then(|| speak(me, row.address(number, 0), tls)));
+        (0..row.replicas).map(|number| (number != me).then(|| spawn_sender(me, row.address(number, 0), tls)));
     let outgoing: Vec<_> = outgoing.collect();
     let (client, _) = clients.accept()?;
     client.set_nodelay(true)?;
-    let answers = client.try_clone()?;
+    let reports = client.try_clone()?;
     std::thread::spawn(move || take_transactions(client, me, row.signed, &sender));
-    let log = Log::open(row.durability, Path::new(folder), me)?;
-    live(Keys { me, row }, &events, &outgoing, log, answers)
+    let log = Log::open(row.durability, Path::new(directory), me)?;
+    run_replica(Keys { me, row }, &events, &outgoing, log, reports)
 }
 
-fn hear(mut stream: Box<dyn Read + Send>, events: &SyncSender<Event>) -> Result<()> {
+fn receive_messages(mut stream: Box<dyn Read + Send>, events: &SyncSender<Event>) -> Result<()> {
     let mut buffers = Buffers::default();
     let from = u16::from_le_bytes(wire::read_frame(&mut stream, &mut buffers)?[..].try_into()?);
     loop {
@@ -94,7 +96,7 @@ fn hear(mut stream: Box<dyn Read + Send>, events: &SyncSender<Event>) -> Result<
     }
 }
 
-fn speak(me: u16, to: SocketAddr, tls: bool) -> SyncSender<Bytes> {
+fn spawn_sender(me: u16, to: SocketAddr, tls: bool) -> SyncSender<Bytes> {
     let (sender, queue) = sync_channel::<Bytes>(4096);
     std::thread::spawn(move || -> Result<()> {
         let stream = wire::client(wire::dial(to)?, tls)?;
@@ -112,7 +114,7 @@ fn speak(me: u16, to: SocketAddr, tls: bool) -> SyncSender<Bytes> {
     sender
 }
 
-/// The client sends payloads whole, many at a time.
+/// The client sends frames of many whole payloads.
 fn take_transactions(
     stream: std::net::TcpStream,
     me: u16,
@@ -124,31 +126,31 @@ fn take_transactions(
     loop {
         let payloads = wire::read_frame(&mut stream, &mut buffers)?;
         let count = payloads.len().div_ceil(PAYLOAD_BYTES) as u64;
-        let is_sound = match signed {
+        let is_valid = match signed {
             Signed::Nothing => true,
             Signed::Frames => signatures::are_signed_frames(&signatures::entries(me, first, &payloads)),
             Signed::Each => signatures::are_signed(
                 (first..).map(|number| name(me, number)).zip(payloads.chunks(PAYLOAD_BYTES)),
             ),
         };
-        ensure!(is_sound, "a false signature");
+        ensure!(is_valid, "invalid signature");
         events.send(Event::Submit { first, payloads })?;
         first += count;
     }
 }
 
-/// Where records go.
+/// The replica's log.
 struct Log {
     file: Option<BufWriter<File>>,
     is_flushed: bool,
 }
 
 impl Log {
-    fn open(durability: Durability, folder: &Path, me: u16) -> Result<Self> {
+    fn open(durability: Durability, directory: &Path, me: u16) -> Result<Self> {
         let file = match durability {
             Durability::Memory => None,
             Durability::PageCache | Durability::Flushed => {
-                Some(BufWriter::with_capacity(1 << 20, File::create(folder.join(format!("log-{me}")))?))
+                Some(BufWriter::with_capacity(1 << 20, File::create(directory.join(format!("log-{me}")))?))
             }
         };
         Ok(Self { file, is_flushed: durability == Durability::Flushed })
@@ -167,19 +169,19 @@ impl Log {
     }
 }
 
-fn live(
+fn run_replica(
     keys: Keys,
     events: &Receiver<Event>,
     outgoing: &[Option<SyncSender<Bytes>>],
     mut log: Log,
-    mut answers: std::net::TcpStream,
+    mut reports: std::net::TcpStream,
 ) -> Result<()> {
     let start = Instant::now();
     let now = || start.elapsed().as_nanos() as u64 + 1;
     let me = keys.me;
     let anchor = Anchor { plan: keys.row.plan()?, position: 0, origin: Digest::default() };
     let parts = EpochParts { me: ReplicaId(me), maker: Box::new(keys), anchor, start: Start::Fresh };
-    let Ok(mut replica) = Epochs::start(parts, now()) else { bail!("a fresh replica starts") };
+    let Ok(mut replica) = Epochs::start(parts, now()) else { bail!("cannot start a fresh replica") };
     let mut counts = [0_u64; 4];
     loop {
         let wait = Duration::from_nanos(replica.poll_timeout().saturating_sub(now()));
@@ -191,7 +193,7 @@ fn live(
                 }
                 Event::Submit { first, payloads } => {
                     let now = now();
-                    // A batch whose time is over is closed before the frame and not within it.
+                    // Close an expired batch before the frame, not in the middle of it.
                     if replica.poll_timeout() <= now {
                         replica.handle(now, Input::Tick);
                     }
@@ -224,7 +226,7 @@ fn live(
             for output in rest {
                 match output {
                     Output::Send { to, bytes } => {
-                        // A full queue loses the message, as in control.
+                        // A full queue drops the message, as in control.
                         let queue = outgoing[usize::from(to.0)].as_ref();
                         drop(queue.map(|queue| queue.try_send(bytes)));
                     }
@@ -255,13 +257,13 @@ fn live(
         }
         if counts != before {
             let bytes: Vec<u8> = counts.iter().flat_map(|count| count.to_le_bytes()).collect();
-            answers.write_all(&bytes)?;
+            reports.write_all(&bytes)?;
         }
     }
 }
 
-/// The connection stands for many clients, each of which sends so many transactions in a row when it is its turn. More
-/// than a client's counts that are told apart are never in flight.
+/// The connection simulates many clients, which take turns to send [`IN_A_ROW`] transactions. No client has more in
+/// flight than its deduplication window can track.
 pub(super) fn name(me: u16, number: u64) -> TransactionId {
     let (turn, place) = (number / IN_A_ROW, number % IN_A_ROW);
     let client = (u64::from(me) << 40) | (turn % CLIENTS);
@@ -269,5 +271,5 @@ pub(super) fn name(me: u16, number: u64) -> TransactionId {
 }
 
 const IN_A_ROW: u64 = 64;
-/// A power of two: a client's number ends in its place among them.
+/// A power of two, so that the low bits of a client ID are its index.
 pub(super) const CLIENTS: u64 = 512;

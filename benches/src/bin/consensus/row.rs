@@ -1,4 +1,4 @@
-//! What is measured, and how a replica's process is told.
+//! The benchmark's configurations, and their encoding on a replica's command line.
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -13,25 +13,25 @@ use super::signatures;
 pub(super) struct Row {
     pub(super) protocol: ProtocolKind,
     pub(super) replicas: u16,
-    /// How many of them vote, where not all do.
+    /// The committee size, if not all replicas vote.
     pub(super) seats: Option<u16>,
     pub(super) tls: bool,
     pub(super) durability: Durability,
-    /// A batch is closed when it has so many bytes, or after 10 ms.
+    /// A batch is closed at this size, or after 10 ms.
     pub(super) batch_bytes: usize,
-    /// So many batches share a position of the order.
+    /// Maximum batches per position in the total order.
     pub(super) block_batches: usize,
     /// What clients sign, and every replica checks.
     pub(super) signed: Signed,
-    /// Milliseconds from one to the other of two sites that have every other replica each; 0: all on loopback.
+    /// One-way delay between two sites, to which the replicas are assigned alternately; 0 puts all on loopback.
     pub(super) delay_ms: u64,
 }
 
-/// What carries a client's signature.
+/// The granularity of client signatures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Signed {
     Nothing,
-    /// The transactions that a client sends at a time, together.
+    /// One signature per frame of transactions.
     Frames,
     /// Every transaction.
     Each,
@@ -46,14 +46,14 @@ impl Signed {
     }
 }
 
-/// What becomes of records before anything leaves.
+/// How log records are persisted before messages are sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Durability {
-    /// Nothing: memory of a quorum.
+    /// Not persisted: they exist only in a quorum's memory.
     Memory,
     /// Written to a file, not flushed.
     PageCache,
-    /// Written and flushed (fdatasync) once a turn.
+    /// Written and flushed (fdatasync) once per loop iteration.
     Flushed,
 }
 
@@ -66,8 +66,8 @@ impl Durability {
     }
 }
 
-/// The usual case, of which each row is a change.
-const USUAL: Row = Row {
+/// The default configuration, which each row modifies.
+const DEFAULT_ROW: Row = Row {
     protocol: ProtocolKind::Bullshark,
     replicas: 4,
     seats: None,
@@ -86,30 +86,34 @@ impl Row {
             let rows =
                 [(false, Durability::Memory), (true, Durability::Memory), (true, Durability::PageCache)];
             let rows = rows.into_iter().chain([(true, Durability::Flushed)]);
-            rows.map(move |(tls, durability)| Self { protocol, tls, durability, ..USUAL })
+            rows.map(move |(tls, durability)| Self { protocol, tls, durability, ..DEFAULT_ROW })
         });
         let raft = [Durability::Memory, Durability::Flushed];
-        let raft =
-            raft.map(|durability| Self { protocol: ProtocolKind::Raft, replicas: 3, durability, ..USUAL });
-        // A position for each batch, as the papers have it: where a position takes whatever waits, payload is all that
-        // costs.
-        let among_16 = Self { batch_bytes: 54_000, block_batches: 1, ..USUAL };
+        let raft = raft.map(|durability| Self {
+            protocol: ProtocolKind::Raft,
+            replicas: 3,
+            durability,
+            ..DEFAULT_ROW
+        });
+        // One batch per position, as in the papers. If a position takes all waiting batches, only the payload has any
+        // cost.
+        let among_16 = Self { batch_bytes: 54_000, block_batches: 1, ..DEFAULT_ROW };
         let among_16 = Self { protocol: ProtocolKind::Pbft, replicas: 16, ..among_16 };
         let committee = [
             among_16,
             Self { protocol: ProtocolKind::TPbft, seats: Some(10), ..among_16 },
             Self { seats: Some(10), ..among_16 },
         ];
-        let frames = Self { signed: Signed::Frames, batch_bytes: signatures::BATCH_BYTES, ..USUAL };
+        let frames = Self { signed: Signed::Frames, batch_bytes: signatures::BATCH_BYTES, ..DEFAULT_ROW };
         let signed = [
             frames,
             Self { durability: Durability::PageCache, ..frames },
-            Self { signed: Signed::Each, ..USUAL },
+            Self { signed: Signed::Each, ..DEFAULT_ROW },
         ];
         let far = [ProtocolKind::Bullshark, ProtocolKind::Pbft]
-            .map(|protocol| [10, 50].map(|delay_ms| Self { protocol, delay_ms, ..USUAL }));
+            .map(|protocol| [10, 50].map(|delay_ms| Self { protocol, delay_ms, ..DEFAULT_ROW }));
         let scaling = [4, 7, 10].into_iter().flat_map(|replicas| {
-            [32_000, 125_000, 500_000].map(|batch_bytes| Self { replicas, batch_bytes, ..USUAL })
+            [32_000, 125_000, 500_000].map(|batch_bytes| Self { replicas, batch_bytes, ..DEFAULT_ROW })
         });
         vec![
             ("speed", speed.collect()),
@@ -121,7 +125,7 @@ impl Row {
         ]
     }
 
-    /// For the command line of a replica.
+    /// Encodes the row as a replica's command-line arguments.
     pub(super) fn words(&self) -> [String; 9] {
         [
             self.protocol.name().into(),
@@ -140,7 +144,7 @@ impl Row {
         let [protocol, replicas, seats, tls, durability, batch_bytes, block_batches, signed, delay_ms] =
             words
         else {
-            bail!("9 words")
+            bail!("expected 9 arguments")
         };
         let (replicas, seats): (u16, u16) = (replicas.parse()?, seats.parse()?);
         let durability = Durability::ALL.into_iter().find(|(_, name)| name == durability);
@@ -169,7 +173,7 @@ impl Row {
         SocketAddr::from(([127, 0, 79, 1 + number as u8], 6100 + side))
     }
 
-    /// The epoch that all replicas are in. A committee of PBFT is the control of one that trust draws: it stays.
+    /// The epoch of all replicas. A fixed PBFT committee is the control experiment for one that is selected by trust.
     pub(super) fn plan(&self) -> Result<Plan> {
         let rotation = self.seats.map(|seats| Rotation { positions: 1 << 40, seats });
         let mut plan = Plan::composed(0, self.protocol, members(self.replicas), rotation).context("plan")?;
@@ -180,7 +184,7 @@ impl Row {
     }
 }
 
-/// So many replicas with their public keys.
+/// `count` replicas with their public keys.
 pub(super) fn members(count: u16) -> Vec<Member> {
     let member = |number| Member {
         replica: ReplicaId(number),
@@ -190,12 +194,12 @@ pub(super) fn members(count: u16) -> Vec<Member> {
     (0..count).map(member).collect()
 }
 
-/// Which end of the link a replica is at, where there is one.
+/// The end of the emulated link at which a replica runs.
 pub(super) fn site(number: u16) -> usize {
     usize::from(number % 2)
 }
 
-/// A replica's secret keys. They protect nothing here.
+/// A replica's secret keys, which are fixed because they protect nothing here.
 pub(super) fn signing(number: u16) -> [u8; 32] {
     [number as u8 + 1; 32]
 }

@@ -1,5 +1,6 @@
-//! TLS 1.3 over a socket for large messages: rustls makes the handshake, lanes' record layer does the rest, with a copy for each
-//! byte in place of four. The listener says one byte first: then neither end has anything left in rustls.
+//! TLS 1.3 over a socket, for large messages. rustls does the handshake and the lanes' record layer does the rest, with
+//! one copy per byte instead of four. The server first sends one byte, which ensures that neither side has data left in
+//! rustls.
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 
@@ -9,14 +10,14 @@ use dwcp_dataplane::record::{
 };
 use rustls::{ClientConnection, ServerConnection};
 
-/// The dialler's end: it only speaks.
-pub(super) struct Speaker {
+/// The client side, which only writes.
+pub(super) struct TlsWriter {
     stream: TcpStream,
     sealer: Sealer,
     sealed: Vec<u8>,
 }
 
-impl Speaker {
+impl TlsWriter {
     pub(super) fn new(mut connection: ClientConnection, mut stream: TcpStream) -> Result<Self> {
         rustls::Stream::new(&mut connection, &mut stream).read_exact(&mut [0])?;
         let secrets = LaneSecrets::from_extracted(connection.dangerous_extract_secrets()?)?;
@@ -25,7 +26,7 @@ impl Speaker {
     }
 }
 
-impl Write for Speaker {
+impl Write for TlsWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let piece = &bytes[..bytes.len().min(PIECE_BYTES)];
         let length = self.sealer.seal(piece, &mut self.sealed).map_err(io::Error::other)?;
@@ -38,21 +39,21 @@ impl Write for Speaker {
     }
 }
 
-/// The listener's end: it only hears.
-pub(super) struct Hearer {
+/// The server side, which only reads.
+pub(super) struct TlsReader {
     stream: TcpStream,
     opener: Opener,
-    /// As it came; what is in `begin..end` is not opened yet.
+    /// Received ciphertext; `begin..end` has not been opened yet.
     sealed: Vec<u8>,
     begin: usize,
     end: usize,
-    /// Of a record that the reader had no room for, and how much of it was read.
+    /// The plaintext of a record that did not fit the caller's buffer; `read..held` is still unread.
     plain: Vec<u8>,
     read: usize,
     held: usize,
 }
 
-impl Hearer {
+impl TlsReader {
     pub(super) fn new(mut connection: ServerConnection, mut stream: TcpStream) -> Result<Self> {
         rustls::Stream::new(&mut connection, &mut stream).write_all(&[0]).context("greet")?;
         let secrets = LaneSecrets::from_extracted(connection.dangerous_extract_secrets()?)?;
@@ -61,7 +62,7 @@ impl Hearer {
         Ok(Self { stream, opener, sealed, begin: 0, end: 0, plain, read: 0, held: 0 })
     }
 
-    /// The next whole record, as a part of `sealed`.
+    /// Returns the range of the next complete record in `sealed`.
     fn next_record(&mut self) -> io::Result<std::ops::Range<usize>> {
         loop {
             let waiting = &self.sealed[self.begin..self.end];
@@ -85,7 +86,7 @@ impl Hearer {
     }
 }
 
-impl Read for Hearer {
+impl Read for TlsReader {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         if self.read < self.held {
             let count = bytes.len().min(self.held - self.read);

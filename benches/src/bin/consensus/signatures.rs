@@ -1,5 +1,4 @@
-//! Transactions that carry their client's signature, each its own or one for all that are sent at a time, for the rows
-//! that measure what checking costs.
+//! Client signatures, per transaction or per frame, for the rows that measure the cost of verification.
 use std::sync::LazyLock;
 
 use dwcp_consensus::{Batch, SignedBytes, TransactionId, all_signed};
@@ -9,10 +8,10 @@ use super::PAYLOAD_BYTES;
 use super::client::FRAME;
 use super::replica::{self, CLIENTS};
 
-/// What a client signs, before the signature.
+/// Length of the signed part of a payload, which precedes the signature.
 const SIGNED_BYTES: usize = PAYLOAD_BYTES - 64;
 
-/// The clients of each replica, their secret and their public keys.
+/// The secret and public keys of each replica's clients.
 static KEYS: LazyLock<Vec<(SigningKey, [u8; 32])>> = LazyLock::new(|| {
     let key = |number: u64| SigningKey::from(*blake3::hash(&number.to_le_bytes()).as_bytes());
     (0..CLIENTS).map(key).map(|key| (key, VerificationKey::from(&key).into())).collect()
@@ -22,7 +21,7 @@ fn keys(transaction: TransactionId) -> &'static (SigningKey, [u8; 32]) {
     &KEYS[(transaction.client % CLIENTS) as usize]
 }
 
-/// A transaction of which no other has the same bytes.
+/// Builds a unique signed transaction.
 pub(super) fn signed(replica: u16, number: u64) -> [u8; PAYLOAD_BYTES] {
     let mut payload = [7; PAYLOAD_BYTES];
     payload[..8].copy_from_slice(&number.to_le_bytes());
@@ -31,7 +30,7 @@ pub(super) fn signed(replica: u16, number: u64) -> [u8; PAYLOAD_BYTES] {
     payload
 }
 
-/// Whether every transaction is what its client signed.
+/// Whether every transaction has a valid client signature.
 pub(super) fn are_signed<'a>(transactions: impl Iterator<Item = (TransactionId, &'a [u8])>) -> bool {
     let signed = transactions.map(|(transaction, payload)| {
         let (statement, signature) = payload.split_last_chunk()?;
@@ -40,12 +39,12 @@ pub(super) fn are_signed<'a>(transactions: impl Iterator<Item = (TransactionId, 
     signed.collect::<Option<Vec<_>>>().is_some_and(|signed| all_signed(&signed))
 }
 
-/// As a replica asks about a batch of another.
+/// The admission check for another replica's batch.
 pub(super) fn admits(batch: &Batch) -> bool {
     are_signed(batch.transactions())
 }
 
-/// Transactions as they stand in a batch, names included: that is what a client signs.
+/// Encodes transactions as they appear in a batch, including their IDs. This is what a client signs.
 pub(super) fn entries(replica: u16, first: u64, payloads: &[u8]) -> Vec<u8> {
     let mut entries = Vec::with_capacity(payloads.len() / PAYLOAD_BYTES * ENTRY_BYTES);
     for (number, payload) in (first..).zip(payloads.chunks(PAYLOAD_BYTES)) {
@@ -58,7 +57,7 @@ pub(super) fn entries(replica: u16, first: u64, payloads: &[u8]) -> Vec<u8> {
     entries
 }
 
-/// Puts a signature of all else into the end of a frame's last payload. One client signs all frames.
+/// Signs a frame and stores the signature at the end of its last payload. One client signs all frames.
 pub(super) fn sign_frame(replica: u16, first: u64, payloads: &mut [u8]) {
     let entries = entries(replica, first, payloads);
     let signature = KEYS[0].0.sign(blake3::hash(&entries[..entries.len() - 64]).as_bytes());
@@ -66,7 +65,7 @@ pub(super) fn sign_frame(replica: u16, first: u64, payloads: &mut [u8]) {
     payloads[end..].copy_from_slice(&signature.to_bytes());
 }
 
-/// Whether entries are whole frames, each as its client signed it.
+/// Whether `entries` consists of whole frames with valid signatures.
 pub(super) fn are_signed_frames(entries: &[u8]) -> bool {
     let frames = entries.chunks_exact(FRAME as usize * ENTRY_BYTES);
     if !frames.remainder().is_empty() {
@@ -82,15 +81,15 @@ pub(super) fn are_signed_frames(entries: &[u8]) -> bool {
     all_signed(&signed.collect::<Vec<_>>())
 }
 
-/// As a replica asks about a batch of another.
+/// The admission check for another replica's batch.
 pub(super) fn admits_frames(batch: &Batch) -> bool {
     are_signed_frames(&batch.bytes()[BATCH_HEAD_BYTES..])
 }
 
-/// Before a batch's first transaction, and a transaction with what stands before its payload.
+/// Size of a batch's header, and of a transaction including its header.
 const BATCH_HEAD_BYTES: usize = 14;
 const ENTRY_BYTES: usize = 20 + PAYLOAD_BYTES;
-/// A batch is closed at seven eighths of this, which is with the last transaction of a sixth frame.
+/// A batch is closed at seven eighths of this, which is exactly after the sixth frame.
 pub(super) const BATCH_BYTES: usize = 466_700;
 const _: () = {
     let (full, frames) = (BATCH_BYTES * 7 / 8, BATCH_HEAD_BYTES + 6 * FRAME as usize * ENTRY_BYTES);

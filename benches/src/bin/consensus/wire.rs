@@ -1,5 +1,5 @@
-//! Frames over TCP, in clear or in TLS 1.3. Both ends are this bench: certificates are
-//! not compared, because only what they cost is of interest.
+//! Length-prefixed frames over TCP, in plaintext or TLS 1.3. Both ends are this benchmark, so certificates are not
+//! verified; only the cost of TLS matters.
 use std::io::{self, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use rustls::{
     ClientConfig, ClientConnection, DigitallySignedStruct, ServerConfig, ServerConnection, SignatureScheme,
 };
 
-use super::sealed::{Hearer, Speaker};
+use super::sealed::{TlsReader, TlsWriter};
 
 pub(super) fn listen(address: SocketAddr) -> Result<TcpListener> {
     TcpListener::bind(address).with_context(|| address.to_string())
 }
 
-/// Dials until somebody listens.
+/// Connects, retrying for up to ten seconds.
 pub(super) fn dial(address: SocketAddr) -> Result<TcpStream> {
     let begun = Instant::now();
     loop {
@@ -36,7 +36,7 @@ pub(super) fn dial(address: SocketAddr) -> Result<TcpStream> {
     }
 }
 
-/// The dialler's end.
+/// Wraps the client side.
 pub(super) fn client(stream: TcpStream, tls: bool) -> Result<Box<dyn Write + Send>> {
     if !tls {
         return Ok(Box::new(stream));
@@ -45,33 +45,33 @@ pub(super) fn client(stream: TcpStream, tls: bool) -> Result<Box<dyn Write + Sen
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Anybody))
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate))
         .with_no_client_auth();
     config.enable_secret_extraction = true;
     let name = ServerName::IpAddress(stream.peer_addr()?.ip().into());
     let connection = ClientConnection::new(Arc::new(config), name)?;
-    Ok(Box::new(Speaker::new(connection, stream)?))
+    Ok(Box::new(TlsWriter::new(connection, stream)?))
 }
 
-/// The listener's end.
+/// Wraps the server side.
 pub(super) fn server(stream: TcpStream, tls: bool) -> Result<Box<dyn Read + Send>> {
     stream.set_nodelay(true)?;
     if !tls {
         return Ok(Box::new(BufReader::with_capacity(64 << 10, stream)));
     }
     let identity = Identity::generate()?;
-    let shown = Arc::new(SingleCertAndKey::from(Arc::clone(identity.certified())));
+    let resolver = Arc::new(SingleCertAndKey::from(Arc::clone(identity.certified())));
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_no_client_auth()
-        .with_cert_resolver(shown);
+        .with_cert_resolver(resolver);
     config.send_tls13_tickets = 0;
     config.enable_secret_extraction = true;
-    Ok(Box::new(Hearer::new(ServerConnection::new(Arc::new(config))?, stream)?))
+    Ok(Box::new(TlsReader::new(ServerConnection::new(Arc::new(config))?, stream)?))
 }
 
-/// In front of each frame.
+/// Size of a frame's length prefix.
 pub(super) const LENGTH_BYTES: usize = 4;
 
 pub(super) fn write_frame(out: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
@@ -89,9 +89,9 @@ pub(super) fn read_frame(input: &mut impl Read, buffers: &mut Buffers) -> io::Re
 }
 
 #[derive(Debug)]
-struct Anybody;
+struct AcceptAnyCertificate;
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _end_entity: &CertificateDer<'_>,

@@ -1,4 +1,4 @@
-//! Content that the other end has already: how fast that is seen, beside a plain comparison of the same memory.
+//! Measures how fast unchanged content is detected, compared with a plain memory comparison.
 use std::hint::black_box;
 
 use anyhow::{Result, ensure};
@@ -11,7 +11,7 @@ const BYTES_MAX: usize = 50_000_000;
 /// A comparison takes milliseconds.
 const ROUNDS: usize = 5;
 
-/// Prints the row, for the front of a pair's target.
+/// Prints the row, using the start of a pair's target.
 pub(crate) fn print(pair: &Pair, level: u8) -> Result<()> {
     let bytes = &pair.target[..pair.target.len().min(BYTES_MAX)];
     let same = Pair { name: pair.name.clone(), target: bytes.to_vec(), baseline: bytes.to_vec() };

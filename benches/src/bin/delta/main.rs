@@ -1,16 +1,19 @@
-//! `bench delta`: version pairs of `../shared/data/hde` coded against their baselines, side by side with
-//! `zstd --patch-from` in the same process. One thread; its own CPU time counts, so that a busy machine disturbs
-//! little. A word behind the name selects the pairs that contain it. `DWCP_BENCH_SLOW=1` adds what takes minutes over the
-//! whole set: `zstd -19 --patch-from`, and xdelta3 where it is installed, once each.
+//! `bench delta`: encodes the version pairs of `../shared/data/hde` against their baselines, and compares the result
+//! with `zstd --patch-from` in the same process. It measures one thread's CPU time, so machine load has little effect.
+//! An argument selects the pairs whose name contains it. `DWCP_BENCH_SLOW=1` adds one run each of `zstd -19
+//! --patch-from` and, if installed, xdelta3; these take minutes for the whole set.
 //!
-//! Most columns are of the codec at its best, in long blocks; `sent` is the ratio of the bytes that a worker sends, in
-//! chunks with their heads, to those of `zstd -3 --patch-from`. Archives are unpacked for that, as on paths of less than
-//! 120 Mbit/s, unless `DWCP_BENCH_ARCHIVES=0`; `DWCP_BENCH_SENT=1` adds its speeds.
+//! Most columns show the codec's best case, in long blocks. `sent` is the ratio of the bytes that a worker sends, in
+//! chunks with their headers, to those of `zstd -3 --patch-from`. For that column archives are unpacked, as on paths
+//! below 120 Mbit/s, unless `DWCP_BENCH_ARCHIVES=0`. `DWCP_BENCH_SENT=1` adds its speeds.
 //!
-//! Targets: 0.84 of the bytes of `zstd -3 --patch-from` over the set, none above 1.02, executables at most 0.65;
-//! encoding at least as fast with a cached index and 0.7 without one; decoding above 1.3 GB/s; at least 80 % saved
-//! wherever level 19 does; fewer bytes than xdelta3 at five times its speed; 93 % saved over the pairs and the objects
-//! without a baseline together.
+//! Targets:
+//! - 0.84 of the bytes of `zstd -3 --patch-from` over the set, no pair above 1.02, and executables at most 0.65;
+//! - encoding at least as fast with a cached index, and 0.7 as fast without;
+//! - decoding above 1.3 GB/s;
+//! - at least 80 % saved on every pair on which level 19 achieves that;
+//! - fewer bytes than xdelta3, at five times its speed;
+//! - 93 % saved over the pairs and the objects without a baseline together.
 mod identical;
 mod ours;
 mod peers;
@@ -24,17 +27,17 @@ use dwcp_benches::measure::median;
 use dwcp_benches::setting;
 use serde_json::json;
 
-/// Bytes and seconds of one way to send one pair.
+/// Size and time of one method on one pair.
 #[derive(Debug, Clone, Copy, Default)]
 struct Row {
     bytes: usize,
     encode_s: f64,
-    /// On top of encoding where nothing is cached.
+    /// Additional time if the index is not cached.
     index_s: f64,
     decode_s: f64,
 }
 
-/// All that is known of one pair.
+/// All results for one pair.
 struct Measured {
     name: String,
     plain: usize,
@@ -42,7 +45,7 @@ struct Measured {
     sent: Row,
     patch_3: Row,
     patch_1: Row,
-    /// This and the next where slow ones were asked for.
+    /// This and `xdelta` are set only with `DWCP_BENCH_SLOW`.
     patch_19: Option<Row>,
     xdelta: Option<Row>,
     method: String,
@@ -78,7 +81,7 @@ fn main() -> Result<()> {
     if let Some(largest) = pairs.iter().max_by_key(|pair| pair.target.len()) {
         identical::print(largest, level)?;
     }
-    // Halves of small ones are over too soon to say anything.
+    // Small pairs finish too quickly to measure with two threads.
     for pair in pairs.iter().filter(|pair| pair.target.len() >= LARGE_BYTES) {
         println!("{}: two threads {:.2} times as fast as one", pair.name, ours::of_two_threads(pair, level)?);
     }
@@ -116,7 +119,10 @@ fn measure(pair: &Pair, level: u8, rounds: u64) -> Result<Measured> {
 }
 
 fn middle(rows: &[Row]) -> Result<Row> {
-    ensure!(rows.windows(2).all(|pair| pair[0].bytes == pair[1].bytes), "the same input gave other bytes");
+    ensure!(
+        rows.windows(2).all(|pair| pair[0].bytes == pair[1].bytes),
+        "the output size is not deterministic"
+    );
     let of = |figure: fn(&Row) -> f64| median(rows.iter().map(figure).collect());
     Ok(Row {
         bytes: rows[0].bytes,
@@ -179,7 +185,7 @@ fn saved_percent(plain: usize, row: Row) -> f64 {
     100.0 - 100.0 * row.bytes as f64 / plain as f64
 }
 
-/// Plain bytes of the objects without a baseline, and what is sent for them.
+/// Returns the total size of the objects without a baseline, and the bytes sent for them.
 fn singles(only: &str, level: u8) -> Result<(usize, Row)> {
     let objects = data::singles(only)?.unwrap_or_default();
     let bytes = objects.iter().map(|(_, plain)| sent::alone(plain, level)).sum::<Result<usize>>()?;

@@ -1,5 +1,5 @@
-//! What the codec can do in long blocks with the whole baseline in memory: an index, then segments as [`Auto`] likes
-//! them, then back. Workers send chunks (`sent.rs`).
+//! The codec's best case: long blocks with the whole baseline in memory. Builds an index, encodes segments with
+//! [`Auto`], and decodes them. `sent.rs` measures the chunks that workers send.
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
@@ -12,7 +12,7 @@ use crate::Row;
 use dwcp_benches::data::Pair;
 use dwcp_benches::measure::thread_cpu_s;
 
-/// The only baseline that is known.
+/// A resolver with one baseline.
 struct One<'a>(MemoryBaseline<'a>);
 
 impl Known for One<'_> {
@@ -25,8 +25,7 @@ impl Known for One<'_> {
     }
 }
 
-/// How much sooner two threads are through with a target than one, when they take its parts in turn, each with an encoder
-/// of its own.
+/// The speedup of two threads over one, if they encode alternate parts of the target with separate encoders.
 pub(crate) fn of_two_threads(pair: &Pair, level: u8) -> Result<f64> {
     let known = MemoryBaseline::new(&pair.baseline);
     let index = Index::new(&pair.baseline);
@@ -48,14 +47,14 @@ pub(crate) fn of_two_threads(pair: &Pair, level: u8) -> Result<f64> {
     std::thread::scope(|threads| {
         let other = threads.spawn(|| encode(1));
         encode(0)?;
-        other.join().ok().context("a thread")?
+        other.join().ok().context("the encoder thread panicked")?
     })?;
     Ok(one.as_secs_f64() / begun.elapsed().as_secs_f64())
 }
 
 const PART_BYTES: usize = 1 << 20;
 
-/// What it takes, and how many blocks of which kind came of it.
+/// Returns the measurements and a summary of the block counts by codec.
 pub(crate) fn measure(pair: &Pair, level: u8) -> Result<(Row, String)> {
     let limits = Limits::new(BLOCK_PLAIN_MAX, 1000)?;
     let mut encoder = Encoder::new(limits);
@@ -82,7 +81,7 @@ pub(crate) fn measure(pair: &Pair, level: u8) -> Result<(Row, String)> {
         out += span.plain_length;
     }
     let decode_s = thread_cpu_s()? - start;
-    ensure!(plain == pair.target, "{} came back wrong", pair.name);
+    ensure!(plain == pair.target, "{} did not round-trip", pair.name);
     let mut kinds: Vec<_> = spans.iter().map(|span| format!("{:?}", span.codec)).collect();
     kinds.sort();
     let counts =

@@ -1,4 +1,4 @@
-//! What it is compared with.
+//! The reference tools for the delta benchmark.
 use std::process::Command;
 use std::{env, fs};
 
@@ -32,28 +32,28 @@ pub(crate) fn patch_from(pair: &Pair, level: i32) -> Result<Row> {
     context.ref_prefix(&pair.baseline).map_err(error)?;
     let length = context.decompress(&mut plain[..], &blocks[..bytes]).map_err(error)?;
     let decode_s = thread_cpu_s()? - start;
-    ensure!(length == pair.target.len() && plain == pair.target, "{} came back wrong", pair.name);
+    ensure!(length == pair.target.len() && plain == pair.target, "{} did not round-trip", pair.name);
     Ok(Row { bytes, encode_s, index_s: 0.0, decode_s })
 }
 
-/// `xdelta3 -9`; none where it is not installed.
+/// Runs `xdelta3 -9`. Returns `None` if it is not installed.
 pub(crate) fn xdelta(pair: &Pair) -> Result<Option<Row>> {
     if Command::new("xdelta3").arg("-V").output().is_err() {
         return Ok(None);
     }
-    let folder = env::temp_dir().join(format!("dwcp-bench-delta-{}", std::process::id()));
-    fs::create_dir_all(&folder)?;
-    let [target, baseline, delta] = ["target", "baseline", "delta"].map(|name| folder.join(name));
+    let directory = env::temp_dir().join(format!("dwcp-bench-delta-{}", std::process::id()));
+    fs::create_dir_all(&directory)?;
+    let [target, baseline, delta] = ["target", "baseline", "delta"].map(|name| directory.join(name));
     fs::write(&target, &pair.target)?;
     fs::write(&baseline, &pair.baseline)?;
     let cost = children(pair.target.len() as u64, || {
         let window = format!("{}", pair.baseline.len().next_power_of_two().max(1 << 20));
         let mut command = Command::new("xdelta3");
         command.args(["-9", "-f", "-e", "-B"]).arg(window).arg("-s");
-        ensure!(command.args([&baseline, &target, &delta]).status()?.success(), "xdelta3 fails");
+        ensure!(command.args([&baseline, &target, &delta]).status()?.success(), "xdelta3 failed");
         Ok(())
     })?;
     let bytes = fs::metadata(&delta)?.len() as usize;
-    fs::remove_dir_all(&folder)?;
+    fs::remove_dir_all(&directory)?;
     Ok(Some(Row { bytes, encode_s: cost.cpu_s, index_s: 0.0, decode_s: 0.0 }))
 }

@@ -1,5 +1,5 @@
-//! The same pairs as a worker sends them: in chunks, each with the heads of its frame, as differences to a kept file,
-//! and compressed or plain where those do not pay; made again from the file that the receiver has.
+//! Encodes the pairs as a worker sends them: in chunks with frame headers, as deltas against a stored file, or
+//! compressed or raw if a delta is not worthwhile. Then decodes them against the receiver's file.
 use std::fs::File;
 use std::io::Write as _;
 use std::os::fd::OwnedFd;
@@ -20,10 +20,10 @@ use dwcp_benches::measure::thread_cpu_s;
 use dwcp_benches::setting;
 
 const CHUNK: usize = CHUNK_BYTES as usize;
-/// `compression.min_compression_ratio` out of the box.
+/// The default of `compression.min_compression_ratio`.
 const RATIO_MIN_THOUSANDTHS: u32 = 1100;
 
-/// What a worker codes the chunks of one object with.
+/// A worker's encoding state for one object.
 struct Sender {
     encoder: Encoder,
     chooser: Chooser,
@@ -34,7 +34,7 @@ struct Sender {
     scratch: Vec<u8>,
 }
 
-/// An object on its way.
+/// An encoded object.
 struct Sent {
     data: Vec<u8>,
     chunks: Vec<Chunk>,
@@ -45,25 +45,25 @@ struct Chunk {
     is_block: bool,
 }
 
-/// What a target takes where the other end has its baseline.
+/// Measures sending a target whose baseline the receiver has.
 pub(crate) fn measure(pair: &Pair, level: u8) -> Result<Row> {
-    let [here, there] = files(&pair.baseline)?;
+    let [at_sender, at_receiver] = files(&pair.baseline)?;
     let target = Arc::new(OwnedFd::from(file(&pair.target)?));
     let start = thread_cpu_s()?;
-    // Kept while it is searched, as those of kept versions are.
-    let map = Map::draw(&here)?.context("the baseline is not what its name says")?;
+    // Cached during the search, as the indexes of stored versions are.
+    let map = Map::draw(&at_sender)?.context("the baseline does not match its content ID")?;
     let index_s = thread_cpu_s()? - start;
-    // More than five workers have smaller windows.
+    // With more than five workers, the windows would be smaller.
     let search = Search::new(WINDOW_BYTES, Some(Arc::clone(&target)));
-    let mut sender = Sender::new(level, Some((Arc::new(Against::new(here, map.clone())), search)))?;
+    let mut sender = Sender::new(level, Some((Arc::new(Against::new(at_sender, map.clone())), search)))?;
     let start = thread_cpu_s()?;
     let sent = sender.send(&pair.target);
     let encode_s = thread_cpu_s()? - start;
     let mut plain = vec![1; pair.target.len()];
     let start = thread_cpu_s()?;
-    sent.receive((&there, &target), &mut plain)?;
+    sent.receive((&at_receiver, &target), &mut plain)?;
     let decode_s = thread_cpu_s()? - start;
-    ensure!(plain == pair.target, "{} came back wrong in chunks", pair.name);
+    ensure!(plain == pair.target, "{} did not round-trip in chunks", pair.name);
     Ok(Row { bytes: sent.bytes(), encode_s, index_s, decode_s })
 }
 
@@ -72,7 +72,7 @@ pub(crate) fn alone(plain: &[u8], level: u8) -> Result<usize> {
     Ok(Sender::new(level, None)?.send(plain).bytes())
 }
 
-/// A baseline as a file, for either end.
+/// Returns the baseline as a file, once for each side.
 fn files(bytes: &[u8]) -> Result<[FileBaseline; 2]> {
     let (file, id, length) = (file(bytes)?, content_id(bytes), bytes.len() as u64);
     Ok([file.try_clone()?, file].map(|file| FileBaseline::new(file.into(), id, length)))
@@ -109,12 +109,12 @@ impl Sender {
         sent
     }
 
-    /// Codes a chunk into the scratch; none where it is sent as it is.
+    /// Encodes a chunk into `scratch`. Returns `None` if it is sent raw.
     fn code(&mut self, offset: u64, plain: &[u8]) -> Option<usize> {
-        let difference = self.baseline.as_mut().and_then(|(against, search)| {
+        let delta = self.baseline.as_mut().and_then(|(against, search)| {
             search.encode((against, &mut self.encoder), (offset, plain), self.ways, &mut self.scratch)
         });
-        let encoded = difference.or_else(|| self.compress(plain))?;
+        let encoded = delta.or_else(|| self.compress(plain))?;
         (encoded.codec != BlockCodec::Raw).then_some(encoded.length)
     }
 
@@ -130,12 +130,12 @@ impl Sender {
 }
 
 impl Sent {
-    /// With the heads of all frames.
+    /// Total size, including all frame headers.
     fn bytes(&self) -> usize {
         self.data.len() + self.chunks.len() * (FRAME_HEADER_BYTES + CHUNK_HEAD_BYTES)
     }
 
-    /// What chunks repeat is read from the `target`, as if they had been written there.
+    /// Repeated pages are read from `target`, as if earlier chunks had been written there.
     fn receive(&self, (baseline, target): (&FileBaseline, &OwnedFd), plain: &mut [u8]) -> Result<()> {
         let mut decoder = Decoder::new(Limits::new(CHUNK_BYTES, RATIO_MIN_THOUSANDTHS)?);
         let mut data = &self.data[..];

@@ -1,6 +1,6 @@
-//! Nanoseconds per packet: `BPF_PROG_TEST_RUN` repeats a program over one packet and times it itself. All rows in turn,
-//! round after round, each a million times; the median and the least. The packets are what an interface sees: TCP over
-//! IPv4 and IPv6, with and without a class, and what the guard drops.
+//! Per-packet cost in nanoseconds. `BPF_PROG_TEST_RUN` runs a program a million times on one packet and times it in the
+//! kernel. Rows are interleaved over several rounds, and the median and minimum are reported. The packets are TCP over
+//! IPv4 and IPv6, with and without a class, and packets that the guard drops.
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
@@ -20,12 +20,12 @@ use dwcp_dataplane::bpf::tick_ns;
 use serde_json::json;
 
 const PORT: u16 = 7000;
-/// Where a peer listens: its address is looked for as well.
+/// A peer's listening port, which also requires an address lookup.
 const PEER_PORT: u16 = 9443;
 const REPEATS: u32 = 1_000_000;
 const ALL_TABLES: u64 = USES_TUPLES | USES_MARKS | USES_CGROUPS | USES_DSCP;
 
-/// What is measured, and what it may cost in nanoseconds.
+/// One measurement and its budget in nanoseconds.
 struct Row {
     what: &'static str,
     program: &'static str,
@@ -36,10 +36,10 @@ struct Row {
     times: Vec<f64>,
 }
 
-/// Prints the table and a line of JSON; what was missed.
+/// Prints the table and a JSON line. Returns the missed targets.
 ///
 /// # Errors
-/// The kernel refuses the object or a run.
+/// Fails if the kernel rejects the object or a test run.
 pub(crate) fn run(object: &Path) -> Result<Vec<String>> {
     let mut ebpf = prepared(object)?;
     let mut rows = rows();
@@ -103,10 +103,10 @@ fn prepared(object: &Path) -> Result<Ebpf> {
     selectors(&mut ebpf)?;
     let [peer, own] = [[10, 0, 0, 9], [10, 0, 0, 2]].map(|address| mapped(u32::from_ne_bytes(address)));
     set(&mut ebpf, KNOWN_MAP, known_slots(&peer)[0], peer)?;
-    // Where the packets go; the guard looks at where they come from.
+    // This is the packets' destination; the guard checks their source.
     set(&mut ebpf, KNOWN_MAP, known_slots(&own)[1], own)?;
     set(&mut ebpf, LOCAL_MAP, local_slots(&own)[0], own)?;
-    // Of loopback, by which a test run says that the packet goes. At this rate no packet is dropped.
+    // Test runs use the loopback interface. At this rate no packet is dropped.
     set(&mut ebpf, FQ_MAP, fq_slot(1), 1_u32)?;
     let policy = ClassPolicy { peer_bytes_per_s: 1 << 40, priority: 3, ..ClassPolicy::default() };
     set(&mut ebpf, POLICY_MAP, Class::Bulk.number(), policy.words())?;
@@ -122,8 +122,8 @@ fn prepared(object: &Path) -> Result<Ebpf> {
     Ok(ebpf)
 }
 
-/// Something in every other table. None of it belongs to the packets, which are looked for in vain and told by their
-/// port: that costs the most. Only the DSCP decides.
+/// Fills all other tables with entries that do not match. The packets miss in each and are classified by port, which is
+/// the worst case. Only the DSCP entry matches.
 fn selectors(ebpf: &mut Ebpf) -> Result<()> {
     let number = Class::Bulk.number();
     for other in 1..=64_u32 {
@@ -143,15 +143,15 @@ fn insert<K: Pod, V: Pod>(ebpf: &mut Ebpf, map: &str, key: K, value: V) -> Resul
 fn measure(ebpf: &Ebpf, row: &Row) -> Result<f64> {
     let program: &SchedClassifier = ebpf.program(row.program).context(row.program)?.try_into()?;
     // struct __sk_buff (include/uapi/linux/bpf.h) with ifindex 1.
-    let mut beside = [0; 192];
-    beside[40] = 1;
-    // A mark, which is looked for where marks are in use.
-    beside[8] = 7;
+    let mut skb = [0; 192];
+    skb[40] = 1;
+    // Set a mark, so that the mark table is queried if it is in use.
+    skb[8] = 7;
     let mut options = TestRunOptions::new();
     options.data_in = Some(&row.packet);
-    options.ctx_in = Some(&beside);
+    options.ctx_in = Some(&skb);
     options.repeat = REPEATS;
-    // The kernel gives back the mean of one run.
+    // The kernel returns the mean time of one run.
     Ok(program.test_run(options)?.duration.as_nanos() as f64)
 }
 
@@ -160,7 +160,7 @@ fn set<V: Pod>(ebpf: &mut Ebpf, map: &str, index: u32, value: V) -> Result<()> {
     Ok(table.set(index, value, 0)?)
 }
 
-/// TCP to a port in an Ethernet frame, of a segment's size.
+/// A full-size TCP segment to `port`, in an Ethernet frame.
 fn ipv4(source: [u8; 4], port: u16) -> Vec<u8> {
     let mut ip = vec![0; 20];
     ip[0] = 0x45;

@@ -1,6 +1,6 @@
-//! `bench kernel [cost|pace]`: what the kernel programs cost per packet, by the kernel's own timing of a test run, and
-//! how exactly and how soon a connection follows the rate of its class. Fails where a figure is missed. Needs root and
-//! the object; says so otherwise.
+//! `bench kernel [cost|pace]`: the per-packet cost of the eBPF programs, as timed by the kernel's test runs, and how
+//! accurately and quickly a connection follows its class's rate. Fails if a target is missed. Skipped without root or
+//! the eBPF object.
 mod cost;
 mod pace;
 
@@ -17,7 +17,7 @@ fn main() -> Result<()> {
     }
     let candidates = dwcp_dataplane::bpf::object_candidates();
     let Some(object) = candidates.iter().find(|path| path.is_file()).cloned() else {
-        println!("bench kernel: skipped: no kernel object: `cargo xtask build-ebpf --release`");
+        println!("bench kernel: skipped: no eBPF object: `cargo xtask build-ebpf --release`");
         return Ok(());
     };
     let mut missed = Vec::new();

@@ -1,5 +1,5 @@
-//! How exactly a connection keeps to its class's rate over five seconds, and how soon it follows a change: one sender
-//! and one receiver on a veth pair between two namespaces, the rate set from outside both.
+//! Measures how accurately a connection follows its class's rate over five seconds, and how quickly it follows a
+//! change. One sender and one receiver use a veth pair between two namespaces, and the rate is set from outside both.
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
@@ -17,10 +17,10 @@ use dwcp_dataplane::bpf::{Interfaces, Options, Policy, Programs, Selector};
 use nix::sched::{CloneFlags, setns};
 use serde_json::json;
 
-/// Prints the table and a line of JSON; what was missed.
+/// Prints the table and a JSON line. Returns the missed targets.
 ///
 /// # Errors
-/// No namespaces, or the kernel refuses the object.
+/// Fails if namespaces are unavailable or the kernel rejects the object.
 pub(crate) fn run(object: PathBuf) -> Result<Vec<String>> {
     let pair = Pair::new()?;
     let listener = pair.inside(Pair::FAR, || TcpListener::bind("10.78.0.2:0"))?.join().expect("thread")?;
@@ -71,11 +71,10 @@ pub(crate) fn run(object: PathBuf) -> Result<Vec<String>> {
     Ok(missed)
 }
 
-/// So soon a change has to be in force.
+/// Target for the time until a change takes effect.
 const FOLLOWED_MAX: Duration = Duration::from_millis(250);
 
-/// Until ten milliseconds in a row bring within a tenth of the new rate, or of its side of the middle; `None` after two
-/// seconds.
+/// Returns the time until the rate over 10 ms comes within 10 % of the new rate or passes it; `None` after two seconds.
 fn follow(received: &AtomicU64, before: u64, rate: u64) -> Option<Duration> {
     if before == rate {
         return Some(Duration::ZERO);
@@ -86,8 +85,8 @@ fn follow(received: &AtomicU64, before: u64, rate: u64) -> Option<Duration> {
         sleep(Duration::from_millis(10));
         let (now, more) = (Instant::now(), received.load(Ordering::Relaxed));
         let found = (more - bytes) as f64 * 8.0 / (now - at).as_secs_f64();
-        let is_there = if rate > before { found > rate as f64 * 0.9 } else { found < rate as f64 * 1.1 };
-        if is_there {
+        let is_reached = if rate > before { found > rate as f64 * 0.9 } else { found < rate as f64 * 1.1 };
+        if is_reached {
             return Some(now - start);
         }
         (at, bytes) = (now, more);
@@ -127,7 +126,7 @@ impl Pair {
     fn new() -> Result<Self> {
         let pair = Self;
         for namespace in [Self::NEAR, Self::FAR] {
-            // What a killed bench left.
+            // Remove leftovers of a killed run.
             drop(ip(&["netns", "delete", namespace]));
             ip(&["netns", "add", namespace])?;
         }

@@ -1,12 +1,14 @@
-//! `lab`: two dataplanes as they come out of the box, with a router between them that delays, loses and limits (netem),
-//! one file from the order to the receipt, on hosts whose own choice is cubic and whose buffers nobody tuned. Meant to
-//! run where the clock counts instructions, by `cargo xtask lab`: there the figures do not depend on how busy the
-//! machine is.
+//! `lab`: times one file transfer between two default dataplanes, from submission to completion. A netem router between
+//! them adds delay, loss and a rate limit, and the hosts default to CUBIC with untuned buffers. `cargo xtask lab` runs
+//! it in a VM whose clock counts instructions, so the results do not depend on machine load.
 //!
-//! Words are links, `RATE,RTT,LOSS` in Mbit/s, ms and per cent (`100,80,0.1`); none = [`LINKS`]. `--gate` fails where a
-//! figure is below its target; over links that lose packets, which is chance, only if it is so again in one of two more
-//! runs. `--bytes N` is the size of the file. `--first` leaves the second transfer out. `--beside` asks instead what a
-//! plain connection gets that comes three seconds later: beside another one, and beside ours.
+//! Arguments are links, written `RATE,RTT,LOSS` in Mbit/s, ms and per cent (`100,80,0.1`); the default is [`LINKS`].
+//! - `--gate` fails if a result is below its target. On lossy links, where results are random, it fails only if one of
+//!   two more runs also misses.
+//! - `--bytes N` sets the file size.
+//! - `--first` skips the second transfer.
+//! - `--beside` instead measures a plain connection that starts three seconds later, competing with another plain
+//!   connection and with our transfer.
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read as _};
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
@@ -20,28 +22,29 @@ use dwcp_benches::scratch::{Scratch, same};
 use dwcp_wan::Namespace;
 
 fn main() -> Result<ExitCode> {
-    let asked = Asked::parse(std::env::args().skip(1))?;
-    if asked.is_beside {
-        return beside_others(&asked);
+    let options = Options::parse(std::env::args().skip(1))?;
+    if options.is_beside {
+        return measure_fairness(&options);
     }
     println!("{HEAD}");
     let mut failed = false;
-    for link in &asked.links {
-        let is_missed = misses(link, &asked)?;
-        // Where nothing gets lost there is no bad luck.
+    for link in &options.links {
+        let is_missed = misses(link, &options)?;
+        // Without loss the result is not random, so it is not retried.
         let is_certain = link.loss_percent == 0.0;
-        failed |=
-            asked.is_gate && is_missed && (is_certain || misses(link, &asked)? || misses(link, &asked)?);
+        failed |= options.is_gate
+            && is_missed
+            && (is_certain || misses(link, &options)? || misses(link, &options)?);
     }
     Ok(if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
 /// Whether a transfer over this link is below its target.
-fn misses(link: &Link, asked: &Asked) -> Result<bool> {
+fn misses(link: &Link, options: &Options) -> Result<bool> {
     let mut is_missed = false;
-    for (name, sent) in measure(link, asked)? {
-        let share = asked.bytes as f64 * 8.0 / sent.seconds / (link.mbit_per_s * 1e6);
-        // What is promised is a transfer's whole time, with the first one's lanes still to be made.
+    for (name, sent) in measure(link, options)? {
+        let share = options.bytes as f64 * 8.0 / sent.seconds / (link.mbit_per_s * 1e6);
+        // The target covers the whole transfer, including lane setup for the first.
         let target = link.target();
         let verdict = if share < target { "MISSED" } else { "" };
         is_missed |= share < target;
@@ -58,7 +61,7 @@ fn misses(link: &Link, asked: &Asked) -> Result<bool> {
 
 const HEAD: &str = "link Mbit,ms,%     order   seconds   share  target    resent   busy";
 
-struct Asked {
+struct Options {
     links: Vec<Link>,
     bytes: u64,
     is_gate: bool,
@@ -66,27 +69,27 @@ struct Asked {
     transfers: &'static [&'static str],
 }
 
-impl Asked {
+impl Options {
     fn parse(mut words: impl Iterator<Item = String>) -> Result<Self> {
         let (links, transfers) = (Vec::new(), &TRANSFERS[..]);
-        let mut asked = Self { links, bytes: 60_000_000, is_gate: false, is_beside: false, transfers };
+        let mut options = Self { links, bytes: 60_000_000, is_gate: false, is_beside: false, transfers };
         while let Some(word) = words.next() {
             match word.as_str() {
-                "--gate" => asked.is_gate = true,
-                "--beside" => asked.is_beside = true,
-                "--first" => asked.transfers = &TRANSFERS[..1],
-                "--bytes" => asked.bytes = words.next().context("--bytes needs a number")?.parse()?,
-                word => asked.links.push(Link::parse(word)?),
+                "--gate" => options.is_gate = true,
+                "--beside" => options.is_beside = true,
+                "--first" => options.transfers = &TRANSFERS[..1],
+                "--bytes" => options.bytes = words.next().context("--bytes needs a number")?.parse()?,
+                word => options.links.push(Link::parse(word)?),
             }
         }
-        if asked.links.is_empty() {
-            asked.links = LINKS.into();
+        if options.links.is_empty() {
+            options.links = LINKS.into();
         }
-        Ok(asked)
+        Ok(options)
     }
 }
 
-/// One direction; the other has the same delay and nothing else.
+/// The forward direction. The reverse direction has only the same delay.
 #[derive(Debug, Clone, Copy)]
 struct Link {
     mbit_per_s: f64,
@@ -94,7 +97,7 @@ struct Link {
     loss_percent: f64,
 }
 
-/// The host's default, cubic, gives one connection 0.90, 0.20 and 0.02 of these.
+/// A single connection with the host's default, CUBIC, reaches 0.90, 0.20 and 0.02 of these links.
 const LINKS: [Link; 3] = [
     Link { mbit_per_s: 100.0, rtt_ms: 80.0, loss_percent: 0.0 },
     Link { mbit_per_s: 100.0, rtt_ms: 80.0, loss_percent: 0.1 },
@@ -109,15 +112,15 @@ impl Link {
         Ok(Self { mbit_per_s, rtt_ms, loss_percent })
     }
 
-    /// Share of the link that a transfer is to have from the order to the receipt.
+    /// Target fraction of the link rate, from submission to completion.
     fn target(&self) -> f64 {
         if self.loss_percent == 0.0 { 0.85 } else { 0.8 }
     }
 
-    /// Packets that fly and wait before the bottleneck: two and a quarter round trips, or a hundred more than fly.
+    /// netem's limit, which covers packets in flight and queued: 2.25 BDPs, and at least 100 packets more than the BDP.
     fn queue_packets(&self) -> u64 {
-        let flying = self.mbit_per_s * 1e6 / 8.0 * self.rtt_ms / 1e3 / 1500.0;
-        (flying * 2.25).max(flying + 100.0) as u64
+        let bdp_packets = self.mbit_per_s * 1e6 / 8.0 * self.rtt_ms / 1e3 / 1500.0;
+        (bdp_packets * 2.25).max(bdp_packets + 100.0) as u64
     }
 }
 
@@ -132,28 +135,28 @@ const USAGE: &str = "a link is RATE,RTT,LOSS: Mbit/s, ms and per cent, for examp
 #[derive(Debug, Clone, Copy)]
 struct Sent {
     seconds: f64,
-    /// Share of segments that were sent again.
+    /// Fraction of segments that were retransmitted.
     resent: f64,
-    /// Share of the processors' time that anything ran, programs and kernel.
+    /// CPU utilisation, user and kernel.
     busy: f64,
 }
 
-/// The first transfer between two nodes that never spoke, and the next one a second later.
+/// The first transfer between two new nodes, and another a second later.
 const TRANSFERS: [&str; 2] = ["first", "next"];
 
-fn measure(link: &Link, asked: &Asked) -> Result<Vec<(&'static str, Sent)>> {
+fn measure(link: &Link, options: &Options) -> Result<Vec<(&'static str, Sent)>> {
     let scratch = Scratch::new()?;
-    let (sender, _router, receiver) = lay(link)?;
+    let (sender, _router, receiver) = build_topology(link)?;
     let mut pair = FarPair::start(&scratch, (&sender, &receiver), SECOND)?;
     let mut send = |name: &str| -> Result<Sent> {
         let source = scratch.path().join(name);
-        std::io::copy(&mut File::open("/dev/urandom")?.take(asked.bytes), &mut File::create(&source)?)?;
+        std::io::copy(&mut File::open("/dev/urandom")?.take(options.bytes), &mut File::create(&source)?)?;
         let sent = timed(&sender, || pair.send(&source))?;
         same(&source, &pair.arrived().join(name))?;
         Ok(sent)
     };
     let mut measured = Vec::new();
-    for &name in asked.transfers {
+    for &name in options.transfers {
         if !measured.is_empty() {
             std::thread::sleep(Duration::from_secs(1));
         }
@@ -162,15 +165,15 @@ fn measure(link: &Link, asked: &Asked) -> Result<Vec<(&'static str, Sent)>> {
     Ok(measured)
 }
 
-/// What a connection of the host's own kind gets in twenty seconds, when somebody else was there before. Fails where it
-/// gets less beside ours than beside one like itself.
-fn beside_others(asked: &Asked) -> Result<ExitCode> {
+/// Measures a plain connection for twenty seconds while it competes with an earlier flow. Fails if it gets less against
+/// our transfer than against another plain connection.
+fn measure_fairness(options: &Options) -> Result<ExitCode> {
     let mut failed = false;
     let mbit_per_s = |(bytes, seconds): (u64, f64)| bytes as f64 * 8e-6 / seconds;
     println!("link Mbit,ms,%     beside one like itself, beside dwcp: Mbit/s");
-    for link in &asked.links {
+    for link in &options.links {
         let alike = {
-            let (sender, _router, receiver) = lay(link)?;
+            let (sender, _router, receiver) = build_topology(link)?;
             let first = Neighbour::begin(&sender, &receiver, SECOND, EARLIER + WATCHED)?;
             std::thread::sleep(EARLIER);
             let second = Neighbour::begin(&sender, &receiver, SECOND, WATCHED)?.end()?;
@@ -178,7 +181,7 @@ fn beside_others(asked: &Asked) -> Result<ExitCode> {
             mbit_per_s(second)
         };
         let scratch = Scratch::new()?;
-        let (sender, _router, receiver) = lay(link)?;
+        let (sender, _router, receiver) = build_topology(link)?;
         let mut pair = FarPair::start(&scratch, (&sender, &receiver), SECOND)?;
         let source = scratch.path().join("large");
         let bytes = (link.mbit_per_s * 1e6 / 8.0 * (EARLIER + WATCHED).as_secs_f64()) as u64;
@@ -192,7 +195,7 @@ fn beside_others(asked: &Asked) -> Result<ExitCode> {
         failed |= ours < alike;
         println!("{:<18} {alike:>7.1} {ours:>7.1}   dwcp {written:.1} {verdict}", link.to_string());
     }
-    Ok(if failed && asked.is_gate { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    Ok(if failed && options.is_gate { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
 fn timed(sender: &Namespace, work: impl FnOnce() -> Result<()>) -> Result<Sent> {
@@ -206,7 +209,7 @@ fn timed(sender: &Namespace, work: impl FnOnce() -> Result<()>) -> Result<Sent> 
     Ok(Sent { seconds, resent: resent as f64 / (sent + resent).max(1) as f64, busy })
 }
 
-/// Clock ticks of all processors together since the start.
+/// Clock ticks of all CPUs since boot.
 #[derive(Debug, Clone, Copy)]
 struct Ticks {
     all: u64,
@@ -227,11 +230,11 @@ impl Ticks {
     }
 }
 
-/// Sender, router, receiver.
-fn lay(link: &Link) -> Result<(Namespace, Namespace, Namespace)> {
+/// Creates the sender, router and receiver namespaces.
+fn build_topology(link: &Link) -> Result<(Namespace, Namespace, Namespace)> {
     let [sender, router, receiver] = [Namespace::new()?, Namespace::new()?, Namespace::new()?];
     for (end, name, address) in [(&sender, "near", "10.79.0"), (&receiver, "far", "10.79.1")] {
-        // A device sees single segments: netem would lose a whole train of them at once.
+        // Disable GSO batching, or netem would drop many segments at once.
         router.ip(&format!("link add {name} gso_max_segs 1 type veth peer name wan0"))?;
         router.ip(&format!("address add {address}.254/24 dev {name}"))?;
         router.ip(&format!("link set {name} up"))?;
@@ -248,28 +251,28 @@ fn lay(link: &Link) -> Result<(Namespace, Namespace, Namespace)> {
     let there = format!("delay {delay}ms rate {}mbit limit {}{loss}", link.mbit_per_s, link.queue_packets());
     netem(&router, "far", &there)?;
     netem(&router, "near", &format!("delay {delay}ms limit 100000"))?;
-    introduce(&sender)?;
+    resolve_arp(&sender)?;
     Ok((sender, router, receiver))
 }
 
-/// Has the hosts look each other up (ARP), which the router delays, too: on a real link only the last hop does that.
-/// What is refused by the other end has gone both ways; the link may lose it.
-fn introduce(sender: &Namespace) -> Result<()> {
+/// Resolves ARP in advance, because the router delays that too, while on a real path it involves only the last hop. A
+/// "connection refused" proves a round trip. The probe may be lost, so it is retried.
+fn resolve_arp(sender: &Namespace) -> Result<()> {
     let socket = sender.run(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)))?;
     socket.connect((SECOND, DISCARD))?;
     socket.set_read_timeout(Some(Duration::from_secs(2)))?;
     let is_refused = (0..5).any(|_| {
-        let answer = socket.send(&[0]).and_then(|_| socket.recv(&mut [0]));
-        answer.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+        let reply = socket.send(&[0]).and_then(|_| socket.recv(&mut [0]));
+        reply.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
     });
-    ensure!(is_refused, "the other end is not reached");
+    ensure!(is_refused, "the receiver is unreachable");
     Ok(())
 }
 
-/// Nobody listens there (RFC 863).
+/// The discard port (RFC 863), on which nothing listens.
 const DISCARD: u16 = 9;
 
-/// Gives a device to another namespace, which is named by a descriptor of this process.
+/// Moves a device to another namespace, identified by a descriptor of this process.
 fn move_to(from: &Namespace, device: &str, to: &Namespace) -> Result<()> {
     use std::os::fd::{AsFd as _, AsRawFd as _};
     let place = format!("/proc/{}/fd/{}", std::process::id(), to.as_fd().as_raw_fd());

@@ -1,6 +1,6 @@
-//! `bench loopback`: memory to memory over loopback, TLS off, one pinned thread a side, cubic. Hot buffers against the
-//! best of `iperf3 -P 1` and `-P 8` (target: at least 0.95 with chunk checksums on), and data walked from 1 GiB against
-//! a plain blocking sender and receiver of the same data (target: at least 1.0).
+//! `bench loopback`: memory to memory over loopback, with TLS off, CUBIC, and one pinned thread per side. Cache-hot
+//! buffers are compared with the better of `iperf3 -P 1` and `-P 8` (target: at least 0.95 with chunk checksums). Data
+//! read sequentially from 1 GiB is compared with a plain blocking sender and receiver (target: at least 1.0).
 mod plain;
 mod side;
 
@@ -51,7 +51,7 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// Two engines, a thread each.
+/// Runs two engines, each on its own thread.
 fn engine(lanes: usize, data: Data<'_>, bytes: u64) -> Result<Cost> {
     let (near, far) = connections(lanes)?;
     ends(
@@ -71,7 +71,7 @@ fn reference(memory: &[u8], bytes: u64) -> Result<Cost> {
     ends(bytes, move || plain::send(near, memory, bytes), move || plain::receive(far))
 }
 
-/// What a program gets that only sends, receives and checks.
+/// Measures a program that only sends, receives and checksums.
 fn checked(bytes: u64) -> Result<Cost> {
     let (mut near, mut far) = connections(1)?;
     let (near, far) = near.pop().zip(far.pop()).context("a connection")?;

@@ -1,6 +1,6 @@
-//! The reference programs: one connection, blocking calls, no frames. One sends the same memory that the engine walks and
-//! receives into one hot buffer; the other sends a hot buffer and checks it at both ends, which is the least that a
-//! transfer with checksums can cost.
+//! The reference programs: one connection, blocking calls and no frames. One sends the same memory as the engine and
+//! receives into one hot buffer. The other sends a hot buffer and checksums it on both sides, which is the minimum cost
+//! of a transfer with checksums.
 use std::hint::black_box;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

@@ -1,6 +1,6 @@
-//! One end of a session without files: an engine and a proactor as a worker has them, with real lanes, real frames and
-//! a checksum in every chunk. What a worker reads from files and writes to them is done at once, in memory, and no
-//! object is hashed: this measures transport.
+//! One side of a session without files: an engine and a proactor as in a worker, with real lanes, frames and chunk
+//! checksums. File reads and writes complete immediately in memory, and objects are not hashed, so this measures only
+//! the transport.
 use std::collections::HashMap;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -21,16 +21,16 @@ use dwcp_sys::checksum::crc32c;
 use dwcp_sys::proactor::{BackendChoice, BufferId, Completion, Handle, Options, Proactor, Span, Wait};
 use dwcp_sys::socket::set_unsent_bound;
 
-/// What a sender sends.
+/// The data that a sender sends.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Data<'a> {
-    /// Whatever lies in its buffers.
+    /// The current content of its buffers.
     Hot,
-    /// This memory, from its start to its end, again and again.
+    /// This memory, sequentially and repeatedly.
     Walked(&'a [u8]),
 }
 
-/// One end.
+/// The sender or the receiver.
 pub(crate) struct Side<'a> {
     engine: Engine,
     proactor: Proactor,
@@ -60,12 +60,12 @@ struct Lane {
 enum Reception {
     Header,
     Small(FrameHeader),
-    Starving(FrameHeader),
+    AwaitingBuffer(FrameHeader),
     Task(FrameHeader, Large),
 }
 
 impl<'a> Side<'a> {
-    /// Takes connected sockets as lanes.
+    /// Uses connected sockets as lanes.
     pub(crate) fn new(sockets: Vec<TcpStream>, end: LaneEnd, data: Data<'a>, bytes: u64) -> Result<Self> {
         let is_epoll = setting("DWCP_BENCH_EPOLL", 0) > 0;
         let options = Options {
@@ -111,7 +111,7 @@ impl<'a> Side<'a> {
         Ok(side)
     }
 
-    /// Orders the one job of a sender.
+    /// Submits the sender's only job.
     pub(crate) fn order(&mut self) {
         let streams = self.lanes.len() as u16;
         self.input(Input::Send {
@@ -124,10 +124,10 @@ impl<'a> Side<'a> {
         });
     }
 
-    /// Turns until the job is done, or the peer closes its lanes.
+    /// Runs the event loop until the job is done or the peer closes its lanes.
     pub(crate) fn run(&mut self) -> Result<()> {
         let mut completions: Vec<Completion> = Vec::new();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             for completion in completions.drain(..) {
                 let count = completion.result.unwrap_or(0);
@@ -138,13 +138,13 @@ impl<'a> Side<'a> {
                 }
             }
             self.input(Input::Tick);
-            self.carry_out()?;
+            self.dispatch_outputs()?;
             self.engine.flush();
-            self.carry_out()?;
+            self.dispatch_outputs()?;
             if self.state == State::Over {
                 return Ok(());
             }
-            ensure!(Instant::now() < deadline, "the transfer stands still");
+            ensure!(Instant::now() < deadline, "the transfer is stalled");
             self.proactor.turn(Wait::Until(TICK), &mut completions)?;
         }
     }
@@ -153,7 +153,7 @@ impl<'a> Side<'a> {
         self.engine.handle(self.start.elapsed().as_nanos() as u64, input);
     }
 
-    fn carry_out(&mut self) -> Result<()> {
+    fn dispatch_outputs(&mut self) -> Result<()> {
         while let Some(output) = self.engine.poll_output() {
             match output {
                 Output::SendOutbox { lane } => self.send_outbox(lane),
@@ -178,7 +178,7 @@ impl<'a> Side<'a> {
                 }
                 Output::Receive { lane, buffer } => {
                     let lane_state = self.lane(lane)?;
-                    if let Reception::Starving(header) = lane_state.reception {
+                    if let Reception::AwaitingBuffer(header) = lane_state.reception {
                         lane_state.reception = Reception::Task(header, buffer);
                         self.receive_more(lane);
                     }
@@ -203,7 +203,7 @@ impl<'a> Side<'a> {
         Ok(())
     }
 
-    /// What trees of files answer in a worker.
+    /// Simulates a worker's responses to file tree operations.
     fn answer(&mut self, output: Output) {
         match output {
             Output::OpenScanner { job, .. } => self.input(Input::ScannerOpened { job, result: Ok(()) }),
@@ -221,7 +221,7 @@ impl<'a> Side<'a> {
             Output::Finish { job } => {
                 self.input(Input::Finished { job, result: Ok(()), failures: 0, text: "", changes: b"" })
             }
-            // The rest lets go of things that are not there, or reports.
+            // The other outputs are reports, or release resources that do not exist here.
             _ => {}
         }
     }
@@ -254,7 +254,7 @@ impl<'a> Side<'a> {
     }
 
     fn lane(&mut self, lane: LaneId) -> Result<&mut Lane> {
-        self.lanes.get_mut(lane.0 as usize).context("a lane that stands")
+        self.lanes.get_mut(lane.0 as usize).context("an established lane")
     }
 
     fn send_outbox(&mut self, lane: LaneId) {
@@ -275,7 +275,7 @@ impl<'a> Side<'a> {
         let span = match state.reception {
             Reception::Header => Span { buffer: state.inbound, start: 0, length: header },
             Reception::Small(head) => Span { buffer: state.inbound, start: header, length: head.length },
-            Reception::Starving(_) => return,
+            Reception::AwaitingBuffer(_) => return,
             Reception::Task(head, buffer) => task_span(&head, buffer),
         };
         self.proactor.recv_all(state.socket, span, RECEIVE << 32 | u64::from(lane.0));
@@ -294,7 +294,7 @@ impl<'a> Side<'a> {
                 let bytes = *self.proactor.bytes(span).first_chunk().context("a whole header")?;
                 let header = FrameHeader::from_bytes(&bytes)?;
                 if header.kind.is_task() {
-                    self.lane(id)?.reception = Reception::Starving(header);
+                    self.lane(id)?.reception = Reception::AwaitingBuffer(header);
                     self.input(Input::TaskHeader { lane: id, header });
                 } else {
                     self.lane(id)?.reception = Reception::Small(header);
@@ -312,7 +312,7 @@ impl<'a> Side<'a> {
                 lane.reception = Reception::Header;
                 self.task_complete(id, header, buffer)?;
             }
-            Reception::Starving(_) => bail!("received without a place"),
+            Reception::AwaitingBuffer(_) => bail!("received data without a buffer"),
         }
         self.receive_more(id);
         Ok(())
@@ -355,10 +355,10 @@ const PEER: PeerId = PeerId(0);
 const JOB: JobKey = JobKey { peer: PEER, owner: Owner::Local, id: 1 };
 const RECEIVE: u64 = 1;
 const SEND: u64 = 2;
-/// Large buffers a direction: few, so that they stay in the cache.
+/// Large buffers per direction; few enough to stay in the cache.
 const BUFFERS: u32 = 8;
 const SMALL_BYTES: u32 = 68 * 1024;
 /// Where a chunk's data starts in its buffer, as in a worker.
 const DATA: u32 = 4096;
 const TICK: Duration = Duration::from_millis(100);
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);

@@ -1,10 +1,10 @@
-//! `bench rdma`: a stream over a queue pair, as lanes use it, against perftest's `ib_write_bw` between the same two
-//! ports in the same run. Target: 0.7 of it; fails where that is missed. Both write 64 KiB at a time; what arrives is
-//! copied out and confirmed here, and left where it is there.
+//! `bench rdma`: compares a stream over a queue pair, as lanes use it, with perftest's `ib_write_bw` between the same
+//! ports in the same run. Fails below the target of 0.7. Both write 64 KiB at a time. Our stream also copies out and
+//! acknowledges the data, while perftest leaves it in place.
 //!
-//! Without ports `rxe0` and `rxe1` it runs in the virtual machine, over soft-RoCE, where one core counts its
-//! instructions: then the ratio says what both ends' work costs beside that of the peer's, the kernel's included, and
-//! nothing of hardware.
+//! Without the ports `rxe0` and `rxe1`, it runs over soft-RoCE in the VM, on one core with an instruction-counting
+//! clock. The ratio then compares the CPU cost of both ends, including the kernel's, and does not predict hardware
+//! performance.
 mod ours;
 mod peer;
 
@@ -38,7 +38,7 @@ fn run() -> Result<()> {
     println!("{:<8} {:>14} {:>14} {:>8}", "round", "stream MB/s", "ib_write_bw", "ratio");
     for round in 0..=rounds {
         let (ours, peer) = (ours::megabytes_per_s(bytes)?, peer::megabytes_per_s(bytes)?);
-        // The first warms caches up. On a starved machine perftest says now and then that it moved nothing.
+        // The first round warms the caches. On an overloaded machine, perftest occasionally reports zero.
         if round == 0 || peer <= 0.0 {
             continue;
         }

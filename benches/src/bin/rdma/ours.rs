@@ -1,4 +1,4 @@
-//! Our side: two proactors, each on its thread, with a stream between their ports.
+//! Our stream: two proactors, each on its own thread, connected by a queue pair.
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::sync::mpsc::sync_channel;
 use std::thread;
@@ -13,7 +13,7 @@ const SEND_BYTES: u32 = 512 * 1024;
 /// As many as a worker keeps hot.
 const BUFFERS: u32 = 4;
 
-/// Sends so many bytes and waits until the other end has all of them.
+/// Sends `bytes` and waits until the other end has received them all.
 pub(super) fn megabytes_per_s(bytes: u64) -> Result<f64> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let line = TcpStream::connect(listener.local_addr()?)?;
@@ -25,10 +25,10 @@ pub(super) fn megabytes_per_s(bytes: u64) -> Result<f64> {
     let (first_end, second_end) = (*first.end(), *second.end());
     let (pair, far_pair) = (first.connect(&second_end)?, second.connect(&first_end)?);
     let count = bytes.div_ceil(u64::from(SEND_BYTES));
-    // As the peer's does, the clock starts when both ends stand.
-    let (says, is_ready) = sync_channel(1);
+    // As in perftest, timing starts when both ends are ready.
+    let (signal_ready, is_ready) = sync_channel(1);
     let receiver = thread::spawn(move || {
-        move_all(far_line, far_pair, count, Proactor::recv_all, || Ok(says.send(())?)).map(drop)
+        move_all(far_line, far_pair, count, Proactor::recv_all, || Ok(signal_ready.send(())?)).map(drop)
     });
     let started = move_all(line, pair, count, Proactor::send_all, || Ok(is_ready.recv()?))?;
     receiver.join().map_err(|_| anyhow!("the receiver panicked"))??;
@@ -37,7 +37,7 @@ pub(super) fn megabytes_per_s(bytes: u64) -> Result<f64> {
 
 type Operation = fn(&mut Proactor, dwcp_sys::proactor::Handle, Span, u64);
 
-/// Keeps all buffers busy until so many operations are done; says when it began.
+/// Keeps all buffers busy until `count` operations are done. Returns the start time.
 fn move_all(
     line: TcpStream,
     pair: QueuePair,
@@ -59,11 +59,11 @@ fn move_all(
     let (mut done, mut completions) = (0, Vec::new());
     while done < count {
         proactor.turn(Wait::Until(Duration::from_secs(30)), &mut completions)?;
-        ensure!(!completions.is_empty(), "nothing moves any more");
+        ensure!(!completions.is_empty(), "the stream is stalled");
         for completion in completions.drain(..) {
-            let trouble = proactor.pair_trouble(handle).unwrap_or("no trouble is known");
-            let moved = completion.result.with_context(|| trouble.to_owned())?;
-            ensure!(moved == SEND_BYTES, "a part is missing");
+            let error = proactor.pair_trouble(handle).unwrap_or("unknown error");
+            let moved = completion.result.with_context(|| error.to_owned())?;
+            ensure!(moved == SEND_BYTES, "short transfer");
             done += 1;
             if begun < count {
                 operation(&mut proactor, handle, span(completion.token as u32), completion.token);

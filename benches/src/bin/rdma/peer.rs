@@ -1,4 +1,4 @@
-//! The peer: perftest's `ib_write_bw`, a server and a client.
+//! The reference: a server and a client of perftest's `ib_write_bw`.
 use std::net::{IpAddr, Ipv4Addr};
 use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
@@ -8,17 +8,17 @@ use anyhow::{Context as _, Result, bail};
 use dwcp_sys::rdma::ports;
 
 const MESSAGE_BYTES: u64 = 64 * 1024;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) fn is_installed() -> bool {
     Command::new("ib_write_bw").arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok()
 }
 
-/// Writes so many bytes, as the client reports its average.
+/// Writes `bytes` and returns the average rate that the client reports.
 pub(super) fn megabytes_per_s(bytes: u64) -> Result<f64> {
     let count = bytes.div_ceil(MESSAGE_BYTES);
     let mut server = Running(command("rxe0", count)?.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let client = command("rxe1", count)?.arg("127.0.0.1").output()?;
         let text = String::from_utf8_lossy(&client.stdout);
@@ -51,12 +51,12 @@ fn average(text: &str) -> Option<f64> {
     row[3].parse::<f64>().ok().map(|mebibytes| mebibytes * f64::from(1 << 20) / 1e6)
 }
 
-/// Ended when dropped.
+/// A child process, killed on drop.
 struct Running(Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It has ended already, as a rule.
+        // It has usually exited already.
         drop(self.0.kill());
         drop(self.0.wait());
     }

@@ -1,4 +1,4 @@
-//! Bytes per second over loopback: one connection that sends, one that swallows and answers when it has all.
+//! Throughput over loopback: one client sends, and a sink replies once it has received everything.
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
@@ -14,31 +14,31 @@ use serde_json::{Value, json};
 
 use super::{allowing, listening};
 
-/// Every row, and their ratios to two socats.
+/// Measures every row and its ratio to two chained socats.
 pub(crate) fn run(scratch: &Scratch, bytes: u64, rounds: u64) -> Result<Value> {
-    let target = swallow(bytes)?;
+    let target = start_sink(bytes)?;
     let clear = Pair::start(scratch, "clear", Cipher::Clear, &target)?;
     let sealed = Pair::start(scratch, "tls", Cipher::Tls, &target)?;
     let socats = Socats::start(&target)?;
-    let mut ways = vec![("no tunnel", target.clone())];
+    let mut variants = vec![("no tunnel", target.clone())];
     match &socats {
-        Some(socats) => ways.push(("two socats", socats.entrance.clone())),
+        Some(socats) => variants.push(("two socats", socats.entrance.clone())),
         None => println!("bench tunnel: two socats: skipped: socat is not installed"),
     }
-    ways.extend([("tunnel, clear", clear.entrance.clone()), ("tunnel, TLS", sealed.entrance.clone())]);
-    let mut rates = vec![Vec::new(); ways.len()];
-    for (_, entrance) in &ways {
+    variants.extend([("tunnel, clear", clear.entrance.clone()), ("tunnel, TLS", sealed.entrance.clone())]);
+    let mut rates = vec![Vec::new(); variants.len()];
+    for (_, entrance) in &variants {
         copy(entrance, bytes)?;
     }
     for _ in 0..rounds.max(1) {
-        for ((_, entrance), rates) in ways.iter().zip(&mut rates) {
+        for ((_, entrance), rates) in variants.iter().zip(&mut rates) {
             rates.push(copy(entrance, bytes)?);
         }
     }
     println!("{:<24} {:>8} {:>18}", "loopback, one connection", "Gbit/s", "against two socats");
-    let base = ways.iter().position(|(label, _)| *label == "two socats");
+    let base = variants.iter().position(|(label, _)| *label == "two socats");
     let mut rows = serde_json::Map::new();
-    for (index, (label, _)) in ways.iter().enumerate() {
+    for (index, (label, _)) in variants.iter().enumerate() {
         let ratio =
             base.map(|base| median(rates[index].iter().zip(&rates[base]).map(|(a, b)| a / b).collect()));
         let rate = median(rates[index].clone());
@@ -50,7 +50,7 @@ pub(crate) fn run(scratch: &Scratch, bytes: u64, rounds: u64) -> Result<Value> {
     Ok(rows.into())
 }
 
-/// Sends so many bytes and awaits the answer; Gbit/s.
+/// Sends `bytes`, waits for the reply, and returns the rate in Gbit/s.
 fn copy(entrance: &str, bytes: u64) -> Result<f64> {
     let piece = vec![5; 128 * 1024];
     let mut stream = connect(entrance)?;
@@ -62,13 +62,13 @@ fn copy(entrance: &str, bytes: u64) -> Result<f64> {
         left -= count as u64;
     }
     stream.shutdown(Shutdown::Write)?;
-    let mut answer = [0; 8];
-    stream.read_exact(&mut answer)?;
-    ensure!(u64::from_le_bytes(answer) == bytes, "{} bytes arrived", u64::from_le_bytes(answer));
+    let mut reply = [0; 8];
+    stream.read_exact(&mut reply)?;
+    ensure!(u64::from_le_bytes(reply) == bytes, "{} bytes arrived", u64::from_le_bytes(reply));
     Ok(bytes as f64 * 8e-9 / begun.elapsed().as_secs_f64())
 }
 
-/// Listeners may take a moment to stand.
+/// Retries, because a listener may take a moment to start.
 fn connect(entrance: &str) -> Result<TcpStream> {
     let deadline = Instant::now() + Duration::from_secs(20);
     loop {
@@ -80,8 +80,8 @@ fn connect(entrance: &str) -> Result<TcpStream> {
     }
 }
 
-/// Takes bytes to their end and says how many there were.
-fn swallow(bytes: u64) -> Result<String> {
+/// Starts a server that reads until EOF and replies with the byte count.
+fn start_sink(bytes: u64) -> Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?.to_string();
     thread::spawn(move || {
@@ -91,7 +91,7 @@ fn swallow(bytes: u64) -> Result<String> {
             while let Ok(count @ 1..) = stream.read(&mut buffer) {
                 total += count as u64;
             }
-            // Only a whole copy is answered; a client that broke off hears nothing.
+            // Reply only to a complete transfer.
             if total == bytes {
                 drop(stream.write_all(&total.to_le_bytes()));
             }
@@ -122,7 +122,7 @@ impl Pair {
     }
 }
 
-/// Two relays in a row, as a tunnel is two.
+/// Two chained relays, because a tunnel also has two hops.
 struct Socats {
     entrance: String,
     children: Vec<Child>,
@@ -149,7 +149,7 @@ impl Socats {
 impl Drop for Socats {
     fn drop(&mut self) {
         for child in &mut self.children {
-            // It may have ended before.
+            // It may already have exited.
             drop(child.kill());
             drop(child.wait());
         }

@@ -1,8 +1,8 @@
-//! `bench tunnel`: what a tunnel costs. Round trips of small requests over an emulated link of 100 Mbit/s and 50 ms, through
-//! a tunnel and over a plain connection, with the link idle and beside one of our bulk transfers; and bytes per second over
-//! loopback, through a tunnel, two socats and nothing.
+//! `bench tunnel`: the overhead of a tunnel. It measures the latency of small requests over an emulated 100 Mbit/s, 50
+//! ms link, through a tunnel and over a plain connection, both idle and during a bulk transfer. It also measures
+//! loopback throughput through a tunnel, through two socats, and directly.
 //!
-//! `DWCP_BENCH_SECONDS` is the length of each row of round trips, `DWCP_BENCH_MIB` what is copied.
+//! `DWCP_BENCH_SECONDS` sets the duration of each latency row, and `DWCP_BENCH_MIB` the volume of the throughput test.
 mod copies;
 mod trips;
 
@@ -30,12 +30,12 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// The near end's tunnel.
+/// The tunnel listener on the near node.
 fn listening<'a>(listen: &'a str, target: &'a str) -> Setup<'a> {
     Setup::Tunnel(Tunnel { listen: listen.as_bytes(), peer: b"peer", target: target.as_bytes() })
 }
 
-/// The far end's permission: anything on loopback.
+/// Allows any loopback target on the far node.
 fn allowing() -> Setup<'static> {
     Setup::TunnelAllow(TunnelAllow { peer: b"", host: b"127.0.0.1", port_first: 1, port_last: u16::MAX })
 }

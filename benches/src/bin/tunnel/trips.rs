@@ -1,4 +1,4 @@
-//! Round trips of small requests: four connections that each send 100 bytes, await them, and pause for 5 ms.
+//! Request latency: four connections each send 100 bytes, wait for the echo, and pause for 5 ms.
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::thread;
@@ -14,18 +14,18 @@ use serde_json::{Value, json};
 
 use super::{allowing, listening};
 
-/// Every row, and what follows.
+/// Measures every row and prints the comparison with the target.
 pub(crate) fn run(scratch: &Scratch, seconds: u64) -> Result<Value> {
     println!("{:<44} {:>9} {:>9} {:>9} {:>7}", "100 Mbit/s, 50 ms", "p50 ms", "p99 ms", "max ms", "trips");
     let mut rows = Vec::new();
-    for (label, way, beside) in [
-        ("plain connection, idle", Way::Plain, Beside::Nothing),
-        ("tunnel, idle", Way::Tunnel, Beside::Nothing),
-        ("plain connection, beside our bulk", Way::Plain, Beside::Bulk),
-        ("tunnel, beside our bulk", Way::Tunnel, Beside::Bulk),
-        ("tunnel, beside bulk in the same tunnel", Way::Tunnel, Beside::TunnelledBulk),
+    for (label, route, background) in [
+        ("plain connection, idle", Route::Plain, Background::Nothing),
+        ("tunnel, idle", Route::Tunnel, Background::Nothing),
+        ("plain connection, beside our bulk", Route::Plain, Background::Bulk),
+        ("tunnel, beside our bulk", Route::Tunnel, Background::Bulk),
+        ("tunnel, beside bulk in the same tunnel", Route::Tunnel, Background::TunnelledBulk),
     ] {
-        let row = measure(scratch, way, beside, seconds).with_context(|| label.to_owned())?;
+        let row = measure(scratch, route, background, seconds).with_context(|| label.to_owned())?;
         let late = if row.is_void { " VOID: the emulator was late" } else { "" };
         println!(
             "{label:<44} {:>9.1} {:>9.1} {:>9.1} {:>7}{late}{}",
@@ -56,17 +56,17 @@ pub(crate) fn run(scratch: &Scratch, seconds: u64) -> Result<Value> {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Way {
+enum Route {
     Plain,
     Tunnel,
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Beside {
+enum Background {
     Nothing,
-    /// A transfer of ours between the same nodes.
+    /// A DWCP transfer between the same nodes.
     Bulk,
-    /// A connection that sends as much as it can through the same tunnel.
+    /// A backlogged connection through the same tunnel.
     TunnelledBulk,
 }
 
@@ -84,8 +84,8 @@ impl Row {
     }
 }
 
-/// On a link of its own, so that nothing is remembered from another row.
-fn measure(scratch: &Scratch, way: Way, beside: Beside, seconds: u64) -> Result<Row> {
+/// Uses a new link, so that no state carries over from another row.
+fn measure(scratch: &Scratch, route: Route, background: Background, seconds: u64) -> Result<Row> {
     let emulator = Emulator::start(&Link::both_ways("rate=100mbit,delay=25ms")?)?;
     let (near, far) = (emulator.first(), emulator.second());
     let target = serve(far)?;
@@ -93,13 +93,13 @@ fn measure(scratch: &Scratch, way: Way, beside: Beside, seconds: u64) -> Result<
     let plan = (&[listening(ENTRANCE, &through)][..], &[allowing()][..]);
     let transport = Transport { congestion: BBR, ..defaults() };
     let mut pair = FarPair::start_with(scratch, (near, far), Emulator::ADDRESSES[1], transport, plan)?;
-    let address = match way {
-        Way::Plain => SocketAddr::new(Emulator::ADDRESSES[1], target.port()),
-        Way::Tunnel => ENTRANCE.parse()?,
+    let address = match route {
+        Route::Plain => SocketAddr::new(Emulator::ADDRESSES[1], target.port()),
+        Route::Tunnel => ENTRANCE.parse()?,
     };
-    let bulk = match beside {
-        Beside::Nothing => None,
-        Beside::Bulk => {
+    let bulk = match background {
+        Background::Nothing => None,
+        Background::Bulk => {
             let source = scratch.path().join("bulk");
             let source = if source.exists() {
                 source
@@ -109,20 +109,20 @@ fn measure(scratch: &Scratch, way: Way, beside: Beside, seconds: u64) -> Result<
             pair.begin(&source)?;
             Some(())
         }
-        Beside::TunnelledBulk => {
+        Background::TunnelledBulk => {
             let mut stream = connect(near, ENTRANCE.parse()?)?;
             stream.write_all(b"B")?;
             thread::spawn(move || {
-                // Anything else would be compressed, and leave the link empty.
+                // Compressible data would leave the link idle.
                 let mut noise = Noise(7);
-                // Until the row is over and the tunnel with it.
+                // Runs until the tunnel closes at the end of the row.
                 while stream.write_all(&noise.bytes(64 * 1024)).is_ok() {}
             });
             Some(())
         }
     };
     if bulk.is_some() {
-        // The start of a transfer is another question.
+        // Exclude the transfer's startup phase.
         thread::sleep(Duration::from_secs(3));
     }
     let before = emulator.snapshot().there.delivered_bytes;
@@ -130,7 +130,7 @@ fn measure(scratch: &Scratch, way: Way, beside: Beside, seconds: u64) -> Result<
     let clients: Vec<_> = (0..4)
         .map(|_| {
             let stream = connect(near, address)?;
-            Ok(thread::spawn(move || ask(stream, Duration::from_secs(seconds))))
+            Ok(thread::spawn(move || time_requests(stream, Duration::from_secs(seconds))))
         })
         .collect::<Result<_>>()?;
     let mut trips_ms = Vec::new();
@@ -146,32 +146,32 @@ fn measure(scratch: &Scratch, way: Way, beside: Beside, seconds: u64) -> Result<
     Ok(Row { trips_ms, bulk_share, is_void })
 }
 
-/// Sends requests one after the other; how long each took, in milliseconds.
-fn ask(mut stream: TcpStream, time: Duration) -> Result<Vec<f64>> {
+/// Sends requests sequentially and returns their latencies in milliseconds.
+fn time_requests(mut stream: TcpStream, time: Duration) -> Result<Vec<f64>> {
     stream.write_all(b"E")?;
-    let (request, mut answer) = ([1; REQUEST_BYTES], [0; REQUEST_BYTES]);
+    let (request, mut reply) = ([1; REQUEST_BYTES], [0; REQUEST_BYTES]);
     let begun = Instant::now();
     let mut trips = Vec::new();
-    // The first one sees the connection made.
+    // The first request includes connection setup, so it is discarded.
     while trips.len() < 2 || begun.elapsed() < time {
-        let asked = Instant::now();
+        let sent_at = Instant::now();
         stream.write_all(&request)?;
-        stream.read_exact(&mut answer)?;
-        trips.push(asked.elapsed().as_secs_f64() * 1000.0);
+        stream.read_exact(&mut reply)?;
+        trips.push(sent_at.elapsed().as_secs_f64() * 1000.0);
         thread::sleep(Duration::from_millis(5));
     }
     trips.remove(0);
     Ok(trips)
 }
 
-/// A server at the far end: what begins with `E` is sent back, what begins with `B` is swallowed.
+/// A server at the far end. It echoes connections that start with `E`, and discards data on those that start with `B`.
 fn serve(far: &Namespace) -> Result<SocketAddr> {
     let listener = far.run(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0)))?;
     let address = listener.local_addr()?;
     thread::spawn(move || {
         for mut stream in listener.incoming().map_while(Result::ok) {
             thread::spawn(move || {
-                // A client that goes away ends its thread.
+                // The thread ends when its client disconnects.
                 drop(stream.set_nodelay(true));
                 let (mut kind, mut buffer) = ([0], vec![0; 64 * 1024]);
                 if stream.read_exact(&mut kind).is_err() {
@@ -188,7 +188,7 @@ fn serve(far: &Namespace) -> Result<SocketAddr> {
     Ok(address)
 }
 
-/// Connects from an end; a tunnel's listener may take a moment to stand.
+/// Connects from one end, retrying because a tunnel's listener may take a moment to start.
 fn connect(end: &Namespace, address: SocketAddr) -> Result<TcpStream> {
     let deadline = Instant::now() + Duration::from_secs(20);
     loop {

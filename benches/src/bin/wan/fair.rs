@@ -1,4 +1,4 @@
-//! What is left to others: a plain connection that comes while somebody else sends as much as he can.
+//! Fairness: the throughput of a plain connection that starts while another flow saturates the link.
 use std::path::Path;
 use std::thread::sleep;
 
@@ -11,7 +11,7 @@ use dwcp_wan::Emulator;
 use crate::ours;
 use crate::row::Outcome;
 
-/// Beside another one like itself.
+/// Competes with another plain connection.
 pub(crate) fn beside_another(road: &Road) -> Result<Outcome> {
     let first = Neighbour::begin(road.first(), road.second(), Emulator::ADDRESSES[1], EARLIER + WATCHED)?;
     let outcome = latecomer(road)?;
@@ -19,16 +19,16 @@ pub(crate) fn beside_another(road: &Road) -> Result<Outcome> {
     Ok(outcome)
 }
 
-/// Beside our transfer of a file that takes longer.
+/// Competes with a DWCP transfer that lasts longer than the measurement.
 pub(crate) fn beside_ours(road: &Road, scratch: &Scratch, source: &Path) -> Result<Outcome> {
     let mut pair = ours::start(road, scratch)?;
     pair.begin(source)?;
     let outcome = latecomer(road)?;
-    ensure!(pair.bytes_written()? > 0, "nothing of ours arrived");
+    ensure!(pair.bytes_written()? > 0, "the DWCP transfer made no progress");
     Ok(outcome)
 }
 
-/// What a connection gets that comes later.
+/// Measures a connection that starts later.
 fn latecomer(road: &Road) -> Result<Outcome> {
     sleep(EARLIER);
     let (all, counted) =
@@ -36,5 +36,5 @@ fn latecomer(road: &Road) -> Result<Outcome> {
     Ok(Outcome { all, settled: None, risen_s: None, counted })
 }
 
-/// How long whoever was there first has to go on.
+/// How long the first flow must last.
 pub(crate) const SECONDS: u64 = EARLIER.as_secs() + WATCHED.as_secs();

@@ -1,12 +1,15 @@
-//! `bench wan`: goodput over emulated long links, ours as it comes out of the box against iperf3 (cubic and bbr, one to
-//! 32 streams, buffers tuned by hand), rsync's daemon, rclone, aria2 and scp. Four kinds of rows: `stream`, ten seconds
-//! of one large object; `file`, one of 200 MB between ends that already talk; `tree`, 10,000 files of 4 KiB, noise or
-//! texts; `fair`, what a plain cubic connection gets that comes three seconds after the one that is named. What is
-//! printed is shares of the link's own rate, so that rows of one run compare; a row during which the emulator was late
-//! says so and counts for nothing.
+//! `bench wan`: goodput over emulated WAN links. It compares DWCP's defaults with iperf3 (CUBIC and BBR, 1 to 32
+//! streams, tuned buffers), the rsync daemon, rclone, aria2 and scp. There are four kinds of rows:
+//! - `stream`: ten seconds of one large object.
+//! - `file`: one 200 MB file between connected nodes.
+//! - `tree`: 10,000 files of 4 KiB, incompressible or text.
+//! - `fair`: the throughput of a plain CUBIC connection that starts three seconds after the named flow.
 //!
-//! Words behind the name select the rows whose label holds all of them. `DWCP_BENCH_SECONDS` is the length of a stream,
-//! `DWCP_BENCH_ROUNDS` how often `fair` is measured, in turn.
+//! Results are fractions of the link rate, so the rows of one run are comparable. A row during which the emulator was
+//! late is marked void.
+//!
+//! Arguments select the rows whose label contains all of them. `DWCP_BENCH_SECONDS` sets the length of a stream, and
+//! `DWCP_BENCH_ROUNDS` the number of interleaved `fair` rounds.
 mod fair;
 mod looks;
 mod ours;
@@ -40,9 +43,9 @@ fn main() -> Result<()> {
         all.iter().filter(|planned| words.iter().all(|word| planned.label().contains(word))).collect();
     if selected.is_empty() {
         let labels: Vec<String> = all.iter().map(Planned::label).collect();
-        bail!("no row holds {words:?}; there are:\n{}", labels.join("\n"));
+        bail!("no row matches {words:?}; the rows are:\n{}", labels.join("\n"));
     }
-    // What is sent, and what arrives of it.
+    // Reserve memory for both the source and the received copy.
     let is_long = |planned: &&Planned| matches!(planned.kind, Kind::Stream);
     let most = if selected.iter().any(is_long) { GBIT_BYTES_PER_S * (bench.seconds + 1) } else { FILE_BYTES };
     bench.scratch.keep_free(2 * (most + WARM_BYTES))?;
@@ -90,7 +93,7 @@ enum Kind {
     Stream,
     File,
     Tree,
-    /// Of what the machine has, which gets smaller on the way.
+    /// Compressible files taken from this machine.
     RealTree,
     Fair,
 }
@@ -98,13 +101,13 @@ enum Kind {
 #[derive(Debug, Clone, Copy)]
 enum Tool {
     Iperf3(u16, Congestion, Tuning),
-    /// As it comes out of the box, between ends that have sent something before.
+    /// DWCP with default settings, between nodes that have already transferred something.
     Ours,
-    /// The same between ends that never spoke.
+    /// DWCP between nodes that have never connected.
     OursAtFirst,
-    /// Our one file of as many bytes as the tree has.
+    /// DWCP with one file as large as the tree.
     OursPacked,
-    /// One like the one that is watched.
+    /// A plain connection like the measured one.
     Connection,
     Other(Copier, Congestion, Tuning),
 }
@@ -164,13 +167,13 @@ fn plan() -> Vec<Planned> {
     all
 }
 
-/// A connection that comes later than somebody else.
+/// A fairness row, in which a plain connection competes with `tool`.
 fn beside(tool: Tool) -> Planned {
     Planned { link: &SHARED_LINK, kind: Kind::Fair, tool }
 }
 
 impl Bench {
-    /// Measures a row on a link of its own, so that nothing is remembered from another.
+    /// Measures a row on a new link, so that no state carries over.
     fn run(&mut self, planned: &Planned) -> Result<()> {
         let road = Road::lay(planned.link)?;
         let outcome = match planned.kind {
@@ -252,14 +255,15 @@ impl Bench {
         }
     }
 
-    /// How many streams of ours came to their rate in time, and how many there were.
+    /// Returns the number of DWCP streams that ramped up in time, and their total.
     fn risen_in_time(&self) -> (usize, usize) {
         let ours = self.rows.iter().filter(|row| row.void.is_none() && row.label.contains("dwcp"));
         let verdicts: Vec<bool> = ours.filter_map(|row| row.is_risen_in_time).collect();
         (verdicts.iter().filter(|&&is_in_time| is_in_time).count(), verdicts.len())
     }
 
-    /// What a connection gets beside ours, of what it gets beside another in the same round; NaN where nobody asked.
+    /// A connection's throughput against DWCP, relative to that against another connection in the same round; NaN if
+    /// not measured.
     fn left_to_others(&self) -> f64 {
         let rounds = self.rows_beside(Tool::Ours).zip(self.rows_beside(Tool::Connection));
         let valid = rounds.filter(|(ours, another)| ours.void.is_none() && another.void.is_none());
@@ -271,16 +275,16 @@ impl Bench {
         self.rows.iter().filter(move |row| row.label == label)
     }
 
-    /// A file of more than the link can carry in the time.
+    /// A file larger than the link can carry in `seconds`.
     fn large(&self, road: &Road, seconds: u64) -> Result<PathBuf> {
         self.source("large", road.link.rate_bits_per_s / 8 * (seconds + 1))
     }
 
-    /// A file of at least so many bytes, made once.
+    /// Returns a file of at least `bytes`, creating it on first use.
     fn source(&self, name: &str, bytes: u64) -> Result<PathBuf> {
         let path = self.scratch.path().join(name);
-        let is_there = std::fs::metadata(&path).is_ok_and(|metadata| metadata.len() >= bytes);
-        if is_there { Ok(path) } else { self.scratch.file(name, bytes) }
+        let exists = std::fs::metadata(&path).is_ok_and(|metadata| metadata.len() >= bytes);
+        if exists { Ok(path) } else { self.scratch.file(name, bytes) }
     }
 
     fn texts(&self) -> Result<PathBuf> {
@@ -299,7 +303,7 @@ impl Bench {
 
 const GBIT_BYTES_PER_S: u64 = 125_000_000;
 const FILE_BYTES: u64 = 200_000_000;
-/// Enough that every lane has carried something.
+/// Enough for every lane to carry some data.
 const WARM_BYTES: u64 = 40_000_000;
 const TREE_FILES: u64 = 10_000;
 const TREE_FILE_BYTES: u64 = 4 << 10;

@@ -1,4 +1,4 @@
-//! Our two dataplanes at the ends of a link.
+//! Two DWCP dataplanes at the ends of a link.
 use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -12,8 +12,8 @@ use dwcp_wan::Emulator;
 use crate::looks;
 use crate::row::Outcome;
 
-/// Ten seconds, say, of a file that takes longer; counted where it is written. Where nothing was sent before, lanes are
-/// made within the time.
+/// Sends a large file for `seconds` and counts the bytes that the receiver writes. Without an earlier transfer
+/// (`before`), the time includes lane setup.
 pub(crate) fn stream(
     road: &Road,
     scratch: &Scratch,
@@ -31,13 +31,13 @@ pub(crate) fn stream(
         pair.begin(source)?;
         let mut looks = vec![(0, 0.0)];
         while looks.last().is_some_and(|&(_, at_s)| at_s < seconds as f64) {
-            ensure!(begun.elapsed() < Duration::from_secs(seconds) + PATIENCE, "nothing arrives any more");
-            sleep(LOOK);
-            // They are written ten times a second, and true at that moment. What is being written is looked at the next
-            // time.
-            let news = pair.bytes_written().ok().map(|bytes| bytes - written);
-            let news = news.filter(|&bytes| looks.last().is_some_and(|&(last, _)| bytes > last));
-            looks.extend(news.map(|bytes| (bytes, begun.elapsed().as_secs_f64())));
+            ensure!(begun.elapsed() < Duration::from_secs(seconds) + TIMEOUT, "the transfer is stalled");
+            sleep(POLL_INTERVAL);
+            // The counters are published ten times a second, and are exact at that moment. A read that races with an
+            // update is retried at the next poll.
+            let received = pair.bytes_written().ok().map(|bytes| bytes - written);
+            let received = received.filter(|&bytes| looks.last().is_some_and(|&(last, _)| bytes > last));
+            looks.extend(received.map(|bytes| (bytes, begun.elapsed().as_secs_f64())));
         }
         Ok(looks)
     })?;
@@ -46,7 +46,7 @@ pub(crate) fn stream(
     Ok(outcome)
 }
 
-/// A file or tree from the order to the receipt, between ends that have sent something else before.
+/// Times a file or tree from submission to completion, after a warm-up transfer.
 pub(crate) fn send(
     road: &Road,
     scratch: &Scratch,
@@ -55,7 +55,7 @@ pub(crate) fn send(
 ) -> Result<Outcome> {
     let mut pair = start(road, scratch)?;
     pair.send(warm)?;
-    // Long enough for TCP to forget what it knew of the path (RFC 2861).
+    // Long enough for TCP to reset its congestion window after idling (RFC 2861).
     sleep(PAUSE);
     let (taken, counted) = road.count(|| {
         let begun = Instant::now();
@@ -68,12 +68,12 @@ pub(crate) fn send(
     Ok(Outcome { all: (bytes, taken), settled: None, risen_s: None, counted })
 }
 
-/// Both as they come out of the box.
+/// Starts both dataplanes with default settings.
 pub(crate) fn start(road: &Road, scratch: &Scratch) -> Result<FarPair> {
     FarPair::start(scratch, (road.first(), road.second()), Emulator::ADDRESSES[1])
 }
 
 const PAUSE: Duration = Duration::from_secs(1);
-/// How often it is looked whether there are new figures.
-const LOOK: Duration = Duration::from_millis(2);
-const PATIENCE: Duration = Duration::from_secs(5);
+/// Interval at which the counters are polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+const TIMEOUT: Duration = Duration::from_secs(5);

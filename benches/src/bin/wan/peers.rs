@@ -1,4 +1,4 @@
-//! The programs that we compare ourselves with, at the ends of a link. `None` = not installed.
+//! The reference tools, run at the ends of a link. `None` means that a tool is not installed.
 use std::fmt;
 use std::fs;
 use std::path::Path;
@@ -20,22 +20,22 @@ use crate::ssh;
 /// A program that copies files.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Copier {
-    /// To its daemon.
+    /// rsync to its daemon.
     Rsync,
     /// The same with `-z`.
     RsyncCompressing,
-    /// Fetches over http, 16 streams.
+    /// rclone over HTTP with 16 streams.
     Rclone,
-    /// The same with 16 connections.
+    /// aria2 over HTTP with 16 connections.
     Aria2,
-    /// To a server of its own.
+    /// scp to a dedicated sshd.
     Scp,
 }
 
 impl Copier {
     pub(crate) const ALL: [Self; 4] = [Self::Rsync, Self::Rclone, Self::Aria2, Self::Scp];
 
-    /// A file or tree of so many bytes from start to end; only rsync and scp know trees.
+    /// Copies a file or tree of `bytes` completely. Only rsync and scp support trees.
     pub(crate) fn copy(
         self,
         road: &Road,
@@ -67,7 +67,7 @@ impl fmt::Display for Copier {
 
 const PORT: u16 = 5_201;
 
-/// So many streams for so many seconds; counted where they arrive.
+/// Runs iperf3 with `streams` for `seconds`, counting at the receiver.
 pub(crate) fn iperf3(
     road: &Road,
     seconds: u64,
@@ -95,11 +95,11 @@ pub(crate) fn iperf3(
     let text = reading.join().ok().context("iperf3's report")??;
     let report: Value = serde_json::from_str(&text)?;
     let intervals = report["intervals"].as_array().context("iperf3's intervals")?;
-    Ok(Some(looks::outcome(&looks_of(intervals, seconds), counted)))
+    Ok(Some(looks::outcome(&samples_of(intervals, seconds), counted)))
 }
 
-/// What iperf3 says of each half second, as looks. What trickles in after the client's end is no whole interval.
-fn looks_of(intervals: &[Value], seconds: u64) -> Vec<Look> {
+/// Converts iperf3's half-second intervals to samples. The partial interval after the client ends is dropped.
+fn samples_of(intervals: &[Value], seconds: u64) -> Vec<Look> {
     let mut looks = vec![(0, 0.0)];
     let mut arrived = 0;
     looks.extend(intervals.iter().map_while(|interval| {
@@ -113,7 +113,7 @@ fn looks_of(intervals: &[Value], seconds: u64) -> Vec<Look> {
     looks
 }
 
-/// rsync's daemon for so many seconds of a file that takes longer.
+/// Sends a large file to the rsync daemon for `seconds`.
 pub(crate) fn rsync_for(
     road: &Road,
     scratch: &Scratch,
@@ -131,7 +131,7 @@ pub(crate) fn rsync_for(
         let _client = start(road.first(), rsync_client(source).stderr(Stdio::null()))?;
         let mut looks = vec![(0, 0.0)];
         while begun.elapsed() < Duration::from_secs(seconds) {
-            sleep(LOOK);
+            sleep(POLL_INTERVAL);
             looks.push((size(), begun.elapsed().as_secs_f64()));
         }
         Ok(looks)
@@ -181,14 +181,14 @@ fn aria2(road: &Road, scratch: &Scratch, source: &Path, bytes: u64) -> Result<Op
     transfer(road, road.second(), &mut client, (source, bytes), &to).map(Some)
 }
 
-/// rclone's own server, which knows ranges.
+/// rclone's HTTP server, which supports range requests.
 fn http_server(road: &Road, source: &Path) -> Result<Option<Running>> {
     if !installed("rclone") {
         return Ok(None);
     }
     let mut server = Command::new("rclone");
     server.args(["serve", "http", "--config=/dev/null", "-q", "--addr", &format!("{FIRST}:{PORT}")]);
-    server.arg(source.parent().context("a file in a folder")?).stderr(Stdio::null());
+    server.arg(source.parent().context("a file in a directory")?).stderr(Stdio::null());
     let server = start(road.first(), &mut server)?;
     await_listener(road.first(), PORT)?;
     Ok(Some(server))
@@ -198,8 +198,8 @@ fn file_name(path: &Path) -> Result<String> {
     Ok(path.file_name().context("a file")?.to_string_lossy().into_owned())
 }
 
-/// Runs a client at an end until it is done, and compares a file that arrived. One that takes longer than patience
-/// lasts is stopped, and what has crossed the link by then counts.
+/// Runs a client at one end and verifies the received file. A client that times out is killed, and the bytes that
+/// crossed the link until then are counted.
 pub(crate) fn transfer(
     road: &Road,
     end: &Namespace,
@@ -219,10 +219,10 @@ pub(crate) fn transfer(
     Ok(Outcome { all: (arrived, taken), settled: None, risen_s: None, counted })
 }
 
-/// Runs a program to its end; false where patience was over before.
+/// Runs a program to completion. Returns false on timeout.
 fn finishes(end: &Namespace, command: &mut Command) -> Result<bool> {
     let mut running = start(end, command.stdout(Stdio::null()))?;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while Instant::now() < deadline {
         if let Some(status) = running.0.try_wait()? {
             ensure!(status.success(), "{command:?}: {status}");
@@ -234,19 +234,19 @@ fn finishes(end: &Namespace, command: &mut Command) -> Result<bool> {
 }
 
 /// Cubic on a lossy link may take hours.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// How often a file that arrives is looked at.
-const LOOK: Duration = Duration::from_millis(100);
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval at which the received file's size is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn looks_of_iperf3_end_with_its_client() {
+    fn iperf3_samples_end_with_the_client() {
         let sum =
             |start: f64, end: f64| serde_json::json!({ "sum": { "start": start, "end": end, "bytes": 7 } });
         let intervals = [sum(0.0, 0.5001), sum(0.5001, 0.9998), sum(0.9998, 1.13)];
-        assert_eq!(looks_of(&intervals, 1), [(0, 0.0), (7, 0.5001), (14, 0.9998)]);
+        assert_eq!(samples_of(&intervals, 1), [(0, 0.0), (7, 0.5001), (14, 0.9998)]);
     }
 }

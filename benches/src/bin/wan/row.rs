@@ -1,17 +1,17 @@
-//! A row of the table: what a program got out of a link, in shares.
+//! One table row: a tool's results as fractions of the link rate.
 use dwcp_wan::Snapshot;
 use serde_json::{Value, json};
 
 use dwcp_benches::road::{Counted, LinkRow};
 
-/// What a program did.
+/// A tool's raw results.
 #[derive(Debug)]
 pub(crate) struct Outcome {
-    /// Payload that arrived, and in how many seconds from the start.
+    /// Payload bytes received, and seconds since the start.
     pub(crate) all: (u64, f64),
-    /// The same once the start was over.
+    /// The same, excluding the startup phase.
     pub(crate) settled: Option<(u64, f64)>,
-    /// When it had come to nine tenths of its final rate.
+    /// When the rate reached 90 % of its final value.
     pub(crate) risen_s: Option<f64>,
     pub(crate) counted: Counted,
 }
@@ -21,12 +21,12 @@ pub(crate) struct Row {
     pub(crate) label: String,
     seconds: f64,
     pub(crate) share: f64,
-    /// Of the link's rate, after the first two seconds.
+    /// Fraction of the link rate after the first two seconds.
     share_settled: Option<f64>,
-    /// The same, of what TCP can carry.
+    /// The same, as a fraction of the maximum TCP goodput.
     of_possible: Option<f64>,
     risen_s: Option<f64>,
-    /// Whether that was as soon as a stream of ours is to be there.
+    /// Whether the ramp-up time met DWCP's target.
     pub(crate) is_risen_in_time: Option<bool>,
     resent: f64,
     queue_mean_ms: f64,
@@ -42,7 +42,7 @@ impl Row {
         let settled = &outcome.counted.settled;
         let share_settled = outcome.settled.map(share);
         let ms = |time_ns: u64| time_ns as f64 / 1e6;
-        // The bottleneck's own view: what passed it took so long.
+        // The time that the bottleneck spent transmitting.
         let busy_ns = settled.bytes as f64 * 8e9 / link.rate_bits_per_s as f64;
         Self {
             label,
@@ -62,7 +62,7 @@ impl Row {
     }
 
     pub(crate) fn print(&self) {
-        let optional = |figure: Option<f64>| figure.map_or("-".to_owned(), |figure| format!("{figure:.2}"));
+        let optional = |value: Option<f64>| value.map_or("-".to_owned(), |value| format!("{value:.2}"));
         println!(
             "{:<52} {:>7.2} {:>6.2} {:>7} {:>8} {:>9} {:>6.1}% {:>8.1} {:>8.1} {:>5.2} {}",
             self.label,
@@ -80,7 +80,7 @@ impl Row {
     }
 
     pub(crate) fn json(&self) -> Value {
-        let rounded = |figure: f64| (figure * 1e4).round() / 1e4;
+        let rounded = |value: f64| (value * 1e4).round() / 1e4;
         json!({
             "label": self.label, "seconds": rounded(self.seconds), "share": rounded(self.share),
             "share_settled": self.share_settled.map(rounded), "of_possible": self.of_possible.map(rounded),

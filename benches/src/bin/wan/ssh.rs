@@ -1,5 +1,5 @@
-//! scp at the ends of a link, with a server and a key of its own. The server is not installed with the other peers: its
-//! package starts one that answers everybody.
+//! scp across a link, with a dedicated server and key. sshd is not installed with the other reference tools, because
+//! its package starts a publicly reachable server.
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -12,7 +12,7 @@ use dwcp_benches::scratch::Scratch;
 use crate::peers::transfer;
 use crate::row::Outcome;
 
-/// A file or tree from start to end.
+/// Copies a file or tree completely.
 pub(crate) fn scp(road: &Road, scratch: &Scratch, source: &Path, bytes: u64) -> Result<Option<Outcome>> {
     if !installed("scp") || !Path::new(SERVER).is_file() {
         return Ok(None);
@@ -20,7 +20,7 @@ pub(crate) fn scp(road: &Road, scratch: &Scratch, source: &Path, bytes: u64) -> 
     let key = scratch.fresh("ssh")?.join("key");
     let mut keygen = Command::new("ssh-keygen");
     keygen.args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(&key);
-    ensure!(keygen.status()?.success(), "ssh-keygen makes no key");
+    ensure!(keygen.status()?.success(), "ssh-keygen failed");
     let _server = server(road, &key)?;
     let to = scratch.fresh("to")?;
     let mut client = Command::new("scp");
@@ -30,15 +30,15 @@ pub(crate) fn scp(road: &Road, scratch: &Scratch, source: &Path, bytes: u64) -> 
     transfer(road, road.first(), &mut client, (source, bytes), &to).map(Some)
 }
 
-/// The same key is the server's and opens it.
+/// The same key serves as the host key and the authorised client key.
 fn server(road: &Road, key: &Path) -> Result<Running> {
-    // Made by whoever starts the system's own server otherwise.
+    // The system's sshd service would normally create this.
     fs::create_dir_all("/run/sshd")?;
     let mut server = Command::new(SERVER);
     server.args(["-D", "-f", "/dev/null", "-p", &PORT.to_string(), "-h"]).arg(key);
     server.arg("-o").arg(format!("AuthorizedKeysFile={}.pub", key.display()));
     server.args(["-o", "StrictModes=no", "-o", "PidFile=none", "-o", "Subsystem=sftp internal-sftp"]);
-    // Whoever still waits for a client that was stopped ends by itself.
+    // Let a session whose client was killed time out.
     server.args(["-o", "ClientAliveInterval=10"]);
     let server = start(road.second(), server.stderr(Stdio::null()))?;
     await_listener(road.second(), PORT)?;
@@ -46,5 +46,5 @@ fn server(road: &Road, key: &Path) -> Result<Running> {
 }
 
 const PORT: u16 = 5_203;
-/// It starts itself again by its path, which must be whole.
+/// sshd re-executes itself, so it needs an absolute path.
 const SERVER: &str = "/usr/sbin/sshd";

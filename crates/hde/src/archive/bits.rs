@@ -1,6 +1,6 @@
-//! Bits in deflate's order: the lowest of a byte first. Places count bits.
+//! Bit I/O in deflate's order, least significant bit first. All positions are in bits.
 
-/// At least 57 bits from `at` on; zeros behind the end.
+/// Returns at least 57 bits starting at `at`, padded with zeros past the end.
 #[inline]
 pub(super) fn peek(bytes: &[u8], at: usize) -> u64 {
     let word = bytes.get(at / 8..at / 8 + 8).and_then(|word| word.try_into().ok());
@@ -18,11 +18,11 @@ pub(super) const fn low(word: u64, count: usize) -> usize {
     (word & ((1 << count) - 1)) as usize
 }
 
-/// Fills a buffer from its front.
+/// Writes bits sequentially into a buffer.
 pub(super) struct Writer<'a> {
     bytes: &'a mut [u8],
     at: usize,
-    /// The bits before `at` in its byte.
+    /// The bits already written to the current, partial byte.
     begun: u64,
 }
 
@@ -35,12 +35,12 @@ impl<'a> Writer<'a> {
         self.at
     }
 
-    /// The whole buffer, which means something before [`Self::at`].
+    /// The whole buffer. Only the bits before [`Self::at`] are valid.
     pub(super) const fn bytes(&self) -> &[u8] {
         self.bytes
     }
 
-    /// Appends up to 56 bits. None where there is no room.
+    /// Appends up to 56 bits. Returns `None` if the buffer is full.
     #[inline]
     pub(super) fn put(&mut self, bits: u64, count: usize) -> Option<()> {
         let (word, filled) = (self.begun | bits << (self.at % 8), self.at % 8 + count);
@@ -56,7 +56,7 @@ impl<'a> Writer<'a> {
         Some(())
     }
 
-    /// Appends `count` bits from the front of `source`, where they stand in their bytes as they will here.
+    /// Appends `count` bits from the front of `source`, which must have the same bit alignment as the output.
     pub(super) fn copy(&mut self, source: &mut &[u8], count: usize) -> Option<()> {
         let (first, end) = (self.at / 8, self.at.checked_add(count)?);
         let room = self.bytes.get_mut(first..end.div_ceil(8))?;

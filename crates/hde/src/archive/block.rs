@@ -1,5 +1,5 @@
-//! Blocks of an archive as the differences of their tokens to those of some records of the baseline. Called by
-//! [`crate::Encoder`] and [`crate::Decoder`]; the layout is `dwcp_abi::wire::ArchiveHead`.
+//! Encodes a chunk of an archive as a delta between its deflate tokens and those of selected baseline records. Called
+//! by [`crate::Encoder`] and [`crate::Decoder`]; the layout is `dwcp_abi::wire::ArchiveHead`.
 use dwcp_abi::codec::Reader;
 use dwcp_abi::wire::{ARCHIVE_BYTES_MAX, ArchiveHead, BlockCodec, TOKEN_BYTES_MAX};
 use zstd_safe::{CCtx, DCtx};
@@ -13,20 +13,21 @@ use crate::delta::encode::DeltaEncoder;
 use crate::delta::{put, take};
 use crate::{Against, Baseline, DecodeError, Index, MemoryBaseline};
 
-/// Either direction. Keeps its buffers from the first archive on: some 3 MiB, and at most 14.
+/// Encoder and decoder for archive blocks. Allocates its buffers on first use and keeps them: typically 3 MiB, at most
+/// 14 MiB.
 #[derive(Default)]
 pub(crate) struct Archives {
-    /// Records of the block, and of the baseline.
+    /// Unpacked records of the chunk (this field) and of the baseline (the next).
     tokens: Vec<u8>,
     former: Vec<u8>,
-    /// The block behind its lead.
+    /// The chunk, preceded by its lead (see [`lead`]).
     led: Vec<u8>,
-    /// Bytes of the baseline; then the coded ones.
+    /// Scratch space: first for baseline bytes, then for the encoded output.
     bytes: Vec<u8>,
 }
 
 impl Archives {
-    /// The coded bytes for `plain`, where they are at most `length_max`.
+    /// Encodes `plain`. Returns `None` if the result would exceed `length_max`.
     pub(crate) fn encode(
         &mut self,
         (delta, context): (&mut DeltaEncoder, &mut CCtx<'static>),
@@ -63,7 +64,7 @@ impl Archives {
         self.bytes.resize(length_max, 0);
         let (against, room) = (Against::whole(&former, &index)?, self.bytes.get_mut(start..)?);
         let coded = delta.encode(context, (&self.tokens, None), &against, 0, level, room)?;
-        // The same tokens are the same bits, which need no unpacking to be found.
+        // Identical tokens mean identical bits, which an ordinary delta finds without unpacking.
         (coded.codec == BlockCodec::Delta).then(|| &self.bytes[..start + coded.length])
     }
 
@@ -94,7 +95,7 @@ impl Archives {
         lead(&self.bytes, &mut self.tokens, &mut self.led)
     }
 
-    /// Unpacks the records of the baseline that a list names.
+    /// Unpacks the baseline records that `list` references.
     fn unpack_former(&mut self, mut list: &[u8], baseline: &dyn Baseline) -> Result<(), DecodeError> {
         self.former.clear();
         let (mut at, mut bits_left) = (0_u64, 8 * ARCHIVE_BYTES_MAX as u64);
@@ -135,10 +136,12 @@ fn list_of(records: &[Record]) -> Vec<u8> {
     list
 }
 
-/// Of the baseline twice as many bytes are unpacked as a block has, and so many more: its ends lie inside of records.
+/// The encoder unpacks twice the chunk's length of the baseline plus this margin, because chunk boundaries fall inside
+/// records.
 const BESIDE_BYTES: usize = 128 << 10;
 
-/// So far before a block its first header is looked for: zlib and gzip begin another one every 20 to 60 kB.
+/// How far to search before a chunk for the header of its first deflate block. zlib and gzip start a new block every 20
+/// to 60 kB.
 const BEFORE_BYTES: u64 = 96 << 10;
 
 const LIST: DecodeError = DecodeError::Corrupt { field: "archive records" };

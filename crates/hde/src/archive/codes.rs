@@ -1,38 +1,38 @@
-//! The header of a block of deflate, and the Huffman codes that it describes (RFC 1951, 3.2.2, 3.2.6 and 3.2.7).
+//! Parses a deflate block header and builds its Huffman codes (RFC 1951, 3.2.2, 3.2.6 and 3.2.7).
 use super::bits::{low, peek};
 
 /// The codes of one block.
 pub(super) struct Codes {
-    /// Of literals, lengths and the block's end.
+    /// The literal/length code, which includes the end-of-block symbol.
     pub(super) main: Code<288, { 1 << 11 }>,
     pub(super) distances: Code<32, { 1 << 8 }>,
-    /// Where the header ends.
+    /// Bit position of the end of the header.
     pub(super) end: usize,
-    /// Its stream ends with it.
+    /// The BFINAL flag: this is the last block of its stream.
     pub(super) is_final: bool,
 }
 
-/// A code for so many symbols, with a table of so many entries.
+/// A Huffman code with `SYMBOLS` symbols and a lookup table of `TABLE` entries.
 pub(super) struct Code<const SYMBOLS: usize, const TABLE: usize> {
-    /// Bits of each symbol as they are written, and their number; 0 = it has none.
+    /// Each symbol's codeword in output bit order, and its length; 0 if the symbol is unused.
     words: [(u16, u8); SYMBOLS],
-    /// By the next bits, where a symbol has no more than these.
+    /// Lookup table for short codewords, indexed by the next input bits.
     table: [Entry; TABLE],
     meaning: Meaning,
-    /// Symbols by length, and how many there are of each length.
+    /// Symbols sorted by codeword length; `counts` has the number of each length.
     sorted: [u16; SYMBOLS],
     counts: [u16; 16],
 }
 
-/// The least number that a symbol stands for, and how many bits behind it say the rest. None where it is never used.
+/// Maps a symbol to its base value and number of extra bits, or to `None` if the symbol is invalid.
 type Meaning = fn(usize) -> Option<(usize, usize)>;
 
-/// A symbol that was read, in one register: its least number, its own bits, and those with the ones behind it.
+/// A decoded symbol packed into one register: base value, codeword length, and length including the extra bits.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Entry(u32);
 
 impl Entry {
-    /// No symbol, or not in the table. It takes no bits, and stands for no number that a code has.
+    /// An invalid symbol, or one that is not in the table. It consumes no bits and its value is out of range.
     pub(super) const NONE: Self = Self(0xffff_0000);
 
     #[inline]
@@ -45,7 +45,7 @@ impl Entry {
         self.0 as u8 as usize
     }
 
-    /// Its number, by the bits that it was read from.
+    /// The symbol's value, including the extra bits in `word`.
     #[inline]
     pub(super) const fn number(self, word: u64) -> usize {
         self.least() + (low(word, self.bits()) >> (self.0 >> 8) as u8)
@@ -53,7 +53,7 @@ impl Entry {
 }
 
 impl Codes {
-    /// Reads the header that begins at `at`. None where it is none, or that of a stored block.
+    /// Parses the header at bit `at`. Returns `None` for an invalid header or a stored block.
     pub(super) fn read(bytes: &[u8], at: usize) -> Option<Self> {
         let word = peek(bytes, at);
         let mut lengths = [0; 288 + 32];
@@ -71,7 +71,7 @@ impl Codes {
             _ => return None,
         };
         let (main, distances) = (&lengths[..main], &lengths[main..main + 32]);
-        // A block with one distance, or none, has no complete code for them.
+        // The distance code may be incomplete if the block uses at most one distance.
         let has_few = distances.iter().all(|length| *length <= 1) && used(distances) <= WHOLE;
         let is_sound = main[END] > 0 && used(main) == WHOLE && (used(distances) == WHOLE || has_few);
         let is_final = word & 1 == 1;
@@ -84,7 +84,7 @@ impl Codes {
     }
 }
 
-/// Reads the code for lengths from its count at `at` on, and the lengths in it. Where they end.
+/// Reads the code length code, whose count (HCLEN) is at `at`, and then the code lengths. Returns the end position.
 fn read_lengths(bytes: &[u8], at: usize, lengths: &mut [u8]) -> Option<usize> {
     let (count, word) = (low(peek(bytes, at), 4) + 4, peek(bytes, at + 4));
     let mut own = [0; ORDER.len()];
@@ -112,13 +112,13 @@ fn read_lengths(bytes: &[u8], at: usize, lengths: &mut [u8]) -> Option<usize> {
     Some(at)
 }
 
-/// How much of all words a code with these lengths takes (Kraft's sum).
+/// The Kraft sum of these code lengths. It equals [`WHOLE`] for a complete code.
 fn used(lengths: &[u8]) -> u32 {
     lengths.iter().filter(|length| **length > 0).map(|length| WHOLE >> length).sum()
 }
 
 impl<const SYMBOLS: usize, const TABLE: usize> Code<SYMBOLS, TABLE> {
-    /// The canonical code with these lengths, which take no more words than there are.
+    /// Builds the canonical code for these lengths, which must not be over-subscribed.
     fn new(lengths: &[u8], meaning: Meaning) -> Self {
         let mut code = Self {
             words: [(0, 0); SYMBOLS],
@@ -129,7 +129,7 @@ impl<const SYMBOLS: usize, const TABLE: usize> Code<SYMBOLS, TABLE> {
         };
         let present = || (0_u16..).zip(lengths).filter(|(_, length)| **length > 0);
         present().for_each(|(_, length)| code.counts[usize::from(*length)] += 1);
-        // Of each length the next word, and the next place among the sorted ones.
+        // For each length, the next codeword and the next index into `sorted`.
         let mut next = [(0_u32, 0_u16); 16];
         for length in 1..15 {
             let ((word, place), count) = (next[length], code.counts[length]);
@@ -154,7 +154,7 @@ impl<const SYMBOLS: usize, const TABLE: usize> Code<SYMBOLS, TABLE> {
         (self.meaning)(usize::from(symbol)).map_or(Entry::NONE, entry)
     }
 
-    /// The symbol that these bits begin with.
+    /// Decodes the symbol at the start of `bits`.
     #[inline]
     pub(super) fn decode(&self, bits: u64) -> Entry {
         match self.table[bits as usize % TABLE] {
@@ -165,7 +165,8 @@ impl<const SYMBOLS: usize, const TABLE: usize> Code<SYMBOLS, TABLE> {
 
     #[cold]
     fn decode_long(&self, bits: u64) -> Entry {
-        // The word so far, less the first one of its length; and the symbols with shorter ones.
+        // `word` is the codeword so far minus the first codeword of its length. `shorter` counts the symbols with
+        // shorter codewords.
         let (mut word, mut shorter) = (0, 0);
         for length in 1..16 {
             let count = usize::from(self.counts[length]);
@@ -178,7 +179,7 @@ impl<const SYMBOLS: usize, const TABLE: usize> Code<SYMBOLS, TABLE> {
         Entry::NONE
     }
 
-    /// The bits of a symbol, and how many they are. None where it has none.
+    /// Returns a symbol's codeword and its length, or `None` if the symbol is unused.
     #[inline]
     pub(super) fn encode(&self, symbol: usize) -> Option<(u64, usize)> {
         let (bits, count) = *self.words.get(symbol)?;
@@ -186,8 +187,8 @@ impl<const SYMBOLS: usize, const TABLE: usize> Code<SYMBOLS, TABLE> {
     }
 }
 
-/// Literals and the end are themselves; lengths count from [`SHORTEST`] on, so that the longest, which can be written in two
-/// ways, is two numbers.
+/// Literals and end-of-block map to themselves. Lengths are offset by [`SHORTEST`], so that the two encodings of the
+/// longest match get distinct values.
 fn of_main(symbol: usize) -> Option<(usize, usize)> {
     match symbol {
         0..=END => Some((symbol, 0)),
@@ -204,21 +205,21 @@ fn of_distance(symbol: usize) -> Option<(usize, usize)> {
     (symbol < 30).then(|| first_of(symbol, 1))
 }
 
-/// Lengths and distances grow in steps, `1 << fine` of them to each power of two. The least number of a step, and how
-/// many bits say the rest.
+/// Returns the base value and number of extra bits of a length or distance code. Each power of two is divided into `1
+/// << fine` codes.
 const fn first_of(step: usize, fine: usize) -> (usize, usize) {
     let extra = (step >> fine).saturating_sub(1);
     ((step - (extra << fine)) << extra, extra)
 }
 
-/// The step of a number, and those bits.
+/// The inverse of [`first_of`]: returns the code for a value, and its extra bits with their count.
 #[inline]
 pub(super) const fn step_of(number: usize, fine: usize) -> (usize, (u64, usize)) {
     let extra = ((number | 1).ilog2() as usize).saturating_sub(fine);
     ((extra << fine) + (number >> extra), (low(number as u64, extra) as u64, extra))
 }
 
-/// Symbols of a block's end, and of matches.
+/// The end-of-block symbol, followed by the first and last length symbols.
 pub(super) const END: usize = 256;
 pub(super) const SHORTEST: usize = 257;
 pub(super) const LONGEST: usize = 285;
@@ -226,5 +227,5 @@ pub(super) const LONGEST: usize = 285;
 const FIXED: usize = 1;
 const DYNAMIC: usize = 2;
 const WHOLE: u32 = 1 << 15;
-/// The order in which a header has the lengths of the code for lengths.
+/// The order in which a header lists the lengths of the code length code.
 const ORDER: [usize; 19] = [16, 17, 18, 0, 8, 7, 9, 6, 10, 5, 11, 4, 12, 3, 13, 2, 14, 1, 15];

@@ -1,23 +1,24 @@
-//! Which records of an archive have which anchors among their tokens. Drawn once by whoever sends, so that both ends unpack
-//! only those that a block is like, wherever they lie: the members of a zip file come in any order.
+//! An index from anchors in an archive's tokens to the records that contain them. The sender builds it once, so that
+//! both sides unpack only the records that resemble a chunk. These can be anywhere, because zip members come in any
+//! order.
 use super::scan::Scan;
 use super::tokens::{RECORDS_MAX, Record};
 use crate::delta::each_anchor;
 use crate::{Baseline, BaselineError};
 
-/// The map of a baseline that is an archive. Takes a 16th of its bytes and at most 8 MiB, and 24 bytes for each block of
-/// deflate, at most 6 MiB.
+/// The index of a baseline that is an archive. Uses 1/16 of the baseline's size (at most 8 MiB), plus 24 bytes per
+/// deflate block (at most 6 MiB).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ArchiveMap {
     records: Vec<Record>,
-    /// The hash of an anchor, and one more than the number of its record; 0 is empty.
+    /// An anchor's hash and its record number plus one; 0 marks an empty slot.
     slots: Box<[(u32, u32)]>,
-    /// Anchors count whose hash has none of these bits.
+    /// Only anchors whose hash has none of these bits set are indexed.
     sampling: u32,
 }
 
 impl ArchiveMap {
-    /// Whether a baseline begins as gzip (RFC 1952) and zip do, and has at most 2 GiB.
+    /// Whether a baseline has a gzip (RFC 1952) or zip signature and is at most 2 GiB long.
     #[must_use]
     pub fn is_for(baseline: &dyn Baseline) -> bool {
         let mut magic = [0; 4];
@@ -26,10 +27,10 @@ impl ArchiveMap {
             && matches!(magic, [0x1f, 0x8b, 8, _] | [b'P', b'K', 3, 4])
     }
 
-    /// Reads a baseline once, from its beginning. Only its first 2 GiB are covered.
+    /// Builds the index in one sequential pass. Covers only the first 2 GiB.
     ///
     /// # Errors
-    /// The baseline cannot be read.
+    /// Fails if the baseline cannot be read.
     pub fn draw(baseline: &dyn Baseline) -> Result<Self, BaselineError> {
         let length = baseline.length().min(BYTES_MAX as u64) as usize;
         let spacing = (length / SLOTS_MAX).max(BYTES_PER_SLOT).next_power_of_two();
@@ -45,8 +46,8 @@ impl ArchiveMap {
         Ok(map)
     }
 
-    /// Takes in the records from bit `at` of the baseline on, which lies in the first of `bytes`, until one ends behind
-    /// `enough` of them. Says where.
+    /// Indexes records from bit `at` of the baseline, which is in `bytes[0]`, until at least `enough` bytes are
+    /// covered. Returns the bit position reached.
     fn add(&mut self, bytes: &[u8], at: usize, enough: usize, tokens: &mut Vec<u8>) -> usize {
         let (mut scan, before, mut reached) = (Scan::new(bytes, at % 8), at / 8 * 8, 0);
         while reached < 8 * enough && self.records.len() < MAPPED_MAX {
@@ -63,7 +64,8 @@ impl ArchiveMap {
         before + reached
     }
 
-    /// The records that these tokens have most in common with, in their order and with at most so many bytes.
+    /// Returns the records that share the most anchors with `tokens`, in baseline order and totalling at most
+    /// `bytes_max`.
     pub(super) fn like(&self, tokens: &[u8], bytes_max: usize) -> Vec<Record> {
         let mut votes = Vec::new();
         each_anchor(tokens, |_, hash| {
@@ -76,7 +78,8 @@ impl ArchiveMap {
         let mut chosen: Vec<(usize, usize)> = Vec::new();
         for same in votes.chunk_by(|left, right| left == right) {
             let number = same[0] as usize;
-            // Between two that are alike stand those that have changed much, or are too short for an anchor.
+            // Include short gaps between matching records: those records have changed a lot or are too short to have an
+            // anchor.
             let behind = chosen.last().map_or(number, |(_, last)| last + 1);
             chosen.extend(
                 (behind..number).filter(|_| number - behind <= BETWEEN_MAX).map(|number| (0, number)),
@@ -103,6 +106,6 @@ const SLOTS_MAX: usize = 1 << 19;
 const BYTES_PER_SLOT: usize = 128;
 const MAPPED_MAX: usize = 1 << 18;
 
-/// Blocks are rarely longer than a quarter of this; longer ones may be known in part only.
+/// Deflate blocks rarely exceed a quarter of this. Longer ones may be indexed only in part.
 const READ_BYTES: usize = 2 << 20;
 const BETWEEN_MAX: usize = 3;

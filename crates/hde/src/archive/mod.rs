@@ -1,10 +1,10 @@
-//! Differences between archives in gzip and zip, which are nothing but other bits from the first change on. Their Huffman
-//! coding is undone, and no more: the literals and matches of deflate (RFC 1951) are mostly the same where the content is.
-//! That needs no window and no idea of who compressed, so a block of an archive is coded by itself like any other, and
-//! made again bit by bit at the speed of a table. The idea is that of Chromium's Puffin.
+//! Delta encoding of gzip and zip archives, in which one change alters all following bits. Only the Huffman coding is
+//! undone, because deflate's literals and matches (RFC 1951) stay mostly the same for unchanged content. This needs no
+//! deflate window and works for any compressor, so chunks stay independent and the exact bits are restored with table
+//! lookups. The idea comes from Chromium's Puffin.
 //!
-//! [`scan`] finds deflate's blocks in any bytes, [`codes`] reads their headers, [`tokens`] turns them into bytes that can
-//! be compared and back, [`map`] knows which blocks of a baseline have what, [`block`] codes the differences.
+//! [`scan`] finds deflate blocks in arbitrary bytes, [`codes`] parses their headers, [`tokens`] converts them to
+//! comparable bytes and back, [`map`] indexes a baseline's blocks, and [`block`] encodes the delta.
 mod bits;
 pub(crate) mod block;
 mod codes;

@@ -1,32 +1,32 @@
-//! Finds blocks of deflate in bytes that begin anywhere, by their headers alone: hardly any other bits describe three
-//! complete codes. So no container has to be understood. To miss a block, or to take other bits for one, costs bytes and
-//! nothing else.
+//! Finds deflate blocks in an arbitrary byte range by their headers alone: other data very rarely describes three
+//! complete Huffman codes. No container format has to be parsed. A missed block or a false positive only makes the
+//! delta larger.
 use super::bits::{Writer, low, peek};
 use super::codes::Codes;
 use super::tokens::{Record, is_cut, unpack};
 
-/// Goes through bytes, record by record.
+/// Splits bytes into records.
 pub(super) struct Scan<'a> {
     bytes: &'a [u8],
     at: usize,
-    /// A block has ended here that was not the last of its stream.
+    /// A non-final deflate block ended at `at`, so another is expected there.
     follows: bool,
 }
 
 impl<'a> Scan<'a> {
-    /// Begins at a bit.
+    /// Starts scanning at bit `at`.
     pub(super) const fn new(bytes: &'a [u8], at: usize) -> Self {
         Self { bytes, at, follows: false }
     }
 
-    /// Appends the next record to `out`, which grows hardly beyond `length_max`, and says which bits it stands for.
+    /// Appends the next record to `out` and returns its bit range. `out` may slightly exceed `length_max`.
     pub(super) fn next(&mut self, out: &mut Vec<u8>, length_max: usize) -> Option<Record> {
         let (start, all) = (self.at, 8 * self.bytes.len());
         if start >= all || out.len() >= length_max {
             return None;
         }
         let gap_end = all.min((start / 8 + GAP_BYTES_MAX) * 8);
-        // Blocks with the fixed codes have a header of three bits: only their place tells them.
+        // A block with fixed codes has only a three-bit header, so it is recognised only directly after another block.
         let mut places =
             self.follows.then_some(start).into_iter().chain(candidates(self.bytes, start, gap_end));
         let found =
@@ -39,8 +39,8 @@ impl<'a> Scan<'a> {
     }
 }
 
-/// Where a block begins in `before` and goes on behind it: writes its header and what is there of its latest token to
-/// `lead`, so that a scan finds the block's rest in whatever is appended.
+/// If a deflate block starts in `before` and continues past its end, writes the block's header and its trailing partial
+/// token to `lead`. A scan can then parse the rest of the block in the bytes appended to `lead`.
 pub(super) fn lead(before: &[u8], tokens: &mut Vec<u8>, lead: &mut Vec<u8>) -> Option<()> {
     let mut scan = Scan::new(before, 0);
     let mut last = None;
@@ -57,11 +57,12 @@ pub(super) fn lead(before: &[u8], tokens: &mut Vec<u8>, lead: &mut Vec<u8>) -> O
     parts.into_iter().flatten().try_for_each(|at| writer.put(peek(before, at) & 1, 1))
 }
 
-/// Places that begin like the header of a block with codes of its own: one in some thousands.
+/// Bit positions that may start a dynamic Huffman block header. About one in a few thousand qualifies.
 fn candidates(bytes: &[u8], start: usize, end: usize) -> impl Iterator<Item = usize> {
     (start..end).step_by(32).flat_map(move |at| {
         let word = peek(bytes, at);
-        // Its type, and no more than 286 and 30 symbols; for 32 places at once.
+        // Check 32 positions at once for the block type, at most 286 literal/length symbols and at most 30 distance
+        // symbols.
         let too_many =
             |from: u32| word >> from & word >> (from + 1) & word >> (from + 2) & word >> (from + 3);
         let mut places = (!(word >> 1) & word >> 2 & !too_many(4) & !too_many(9)) as u32;
@@ -78,14 +79,14 @@ fn candidates(bytes: &[u8], start: usize, end: usize) -> impl Iterator<Item = us
     })
 }
 
-/// Whether so many lengths of three bits are those of a complete code.
+/// Whether `count` three-bit lengths form a complete code.
 #[inline]
 fn is_complete(lengths: u64, count: usize) -> bool {
     let lengths = low(lengths, 3 * count) as u64;
     (0..5).map(|group| USED[low(lengths >> (12 * group), 12)]).sum::<u16>() == 128
 }
 
-/// Kraft's sum of four lengths of three bits, in 128ths.
+/// The Kraft sum of four three-bit lengths, in 128ths.
 static USED: [u16; 1 << 12] = {
     let mut table = [0; 1 << 12];
     let mut lengths = 1;
@@ -99,5 +100,5 @@ static USED: [u16; 1 << 12] = {
 /// The longest token has 48 bits.
 const LONGEST_TOKEN_BYTES: usize = 6;
 
-/// Bytes without a block that make a record of their own.
+/// After this many bytes without a deflate block, the gap becomes a separate record.
 const GAP_BYTES_MAX: usize = 64 << 10;

@@ -1,4 +1,4 @@
-//! Bits of an archive as bytes that can be compared, and back. Any bits come back as they were. They are cut into records:
+//! Converts archive bits to comparable bytes and back, losslessly for any input. The bits are split into records:
 //!
 //! ```text
 //!  ┌──────────┬─────────────┬────────────────────────┬─ ─ ─ ─ ─┬─ ─ ─ ─ ─┐
@@ -8,22 +8,23 @@
 //!  tokens:   n < 0x7f, then n + 1 literals
 //!            0x80 + the upper bits of distance − 1, its lower eight, length − 3
 //! ```
-//! A gap is what is no block with Huffman codes: names, checksums, what is stored, the rest of a block that began before.
+//! A gap is anything other than a Huffman-coded block: names, checksums, stored blocks, or the rest of a block that
+//! started earlier.
 use super::bits::{Writer, peek};
 use super::codes::{Codes, END, Entry, LONGEST, SHORTEST, step_of};
 use crate::delta::{put, take};
 
-/// Which bits a record stands for.
+/// The bit range that a record represents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) start: usize,
-    /// Where the gap ends; at `end` where no block follows.
+    /// End of the gap; equal to `end` if no deflate block follows.
     pub(super) header: usize,
     pub(super) end: usize,
 }
 
-/// Appends a record whose header has these codes, as far as it goes: to the end of its block or of the record, to bits
-/// that would not come back as they are, or to `length_max` bytes in `out`. Says where that is.
+/// Appends a record whose header has these codes, and returns the bit position reached. Stops at the end of the block
+/// or record, at bits that would not round-trip, or when `out` holds `length_max` bytes.
 pub(super) fn unpack(
     bytes: &[u8],
     record: Record,
@@ -50,19 +51,19 @@ pub(super) fn unpack(
     tokens.at
 }
 
-/// How far a block is unpacked.
+/// Progress in unpacking a deflate block.
 #[derive(Clone, Copy)]
 struct Tokens {
-    /// In its bits.
+    /// Input position in bits.
     at: usize,
-    /// Literals that more may follow.
+    /// Length of the current literal run.
     run: u8,
-    /// In the bytes that are made.
+    /// Output position in bytes.
     length: usize,
 }
 
 impl Tokens {
-    /// Goes on until `out` is full, or says how the block ends.
+    /// Unpacks tokens. Returns `None` when `out` is full, otherwise [`ENDED`] or [`CUT`].
     fn fill(&mut self, (bytes, end): (&[u8], usize), codes: &Codes, out: &mut [u8]) -> Option<u8> {
         let Self { mut at, mut run, mut length } = *self;
         let last = loop {
@@ -72,7 +73,7 @@ impl Tokens {
             let word = peek(bytes, at);
             let entry = codes.main.decode(word);
             if entry.least() < END && at + entry.bits() <= end {
-                // The first of a run leaves room for their count.
+                // The first literal of a run reserves a byte for the run's length.
                 length += usize::from(run == 0);
                 (out[length - 1 - usize::from(run)], out[length]) = (run, entry.least() as u8);
                 (at, length, run) =
@@ -87,7 +88,7 @@ impl Tokens {
             let (matched, far) =
                 (entry.number(word) - SHORTEST, codes.distances.decode(word >> entry.bits()));
             let behind = at + entry.bits() + far.bits();
-            // Of the two ways to write the longest match only the usual one comes back.
+            // The longest match has two encodings, and only the usual one round-trips.
             if entry == Entry::NONE || far == Entry::NONE || matched == 255 || behind > end {
                 break Some(CUT);
             }
@@ -100,15 +101,15 @@ impl Tokens {
     }
 }
 
-/// Whether the last of these records, which has a header, stops before the end of its block.
+/// Whether the last record, which must have a header, stops before the end of its deflate block.
 pub(super) fn is_cut(records: &[u8]) -> bool {
     records.last() == Some(&CUT)
 }
 
-/// Fills `out` with the bits that records stand for. None where they are none, or not as many.
+/// Converts records back to bits. Returns `None` if they are invalid or do not fill `out` exactly.
 pub(super) fn pack(mut records: &[u8], out: &mut [u8]) -> Option<()> {
     let (all, mut writer) = (8 * out.len(), Writer::new(out));
-    // A header takes microseconds, however short it is.
+    // Limit the number of records, because even a short header takes microseconds to parse.
     for _ in 0..RECORDS_MAX {
         if records.is_empty() {
             break;
@@ -151,7 +152,7 @@ fn pack_tokens(tokens: &mut &[u8], codes: &Codes, writer: &mut Writer<'_>) -> Op
 #[derive(Clone, Copy)]
 enum Token {
     Literal(u8),
-    /// Both less the least that they can be.
+    /// Length minus 3 and distance minus 1.
     Match {
         length: u8,
         distance: u16,
@@ -160,7 +161,7 @@ enum Token {
 }
 
 impl Token {
-    /// Its bits, and how many they are. None where the codes do not have it.
+    /// Returns the token's bits and their count, or `None` if the codes cannot represent it.
     #[inline]
     fn bits(self, codes: &Codes) -> Option<(u64, usize)> {
         let (length, distance) = match self {
@@ -180,10 +181,10 @@ const fn joined((first, count): (u64, usize), (second, more): (u64, usize)) -> (
     (first | second << count, count + more)
 }
 
-/// Most records of a block, and of what it names of its baseline.
+/// Maximum number of records in a block, and of baseline records that it references.
 pub(super) const RECORDS_MAX: usize = 4096;
 
-/// Bytes of the longest token, and of those that room is made for at a time.
+/// Size of the longest token. The output grows by `ROOM_BYTES` at a time.
 const TOKEN_BYTES: usize = 3;
 const ROOM_BYTES: usize = 4096;
 

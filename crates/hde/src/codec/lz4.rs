@@ -1,4 +1,4 @@
-//! LZ4 block format, without a length before it.
+//! LZ4 block format, without a length prefix.
 use lz4_flex::block::{CompressTable, compress_into_with_table, decompress_into, get_maximum_output_size};
 
 use super::keep;
@@ -9,7 +9,7 @@ pub(crate) const fn scratch_length(plain_length: usize) -> usize {
     get_maximum_output_size(plain_length)
 }
 
-/// Holds the match tables: the small one is cleared faster and does for blocks below 64 KiB.
+/// Holds the match tables. The small one is faster to clear and suffices for blocks below 64 KiB.
 pub(crate) struct Lz4Encoder {
     small: CompressTable,
     large: CompressTable,
@@ -20,7 +20,7 @@ impl Lz4Encoder {
         Self { small: CompressTable::small(), large: CompressTable::large() }
     }
 
-    /// Encodes by way of `scratch`, because the format's encoder asks for room for its worst case.
+    /// Encodes via `scratch`, because the library requires an output buffer of worst-case size.
     pub(crate) fn encode(&mut self, plain: &[u8], scratch: &mut [u8], coded: &mut [u8]) -> Option<usize> {
         let length = self.encode_to(plain, scratch)?;
         keep(scratch.get(..length)?, coded)

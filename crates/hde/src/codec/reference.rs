@@ -1,16 +1,16 @@
-//! One Zstandard frame whose window begins with a whole baseline: what `zstd --patch-from` writes. Called by
+//! A single Zstandard frame with the whole baseline as its prefix, like `zstd --patch-from`. Called by
 //! [`crate::Encoder`] and [`crate::Decoder`].
 //!
-//! It finds what repeats anywhere in baseline and block, however short, but reads the whole baseline for every block: for
-//! large blocks against baselines that are not much longer. The baseline is a prefix, never a `CDict`: those find nothing
-//! any more from 64 MiB on, without an error.
+//! This finds even short matches anywhere in the baseline and the block, but reads the whole baseline for every block.
+//! It therefore suits large blocks whose baseline is not much longer. The baseline is passed as a prefix and not as a
+//! `CDict`, which silently stops finding matches at 64 MiB.
 use dwcp_abi::wire::{REFERENCE_PLAIN_MAX, ZSTD_LEVEL_MAX};
 use zstd_safe::{CCtx, CParameter, DCtx, DParameter};
 
 use super::zstd::check_frame;
 use crate::DecodeError;
 
-/// Encodes into `coded`; none where it does not fit.
+/// Encodes into `coded`. Returns `None` if the result does not fit.
 pub(crate) fn encode(baseline: &[u8], plain: &[u8], level: u8, coded: &mut [u8]) -> Option<usize> {
     if baseline.len() > REFERENCE_BASELINE_MAX {
         return None;
@@ -40,7 +40,7 @@ pub(crate) fn decode(baseline: &[u8], coded: &[u8], plain: &mut [u8]) -> Result<
     }
 }
 
-/// Encodes after a short past, with a context that is there. The same format: [`decode`] knows no difference.
+/// Encodes with a short history as the prefix, reusing `context`. The format is the same, so [`decode`] reads it.
 pub(crate) fn encode_after(
     context: &mut CCtx<'static>,
     past: &[u8],
@@ -48,25 +48,25 @@ pub(crate) fn encode_after(
     level: u8,
     coded: &mut [u8],
 ) -> Option<usize> {
-    // What begins like a trained dictionary would be taken for one by this call, and not by the decoder.
+    // This call would interpret a prefix with the dictionary magic as a trained dictionary, but the decoder would not.
     if past.len() > PAST_BYTES_MAX || past.starts_with(&DICTIONARY_MAGIC) {
         return None;
     }
     context.compress_using_dict(coded, plain, past, i32::from(level)).ok()
 }
 
-/// As the command chooses it.
+/// The window size that the `zstd` command would choose.
 const fn window_log(length: usize) -> u32 {
     let log = usize::BITS - length.leading_zeros();
     if log < 10 { 10 } else { log }
 }
 
-/// Longest baseline: windows of 2^27 bytes are what every decoder of the format takes.
+/// Longest baseline. Every Zstandard decoder accepts windows of up to 2^27 bytes.
 pub(crate) const REFERENCE_BASELINE_MAX: usize = (1 << WINDOW_LOG_MAX) - 1;
 
 const WINDOW_LOG_MAX: u32 = 27;
 
-/// Longest past: it is read anew for every block.
+/// Longest history. It is re-read for every block.
 const PAST_BYTES_MAX: usize = 1 << 20;
 
 /// First bytes of a trained dictionary (RFC 8878, 5).

@@ -9,7 +9,7 @@ pub(crate) const fn scratch_length(plain_length: usize) -> usize {
     32 + plain_length + plain_length / 6
 }
 
-/// Encodes by way of `scratch`, because the format's encoder asks for room for its worst case.
+/// Encodes via `scratch`, because the library requires an output buffer of worst-case size.
 pub(crate) fn encode(
     encoder: &mut raw::Encoder,
     plain: &[u8],
@@ -36,7 +36,7 @@ pub(crate) fn decode(coded: &[u8], plain: &mut [u8]) -> Result<(), DecodeError> 
 #[cfg(test)]
 mod tests {
     #[test]
-    fn scratch_is_what_the_codec_asks_for() {
+    fn scratch_covers_worst_case() {
         for length in [0, 1, 5, 6, 4096, 1 << 20, 8 << 20] {
             assert!(super::scratch_length(length) >= snap::raw::max_compress_len(length));
         }

@@ -1,4 +1,4 @@
-//! One Zstandard frame with its content size and without a checksum, by itself or with a trained dictionary.
+//! A single Zstandard frame with a content size and no checksum, optionally with a trained dictionary.
 use zstd_safe::{CCtx, CDict, DCtx};
 
 use crate::{DecodeError, Dictionary};
@@ -6,7 +6,7 @@ use crate::{DecodeError, Dictionary};
 /// Windows above 2^23 bytes are refused: no plain block needs one.
 pub(crate) const WINDOW_LOG_MAX: u32 = 23;
 
-/// Encodes into `coded` at once; the frame's encoder gives up where it is full.
+/// Encodes directly into `coded`. Returns `None` if the result does not fit.
 pub(crate) fn encode(
     context: &mut CCtx<'static>,
     plain: &[u8],
@@ -24,7 +24,7 @@ pub(crate) fn decode(context: &mut DCtx<'static>, coded: &[u8], plain: &mut [u8]
     }
 }
 
-/// Encodes with a prepared dictionary. The frame does not name it: the block does.
+/// Encodes with a prepared dictionary. The block header identifies the dictionary; the frame does not.
 pub(crate) fn encode_with(
     context: &mut CCtx<'static>,
     plain: &[u8],
@@ -34,7 +34,7 @@ pub(crate) fn encode_with(
     context.compress_using_cdict(coded, plain, dictionary).ok()
 }
 
-/// Decodes what [`encode_with`] made.
+/// Decodes the output of [`encode_with`].
 pub(crate) fn decode_with(
     context: &mut DCtx<'static>,
     dictionary: &Dictionary,
@@ -49,13 +49,13 @@ pub(crate) fn decode_with(
     }
 }
 
-/// Compares all that a frame says with what was promised, before anything is decoded.
+/// Validates the frame's header against the expected length and the limits, before any decoding.
 pub(crate) fn check_frame(coded: &[u8], plain_length: u64, window_log_max: u32) -> Result<(), DecodeError> {
     Frame::read(coded)?.check(coded, plain_length, window_log_max)
 }
 
-/// What the frame's header says (RFC 8878, 3.1.1.1). Decoding in one step never looks at the window, since the
-/// output is the window, so it is read here.
+/// Fields of the frame header (RFC 8878, 3.1.1.1). Single-shot decoding uses the output as its window and never checks
+/// the window size, so it is checked here.
 struct Frame {
     window_length: Option<u64>,
     dictionary: bool,

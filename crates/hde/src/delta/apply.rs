@@ -1,4 +1,4 @@
-//! Coded bytes of delta blocks to plain bytes. Called by [`crate::Decoder`]; every number in a block is hostile.
+//! Decodes delta blocks. Called by [`crate::Decoder`]; every number in a block is untrusted.
 use dwcp_abi::codec::Reader;
 use dwcp_abi::wire::{DeltaHead, DeltaKind, Stream};
 use zstd_safe::DCtx;
@@ -9,7 +9,7 @@ use super::streams::{take, unzigzag};
 use super::{near, pieces, words};
 use crate::{Baseline, DecodeError};
 
-/// A segment whose place in the baseline is known to exist.
+/// A segment whose range has been checked against the baseline's length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Place {
     pub(crate) target: usize,
@@ -27,19 +27,19 @@ impl Place {
     }
 }
 
-/// Decodes delta blocks. Keeps its buffers: together at most four times the longest block, and 3 MiB.
+/// Decodes delta blocks. Its reusable buffers total at most four times the longest block plus 3 MiB.
 #[derive(Debug, Default)]
 pub(crate) struct Applier {
     streams: [Vec<u8>; dwcp_abi::wire::STREAMS],
     places: Vec<Place>,
     near: Vec<u8>,
     pages: Pages,
-    /// Bytes of the pages.
+    /// Content of the earlier pages that the block references.
     repeated: Vec<u8>,
 }
 
 impl Applier {
-    /// Fills `plain` from `coded`, the baseline, and what lies `before` it in its object.
+    /// Fills `plain` from `coded`, the baseline, and the preceding part of the object (`before`).
     pub(crate) fn apply(
         &mut self,
         context: &mut DCtx<'static>,
@@ -72,11 +72,11 @@ impl Applier {
         streams + pages + self.near.capacity() + self.places.capacity() * size_of::<Place>()
     }
 
-    /// Reads the segments, in order in the target and within target and baseline.
+    /// Parses the segments and checks that they are in target order and within the target and the baseline.
     fn read_places(&mut self, head: &DeltaHead, plain: usize, base_length: u64) -> Result<(), DecodeError> {
         let [gaps, lengths, seeks, ..] = &self.streams;
         let (mut gaps, mut lengths, mut seeks) = (&gaps[..], &lengths[..], &seeks[..]);
-        // Each takes a byte of every stream, so there is never room for more than were received.
+        // Each segment takes at least a byte of every stream, so the received size bounds the allocation.
         if head.segments as usize > gaps.len().min(lengths.len()).min(seeks.len()) {
             return Err(SEGMENTS);
         }
@@ -131,7 +131,7 @@ impl Applier {
             let target = &mut plain[place.target..at];
             match kind {
                 DeltaKind::Difference | DeltaKind::Exact => fill.differences(target)?,
-                // Runs that there may be are left over, which is an error.
+                // This kind has no runs. If the block contains any, `finish` reports them as an error.
                 DeltaKind::Copies => {}
                 DeltaKind::Words => fill.words(target)?,
             }
@@ -146,7 +146,7 @@ impl Applier {
     }
 }
 
-/// Puts the parts of the baseline that are near the places into `near`.
+/// Reads the literal context (the baseline ranges near `places`) into `near`.
 pub(crate) fn gather_near(
     near: &mut Vec<u8>,
     places: &[Place],
@@ -158,8 +158,8 @@ pub(crate) fn gather_near(
     gather(near, parts.iter().map(|part| (part.start, (part.end - part.start) as usize)), baseline)
 }
 
-/// Puts parts of the baseline one behind the other into `near`. The byte at the front keeps Zstandard from taking them for
-/// a dictionary of its own format.
+/// Concatenates baseline ranges into `near`. A leading zero byte keeps Zstandard from interpreting the result as a
+/// trained dictionary.
 fn gather(
     near: &mut Vec<u8>,
     parts: impl Iterator<Item = (u64, usize)>,
@@ -177,7 +177,7 @@ fn gather(
     read_places(baseline, &mut places, near)
 }
 
-/// What is left of the streams while the plain bytes are filled in.
+/// The unconsumed parts of the streams during decoding.
 struct Fill<'a> {
     kind: DeltaKind,
     runs: Runs<'a>,
@@ -193,7 +193,7 @@ impl Fill<'_> {
         Ok(())
     }
 
-    /// Applies the runs that begin in this segment, which holds its part of the baseline.
+    /// Applies the runs that start in this segment. `target` already holds the segment's baseline bytes.
     fn differences(&mut self, target: &mut [u8]) -> Result<(), DecodeError> {
         let mut at = 0;
         while let Some(run) = self.runs.within(target.len() - at)? {
@@ -232,7 +232,7 @@ impl Fill<'_> {
     }
 }
 
-/// Runs that are left. One may begin segments later than the one before.
+/// The remaining runs. A skip may span several segments.
 struct Runs<'a> {
     skips: &'a [u8],
     lengths: &'a [u8],
@@ -246,7 +246,7 @@ struct RunAhead {
 }
 
 impl Runs<'_> {
-    /// The next run, if it begins within so many bytes. Otherwise these have been passed.
+    /// Returns the next run if it starts within `left` bytes; otherwise consumes that many bytes of the skip.
     #[inline]
     fn within(&mut self, left: usize) -> Result<Option<RunAhead>, DecodeError> {
         let skip = match self.pending.take() {

@@ -1,26 +1,25 @@
-//! Which delta method suits an object that is coded as a whole. Called by `dwcp compress analyze` and the benchmark
-//! with its bytes in segments; decides by what the bytes become, never by their name. Transfers do not ask: the
-//! dataplane's workers code chunks, which get the same from [`super::repeats`].
+//! Selects the delta method for an object that is encoded as a whole, based on its content and never on its name. `dwcp
+//! compress analyze` and the benchmark pass in the object in segments. Transfers do not use this: workers encode
+//! chunks, and get the same benefit from [`super::repeats`].
 //!
-//! Blocks against anchors are nearly always the smaller and the faster way, and can be made and read in any order. They
-//! miss what new content repeats of other new content far away. Whether an object does that shows in the anchors of its
-//! literals: where blocks have many in common, the segment is tried as one frame, and the way that won is tried first
-//! from then on.
+//! Anchor-based blocks are nearly always smaller and faster, and can be encoded and decoded in any order. However, they
+//! miss new content that repeats other new content far away. If the literals of different blocks share many anchors,
+//! the segment is also tried as a single frame, and the winning method is tried first from then on.
 use std::collections::HashMap;
 
 use super::{Against, each_anchor};
 use crate::{BlockCodec, EncodeError, Encoded, Encoder, REFERENCE_PLAIN_MAX, encoded_length_max};
 
-/// A way to write a segment.
+/// A method of encoding a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Method {
     /// Independent blocks of [`DELTA_BLOCK_BYTES`].
     Blocks,
-    /// One frame whose window begins with the baseline.
+    /// One Zstandard frame with the baseline as its prefix.
     Reference,
 }
 
-/// Encodes an object's segments and remembers what suited it.
+/// Encodes an object's segments and remembers the best method.
 #[derive(Debug)]
 pub struct Auto {
     method: Method,
@@ -32,16 +31,16 @@ pub struct Auto {
 /// A block in a segment's output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Span {
-    /// Plain bytes that it stands for.
+    /// Decoded length.
     pub plain_length: usize,
-    /// Bytes of the block.
+    /// Encoded length.
     pub length: usize,
-    /// How they are coded.
+    /// The block's codec.
     pub codec: BlockCodec,
 }
 
 impl Auto {
-    /// Begins an object, which is coded with Zstandard's `level` for what its baseline does not have.
+    /// Starts an object. Data that is not in the baseline is compressed at Zstandard level `level`.
     #[must_use]
     pub const fn new(level: u8) -> Self {
         Self { method: Method::Blocks, level, hint: 0, scratch: Vec::new() }
@@ -53,11 +52,11 @@ impl Auto {
         self.method
     }
 
-    /// Appends the blocks that stand for `plain`, the next bytes of the object and at most
-    /// [`SEGMENT_BYTES_MAX`], to `out`, and what they are to `spans`.
+    /// Encodes `plain`, the next at most [`SEGMENT_BYTES_MAX`] bytes of the object. Appends the blocks to `out` and
+    /// their descriptions to `spans`.
     ///
     /// # Errors
-    /// As [`Encoder::encode_delta`]; what `out` and `spans` then hold of this segment has no meaning.
+    /// As [`Encoder::encode_delta`]. Anything appended for this segment is then invalid.
     pub fn encode(
         &mut self,
         encoder: &mut Encoder,
@@ -85,7 +84,7 @@ impl Auto {
             if !literals.repeat_each_other() {
                 continue;
             }
-            // What the blocks would come to, by those that there are, less a twentieth.
+            // Extrapolate the total size from the blocks so far. A single frame must be 5 % smaller.
             let blocks_bytes = (out.len() - start) as u64 * plain.len() as u64 / coded as u64;
             let below = (blocks_bytes / 20 * 19) as usize;
             let blocks_end = out.len();
@@ -119,7 +118,7 @@ impl Auto {
         Ok(())
     }
 
-    /// Appends one frame. None, and nothing, where it is not below `below`.
+    /// Appends one frame if it is shorter than `below`. Otherwise appends nothing and returns `None`.
     fn reference(
         &mut self,
         encoder: &mut Encoder,
@@ -128,7 +127,7 @@ impl Auto {
         below: usize,
         out: &mut Vec<u8>,
     ) -> Result<Option<Span>, EncodeError> {
-        // At low levels the fast strategy loses nothing here: most matches are long ones.
+        // At low levels, level 1 loses nothing here, because most matches are long.
         let level = if self.level <= 3 { 1 } else { self.level };
         let room = room(&mut self.scratch, encoded_length_max(plain.len()));
         let encoded = encoder.encode_reference(plain, against.baseline, level, room)?;
@@ -140,7 +139,7 @@ impl Auto {
     }
 }
 
-/// The front of a buffer that grows to what was ever needed.
+/// Returns the first `length` bytes of `scratch`, growing it if necessary.
 fn room(scratch: &mut Vec<u8>, length: usize) -> &mut [u8] {
     if scratch.len() < length {
         *scratch = vec![0; length];
@@ -148,10 +147,10 @@ fn room(scratch: &mut Vec<u8>, length: usize) -> &mut [u8] {
     &mut scratch[..length]
 }
 
-/// Anchors of what blocks of a segment could not copy.
+/// Anchors in the literals of a segment's blocks.
 #[derive(Default)]
 struct Literals {
-    /// The first block that each was seen in.
+    /// The first block in which each anchor occurred.
     seen: HashMap<u32, u32, Spread>,
     blocks: u32,
     anchors: usize,
@@ -173,18 +172,18 @@ impl Literals {
         self.blocks += 1;
     }
 
-    /// Whether enough of them were in other blocks already.
+    /// Whether enough anchors also occurred in earlier blocks.
     fn repeat_each_other(&self) -> bool {
         !self.settled && self.anchors >= ANCHORS_MIN && self.repeated * REPEATED_SHARE >= self.anchors
     }
 
-    /// It has been tried: not again in this segment.
+    /// Stops tracking for the rest of the segment, once a single frame has been tried.
     fn settle(&mut self) {
         *self = Self { settled: true, ..Self::default() };
     }
 }
 
-/// Anchors' hashes are spread well enough already.
+/// A trivial hasher, since anchor hashes are already well distributed.
 #[derive(Default, Clone)]
 struct Spread(u64);
 
@@ -213,15 +212,15 @@ impl std::hash::Hasher for Spread {
     }
 }
 
-/// Plain bytes of a delta block, where the caller is free to choose.
+/// Default decoded size of a delta block.
 pub const DELTA_BLOCK_BYTES: usize = 4 * 1024 * 1024;
 
-/// Most plain bytes that are decided on at once.
+/// Maximum length of a segment.
 pub const SEGMENT_BYTES_MAX: usize = REFERENCE_PLAIN_MAX as usize;
 
-/// Literals of a block that are looked at.
+/// Maximum literal bytes examined per block.
 const LITERALS_MAX: usize = 1024 * 1024;
 
-/// So many anchors are looked at before anything is concluded, and one in so many must have been seen in another block.
+/// A decision needs at least this many anchors, of which one in `REPEATED_SHARE` must have occurred in another block.
 const ANCHORS_MIN: usize = 4096;
 const REPEATED_SHARE: usize = 8;

@@ -1,21 +1,22 @@
-//! Baselines larger than memory: one anchor in 64 says where in the baseline a block belongs, and only that part is read
-//! and indexed. Called by the dataplane's helper threads in place of one [`Index`] over everything.
+//! Support for baselines larger than memory. A coarse index of one anchor in 64 locates the region that matches a
+//! block, and only that region is read and fully indexed. The dataplane's helper threads use it instead of one
+//! [`Index`] of the whole baseline.
 use super::gear::{WINDOW, each_anchor};
 use super::{Against, Index};
 use crate::{Baseline, BaselineError};
 
-/// Where each 4 KiB of a baseline are, roughly: 8 bytes for them, 0.2 %. Kept with the baseline.
+/// Approximate positions of a baseline's content: 8 bytes per 4 KiB (0.2 %). Cached with the baseline.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CoarseIndex {
-    /// The hash of an anchor, and its place in steps of [`STEP`] plus one; 0 is empty.
+    /// An anchor's hash and its offset in units of [`STEP`] plus one; 0 marks an empty slot.
     slots: Box<[(u32, u32)]>,
 }
 
 impl CoarseIndex {
-    /// Reads a baseline once, from its beginning. Only its first 16 TiB are covered.
+    /// Builds the index in one sequential pass. Covers only the first 16 TiB.
     ///
     /// # Errors
-    /// The baseline cannot be read.
+    /// Fails if the baseline cannot be read.
     pub fn new(baseline: &dyn Baseline) -> Result<Self, BaselineError> {
         let slots = (baseline.length() / STEP).clamp(1, SLOTS_MAX) as usize;
         let mut index = Self { slots: vec![(0, 0); slots].into() };
@@ -37,12 +38,12 @@ impl CoarseIndex {
         size_of::<Self>() + size_of_val(&*self.slots)
     }
 
-    /// Where in the baseline `block` most likely begins: where most of its anchors say so, or at `hint`.
+    /// Estimates the baseline offset of `block` by a vote of its anchors. Falls back to `hint`.
     #[must_use]
     pub fn locate(&self, block: &[u8], hint: u64) -> u64 {
         let mut votes: Vec<u64> = Vec::new();
         coarse_anchors(block, |at, hash| {
-            // Rounded up, or a block would never begin where the baseline does.
+            // Round up, or a block could never be located at the start of the baseline.
             let place = self.place(hash).and_then(|place| (place + STEP - 1).checked_sub(at as u64));
             votes.extend(place.map(|place| place / VOTE_BYTES));
         });
@@ -54,7 +55,7 @@ impl CoarseIndex {
         }
     }
 
-    /// Whether any anchor of `bytes` is known.
+    /// Whether any anchor of `bytes` is in the index.
     #[must_use]
     pub fn has_any_of(&self, bytes: &[u8]) -> bool {
         let mut is_known = false;
@@ -79,7 +80,7 @@ impl CoarseIndex {
     }
 }
 
-/// The part of a large baseline that blocks are coded against at the moment.
+/// The part of a large baseline that is currently in memory for matching.
 pub struct Window {
     length: u64,
     bytes: Vec<u8>,
@@ -94,17 +95,18 @@ impl Default for Window {
 }
 
 impl Window {
-    /// One of so many bytes. It takes an eighth more for its index, and nothing before it is used.
+    /// Creates a window of `length` bytes. It is allocated on first use, and its index takes another eighth.
     #[must_use]
     pub const fn of(length: u64) -> Self {
         Self { length, bytes: Vec::new(), offset: 0, index: None }
     }
 
-    /// What a block of so many bytes that is like the baseline at `place` is to be coded against. Reads another part only
-    /// where the one at hand does not surround the place, and indexes it unless there is an index of the whole.
+    /// Returns the search context for a block of `length` bytes that matches the baseline near offset `place`. Moves
+    /// the window only if it does not cover that range, and indexes it unless an index of the `whole` baseline is
+    /// given.
     ///
     /// # Errors
-    /// The baseline cannot be read.
+    /// Fails if the baseline cannot be read.
     pub fn against<'a>(
         &'a mut self,
         baseline: &'a dyn Baseline,
@@ -117,7 +119,7 @@ impl Window {
             self.offset = place.saturating_sub(self.length / 4);
             let length = self.length.min(baseline.length() - self.offset) as usize;
             if self.bytes.capacity() < length {
-                // New memory comes as zeros, and need not be written twice.
+                // A fresh allocation is already zeroed, so it need not be written twice.
                 self.bytes = vec![0; length];
             }
             self.bytes.resize(length, 0);
@@ -130,7 +132,7 @@ impl Window {
         Ok(Against { baseline, window: &self.bytes, window_offset: self.offset, index, index_offset })
     }
 
-    /// Whether any anchor of `bytes` stands in the part that is at hand.
+    /// Whether any anchor of `bytes` occurs in the current window.
     #[must_use]
     pub fn has_any_of(&self, whole: Option<&Index>, bytes: &[u8]) -> bool {
         let own = self.index.as_ref().map(|index| (index, 0));
@@ -144,8 +146,7 @@ impl Window {
         self.bytes.capacity() + self.index.as_ref().map_or(0, Index::memory_bytes)
     }
 
-    /// Whether the part that is at hand is what so many bytes are to be coded against that are like the baseline at
-    /// `place`.
+    /// Whether the current window covers `length` bytes at baseline offset `place`, with a margin on both sides.
     #[must_use]
     pub fn surrounds(&self, place: u64, length: u64, baseline_length: u64) -> bool {
         let end = self.offset + self.bytes.len() as u64;
@@ -155,7 +156,7 @@ impl Window {
     }
 }
 
-/// Anchors whose hash of all 32 bytes ends in six more zero bits.
+/// Calls `found` for the anchors whose 32-byte hash ends in six zero bits.
 fn coarse_anchors(bytes: &[u8], mut found: impl FnMut(usize, u32)) {
     each_anchor(bytes, |at, hash| {
         if hash & COARSE_MASK == 0 {
@@ -164,8 +165,8 @@ fn coarse_anchors(bytes: &[u8], mut found: impl FnMut(usize, u32)) {
     });
 }
 
-/// Bytes of a baseline that are searched at once where nothing else is said. In twice as many next to nothing more is
-/// found, and they take longer to read than many a file to send.
+/// Default window size. Doubling it finds almost no more matches, and takes longer to read than many files take to
+/// send.
 pub const WINDOW_BYTES: u64 = 8 * 1024 * 1024;
 
 const STEP: u64 = 4096;
@@ -173,7 +174,7 @@ const SLOTS_MAX: u64 = 1 << 31;
 const READ_BYTES: usize = 1024 * 1024;
 const COARSE_MASK: u32 = 0x3f;
 
-/// Places that differ by less than this are the same place.
+/// Granularity of votes: offsets within one such interval count as equal.
 const VOTE_BYTES: u64 = 1024 * 1024;
 const VOTES_MIN: usize = 2;
 
@@ -183,7 +184,7 @@ mod tests {
     use crate::{MemoryBaseline, noise};
 
     #[test]
-    fn blocks_are_located_and_windows_kept() {
+    fn blocks_are_located_within_bounded_windows() {
         let bytes = noise(40 << 20, 3);
         let baseline = MemoryBaseline::new(&bytes);
         let coarse = CoarseIndex::new(&baseline).unwrap();
@@ -198,7 +199,7 @@ mod tests {
             assert_eq!(against.window, &bytes[against.window_offset as usize..end as usize]);
         }
         assert!(window.memory_bytes() < 20 << 20);
-        let strange = noise(1 << 20, 77);
-        assert_eq!(coarse.locate(&strange, 12_345), 12_345);
+        let unrelated = noise(1 << 20, 77);
+        assert_eq!(coarse.locate(&unrelated, 12_345), 12_345);
     }
 }

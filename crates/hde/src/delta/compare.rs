@@ -1,7 +1,6 @@
-//! How alike two strings of equal length are: the inner loops of the delta search, written so that they become vector
-//! instructions without any being named.
+//! Similarity of byte strings: the inner loops of the delta search, written to be auto-vectorised.
 
-/// Bytes that are equal at the same place.
+/// Counts the positions at which the bytes are equal.
 #[inline]
 pub(crate) fn equal_count(left: &[u8], right: &[u8]) -> usize {
     debug_assert_eq!(left.len(), right.len());
@@ -19,7 +18,7 @@ pub(crate) fn equal_in_stride(left: &[u8; STRIDE], right: &[u8; STRIDE]) -> usiz
     usize::from(equal)
 }
 
-/// Equal bytes at the front.
+/// Length of the common prefix.
 #[inline]
 pub(crate) fn equal_prefix(left: &[u8], right: &[u8]) -> usize {
     let length = left.len().min(right.len());
@@ -44,41 +43,41 @@ fn same_64(left: &[u8; 64], right: &[u8; 64]) -> bool {
     different == 0
 }
 
-/// Length of the prefix of both in which equal bytes outweigh different ones most (the forward extension of bsdiff,
-/// Percival, "Naive differences of executable code", 2003), given up at `drop` below the best.
+/// Length of the prefix that maximises equal minus differing bytes. This is bsdiff's forward extension (Percival,
+/// "Naive differences of executable code", 2003). The search stops when the score falls `drop` below its best.
 pub(crate) fn worthwhile_prefix(left: &[u8], right: &[u8], drop: i32) -> usize {
     let length = left.len().min(right.len());
-    let mut worth = Worth::new(drop);
+    let mut score = Score::new(drop);
     let (left, left_rest) = left[..length].as_chunks::<8>();
     let (right, right_rest) = right[..length].as_chunks::<8>();
     for (left, right) in left.iter().zip(right) {
         let different = u64::from_le_bytes(*left) ^ u64::from_le_bytes(*right);
-        if !worth.take(different) {
-            return worth.best_length;
+        if !score.take(different) {
+            return score.best_length;
         }
     }
-    worth.take_rest(left_rest.iter().zip(right_rest));
-    worth.best_length
+    score.take_rest(left_rest.iter().zip(right_rest));
+    score.best_length
 }
 
 /// [`worthwhile_prefix`] of the reversed strings, which may have different lengths.
 pub(crate) fn worthwhile_suffix(left: &[u8], right: &[u8], drop: i32) -> usize {
     let length = left.len().min(right.len());
-    let mut worth = Worth::new(drop);
+    let mut score = Score::new(drop);
     let (left_rest, left) = left[left.len() - length..].as_rchunks::<8>();
     let (right_rest, right) = right[right.len() - length..].as_rchunks::<8>();
     for (left, right) in left.iter().rev().zip(right.iter().rev()) {
         let different = u64::from_be_bytes(*left) ^ u64::from_be_bytes(*right);
-        if !worth.take(different) {
-            return worth.best_length;
+        if !score.take(different) {
+            return score.best_length;
         }
     }
-    worth.take_rest(left_rest.iter().rev().zip(right_rest.iter().rev()));
-    worth.best_length
+    score.take_rest(left_rest.iter().rev().zip(right_rest.iter().rev()));
+    score.best_length
 }
 
-/// Equal bytes less different ones, and where that was most.
-struct Worth {
+/// The running score (equal minus differing bytes) and the length at which it peaked.
+struct Score {
     drop: i32,
     score: i32,
     best: i32,
@@ -86,12 +85,12 @@ struct Worth {
     best_length: usize,
 }
 
-impl Worth {
+impl Score {
     const fn new(drop: i32) -> Self {
         Self { drop, score: 0, best: 0, length: 0, best_length: 0 }
     }
 
-    /// Eight bytes, the first of them lowest. False where it is time to give up.
+    /// Scores the XOR of eight bytes, lowest byte first. Returns false when the search should stop.
     #[inline]
     fn take(&mut self, different: u64) -> bool {
         if different == 0 {
@@ -122,8 +121,8 @@ impl Worth {
     }
 }
 
-/// Where to change from one alignment to another: the place up to which `first` matched `target` better than `second`.
-/// All three have one length.
+/// Finds the best point to switch alignments: the prefix length at which `first` leads `second` the most in matching
+/// `target`. All three have the same length.
 pub(crate) fn best_split(target: &[u8], first: &[u8], second: &[u8]) -> usize {
     let (mut lead, mut best, mut split) = (0_i32, 0, 0);
     for (at, ((target, first), second)) in target.iter().zip(first).zip(second).enumerate() {
@@ -135,7 +134,7 @@ pub(crate) fn best_split(target: &[u8], first: &[u8], second: &[u8]) -> usize {
     split
 }
 
-/// Bytes that are compared at once.
+/// Bytes compared per step.
 pub(crate) const STRIDE: usize = 32;
 
 #[cfg(test)]
@@ -143,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_and_prefixes_agree_with_the_obvious() {
+    fn counts_and_prefixes_match_naive_results() {
         let left: Vec<u8> = (0..300_u32).map(|at| (at * 7 % 251) as u8).collect();
         for length in 0..=300 {
             assert_eq!(equal_count(&left[..length], &left[..length]), length);
@@ -166,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_split_takes_each_side_where_it_is_better() {
+    fn split_uses_better_alignment_on_each_side() {
         assert_eq!(best_split(b"aaaabbbb", b"aaaaaaaa", b"bbbbbbbb"), 4);
         assert_eq!(best_split(b"aaaa", b"bbbb", b"aaaa"), 0);
         assert_eq!(best_split(b"aaaa", b"aaaa", b"bbbb"), 4);

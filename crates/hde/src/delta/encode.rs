@@ -1,5 +1,5 @@
-//! Plain bytes to the coded bytes of `Same` and `Delta` blocks. Called by [`crate::Encoder`], which writes the header
-//! and sends plain what does not fit.
+//! Encodes the payload of `Same` and `Delta` blocks. [`crate::Encoder`] writes the header, and falls back to plain
+//! compression if the delta does not fit.
 use dwcp_abi::wire::{BlockCodec, DELTA_SEGMENT_BYTES_MIN, DeltaHead, DeltaKind, STREAMS};
 use zstd_safe::CCtx;
 
@@ -12,23 +12,23 @@ use super::tables::Tables;
 use super::{Index, near, words};
 use crate::Baseline;
 
-/// What a block is coded against: a baseline, and the part of it that is searched, which must be in memory.
+/// A baseline prepared for matching: the baseline, the in-memory window that is searched, and an index.
 #[derive(Clone, Copy)]
 pub struct Against<'a> {
-    /// The whole.
+    /// The whole baseline.
     pub baseline: &'a dyn Baseline,
     /// The part that is searched.
     pub window: &'a [u8],
-    /// Where that begins in the whole.
+    /// Offset of the window in the baseline.
     pub window_offset: u64,
-    /// Made from the window, or from more of the baseline.
+    /// An index of the window, or of a larger part of the baseline.
     pub index: &'a Index,
-    /// Where what it was made from begins in the whole.
+    /// Offset of the indexed part in the baseline.
     pub index_offset: u64,
 }
 
 impl<'a> Against<'a> {
-    /// The whole of a baseline that is in memory.
+    /// Uses a whole baseline as the window. Returns `None` if it is not in memory.
     #[must_use]
     pub fn whole(baseline: &'a dyn Baseline, index: &'a Index) -> Option<Self> {
         let window = baseline.bytes()?;
@@ -36,7 +36,7 @@ impl<'a> Against<'a> {
     }
 }
 
-/// What became of a block.
+/// The result of encoding a block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Coded {
     pub(crate) codec: BlockCodec,
@@ -45,15 +45,15 @@ pub(crate) struct Coded {
     pub(crate) literals: usize,
 }
 
-/// Codes blocks against baselines. Keeps its buffers: at most three times the longest block, 2 MiB, and what Zstandard
-/// takes.
+/// Encodes blocks against baselines. Its reusable buffers total at most three times the longest block plus 2 MiB, not
+/// counting Zstandard's.
 #[derive(Default)]
 pub(crate) struct DeltaEncoder {
     segments: Vec<Segment>,
     places: Vec<Place>,
     runs: Vec<Run>,
     tables: Tables,
-    /// Tables had more in common with the baseline than anchors had found.
+    /// The table pass improved on the anchor-based matches.
     is_improved: bool,
     streams: Streams,
     near: Vec<u8>,
@@ -62,7 +62,8 @@ pub(crate) struct DeltaEncoder {
 }
 
 impl DeltaEncoder {
-    /// Codes `plain`, whose first byte is expected at `hint` of the baseline, into `out`. None where it does not fit.
+    /// Encodes `plain`, whose first byte is expected at baseline offset `hint`. Returns `None` if the result does not
+    /// fit in `out`.
     pub(crate) fn encode(
         &mut self,
         context: &mut CCtx<'static>,
@@ -105,8 +106,8 @@ impl DeltaEncoder {
         Some(Coded { codec: BlockCodec::Delta, length, hint_next, literals })
     }
 
-    /// Codes `plain` as what of it is in a baseline that is not here: `copied` are those parts, in their order and
-    /// without overlap. None where it does not fit.
+    /// Encodes `plain` against a baseline that only the receiver has. `copied` lists the matching ranges, in order and
+    /// without overlap. Returns `None` if the result does not fit.
     pub(crate) fn encode_copies(
         &mut self,
         context: &mut CCtx<'static>,
@@ -144,7 +145,8 @@ impl DeltaEncoder {
         Some(Coded { codec: BlockCodec::Delta, length, hint_next: 0, literals })
     }
 
-    /// How differences are written. `covered` bytes were found by anchors. Numbers get one segment of their own.
+    /// Selects how differences are encoded. `covered` is the number of bytes matched by anchors. An array of numbers
+    /// becomes a single segment.
     fn choose_kind(
         &mut self,
         context: &mut CCtx<'static>,
@@ -152,14 +154,17 @@ impl DeltaEncoder {
         window: &[u8],
         (start, covered): (usize, usize),
     ) -> DeltaKind {
-        let there = &window[start..];
-        if covered < plain.len() / 2 && there.len() >= plain.len() && self.words_pay(context, plain, there) {
+        let base_bytes = &window[start..];
+        if covered < plain.len() / 2
+            && base_bytes.len() >= plain.len()
+            && self.word_diff_is_smaller(context, plain, base_bytes)
+        {
             let length = plain.len() / words::WORD * words::WORD;
             self.segments.clear();
             self.segments.push(Segment { target: 0, base: start, length });
             self.runs.clear();
             self.streams.values.resize(length, 0);
-            words::split(plain, there, &mut self.streams.values);
+            words::split(plain, base_bytes, &mut self.streams.values);
             return DeltaKind::Words;
         }
         self.streams.write_values(plain, window, &self.runs);
@@ -178,26 +183,28 @@ impl DeltaEncoder {
         DeltaKind::Difference
     }
 
-    /// Whether nearly all samples are a tenth smaller as differences of words. One may be so because anchors follow it.
-    fn words_pay(&mut self, context: &mut CCtx<'static>, plain: &[u8], there: &[u8]) -> bool {
+    /// Whether at least three of four samples are 10 % smaller as word differences. A single sample may be so only
+    /// because anchors follow it.
+    fn word_diff_is_smaller(&mut self, context: &mut CCtx<'static>, plain: &[u8], base_bytes: &[u8]) -> bool {
         if plain.len() < 4 * WORDS_SAMPLE_BYTES {
             return false;
         }
         let mut planes = [0; WORDS_SAMPLE_BYTES];
         let mut room = [0; 2 * WORDS_SAMPLE_BYTES];
-        let pays = |quarter: &usize| {
+        let is_smaller = |quarter: &usize| {
             let at = *quarter * (plain.len() / 4) / words::WORD * words::WORD;
             let sample = &plain[at..at + WORDS_SAMPLE_BYTES];
-            words::split(sample, &there[at..at + WORDS_SAMPLE_BYTES], &mut planes);
+            words::split(sample, &base_bytes[at..at + WORDS_SAMPLE_BYTES], &mut planes);
             let mut length =
                 |bytes: &[u8]| context.compress(&mut room[..], bytes, 1).unwrap_or(usize::MAX / 8);
             let as_words: usize = planes.chunks(WORDS_SAMPLE_BYTES / words::WORD).map(&mut length).sum();
             as_words * 10 < length(sample) * 9
         };
-        (0..4).filter(pays).count() >= 3
+        (0..4).filter(is_smaller).count() >= 3
     }
 
-    /// Looks for what the segments leave of `plain` among what came before it. Its object, where pages of that are of use.
+    /// Searches the earlier part of the object for the bytes that no segment covers. Returns the object if any of its
+    /// pages are useful.
     fn find_pages<'a>(&mut self, plain: &[u8], own: Option<&mut Own<'a>>) -> Option<&'a dyn Baseline> {
         let own = own?;
         let starts = [0].into_iter().chain(self.segments.iter().map(|segment| segment.target_end()));
@@ -206,7 +213,7 @@ impl DeltaEncoder {
         (!self.pages.is_empty()).then_some(own.before)
     }
 
-    /// Where the segments are in the whole baseline.
+    /// Converts the segments from window offsets to baseline offsets.
     fn place(&mut self, window_offset: u64) {
         self.places.clear();
         self.places.extend(self.segments.iter().map(|segment| Place {
@@ -222,7 +229,8 @@ impl DeltaEncoder {
         self.streams.write_literals(plain, kind, &self.segments, &self.runs);
     }
 
-    /// Writes the streams. `gather` finds what literals are compressed with, beside the pages of the `object`.
+    /// Writes the streams. The literals' compression context is the output of `gather` plus the referenced pages of
+    /// `object`.
     fn write(
         &mut self,
         context: &mut CCtx<'static>,
@@ -253,7 +261,7 @@ impl DeltaEncoder {
         }
         plain_streams.iter().try_for_each(|stream| pieces::write(context, stream, level, &mut out))?;
         if !literals.is_empty() {
-            // Behind each other in memory, both are searched by Zstandard as one, which is faster.
+            // Zstandard is faster if the context and the literals are contiguous in memory.
             let end = self.near.len();
             self.near.extend_from_slice(literals);
             let (near, literals) = self.near.split_at(end);
@@ -262,7 +270,7 @@ impl DeltaEncoder {
         Some(out.written())
     }
 
-    /// What of the latest block, which was this, anchors did not find in the baseline.
+    /// Returns the bytes that anchors did not match in `plain`, which must be the block encoded last.
     pub(crate) fn literals(&mut self, plain: &[u8]) -> &[u8] {
         if self.is_improved {
             self.streams.literals.clear();

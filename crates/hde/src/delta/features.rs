@@ -1,11 +1,10 @@
-//! What bytes are like, wherever they stand: hashes of a few of their anchors, chosen by what stands there. Two files that
-//! share a part have the features of that part in common. Called by the dataplane, which remembers those of what it has
-//! sent.
+//! Similarity sketches: the hashes of a content-defined sample of anchors. Two files that share a region share its
+//! features, whatever its position. The dataplane stores the features of the files that it has sent.
 use super::each_anchor;
 use super::gear::SPACING;
 
-/// Calls `found` with a feature for each `spacing` bytes on the average. Those of a wider spacing are among those of a
-/// narrower one.
+/// Calls `found` with one feature per `spacing` bytes on average. The features for a wider spacing are a subset of
+/// those for a narrower one.
 pub fn features(bytes: &[u8], spacing: u64, mut found: impl FnMut(u32)) {
     let anchors = u32::try_from(spacing / SPACING as u64).unwrap_or(u32::MAX).max(1);
     each_anchor(bytes, |_, hash| {
@@ -31,7 +30,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_is_known_wherever_it_stands() {
+    fn features_are_independent_of_position() {
         let part = noise(1 << 20, 1);
         let own = of(&part, 4096);
         assert!((150..400).contains(&own.len()), "{}", own.len());

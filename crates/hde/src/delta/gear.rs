@@ -1,22 +1,22 @@
-//! Anchors: places in a byte string that are found again after bytes before them came or went. Used by the index over a
-//! baseline and by the search through a target, which must agree on every detail here.
+//! Anchors: content-defined positions that can be found again after insertions and deletions. The baseline index and
+//! the target search must select exactly the same ones.
 //!
 //! A gear hash (Xia et al., "Ddelta: A deduplication-inspired fast delta compression approach", 2014) rolls over the
-//! bytes; a place is an anchor where the hash of the 32 bytes that end there begins with six zero bits.
+//! bytes. A 32-byte window is an anchor if its hash starts with six zero bits.
 
-/// Bytes that decide whether a place is an anchor.
+/// Length of the rolling hash's window.
 pub(crate) const WINDOW: usize = 32;
 
 /// Mean distance of anchors in bytes.
 pub(crate) const SPACING: usize = 64;
 
-/// Rolls over bytes from a starting place and stops at anchors.
+/// A resumable scan for anchors.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Gear {
     hash: u32,
-    /// End of the window that was looked at last.
+    /// End of the last window examined.
     at: usize,
-    /// No window that ends before this is whole.
+    /// End of the first complete window.
     warm: usize,
 }
 
@@ -26,18 +26,18 @@ impl Gear {
         Self { hash: 0, at: from, warm: from + WINDOW }
     }
 
-    /// Start of the window that would be looked at next, were it whole.
+    /// The position that the scan has reached.
     pub(crate) const fn position(self) -> usize {
         self.at
     }
 
-    /// Start of the next anchor that ends at `end` or before; none moves on to `end`.
+    /// Returns the start of the next anchor that ends at or before `end`. If there is none, advances to `end`.
     pub(crate) fn next(&mut self, bytes: &[u8], end: usize) -> Option<usize> {
         let end = end.min(bytes.len());
         let mut hash = self.hash;
         let warm_end = self.warm.min(end);
         if self.at < warm_end {
-            // The hash of the first whole window is not complete before its last byte.
+            // The first window's hash is not complete until its last byte.
             let cold_end = warm_end.min(self.warm - 1);
             for byte in &bytes[self.at..cold_end] {
                 hash = roll(hash, *byte);
@@ -70,8 +70,8 @@ impl Gear {
     }
 }
 
-/// Calls `found` with the start and the hash of each anchor, in their order. Faster than [`Gear`], which can stop
-/// anywhere: it looks at no byte twice, and asks once in 64.
+/// Calls `found` with the start and hash of each anchor, in order. Faster than the resumable [`Gear`], because it reads
+/// each byte once and branches only once per 64 bytes.
 #[inline]
 pub(crate) fn each_anchor(bytes: &[u8], mut found: impl FnMut(usize, u32)) {
     let Some((cold, warm)) = bytes.split_at_checked(WINDOW - 1) else { return };
@@ -91,7 +91,7 @@ pub(crate) fn each_anchor(bytes: &[u8], mut found: impl FnMut(usize, u32)) {
     }
 }
 
-/// A bit for each byte at which an anchor ends. Written so that all but the rolling becomes vector instructions.
+/// Returns a bit mask of the bytes at which an anchor ends. Everything except the rolling hash is auto-vectorised.
 fn anchors_in(hash: &mut u32, bytes: &[u8; STRETCH]) -> u64 {
     if *hash == OF_ZEROS && bytes.iter().fold(0, |any, byte| any | byte) == 0 {
         return 0;
@@ -99,18 +99,18 @@ fn anchors_in(hash: &mut u32, bytes: &[u8; STRETCH]) -> u64 {
     let mut hashes = [0; STRETCH];
     for (hashes, [first, second]) in hashes.as_chunks_mut().0.iter_mut().zip(bytes.as_chunks().0) {
         let between = roll(*hash, *first);
-        // Two bytes in one step: the next need not wait for the one between.
+        // Advance two bytes per step to shorten the dependency chain.
         *hash = (*hash << 2).wrapping_add(roll(GEAR[usize::from(*first)], *second));
         *hashes = [between, *hash];
     }
     let mut are_anchors = [0; STRETCH];
     are_anchors.iter_mut().zip(&hashes).for_each(|(is, hash)| *is = u8::from(hash & SAMPLE_MASK == 0));
-    // The product has the lowest bits of eight bytes in its highest byte.
+    // The multiplication gathers the lowest bits of eight bytes into the highest byte.
     let gathered = |eight: &[u8; 8]| u64::from_le_bytes(*eight).wrapping_mul(0x0102_0408_1020_4080) >> 56;
     are_anchors.as_chunks().0.iter().rev().fold(0, |anchors, eight| anchors << 8 | gathered(eight))
 }
 
-/// Rolls over a whole group, and says whether an anchor is in it. The smallest hash says so without a branch per byte.
+/// Rolls over a group and reports whether it contains an anchor. Tracking the minimum hash avoids a branch per byte.
 #[inline]
 fn group_has_anchor(mut hash: u32, group: &[u8; GROUP]) -> (u32, bool) {
     let mut least = u32::MAX;
@@ -141,7 +141,7 @@ pub(crate) fn window_hash(window: &[u8; WINDOW]) -> u32 {
 
 const GROUP: usize = 16;
 const STRETCH: usize = 64;
-/// What the hash stays in a run of zeros, of which images have many. They are no anchors.
+/// The hash's fixed point in a run of zeros, which are common in disk images. It must not be an anchor.
 const OF_ZEROS: u32 = GEAR[0].wrapping_neg();
 const _: () = assert!(OF_ZEROS & SAMPLE_MASK != 0);
 const SAMPLE_MASK: u32 = 0xfc00_0000;
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn short_strings_have_none() {
+    fn short_strings_have_no_anchors() {
         for length in 0..WINDOW {
             assert_eq!(anchors(&vec![0; length], 0, 64), [0; 0]);
         }

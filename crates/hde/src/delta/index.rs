@@ -1,19 +1,21 @@
-//! Where a baseline's anchors are. Built once per baseline by whoever sends and kept with it; asked by the delta search.
+//! The anchor index of a baseline. The sender builds it once and caches it with the baseline; the delta search queries
+//! it.
 use super::gear::{Gear, SPACING, WINDOW, each_anchor, window_hash};
 use crate::{Baseline, BaselineError};
 
-/// Anchors of a baseline, or of a window of one: two places per bucket, an eighth of the bytes that it covers.
+/// A hash table of the anchors in a baseline or window, with two entries per bucket. Its size is an eighth of the
+/// indexed data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Index {
-    /// One more than the start of an anchor; 0 is empty. In the bits that no start needs stands a part of its hash.
+    /// An anchor's offset plus one; 0 marks an empty entry. The unused high bits hold a tag from the anchor's hash.
     buckets: Box<[[u32; 2]]>,
-    /// The bits that starts need.
+    /// Mask of the bits that hold the offset.
     start_bits: u32,
     covered: usize,
 }
 
 impl Index {
-    /// Indexes `baseline`, of which all but the first 4 GiB − 64 KiB are left out.
+    /// Indexes `baseline`. Covers only the first 4 GiB − 64 KiB.
     #[must_use]
     pub fn new(baseline: &[u8]) -> Self {
         let covered = baseline.len().min(COVERED_MAX);
@@ -22,16 +24,16 @@ impl Index {
         index
     }
 
-    /// The same of one that is not in memory. Reads it once, from its beginning.
+    /// Indexes a baseline that is not in memory, in one sequential pass.
     ///
     /// # Errors
-    /// The baseline cannot be read.
+    /// Fails if the baseline cannot be read.
     pub fn read(baseline: &dyn Baseline) -> Result<Self, BaselineError> {
         let covered = baseline.length().min(COVERED_MAX as u64) as usize;
         let mut index = Self::empty(covered);
         let mut buffer = vec![0; READ_BYTES + WINDOW];
         for start in (0..covered).step_by(READ_BYTES) {
-            // An anchor on the border is whole in one of the two.
+            // Reads overlap, so that an anchor on a boundary is complete in one of them.
             let part = &mut buffer[..(covered - start).min(READ_BYTES + WINDOW)];
             baseline.read(start as u64, part)?;
             index.add(part, start);
@@ -44,7 +46,7 @@ impl Index {
         Self { buckets: vec![[0; 2]; (covered / SPACING).max(1)].into(), start_bits, covered }
     }
 
-    /// Takes in the anchors of a part that begins at `start`.
+    /// Adds the anchors of `part`, which starts at offset `start`.
     fn add(&mut self, part: &[u8], start: usize) {
         let (mut batch, mut found) = ([(0, 0); BATCH], 0);
         each_anchor(part, |at, hash| {
@@ -57,7 +59,7 @@ impl Index {
         self.insert(&batch[..found]);
     }
 
-    /// Bytes of the baseline that it was made for.
+    /// Number of baseline bytes indexed.
     #[must_use]
     pub const fn covered_bytes(&self) -> usize {
         self.covered
@@ -69,7 +71,7 @@ impl Index {
         size_of::<Self>() + size_of_val(&*self.buckets)
     }
 
-    /// Whether any anchor of `bytes` stands in `baseline`, a part that begins `before` bytes behind what it was made from.
+    /// Whether any anchor of `bytes` occurs in `baseline`, a slice that starts at offset `before` of the indexed data.
     #[must_use]
     pub fn has_any_of(&self, baseline: &[u8], before: usize, bytes: &[u8]) -> bool {
         let mut gear = Gear::starting(0);
@@ -78,7 +80,8 @@ impl Index {
         windows.any(|window| self.matches(baseline, before, window).next().is_some())
     }
 
-    /// Places in `baseline` whose window equals the one given. It begins `before` bytes behind what was indexed.
+    /// Returns the positions in `baseline` whose bytes equal `window`. `baseline` starts at offset `before` of the
+    /// indexed data.
     #[inline]
     pub(crate) fn matches<'a>(
         &'a self,
@@ -87,11 +90,13 @@ impl Index {
         window: &'a [u8; WINDOW],
     ) -> impl Iterator<Item = usize> + 'a {
         let starts = self.starts(window_hash(window)).filter_map(move |start| start.checked_sub(before));
-        starts.filter(move |start| baseline.get(*start..*start + WINDOW).is_some_and(|there| there == window))
+        starts.filter(move |start| {
+            baseline.get(*start..*start + WINDOW).is_some_and(|candidate| candidate == window)
+        })
     }
 
-    /// Anchors that may have this hash. Most others in its bucket are told by the part of theirs that is known: a look
-    /// at the baseline for each would wait for memory, and take longer than all the rest.
+    /// Returns the anchors that may have this hash. The tag rules out most others in the bucket. Comparing each with
+    /// the baseline would cause a cache miss, which would dominate the search time.
     #[inline]
     fn starts(&self, hash: u32) -> impl Iterator<Item = usize> + use<> {
         let (tag, start_bits) = (self.tag_of(hash), self.start_bits);
@@ -99,7 +104,7 @@ impl Index {
         own.filter(move |start| *start <= start_bits).filter_map(|start| (start as usize).checked_sub(1))
     }
 
-    /// Keeps the first and the latest of what falls into one bucket. Memory is slow here, and waits for many at once.
+    /// Keeps the first and the latest anchor of each bucket. Batching lets the cache misses overlap.
     fn insert(&mut self, batch: &[(usize, u32)]) {
         for (bucket, value) in batch {
             let bucket = &mut self.buckets[*bucket];
@@ -113,19 +118,19 @@ impl Index {
         ((u64::from(hash) * self.buckets.len() as u64) >> 32) as usize
     }
 
-    /// The lowest bits of a hash, which decide least on its bucket, above those that starts need.
+    /// The hash's low bits, which affect the bucket least, shifted above the offset bits.
     #[inline]
     const fn tag_of(&self, hash: u32) -> u32 {
         hash.wrapping_mul(self.start_bits.wrapping_add(1))
     }
 }
 
-/// Anchors that are found before any is put down.
+/// Anchors collected before they are inserted.
 const BATCH: usize = 64;
 
 const READ_BYTES: usize = 1024 * 1024;
 
-/// Places must fit 32 bits.
+/// Offsets must fit in 32 bits.
 const COVERED_MAX: usize = u32::MAX as usize - 0xffff;
 
 #[cfg(test)]
@@ -140,20 +145,23 @@ mod tests {
     }
 
     #[test]
-    fn anchors_are_found_and_little_is_looked_at_for_others() {
+    fn finds_anchors_with_few_false_candidates() {
         let (baseline, other) = (noise(1 << 20, 1), noise(1 << 20, 2));
         let index = Index::new(&baseline);
         let own = windows(&baseline);
         let is_found = |(start, window): &&(usize, &[u8; WINDOW])| {
             index.matches(&baseline, 0, window).any(|found| found == *start)
         };
-        assert!(own.iter().filter(is_found).count() * 10 > own.len() * 8, "buckets have room for most");
+        assert!(
+            own.iter().filter(is_found).count() * 10 > own.len() * 8,
+            "most anchors fit in their buckets"
+        );
         let others = windows(&other).into_iter().map(|(_, window)| index.starts(window_hash(window)).count());
         assert!(others.sum::<usize>() * 100 < own.len());
     }
 
     #[test]
-    fn an_index_without_room_for_hashes_still_finds() {
+    fn index_works_without_tag_bits() {
         let baseline = noise(100_000, 1);
         let mut index = Index::empty(baseline.len());
         index.start_bits = u32::MAX;

@@ -1,17 +1,17 @@
-//! Which parts of a target stand in a baseline, nearly or exactly. Called by the delta encoder for one block; decides
-//! nothing about how the parts are written.
+//! Finds the parts of a target block that match a baseline exactly or approximately. The delta encoder calls it and
+//! decides how to encode the matches.
 //!
-//! It follows one alignment (a place in the target and one in the baseline) for as long as equal bytes outweigh
-//! different ones. Where something differs, anchors are looked up, and another alignment that explains the next bytes
-//! better takes over. The extension is that of bsdiff (Percival, "Naive differences of executable code", 2003); a
-//! sampled hash table stands in for its suffix array.
+//! The matcher follows one alignment (a target offset paired with a baseline offset) while equal bytes outweigh
+//! differing ones. At each difference it looks up anchors, and switches to another alignment if that matches the
+//! following bytes better. The extension is bsdiff's (Percival, "Naive differences of executable code", 2003), with a
+//! sampled hash table instead of a suffix array.
 use super::compare::{
     STRIDE, best_split, equal_count, equal_in_stride, equal_prefix, worthwhile_prefix, worthwhile_suffix,
 };
 use super::gear::{Gear, WINDOW};
 use super::index::Index;
 
-/// A part of the target that is like a part of the baseline of the same length.
+/// A target range that approximately matches a baseline range of the same length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Segment {
     pub(crate) target: usize,
@@ -29,9 +29,8 @@ impl Segment {
     }
 }
 
-/// Finds the segments of `target`, in order and without overlap in the target. `hint` is a place in the baseline where
-/// the target's first byte may be.
-/// The baseline begins `before` bytes behind what was indexed.
+/// Finds the segments of `target`, in order and without overlap in the target. `hint` is the expected baseline offset
+/// of the target's first byte. `baseline` starts at offset `before` of the indexed data.
 pub(crate) fn find(
     target: &[u8],
     baseline: &[u8],
@@ -55,19 +54,19 @@ struct Search<'a> {
     segments: &'a mut Vec<Segment>,
 }
 
-/// An alignment from the place on where it is known to hold.
+/// A mapping from target offsets to baseline offsets.
 #[derive(Debug, Clone, Copy)]
 struct Alignment {
-    /// First byte in the target that belongs to it.
+    /// First target byte that the alignment covers.
     start: usize,
-    /// From here on it is to be followed.
+    /// Target offset from which to extend it forwards.
     at: usize,
-    /// Place in the baseline that stands for `at`.
+    /// Baseline offset that corresponds to `at`.
     base: usize,
 }
 
 impl Alignment {
-    /// Place in the baseline that stands for a place in the target not before `start`.
+    /// Maps a target offset, which must not be before `start`, to the baseline.
     const fn base_of(self, target: usize) -> usize {
         self.base + target - self.at
     }
@@ -76,15 +75,15 @@ impl Alignment {
 impl Search<'_> {
     fn begin(&self, hint: usize) -> Option<Alignment> {
         let length = self.target.len().min(self.baseline.len().saturating_sub(hint)).min(HINT_BYTES);
-        let like =
+        let similarity =
             equal_count(&self.target[..length], &self.baseline[hint.min(self.baseline.len())..][..length]);
-        if length > 0 && like * 2 >= length {
+        if length > 0 && similarity * 2 >= length {
             return Some(Alignment { start: 0, at: 0, base: hint });
         }
         self.search_from(0, Some(Alignment { start: 0, at: 0, base: hint }))
     }
 
-    /// Follows an alignment to its end, and keeps what it was good for. The next one, unless the target ends.
+    /// Extends an alignment as far as possible and records its segment. Returns the next alignment, if any.
     fn follow(&mut self, alignment: Alignment) -> Option<Alignment> {
         let mut walk = Walk::new(alignment);
         let left = self.target.len() - alignment.at;
@@ -103,7 +102,7 @@ impl Search<'_> {
         self.search_from(end, Some(alignment))
     }
 
-    /// An alignment by an anchor in what was just stepped over that explains what follows better than this one.
+    /// Looks up the anchors in the bytes just passed, and returns an alignment that matches the following bytes better.
     fn rival(&self, walk: &mut Walk) -> Option<Alignment> {
         while let Some(start) = walk.gear.next(self.target, walk.at) {
             let Some(window) = self.target[start..].first_chunk::<WINDOW>() else { continue };
@@ -120,19 +119,19 @@ impl Search<'_> {
         None
     }
 
-    /// Whether the baseline from `rival` on equals the target from `start` on in enough more bytes than from `own` on.
+    /// Whether the target from `start` matches the baseline at `rival` sufficiently better than at `own`.
     fn gains(&self, start: usize, own: usize, rival: usize) -> bool {
         let mut lead = 0_i64;
         let end = self.target.len().min(start + RIVAL_BYTES_MAX);
         for from in (start..end).step_by(RIVAL_STEP) {
             let ahead = from - start;
             let target = &self.target[from..end.min(from + RIVAL_STEP)];
-            let like = |base: usize| {
-                let there = self.baseline.get(base.min(self.baseline.len())..).unwrap_or_default();
-                let length = target.len().min(there.len());
-                equal_count(&target[..length], &there[..length]) as i64
+            let similarity = |base: usize| {
+                let base_bytes = self.baseline.get(base.min(self.baseline.len())..).unwrap_or_default();
+                let length = target.len().min(base_bytes.len());
+                equal_count(&target[..length], &base_bytes[..length]) as i64
             };
-            lead += like(rival + ahead) - like(own + ahead);
+            lead += similarity(rival + ahead) - similarity(own + ahead);
             if lead >= RIVAL_GAIN {
                 return true;
             }
@@ -143,7 +142,7 @@ impl Search<'_> {
         false
     }
 
-    /// Ends the walk's alignment where the rival becomes better.
+    /// Ends the current alignment at the point where `rival` becomes better.
     fn change_over(&mut self, walk: &Walk, rival: Alignment) -> Alignment {
         let old = walk.alignment;
         let forward_end = walk.best_end.min(rival.at).max(old.start);
@@ -160,14 +159,14 @@ impl Search<'_> {
         Alignment { start, ..rival }
     }
 
-    /// First target byte that an alignment is worth, not before `floor`.
+    /// Extends an alignment backwards, but not before `floor`, and returns its first target byte.
     fn backward(&self, alignment: Alignment, floor: usize) -> usize {
         let reach = (alignment.at - floor).min(alignment.base).min(BACKWARD_BYTES_MAX);
         let target = &self.target[alignment.at - reach..alignment.at];
         alignment.at - worthwhile_suffix(target, &self.baseline[alignment.base - reach..alignment.base], DROP)
     }
 
-    /// The next alignment that holds at or after `from`: that of before, or what an anchor gives.
+    /// Finds the next alignment at or after `from`, either from an anchor or by resuming the previous one.
     fn search_from(&self, from: usize, before: Option<Alignment>) -> Option<Alignment> {
         let mut gear = Gear::starting(from);
         let mut nudge = Nudge { at: from, step: NUDGE_STEP };
@@ -190,31 +189,39 @@ impl Search<'_> {
         None
     }
 
-    /// The alignment of before, moved a little: entries of a table that came or went move all that follow, and where all
-    /// of those changed a little no anchor finds them again.
+    /// Tries small shifts of the previous alignment. Inserting or removing table entries moves all later ones, and no
+    /// anchor finds them if each has also changed slightly.
     fn nudge(&self, before: Alignment, at: usize) -> Option<Alignment> {
         let target = self.target.get(at..at + NUDGE_BYTES)?;
         let [front, back] = target.as_chunks::<STRIDE>().0 else { return None };
         let expected = (before.base + at).checked_sub(before.at)?;
         let first = expected.saturating_sub(NUDGE_REACH) + (expected.min(NUDGE_REACH) % NUDGE_GRAIN);
         let last = (expected + NUDGE_REACH).min(self.baseline.len().checked_sub(NUDGE_BYTES)?);
-        let like = |base: usize| {
-            let there = self.baseline[base..base + NUDGE_BYTES].as_chunks::<STRIDE>().0;
-            let like = equal_in_stride(front, &there[0]);
-            // Where too few are equal at the front, the rest cannot make up for it.
-            if like + STRIDE < NUDGE_LIKE { 0 } else { like + equal_in_stride(back, &there[1]) }
+        let similarity = |base: usize| {
+            let base_bytes = self.baseline[base..base + NUDGE_BYTES].as_chunks::<STRIDE>().0;
+            let similarity = equal_in_stride(front, &base_bytes[0]);
+            // If the first half has too few equal bytes, the second cannot make up for it.
+            if similarity + STRIDE < NUDGE_LIKE {
+                0
+            } else {
+                similarity + equal_in_stride(back, &base_bytes[1])
+            }
         };
         let bases = (first..=last).step_by(NUDGE_GRAIN);
-        let (best, base) = bases.map(|base| (like(base), base)).max()?;
+        let (best, base) = bases.map(|base| (similarity(base), base)).max()?;
         (best >= NUDGE_LIKE).then_some(Alignment { start: at, at, base })
     }
 
-    /// The alignment of before, where it holds again.
+    /// Returns the previous alignment if it matches again.
     fn resume(&self, before: Alignment, at: usize, end: usize) -> Option<Alignment> {
         let base = (before.base + at).checked_sub(before.at)?;
-        let there = self.baseline.get(base..base + (end - at))?;
-        let like = equal_count(&self.target[at..end], there);
-        (like * RESUME_SHARE.1 >= (end - at) * RESUME_SHARE.0).then_some(Alignment { start: at, at, base })
+        let base_bytes = self.baseline.get(base..base + (end - at))?;
+        let similarity = equal_count(&self.target[at..end], base_bytes);
+        (similarity * RESUME_SHARE.1 >= (end - at) * RESUME_SHARE.0).then_some(Alignment {
+            start: at,
+            at,
+            base,
+        })
     }
 
     fn by_anchor(&self, at: usize) -> Option<Alignment> {
@@ -235,7 +242,7 @@ impl Search<'_> {
     }
 }
 
-/// When to look around: ever more rarely while nothing is found.
+/// Exponential backoff for trying shifted alignments.
 struct Nudge {
     at: usize,
     step: usize,
@@ -252,7 +259,7 @@ impl Nudge {
     }
 }
 
-/// How far an alignment has been followed, and up to where it was worth it.
+/// Progress along an alignment, and the end of its best-scoring prefix.
 struct Walk {
     alignment: Alignment,
     at: usize,
@@ -274,38 +281,39 @@ impl Walk {
         }
     }
 
-    /// Goes over whole strides that are equal.
+    /// Skips equal bytes.
     fn skip_equal(&mut self, target: &[u8], baseline: &[u8], end: usize) {
-        let there = &baseline[self.alignment.base_of(self.at)..];
-        let equal = equal_prefix(&target[self.at..end], there);
+        let base_bytes = &baseline[self.alignment.base_of(self.at)..];
+        let equal = equal_prefix(&target[self.at..end], base_bytes);
         self.at += equal;
         self.score = self.score.saturating_add(equal.min(EQUAL_SCORE_MAX) as i32);
         if self.score >= self.best {
-            // Only differences to the best matter.
+            // Only the score relative to the best matters.
             (self.score, self.best, self.best_end) = (0, 0, self.at);
         }
     }
 
-    /// Goes over one stride with differences. False where the alignment has been lost.
+    /// Advances over one stride that has differences. Returns false if the alignment is lost.
     fn step(&mut self, target: &[u8], baseline: &[u8], end: usize) -> bool {
         let length = STRIDE.min(end - self.at);
-        let here = &target[self.at..self.at + length];
-        let there = &baseline[self.alignment.base_of(self.at)..][..length];
-        let equal = match (here.first_chunk(), there.first_chunk()) {
-            (Some(here), Some(there)) => equal_in_stride(here, there),
-            _ => equal_count(here, there),
+        let target_bytes = &target[self.at..self.at + length];
+        let base_bytes = &baseline[self.alignment.base_of(self.at)..][..length];
+        let equal = match (target_bytes.first_chunk(), base_bytes.first_chunk()) {
+            (Some(target_bytes), Some(base_bytes)) => equal_in_stride(target_bytes, base_bytes),
+            _ => equal_count(target_bytes, base_bytes),
         };
-        // Windows that lie wholly in equal bytes can only find this very alignment.
+        // A window that contains only equal bytes can only find the current alignment.
         let window_start = (self.at + 1).saturating_sub(WINDOW).max(self.alignment.at);
         if self.gear.position() < window_start {
             self.gear = Gear::starting(window_start);
         }
         let gained = 2 * equal as i32 - length as i32;
         if self.score + gained > self.best || equal * 4 >= length * 3 {
-            let worth = worthwhile_prefix(here, there, DROP);
-            let inner = 2 * equal_count(&here[..worth], &there[..worth]) as i32 - worth as i32;
+            let extension = worthwhile_prefix(target_bytes, base_bytes, DROP);
+            let inner = 2 * equal_count(&target_bytes[..extension], &base_bytes[..extension]) as i32
+                - extension as i32;
             if self.score + inner > self.best {
-                (self.best, self.best_end) = (self.score + inner, self.at + worth);
+                (self.best, self.best_end) = (self.score + inner, self.at + extension);
             }
         }
         self.score += gained;
@@ -314,33 +322,33 @@ impl Walk {
     }
 }
 
-/// A hint is followed where half of so many bytes are as they were.
+/// The hint is used if at least half of this many bytes match.
 const HINT_BYTES: usize = 4096;
 
-/// Different bytes more than equal ones after which an alignment is lost.
+/// An alignment is lost when its score falls this far below its best.
 pub(crate) const DROP: i32 = 64;
 
-/// Most bytes that are followed without anything gained: bounds what is looked at twice.
+/// Maximum distance to follow an alignment without a gain. This bounds the bytes that are scanned twice.
 const WANDER_BYTES_MAX: usize = 1024;
 
-/// Equal bytes in excess that another alignment must have, and within how many bytes.
+/// Another alignment must have this many more equal bytes within `RIVAL_BYTES_MAX`.
 const RIVAL_GAIN: i64 = 20;
 const RIVAL_BYTES_MAX: usize = 4096;
 const RIVAL_STEP: usize = 128;
 
-/// Most bytes that an alignment is extended to before its anchor.
+/// Maximum backward extension from an anchor.
 const BACKWARD_BYTES_MAX: usize = 16 * 1024;
 
-/// While nothing holds, the alignment of before is tried every so many bytes, and taken up again where this share of
-/// them is equal.
+/// Without a match, the previous alignment is retried at this interval, and resumed if the fraction `RESUME_SHARE` of
+/// the bytes is equal.
 const RESUME_STEP: usize = 64;
 const RESUME_SHARE: (usize, usize) = (5, 8);
 
-/// Most bytes in which the place of a change-over is looked for.
+/// Maximum range searched for the point at which to switch alignments.
 const OVERLAP_BYTES_MAX: usize = 1024;
 
-/// So many bytes, of which so many must be equal, are compared at places so far to both sides, every so many bytes, at
-/// first and in the end.
+/// A shifted alignment needs `NUDGE_LIKE` equal bytes out of this many. Shifts go up to `NUDGE_REACH` in both
+/// directions, in steps of `NUDGE_GRAIN`. The interval between attempts grows from `NUDGE_STEP` to `NUDGE_STEP_MAX`.
 const NUDGE_BYTES: usize = 2 * STRIDE;
 const NUDGE_LIKE: usize = NUDGE_BYTES / 4 * 3;
 const NUDGE_REACH: usize = 256;
@@ -348,10 +356,10 @@ const NUDGE_GRAIN: usize = 4;
 const NUDGE_STEP: usize = 128;
 const NUDGE_STEP_MAX: usize = 8192;
 
-/// Bytes by which candidates for an anchor are compared.
+/// Bytes compared to choose between the candidates for an anchor.
 const CANDIDATE_BYTES: usize = 1024;
 
 pub(crate) const SEGMENT_BYTES_MIN: usize = dwcp_abi::wire::DELTA_SEGMENT_BYTES_MIN as usize;
 
-/// A run of equal bytes counts no more than this: enough to outweigh any loss so far.
+/// Cap on the score of a run of equal bytes. It is enough to outweigh any earlier loss.
 const EQUAL_SCORE_MAX: usize = 1 << 20;

@@ -1,8 +1,8 @@
-//! Blocks as differences to a baseline: [`index`] knows where a baseline's anchors are, [`matcher`] finds which parts of a
-//! target stand there, [`tables`] finds those whose numbers all changed, [`streams`] writes down how they differ,
-//! [`encode`] and [`apply`] are the two directions.
+//! Delta encoding against a baseline. [`index`] holds the baseline's anchors, [`matcher`] finds the matching parts of a
+//! target, [`tables`] finds those in which every number changed, and [`streams`] records the differences. [`encode`]
+//! and [`apply`] are the encoder and the decoder.
 //!
-//! Called by [`crate::Encoder`] and [`crate::Decoder`]. Blocks do not depend on each other.
+//! Called by [`crate::Encoder`] and [`crate::Decoder`]. Blocks are independent, except as described in [`repeats`].
 pub(crate) mod apply;
 mod auto;
 mod coarse;

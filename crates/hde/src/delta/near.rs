@@ -1,11 +1,11 @@
-//! The parts of a baseline beside what a block copies of it: literals are likely to resemble them, and are compressed with
-//! them before. Encoder and decoder call this with the same segments and must come to the same parts.
+//! Compression context for literals: the baseline ranges next to a block's copies, which the literals are likely to
+//! resemble. The encoder and the decoder must derive the same ranges from the same segments.
 use std::ops::Range;
 
 use super::apply::Place;
 
-/// Parts of a baseline of `base_length` bytes, in the order of the segments. `literals` bounds their total: twice as
-/// many bytes and 64 KiB, at most 1 MiB.
+/// Returns the context ranges in a baseline of `base_length` bytes, in segment order. They total at most twice
+/// `literals` plus 64 KiB, and at most 1 MiB.
 pub(crate) fn parts(
     places: &[Place],
     plain_length: usize,
@@ -29,8 +29,8 @@ pub(crate) fn parts(
     parts.parts
 }
 
-/// What the segments copy beside the gaps between them, as places, so that an encoder finds it in its target and a decoder in
-/// the baseline. Bounded as [`parts`] are.
+/// Returns the copied bytes next to each gap as context. The encoder can read them from its target and the decoder from
+/// the baseline. The total is limited as in [`parts`].
 pub(crate) fn copied(places: &[Place], plain_length: usize, literals: usize) -> Vec<Place> {
     let mut left = (2 * literals + 64 * 1024).min(NEAR_BYTES_MAX as usize);
     let mut copied = Vec::new();
@@ -61,7 +61,7 @@ struct Parts {
 }
 
 impl Parts {
-    /// What lies between two places of the baseline, or beside both where they are far from each other.
+    /// Adds the baseline range between two segments, or a range next to each if they are far apart.
     fn between(&mut self, end: Option<u64>, start: Option<u64>, gap: u64) {
         match (end, start) {
             (Some(end), Some(start)) if start >= end && start - end <= 4 * gap + NEAR => {
@@ -96,17 +96,18 @@ impl Parts {
     }
 }
 
-/// Bytes of what is copied that are taken along.
+/// Copied bytes included at the edge of each range.
 const OVERLAP: u64 = 32;
 
-/// Bytes beyond the length of a gap that are taken on one side of it.
+/// Bytes included on each side of a gap, in addition to the gap's length.
 const BESIDE: u64 = 256;
 
-/// Bytes of a copy that are taken on the side of a gap, beside twice the gap: what was there before is not known.
+/// Copied bytes included next to a gap, in addition to twice its length. This is large because the gap's old content is
+/// unknown.
 const BESIDE_COPIED: usize = 16 * 1024;
 
-/// Two places are near each other when four times the gap and so many bytes lie between them.
+/// Two segments are near if the baseline range between them is at most four times the gap plus this.
 const NEAR: u64 = 4096;
 
-/// Most bytes of all parts: where more is new, it is not like what stands beside it.
+/// Maximum total context. Larger amounts of new data rarely resemble their surroundings.
 const NEAR_BYTES_MAX: u64 = 1024 * 1024;

@@ -1,8 +1,7 @@
-//! Streams in pieces, each a Zstandard frame or as it is. Called by the delta encoder and decoder.
+//! Compresses the streams of a delta in pieces, each a Zstandard frame or stored raw.
 //!
-//! Pieces are short because what stands in one stream changes its character along an object, and because at low levels
-//! Zstandard's tables are made for that much: differences of an executable take a third less in pieces of 128 KiB than
-//! in one frame.
+//! Pieces are short because a stream's statistics vary along an object, and because Zstandard's tables are sized for
+//! that much data at low levels. The delta of an executable is a third smaller in 128 KiB pieces than in one frame.
 use dwcp_abi::codec::Reader;
 use dwcp_abi::wire::{DELTA_PIECE_BYTES, PieceHead};
 use zstd_safe::{CCtx, CParameter, DCtx};
@@ -10,7 +9,7 @@ use zstd_safe::{CCtx, CParameter, DCtx};
 use crate::DecodeError;
 use crate::codec::zstd::{WINDOW_LOG_MAX, check_frame};
 
-/// Where the block is written; full where something did not fit.
+/// The output buffer. Its methods return `None` if the data does not fit.
 pub(crate) struct Out<'a> {
     bytes: &'a mut [u8],
     at: usize,
@@ -31,7 +30,7 @@ impl<'a> Out<'a> {
         Some(())
     }
 
-    /// Writes one piece by `code`, which says how many bytes it wrote, or as it is where that is no gain.
+    /// Writes one piece with `code`, which returns the compressed length, or stores it raw if that is no smaller.
     fn piece(&mut self, plain: &[u8], code: impl FnOnce(&mut [u8]) -> Option<usize>) -> Option<()> {
         let body = self.at + PIECE_HEAD_BYTES;
         let room_end = self.bytes.len().min(body + plain.len().saturating_sub(1));
@@ -54,7 +53,7 @@ pub(crate) fn write(context: &mut CCtx<'static>, plain: &[u8], level: u8, out: &
         .try_for_each(|piece| out.piece(piece, |room| context.compress(room, piece, i32::from(level)).ok()))
 }
 
-/// Writes literals as one piece, with `near` before them in the window.
+/// Writes the literals as one piece, with `near` as the compression context.
 pub(crate) fn write_near(
     context: &mut CCtx<'static>,
     plain: &[u8],
@@ -130,15 +129,15 @@ fn read_piece(
 
 const PIECE_HEAD_BYTES: usize = 4;
 
-/// Shorter pieces never gain from a frame's header.
+/// Shorter pieces cannot make up for the frame header.
 const CODED_BYTES_MIN: usize = 24;
 
-/// Up to here, which is a chunk, Zstandard's own tables are large enough, and a context that is there need not be made.
+/// Up to this size (one chunk), Zstandard's default tables are large enough and the existing context is reused.
 const NEAR_SMALL_BYTES: usize = 512 * 1024;
 
-/// Tables above this miss the caches more than they find, and levels above this have large ones of their own.
+/// Larger tables cost more in cache misses than they gain. Levels above `TABLES_LEVEL_MAX` already have large tables.
 const TABLE_LOG_MAX: u32 = 19;
 const TABLES_LEVEL_MAX: u8 = 4;
 
-/// Where there is more than this in a block, most of it is new, and large tables only cost time.
+/// A block with more literals than this is mostly new, so large tables would only cost time.
 const TABLES_BYTES_MAX: usize = 1024 * 1024;

@@ -1,11 +1,10 @@
-//! Reads what a block needs of its baseline. Where that is a file each read is a system call, and whoever made the block
-//! decides how many parts it has: short ones that are near each other are read together, whatever their order. Called
-//! by [`super::apply`].
+//! Reads the baseline ranges that a block needs. For a file each read is a system call, and the peer controls the
+//! number of ranges. Short ranges that are close together are therefore coalesced, whatever their order. Called by
+//! [`super::apply`].
 use super::apply::Place;
 use crate::{Baseline, DecodeError};
 
-/// Fills the places' parts of `out` with those of the baseline. The places are in the order of their targets, and
-/// within `out` and the baseline.
+/// Copies each range from the baseline to `out`. The ranges must be in target order and within `out` and the baseline.
 pub(crate) fn read_places(
     baseline: &dyn Baseline,
     places: &mut [Place],
@@ -19,7 +18,7 @@ pub(crate) fn read_places(
     }
     places.sort_unstable_by_key(|place| place.base);
     let read = read_in_order(baseline, places, out);
-    // Of two with the same target the first is empty.
+    // If two ranges have the same target, the first is empty.
     places.sort_unstable_by_key(|place| (place.target, place.length));
     read
 }
@@ -41,17 +40,17 @@ fn read_in_order(baseline: &dyn Baseline, places: &[Place], out: &mut [u8]) -> R
             continue;
         }
         buffer.resize(TOGETHER_BYTES_MAX, 0);
-        let there = &mut buffer[..(end - first.base) as usize];
-        baseline.read(first.base, there)?;
+        let span = &mut buffer[..(end - first.base) as usize];
+        baseline.read(first.base, span)?;
         for place in together {
             let start = (place.base - first.base) as usize;
-            out[place.target..place.target_end()].copy_from_slice(&there[start..start + place.length]);
+            out[place.target..place.target_end()].copy_from_slice(&span[start..start + place.length]);
         }
     }
     Ok(())
 }
 
-/// How many places are read at once, from the first on, and where that read ends.
+/// Returns how many ranges to coalesce, starting with `first`, and the end offset of that read.
 fn near_each_other(first: &Place, others: &[Place]) -> (usize, u64) {
     let (mut count, mut end) = (1, first.base_end());
     if first.length >= ALONE_BYTES_MIN {
@@ -68,14 +67,14 @@ fn near_each_other(first: &Place, others: &[Place]) -> (usize, u64) {
     (count, end)
 }
 
-/// A read of so many bytes costs more for them than for being a call.
+/// From this size on, copying costs more than the system call.
 const ALONE_BYTES_MIN: usize = 4 * 1024;
 
-/// So many bytes that nobody needs are read at most to spare a call: they take a few microseconds.
+/// Largest gap that is read to save a system call. This takes a few microseconds.
 const GAP_BYTES_MAX: u64 = 16 * 1024;
 const TOGETHER_BYTES_MAX: usize = 64 * 1024;
 
-/// No honest block of 512 KiB needs more: nodes search at most 30 MiB for one, where fewer than 3000 parts are too far
-/// from each other to be read together, and copies that a signature tells of are 256 bytes long and more.
+/// No legitimate 512 KiB block needs more reads. Senders search at most 30 MiB per block, which holds fewer than 3000
+/// ranges too far apart to coalesce, and signature-based copies are at least 256 bytes long.
 const READS_MAX: usize = 4096;
 const BYTES_PER_READ: usize = 128;

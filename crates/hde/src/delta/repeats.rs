@@ -1,7 +1,8 @@
-//! New content that repeats other new content of its object, megabytes before it: a record in a journal and in its table,
-//! a package and what was unpacked of it. No baseline has that, and no block sees it by itself. The encoder remembers on
-//! which pages of the object the anchors of its literals stood; a block names those that it repeats, and both ends put
-//! them before its literals, out of the object itself. The layout is `dwcp_abi::wire::PagesHead`.
+//! Matches new content against other new content megabytes earlier in the same object, such as a record in both a
+//! journal and its table, or a package and its unpacked files. Neither the baseline nor a single block can exploit
+//! this. The encoder records the pages in which the anchors of its literals occurred. A block lists the pages that it
+//! repeats, and both sides read them from the object as compression context for the literals. The layout is
+//! `dwcp_abi::wire::PagesHead`.
 use dwcp_abi::codec::Reader;
 use dwcp_abi::wire::{PAGE_BYTES, PAGES_MAX, PagesHead, checksum};
 
@@ -9,33 +10,33 @@ use super::gear::each_anchor;
 use super::streams::{put, take};
 use crate::{Baseline, DecodeError};
 
-/// The object that a block is a part of.
+/// The object that a block belongs to.
 pub struct Own<'a> {
-    /// Its bytes before the block.
+    /// The object's content before the block.
     pub before: &'a dyn Baseline,
-    /// What former blocks have brought.
+    /// The anchors in the literals of earlier blocks.
     pub repeats: &'a mut Repeats,
 }
 
-/// Where the literals of an object's blocks stood. Takes [`Repeats::BYTES`] from the first literals on.
+/// An index of the literals in an object's blocks. Allocates [`Repeats::BYTES`] on first use.
 #[derive(Debug, Default)]
 pub struct Repeats {
-    /// The hash of an anchor, and one more than the number of its page; 0 is empty.
+    /// An anchor's hash and its page number plus one; 0 marks an empty slot.
     slots: Vec<(u32, u32)>,
-    /// Page and hash of the anchors that the latest block has repeated.
+    /// Page and hash of the anchors that the latest block repeated.
     found: Vec<(u32, u32)>,
 }
 
-/// Pages that a block names.
+/// The pages that a block references.
 #[derive(Debug, Default)]
 pub(crate) struct Pages {
-    /// In rising order.
+    /// In ascending order.
     numbers: Vec<u32>,
     list: Vec<u8>,
 }
 
 impl Repeats {
-    /// Memory for the anchors of 8 MiB of literals; later ones take their places.
+    /// Memory for the anchors of 8 MiB of literals. Later anchors replace earlier ones.
     pub const BYTES: usize = SLOTS * size_of::<(u32, u32)>();
 
     /// Bytes of memory held.
@@ -44,15 +45,15 @@ impl Repeats {
         (self.slots.capacity() + self.found.capacity()) * size_of::<(u32, u32)>()
     }
 
-    /// Looks for the anchors of literals that begin at `start` of the object among those before its page `limit`, and
-    /// remembers the others.
+    /// Looks up the anchors of `literals`, which start at object offset `start`, in the pages before `limit`. Inserts
+    /// the anchors that are new.
     fn look_up(&mut self, literals: &[u8], start: u64, limit: u64) {
         each_anchor(literals, |at, hash| {
             let Ok(page) = u32::try_from((start + at as u64) / PAGE_BYTES as u64 + 1) else { return };
             self.slots.resize(SLOTS, (0, 0));
             let slot = &mut self.slots[hash as usize % SLOTS];
             match *slot {
-                // The first place stays: it has most likely arrived, and what is everywhere costs one page.
+                // Keep the first occurrence: it has most likely arrived, and frequent content then costs only one page.
                 (known, first @ 1..) if known == hash => {
                     if u64::from(first) <= limit {
                         self.found.push((first - 1, hash));
@@ -69,8 +70,8 @@ impl Pages {
         self.numbers.is_empty()
     }
 
-    /// Finds those that a block's literals repeat, which are given with their places in it. None where little is: such a
-    /// block can be made without waiting for others.
+    /// Finds the pages that a block's literals repeat; each literal run comes with its offset in the block. Selects no
+    /// pages if little is repeated, so that the block can be decoded without waiting for others.
     pub(crate) fn find<'a>(&mut self, own: &mut Own<'_>, literals: impl Iterator<Item = (usize, &'a [u8])>) {
         let (offset, repeats) = (own.before.length(), &mut *own.repeats);
         repeats.found.clear();
@@ -88,7 +89,7 @@ impl Pages {
         }
     }
 
-    /// Appends their bytes to `near`, and says what stands for them in a block.
+    /// Appends the pages' content to `near`, and returns the header and page list for the block.
     pub(crate) fn write(&mut self, object: &dyn Baseline, near: &mut Vec<u8>) -> Option<(PagesHead, &[u8])> {
         let pages_crc = self.gather(object, near)?;
         self.list.clear();
@@ -101,7 +102,7 @@ impl Pages {
         Some((PagesHead { list_length: self.list.len() as u32, pages_crc }, &self.list))
     }
 
-    /// Reads which they are, and puts their bytes into `bytes`. `before` is what there is of the object.
+    /// Parses the page list and reads the pages into `bytes`. `before` is the object's content so far.
     pub(crate) fn read(
         &mut self,
         reader: &mut Reader<'_>,
@@ -120,11 +121,11 @@ impl Pages {
             end = count.and_then(|count| first.checked_add(count)).filter(|end| *end <= limit).ok_or(LIST)?;
             self.numbers.extend(first as u32..end as u32);
         }
-        // A file that is being written has holes, or ends too early.
+        // A file that is still being written may have holes or be too short.
         if self.gather(before, bytes) == Some(head.pages_crc) { Ok(()) } else { Err(DecodeError::Early) }
     }
 
-    /// Appends their bytes; the checksum of these.
+    /// Appends the pages' content and returns its checksum.
     fn gather(&self, object: &dyn Baseline, bytes: &mut Vec<u8>) -> Option<u32> {
         let start = bytes.len();
         for (first, count) in runs(&self.numbers) {
@@ -140,14 +141,15 @@ impl Pages {
     }
 }
 
-/// First and count of the numbers that follow each other.
+/// Returns the start and length of each run of consecutive numbers.
 fn runs(numbers: &[u32]) -> impl Iterator<Item = (u64, usize)> {
     numbers.chunk_by(|left, right| left + 1 == *right).map(|run| (u64::from(run[0]), run.len()))
 }
 
 const SLOTS: usize = 1 << 17;
 
-/// Different anchors that a block has to repeat: so many, and one for so many of its literals, which is a 32nd of them.
+/// A block must repeat at least this many distinct anchors, and one per `LITERALS_PER_ANCHOR` literal bytes (1/32 of
+/// its anchors).
 const ANCHORS_MIN: usize = 32;
 const LITERALS_PER_ANCHOR: usize = 2048;
 

@@ -1,9 +1,9 @@
-//! Anchors for numbers: where zero bytes are. Used by the second look at tables, for a part of the baseline and for the
-//! stretch that belongs there.
+//! Anchors for numeric tables, based on the positions of zero bytes. The table pass computes them for a poorly matched
+//! target region and for the corresponding baseline range.
 
-/// Calls `found` with places where a number may begin, which is behind a zero byte, and a hash of where zeros are in the
-/// 64 bytes from there on. One place in eight is taken, by that hash, and none where nearly all or nearly no bytes are
-/// zero.
+/// Calls `found` with positions that may start a number (a non-zero byte after a zero), and a hash of the zero pattern
+/// of the next 64 bytes. The hash samples one position in eight. Positions with very few or very many zeros are
+/// skipped.
 pub(crate) fn each_shape(bytes: &[u8], mut found: impl FnMut(usize, u32)) {
     let mut blocks = bytes.as_chunks::<BLOCK>().0.iter().map(zeros).enumerate();
     let Some((_, mut here)) = blocks.next() else { return };
@@ -24,12 +24,12 @@ pub(crate) fn each_shape(bytes: &[u8], mut found: impl FnMut(usize, u32)) {
     }
 }
 
-/// A bit for each byte, the first lowest: set where it is zero.
+/// Returns a bit mask of the zero bytes, with the first byte in the lowest bit.
 fn zeros(bytes: &[u8; BLOCK]) -> u64 {
     let mut zeros = 0;
     for (at, word) in bytes.as_chunks::<8>().0.iter().enumerate() {
         let word = u64::from_le_bytes(*word);
-        // The highest bit of a byte ends up clear only where none of its bits was set.
+        // A byte's highest bit ends up clear only if the byte was zero.
         let any = ((word & LOW_BITS) + LOW_BITS) | word | LOW_BITS;
         zeros |= ((!any >> 7).wrapping_mul(GATHER) >> 56) << (at * 8);
     }
@@ -39,7 +39,7 @@ fn zeros(bytes: &[u8; BLOCK]) -> u64 {
 const BLOCK: usize = 64;
 const LOW_BITS: u64 = 0x7f7f_7f7f_7f7f_7f7f;
 
-/// Multiplied by this, the lowest bits of eight bytes stand side by side in the highest byte.
+/// Multiplying by this gathers the lowest bits of eight bytes into the highest byte.
 const GATHER: u64 = 0x0102_0408_1020_4080;
 
 /// The golden ratio, as in other multiplicative hashes.
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn zeros_are_found_at_every_place() {
+    fn zeros_are_found_at_every_position() {
         for at in 0..BLOCK {
             for byte in [1, 0x7f, 0x80, 0xff] {
                 let mut bytes = [byte; BLOCK];
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn shapes_outlive_changed_numbers_and_other_places() {
+    fn shapes_survive_changed_values_and_shifts() {
         let table = |add: u32, before: usize| {
             let mut bytes = vec![7; before];
             for number in 0..4000_u32 {

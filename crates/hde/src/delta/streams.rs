@@ -1,10 +1,10 @@
-//! What a delta block consists of before it is compressed: seven streams. Written by the delta encoder out of segments,
-//! read by the decoder; the layout of the whole is `dwcp_abi::wire::DeltaHead`.
+//! The seven uncompressed streams of a delta block. The encoder builds them from segments; the overall layout is
+//! `dwcp_abi::wire::DeltaHead`.
 //!
-//! A segment is three numbers: literal bytes before it, its length, and where it stands in the baseline, relative to the
-//! end of the one before plus those literals (the first relative to 0). Between a segment and its part of the baseline
-//! there may be differences: runs, each with the equal bytes before it (over all segments), its length, and its bytes:
-//! what to add to the baseline's bytes (`Values`), or what stands in their place (in order among the `Literals`).
+//! A segment is three numbers: the count of literal bytes before it, its length, and its baseline offset. The offset is
+//! relative to the end of the previous segment (0 for the first) plus those literals. Differences within segments are
+//! runs. Each run has the count of equal bytes before it (across segments), its length, and its bytes. These are either
+//! added to the baseline's bytes (`Values`) or replace them (in order within `Literals`).
 use std::ops::Range;
 
 use dwcp_abi::wire::DeltaKind;
@@ -33,12 +33,12 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// Where in the target.
+    /// The run's range in the target.
     pub(crate) fn target(self) -> Range<usize> {
         self.target as usize..(self.target + self.length) as usize
     }
 
-    /// Where in the window of the baseline, of which an index covers no more than 32 bits can name.
+    /// The run's range in the baseline window. An index covers only offsets that fit in 32 bits.
     fn base(self) -> Range<usize> {
         self.base as usize..self.base as usize + self.length as usize
     }
@@ -56,7 +56,7 @@ impl Streams {
         }
     }
 
-    /// Writes where the segments are. The baseline given begins at `base_offset` of the whole one.
+    /// Writes the segments' positions. The window starts at `base_offset` of the baseline.
     pub(crate) fn write_segments(&mut self, base_offset: u64, segments: &[Segment]) {
         let (mut at, mut expected) = (0, 0_u64);
         for segment in segments {
@@ -70,7 +70,7 @@ impl Streams {
         }
     }
 
-    /// Writes where the runs are.
+    /// Writes the runs' positions.
     pub(crate) fn write_runs(&mut self, segments: &[Segment], runs: &[Run]) {
         let mut runs = runs.iter().peekable();
         let mut equal = 0;
@@ -94,7 +94,7 @@ impl Streams {
         }
     }
 
-    /// Writes what no segment covers and, where `kind` wants it so, the bytes of runs.
+    /// Writes the bytes that no segment covers and, for [`DeltaKind::Exact`], the bytes of the runs.
     pub(crate) fn write_literals(
         &mut self,
         target: &[u8],
@@ -138,7 +138,7 @@ pub(crate) fn find_runs(target: &[u8], baseline: &[u8], segments: &[Segment], ru
     }
 }
 
-/// Length of the run of differences at the front, which one or two equal bytes do not end.
+/// Length of the leading run of differences. One or two equal bytes do not end a run.
 fn run_length(target: &[u8], base: &[u8]) -> usize {
     let (mut end, mut equal) = (0, 0);
     for (at, (target, base)) in target.iter().zip(base).enumerate() {
@@ -154,7 +154,7 @@ fn run_length(target: &[u8], base: &[u8]) -> usize {
     end
 }
 
-/// Equal bytes within a run: fewer than this cost more to skip than to send.
+/// Up to this many equal bytes stay within a run, because skipping them costs more than sending them.
 const RUN_BRIDGE: usize = 2;
 
 /// Appends a number in LEB128.
@@ -167,7 +167,7 @@ pub(crate) fn put(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-/// Takes a number in LEB128 from the front.
+/// Consumes a LEB128 number from the front.
 #[inline]
 pub(crate) fn take(bytes: &mut &[u8]) -> Option<u64> {
     let mut value = 0;
@@ -191,7 +191,7 @@ const fn zigzag(value: i64) -> u64 {
     ((value << 1) ^ (value >> 63)) as u64
 }
 
-/// The inverse of what is done to seeks.
+/// The inverse of [`zigzag`].
 #[inline]
 pub(crate) const fn unzigzag(value: u64) -> i64 {
     (value >> 1) as i64 ^ -((value & 1) as i64)
@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_come_back() {
+    fn varints_round_trip() {
         let mut numbers: Vec<u64> = (0..64).flat_map(|bit| [1 << bit, (1 << bit) - 1]).collect();
         numbers.push(u64::MAX);
         let mut bytes = Vec::new();

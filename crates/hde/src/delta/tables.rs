@@ -1,9 +1,9 @@
-//! A second look at stretches of a target of which little was found in the baseline. Called by the delta encoder.
+//! The delta encoder's second pass, over target regions in which the matcher found little.
 //!
-//! Where the numbers of a table all changed a little (relocations, symbols, type information of an executable that has
-//! grown), no 32 bytes in a row are equal, so that no anchor finds its entries again, though three bytes of four are as
-//! they were. What stays is where the zeros are, so that is looked up, in an index of only that part of the baseline
-//! where the stretch belongs.
+//! If every number in a table has changed slightly (relocations, symbols or type information of an executable that has
+//! grown), no 32 consecutive bytes are equal. No anchor matches then, although three bytes in four are unchanged. The
+//! positions of the zero bytes do stay the same, so this pass matches on those, using an index of only the
+//! corresponding baseline range.
 use std::ops::Range;
 
 use super::compare::{best_split, equal_count, worthwhile_prefix, worthwhile_suffix};
@@ -11,7 +11,7 @@ use super::matcher::{DROP, SEGMENT_BYTES_MIN, Segment};
 use super::shapes::each_shape;
 use super::streams::{Run, find_runs};
 
-/// Looks, and keeps its buffers.
+/// The table pass and its reusable buffers.
 #[derive(Debug, Default)]
 pub(crate) struct Tables {
     segments: Vec<Segment>,
@@ -20,12 +20,12 @@ pub(crate) struct Tables {
     slots: Vec<Slot>,
 }
 
-/// The latest two places with one hash, plus one; 0 is none.
+/// The latest two offsets with one hash, plus one; 0 marks an empty entry.
 type Slot = [u32; 2];
 
 impl Tables {
-    /// Puts better segments in the place of poor ones, and their runs. Whether there were any. `hint` is a place in the
-    /// baseline where the target's first byte may be.
+    /// Replaces poor segments and their runs with better ones, and returns whether it found any. `hint` is the expected
+    /// baseline offset of the target's first byte.
     pub(crate) fn improve(
         &mut self,
         target: &[u8],
@@ -40,7 +40,7 @@ impl Tables {
         }
         self.segments.clear();
         self.runs.clear();
-        let mut look = Look { target, baseline, hint, credit: CREDIT_BYTES, is_better: false };
+        let mut pass = TablePass { target, baseline, hint, credit: CREDIT_BYTES, is_better: false };
         let mut before = None;
         let (mut first, mut first_run, mut run) = (0, 0, 0);
         for (at, segment) in segments.iter().enumerate() {
@@ -54,41 +54,41 @@ impl Tables {
                 continue;
             }
             let poor = (&segments[first..at], &runs[first_run..own_run]);
-            self.stretch(&mut look, before, Some(*segment), poor);
+            self.stretch(&mut pass, before, Some(*segment), poor);
             self.segments.push(*segment);
             self.runs.extend_from_slice(&runs[own_run..run]);
             (before, first, first_run) = (Some(*segment), at + 1, run);
         }
-        self.stretch(&mut look, before, None, (&segments[first..], &runs[first_run..]));
-        if look.is_better {
+        self.stretch(&mut pass, before, None, (&segments[first..], &runs[first_run..]));
+        if pass.is_better {
             std::mem::swap(segments, &mut self.segments);
             std::mem::swap(runs, &mut self.runs);
         }
-        look.is_better
+        pass.is_better
     }
 
-    /// Keeps the better segments for what lies between two firm ones.
+    /// Keeps the better of the old and new segments for the region between two reliable segments.
     fn stretch(
         &mut self,
-        look: &mut Look<'_>,
+        pass: &mut TablePass<'_>,
         before: Option<Segment>,
         next: Option<Segment>,
         (segments, runs): (&[Segment], &[Run]),
     ) {
         let start = before.map_or(0, |before| before.target_end());
-        let end = next.map_or(look.target.len(), |next| next.target);
+        let end = next.map_or(pass.target.len(), |next| next.target);
         let covered: usize = segments.iter().map(|segment| segment.length).sum();
         let literals = end - start - covered;
-        if literals >= LITERALS_MIN && literals * LITERALS_SHARE >= end - start && look.credit > 0 {
+        if literals >= LITERALS_MIN && literals * LITERALS_SHARE >= end - start && pass.credit > 0 {
             let different: usize = runs.iter().map(|run| run.length()).sum();
-            let worth = worth(segments.len(), covered, covered - different);
-            let base = look.belongs(before, next, end - start);
-            let gained = look.search(start..end, base, &mut self.slots, &mut self.found) - worth;
-            look.credit += gained.max(0) * CREDIT_PER_BYTE - (end - start) as i64;
+            let score = score(segments.len(), covered, covered - different);
+            let base = pass.belongs(before, next, end - start);
+            let gained = pass.search(start..end, base, &mut self.slots, &mut self.found) - score;
+            pass.credit += gained.max(0) * CREDIT_PER_BYTE - (end - start) as i64;
             if gained * GAINED_SHARE > (end - start) as i64 {
-                look.is_better = true;
+                pass.is_better = true;
                 self.segments.extend_from_slice(&self.found);
-                find_runs(look.target, look.baseline, &self.found, &mut self.runs);
+                find_runs(pass.target, pass.baseline, &self.found, &mut self.runs);
                 return;
             }
         }
@@ -96,7 +96,7 @@ impl Tables {
         self.runs.extend_from_slice(runs);
     }
 
-    /// The segments that better ones took the place of, and those beside them.
+    /// The segments from before the last improvement.
     pub(crate) fn replaced(&self) -> &[Segment] {
         &self.segments
     }
@@ -108,23 +108,23 @@ impl Tables {
     }
 }
 
-/// Equal bytes less different ones, and less what segments cost.
-fn worth(segments: usize, covered: usize, equal: usize) -> i64 {
+/// Score: equal bytes minus differing bytes minus the cost of the segments.
+fn score(segments: usize, covered: usize, equal: usize) -> i64 {
     2 * equal as i64 - covered as i64 - SEGMENT_COST * segments as i64
 }
 
-/// A block's second look.
-struct Look<'a> {
+/// State of the table pass for one block.
+struct TablePass<'a> {
     target: &'a [u8],
     baseline: &'a [u8],
     hint: usize,
-    /// Bytes that may still be looked at: more where it pays.
+    /// Remaining search budget in bytes. It grows with each gain.
     credit: i64,
     is_better: bool,
 }
 
-impl Look<'_> {
-    /// Where in the baseline so many bytes between two segments belong.
+impl TablePass<'_> {
+    /// Estimates the baseline range that corresponds to `length` target bytes between two segments.
     fn belongs(&self, before: Option<Segment>, next: Option<Segment>, length: usize) -> Range<usize> {
         let reach = length + length / 4 + BESIDE;
         let (start, end) = match (before.map(|before| before.base_end()), next.map(|next| next.base)) {
@@ -135,7 +135,7 @@ impl Look<'_> {
         start.saturating_sub(BESIDE)..(end + BESIDE).min(self.baseline.len())
     }
 
-    /// Finds segments for a stretch, and says what they are worth.
+    /// Finds segments for a target region and returns their score.
     fn search(
         &self,
         stretch: Range<usize>,
@@ -158,33 +158,35 @@ impl Look<'_> {
             }
         });
         found.retain(|segment| segment.length >= SEGMENT_BYTES_MIN);
-        let worths = found.iter().map(|segment| {
+        let scores = found.iter().map(|segment| {
             let (target, base) = (segment.target..segment.target_end(), segment.base..segment.base_end());
-            worth(1, segment.length, equal_count(&self.target[target], &self.baseline[base]))
+            score(1, segment.length, equal_count(&self.target[target], &self.baseline[base]))
         });
-        worths.sum()
+        scores.sum()
     }
 
-    /// The place that explains what follows `at` better than the latest segment does.
+    /// Returns a baseline offset that matches the bytes at `at` better than the latest segment does.
     fn better(&self, at: usize, slot: Slot, latest: Option<&Segment>) -> Option<usize> {
         let target = self.target.get(at..at + LIKE_BYTES)?;
-        let like = |base: usize| {
-            self.baseline.get(base..base + LIKE_BYTES).map_or(0, |there| equal_count(target, there))
+        let similarity = |base: usize| {
+            self.baseline.get(base..base + LIKE_BYTES).map_or(0, |base_bytes| equal_count(target, base_bytes))
         };
         let own = latest.map(|latest| latest.base + at - latest.target);
-        let own_like = own.map_or(0, like);
-        if own_like < LIKE_ENOUGH {
+        let own_similarity = own.map_or(0, similarity);
+        if own_similarity < LIKE_ENOUGH {
             let rivals = slot.into_iter().filter_map(|place| (place as usize).checked_sub(1));
-            let best = rivals.map(|base| (like(base), base)).max();
-            if let Some((_, base)) = best.filter(|(like, _)| *like >= LIKE_MIN.max(own_like + LIKE_GAIN)) {
+            let best = rivals.map(|base| (similarity(base), base)).max();
+            if let Some((_, base)) =
+                best.filter(|(similarity, _)| *similarity >= LIKE_MIN.max(own_similarity + LIKE_GAIN))
+            {
                 return Some(base);
             }
         }
         let has_ended = latest.is_some_and(|latest| at >= latest.target_end());
-        own.filter(|_| has_ended && own_like >= LIKE_MIN)
+        own.filter(|_| has_ended && own_similarity >= LIKE_MIN)
     }
 
-    /// Begins a segment around `at`, and ends the latest where that becomes the better one.
+    /// Starts a segment around `at`, and ends the previous one at the point where the new one becomes better.
     fn change_over(&self, stretch: &Range<usize>, at: usize, base: usize, found: &mut Vec<Segment>) {
         let floor = found.last().map_or(stretch.start, |latest| {
             if at < latest.target_end() { latest.target } else { latest.target_end() }
@@ -215,37 +217,37 @@ impl Look<'_> {
     }
 }
 
-/// A segment is beyond doubt from this length on, where one byte in so many is different.
+/// A segment is reliable if it is at least this long and at most one byte in `FIRM_SHARE` differs.
 const FIRM_BYTES_MIN: usize = 1024;
 const FIRM_SHARE: usize = 20;
 
-/// Literals of a stretch that are worth a look, and one byte in so many must be one.
+/// A region is searched if it has this many literal bytes, and at least one byte in `LITERALS_SHARE` is a literal.
 const LITERALS_MIN: usize = 2048;
 const LITERALS_SHARE: usize = 8;
 
-/// Bytes that are looked at in a block before anything is gained, and for each byte that is.
+/// Initial search budget per block, and the budget added per byte gained.
 const CREDIT_BYTES: i64 = 64 * 1024;
 const CREDIT_PER_BYTE: i64 = 8;
 
-/// What was found before stays unless one byte in so many is gained.
+/// New segments replace the old ones only if they gain one byte in this many.
 const GAINED_SHARE: i64 = 16;
 
-/// Bytes that are taken along on both sides of where a stretch belongs.
+/// Margin on both sides of the estimated baseline range.
 const BESIDE: usize = 1024;
 
-/// Bytes of the baseline for each slot.
+/// Baseline bytes per hash slot.
 const SLOT_BYTES: usize = 16;
 const SLOTS_LOG_MAX: u32 = 16;
 
-/// Alignments are compared by so many bytes. So many equal ones are needed, so many more than before, and so many are
-/// good enough to look no further.
+/// Alignments are compared over this many bytes. A new one needs `LIKE_MIN` equal bytes, and `LIKE_GAIN` more than the
+/// current one. With `LIKE_ENOUGH`, the current one is kept without a search.
 const LIKE_BYTES: usize = 128;
 const LIKE_MIN: usize = 84;
 const LIKE_GAIN: usize = 16;
 const LIKE_ENOUGH: usize = 115;
 
-/// Bytes that a segment must gain.
+/// Cost of a segment in bytes.
 const SEGMENT_COST: i64 = 10;
 
-/// Most bytes that a segment is extended by at once, on each side.
+/// Maximum extension of a segment per step, on each side.
 const FOLLOW_BYTES_MAX: usize = 4096;

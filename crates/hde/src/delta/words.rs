@@ -1,9 +1,9 @@
-//! Differences of whole words, for arrays of numbers that all changed a little. Words of the baseline are subtracted,
-//! zigzag-coded, and their bytes are ordered by place, so that the high ones, which are nearly all zero, stand together.
-//! Both directions are called by the delta codec for one segment at a time.
+//! Word-wise differences, for arrays of numbers that have all changed slightly. The baseline's words are subtracted and
+//! the results are zigzag-encoded and split into byte planes, which groups the mostly zero high bytes. The delta codec
+//! calls this for one segment at a time.
 use super::streams::unzigzag;
 
-/// Writes the differences of as many whole words as `out` has, which are all there are.
+/// Writes the word differences to `out` as byte planes. `out` must have exactly one word per input word.
 pub(crate) fn split(target: &[u8], base: &[u8], out: &mut [u8]) {
     let words = out.len() / WORD;
     let pairs = target.as_chunks::<WORD>().0.iter().zip(base.as_chunks::<WORD>().0);

@@ -1,4 +1,4 @@
-//! Codecs that the tests of plain blocks share.
+//! Helpers for the tests of blocks without a baseline.
 use dwcp_hde::{BlockCodec, Choice, Decoder, Encoded, Encoder, encoded_length_max};
 
 /// Every codec, zstd at a level of each of its strategies.
@@ -15,7 +15,7 @@ pub(crate) fn encode(encoder: &mut Encoder, plain: &[u8], choice: Choice) -> (En
     (encoded, block)
 }
 
-/// Decodes into a buffer with room behind, which must stay as it is.
+/// Decodes into an oversized buffer and checks that the excess is not modified.
 pub(crate) fn decode(
     decoder: &mut Decoder,
     block: &[u8],

@@ -16,7 +16,7 @@ pub(crate) fn next(state: &mut u64) -> u64 {
     *state
 }
 
-/// Runs of repeated strings, single bytes and noise, in shares that depend on the seed.
+/// A mix of repeated strings, runs and random bytes, in proportions that depend on the seed.
 pub(crate) fn mixed(length: usize, seed: u64) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut plain: Vec<u8> = Vec::with_capacity(length + 600);
@@ -36,7 +36,7 @@ pub(crate) fn mixed(length: usize, seed: u64) -> Vec<u8> {
     plain
 }
 
-/// A text that every codec makes smaller.
+/// Text that every codec can compress.
 pub(crate) fn text(length: usize) -> Vec<u8> {
     let words = (0_u32..)
         .map(|n| format!("line {} of a log that says much {:x}\n", n % 977, n.wrapping_mul(2_654_435_761)));
