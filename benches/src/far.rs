@@ -15,13 +15,13 @@ use crate::scratch::Scratch;
 use crate::setting;
 
 /// A sender and a receiver.
-pub struct FarPair {
+pub struct WanPair {
     sender: Node,
     receiver: Node,
     next_job: u64,
 }
 
-impl FarPair {
+impl WanPair {
     /// Starts both. The receiver listens at `address`.
     ///
     /// # Errors
@@ -46,10 +46,10 @@ impl FarPair {
         let shape = Shape { workers: 1, lanes: transport.initial_streams, cipher: Cipher::Tls };
         let sender = first.run(|| Node::start(&root.join("a"), shape, 0, ""))?;
         let receiver = second.run(|| Node::start(&root.join("b"), shape, 1, &address))?;
-        sender.plan_more(transport, &receiver, &address, near)?;
-        receiver.plan_more(transport, &sender, "", far)?;
-        sender.await_plan()?;
-        receiver.await_plan()?;
+        sender.configure_with(transport, &receiver, &address, near)?;
+        receiver.configure_with(transport, &sender, "", far)?;
+        sender.await_config()?;
+        receiver.await_config()?;
         Ok(Self { sender, receiver, next_job: 1 })
     }
 
@@ -94,7 +94,7 @@ impl FarPair {
     /// # Errors
     /// Fails if the receiver has exited.
     pub fn bytes_written(&self) -> Result<u64> {
-        self.receiver.figure(WorkerCounter::PlainBytesReceived)
+        self.receiver.worker_counter(WorkerCounter::PlainBytesReceived)
     }
 
     /// The number of versions in the sender's baseline store.
@@ -102,7 +102,7 @@ impl FarPair {
     /// # Errors
     /// Fails if the sender has exited.
     pub fn kept(&self) -> Result<u64> {
-        self.sender.node_figure(NodeCounter::BaselinesKept)
+        self.sender.node_counter(NodeCounter::BaselinesKept)
     }
 
     /// Waits until the sender has stored `versions` baselines.
@@ -122,7 +122,7 @@ impl FarPair {
     ///
     /// # Errors
     /// Fails if the files cannot be deleted.
-    pub fn forget(&self) -> Result<()> {
+    pub fn clear_baselines(&self) -> Result<()> {
         for entry in std::fs::read_dir(self.sender.root.join("state/baselines"))? {
             std::fs::remove_file(entry?.path())?;
         }
@@ -131,7 +131,7 @@ impl FarPair {
 
     /// The receiver's export directory.
     #[must_use]
-    pub fn arrived(&self) -> PathBuf {
+    pub fn export_dir(&self) -> PathBuf {
         self.receiver.root.join("export")
     }
 }

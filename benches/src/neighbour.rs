@@ -10,9 +10,9 @@ use anyhow::{Result, anyhow};
 use dwcp_wan::Namespace;
 
 /// A backlogged TCP connection.
-pub struct Neighbour(JoinHandle<std::io::Result<(u64, f64)>>);
+pub struct CompetingFlow(JoinHandle<std::io::Result<(u64, f64)>>);
 
-impl Neighbour {
+impl CompetingFlow {
     /// Connects and sends for `time` in the background.
     ///
     /// # Errors
@@ -54,6 +54,6 @@ impl Neighbour {
 }
 
 /// The head start of the first flow.
-pub const EARLIER: Duration = Duration::from_secs(3);
+pub const HEAD_START: Duration = Duration::from_secs(3);
 /// How long the second flow is measured.
-pub const WATCHED: Duration = Duration::from_secs(20);
+pub const MEASURED_TIME: Duration = Duration::from_secs(20);

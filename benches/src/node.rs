@@ -154,15 +154,15 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the dataplane has exited.
-    pub fn plan_with(&self, transport: Transport, peer: &Self, address: &str) -> Result<()> {
-        self.plan_more(transport, peer, address, &[])
+    pub fn configure(&self, transport: Transport, peer: &Self, address: &str) -> Result<()> {
+        self.configure_with(transport, peer, address, &[])
     }
 
     /// The same with additional messages, such as tunnels.
     ///
     /// # Errors
     /// Fails if the dataplane has exited.
-    pub fn plan_more(
+    pub fn configure_with(
         &self,
         transport: Transport,
         peer: &Self,
@@ -198,7 +198,7 @@ impl Node {
     ///
     /// # Errors
     /// Fails on timeout.
-    pub fn await_plan(&self) -> Result<()> {
+    pub fn await_config(&self) -> Result<()> {
         let deadline = Instant::now() + TIMEOUT;
         // A read that races with an update is retried.
         let is_applied =
@@ -260,7 +260,7 @@ impl Node {
     ///
     /// # Errors
     /// Fails if a worker died while publishing its counters.
-    pub fn figure(&self, counter: WorkerCounter) -> Result<u64> {
+    pub fn worker_counter(&self, counter: WorkerCounter) -> Result<u64> {
         let pages = self.link.workers.iter().map(|worker| worker.region.stats());
         pages.map(|page| Ok(page?.value(counter))).sum()
     }
@@ -269,7 +269,7 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the dataplane died while publishing its counters.
-    pub fn node_figure(&self, counter: NodeCounter) -> Result<u64> {
+    pub fn node_counter(&self, counter: NodeCounter) -> Result<u64> {
         Ok(self.link.node.figures()?.value(counter))
     }
 

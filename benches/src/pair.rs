@@ -36,10 +36,10 @@ impl Pair {
         let address = format!("127.0.0.1:{}", free_port()?);
         let sender = Node::start(&root.join("a"), shape, 0, "")?;
         let receiver = Node::start(&root.join("b"), shape, shape.workers, &address)?;
-        sender.plan_with(transport, &receiver, &address)?;
-        receiver.plan_with(transport, &sender, "")?;
-        sender.await_plan()?;
-        receiver.await_plan()?;
+        sender.configure(transport, &receiver, &address)?;
+        receiver.configure(transport, &sender, "")?;
+        sender.await_config()?;
+        receiver.await_config()?;
         Ok(Self { sender, receiver, shape, next_job: 1 })
     }
 
@@ -67,7 +67,7 @@ impl Pair {
 
     /// The receiver's export directory.
     #[must_use]
-    pub fn arrived(&self) -> std::path::PathBuf {
+    pub fn export_dir(&self) -> std::path::PathBuf {
         self.receiver.root.join("export")
     }
 

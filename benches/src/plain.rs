@@ -67,7 +67,7 @@ fn receive(mut socket: TcpStream, target: &Path) -> Result<()> {
 ///
 /// # Errors
 /// Fails on an I/O error.
-pub fn lend(source: &Path, directory: &Path, bytes: u64) -> Result<Option<Cost>> {
+pub fn splice_copy(source: &Path, directory: &Path, bytes: u64) -> Result<Option<Cost>> {
     let (mut near, mut far) = connections(1)?;
     let (near, far) = near.pop().zip(far.pop()).context("a connection")?;
     let target = directory.join("spliced");

@@ -15,7 +15,7 @@ use crate::scratch::Scratch;
 
 /// The parameters of a symmetric link.
 #[derive(Debug)]
-pub struct LinkRow {
+pub struct LinkProfile {
     /// The label in tables.
     pub name: &'static str,
     /// Its rate.
@@ -28,7 +28,7 @@ pub struct LinkRow {
     pub loss: f64,
 }
 
-impl LinkRow {
+impl LinkProfile {
     /// The mean RTT in seconds.
     #[must_use]
     pub fn round_trip_s(&self) -> f64 {
@@ -43,11 +43,16 @@ impl LinkRow {
 }
 
 /// The link for first transfers and new versions of the data set.
-pub const SLOW_LINK: LinkRow =
-    LinkRow { name: "200 Mbit/s 50 ms", rate_bits_per_s: GBIT / 5, delay_ms: 25, jitter_ms: 0, loss: 0.0 };
+pub const SLOW_LINK: LinkProfile = LinkProfile {
+    name: "200 Mbit/s 50 ms",
+    rate_bits_per_s: GBIT / 5,
+    delay_ms: 25,
+    jitter_ms: 0,
+    loss: 0.0,
+};
 
 /// The link for fairness measurements.
-pub const SHARED_LINK: LinkRow = LinkRow {
+pub const SHARED_LINK: LinkProfile = LinkProfile {
     name: "100 Mbit/s 80 ms 0%",
     rate_bits_per_s: GBIT / 10,
     delay_ms: 40,
@@ -56,12 +61,18 @@ pub const SHARED_LINK: LinkRow = LinkRow {
 };
 
 /// Each bottleneck has a buffer of one BDP.
-pub const LINKS: &[LinkRow] = &[
-    LinkRow { name: "1 Gbit/s 20 ms 0%", rate_bits_per_s: GBIT, delay_ms: 10, jitter_ms: 0, loss: 0.0 },
-    LinkRow { name: "1 Gbit/s 100 ms 0%", rate_bits_per_s: GBIT, delay_ms: 50, jitter_ms: 0, loss: 0.0 },
-    LinkRow { name: "1 Gbit/s 100 ms 0.1%", rate_bits_per_s: GBIT, delay_ms: 50, jitter_ms: 0, loss: 0.001 },
-    LinkRow { name: "1 Gbit/s 100 ms 1%", rate_bits_per_s: GBIT, delay_ms: 50, jitter_ms: 0, loss: 0.01 },
-    LinkRow {
+pub const LINKS: &[LinkProfile] = &[
+    LinkProfile { name: "1 Gbit/s 20 ms 0%", rate_bits_per_s: GBIT, delay_ms: 10, jitter_ms: 0, loss: 0.0 },
+    LinkProfile { name: "1 Gbit/s 100 ms 0%", rate_bits_per_s: GBIT, delay_ms: 50, jitter_ms: 0, loss: 0.0 },
+    LinkProfile {
+        name: "1 Gbit/s 100 ms 0.1%",
+        rate_bits_per_s: GBIT,
+        delay_ms: 50,
+        jitter_ms: 0,
+        loss: 0.001,
+    },
+    LinkProfile { name: "1 Gbit/s 100 ms 1%", rate_bits_per_s: GBIT, delay_ms: 50, jitter_ms: 0, loss: 0.01 },
+    LinkProfile {
         name: "100 Mbit/s 200 ms 2%",
         rate_bits_per_s: GBIT / 10,
         delay_ms: 100,
@@ -69,7 +80,7 @@ pub const LINKS: &[LinkRow] = &[
         loss: 0.02,
     },
     // Like a radio link: the one-way delay varies between 20 and 40 ms.
-    LinkRow {
+    LinkProfile {
         name: "100 Mbit/s 40-80 ms 0.1%",
         rate_bits_per_s: GBIT / 10,
         delay_ms: 20,
@@ -79,7 +90,7 @@ pub const LINKS: &[LinkRow] = &[
 ];
 
 /// Small files use the loss-free 100 ms link.
-pub const LINK_FOR_TREES: &LinkRow = &LINKS[1];
+pub const LINK_FOR_TREES: &LinkProfile = &LINKS[1];
 
 const GBIT: u64 = 1_000_000_000;
 
@@ -128,15 +139,15 @@ impl fmt::Display for Tuning {
 }
 
 /// A running emulated link.
-pub struct Road {
+pub struct EmulatedLink {
     /// Its parameters.
-    pub link: &'static LinkRow,
+    pub link: &'static LinkProfile,
     emulator: Emulator,
 }
 
 /// Kernel and link counters for one measurement.
 #[derive(Debug, Clone)]
-pub struct Counted {
+pub struct LinkCounters {
     /// Fraction of the first end's TCP segments that were retransmissions.
     pub resent: f64,
     /// The forward direction after [`SETTLED`], or the whole measurement if it was shorter.
@@ -145,12 +156,12 @@ pub struct Counted {
     pub all: Counters,
 }
 
-impl Road {
+impl EmulatedLink {
     /// Creates a link.
     ///
     /// # Errors
     /// Fails without the required capabilities or a TUN device.
-    pub fn lay(link: &'static LinkRow) -> Result<Self> {
+    pub fn create(link: &'static LinkProfile) -> Result<Self> {
         Ok(Self { link, emulator: Emulator::start(&Link::both_ways(&link.spec())?)? })
     }
 
@@ -197,7 +208,7 @@ impl Road {
     ///
     /// # Errors
     /// Fails if `work` fails.
-    pub fn count<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<(T, Counted)> {
+    pub fn count<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<(T, LinkCounters)> {
         let tcp = self.first().tcp_totals()?;
         let (over, is_over) = mpsc::channel::<()>();
         let before = self.emulator.snapshot();
@@ -215,7 +226,7 @@ impl Road {
         let resent = resent as f64 / (sent + resent).max(1) as f64;
         Ok((
             done?,
-            Counted {
+            LinkCounters {
                 resent,
                 settled: end.there.since(&settled.unwrap_or_else(|| before.clone()).there),
                 all: end.there.since(&before.there),
@@ -281,7 +292,7 @@ pub fn await_listener(end: &Namespace, port: u16) -> Result<()> {
 ///
 /// # Errors
 /// Fails if it does not start.
-pub fn rsync_daemon(road: &Road, scratch: &Scratch, port: u16) -> Result<(Running, PathBuf)> {
+pub fn rsync_daemon(wan: &EmulatedLink, scratch: &Scratch, port: u16) -> Result<(Running, PathBuf)> {
     let to = scratch.fresh("to")?;
     let configuration = scratch.path().join("rsyncd.conf");
     // The timeout ends a session whose client was killed.
@@ -293,8 +304,8 @@ pub fn rsync_daemon(road: &Road, scratch: &Scratch, port: u16) -> Result<(Runnin
     let mut daemon = Command::new("rsync");
     daemon.args(["--daemon", "--no-detach", &format!("--port={port}")]);
     daemon.arg(format!("--config={}", configuration.display()));
-    let daemon = start(road.second(), &mut daemon)?;
-    await_listener(road.second(), port)?;
+    let daemon = start(wan.second(), &mut daemon)?;
+    await_listener(wan.second(), port)?;
     Ok((daemon, to))
 }
 

@@ -13,7 +13,7 @@ use crate::http::Connection;
 use crate::peers::free_port;
 
 /// A running node. Its processes are killed on drop.
-pub struct Site {
+pub struct FullNode {
     name: &'static str,
     home: PathBuf,
     core: u16,
@@ -24,7 +24,7 @@ pub struct Site {
     control: Child,
 }
 
-impl Site {
+impl FullNode {
     /// Starts a node with one worker on `core`, and waits until it is ready.
     ///
     /// # Errors
@@ -57,7 +57,7 @@ impl Site {
     ///
     /// # Errors
     /// Fails if the configuration is not applied.
-    pub fn meet(&self, other: &Self, dial: &str) -> Result<()> {
+    pub fn add_peer(&self, other: &Self, dial: &str) -> Result<()> {
         let identity = other.until("reporting its fingerprint", || {
             other.get_json("/api/v1/dwcp/status").ok()?["fingerprint"].as_str().map(str::to_owned)
         })?;
@@ -104,7 +104,7 @@ impl Site {
     ///
     /// # Errors
     /// Fails if the request is rejected.
-    pub fn order(&self, peer: &str, source: &Path, lanes: u16) -> Result<u64> {
+    pub fn submit(&self, peer: &str, source: &Path, lanes: u16) -> Result<u64> {
         let body = serde_json::json!({
             "direction": "send", "peer": peer, "sources": [source.to_string_lossy()], "destination": "data/",
             "options": { "streams": lanes },
@@ -141,7 +141,7 @@ impl Site {
     }
 }
 
-impl Drop for Site {
+impl Drop for FullNode {
     fn drop(&mut self) {
         for child in [&mut self.control, &mut self.dataplane] {
             // It may already have exited.

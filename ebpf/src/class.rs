@@ -5,7 +5,7 @@ use dwcp_abi::bpf::{
     USES_TUPLES,
 };
 
-use crate::parse::{Kind, Reading, Segment};
+use crate::parse::{Kind, ParsedHeaders, Segment};
 
 /// The classification tables: BPF maps in the kernel, plain tables in tests.
 pub trait Tables {
@@ -27,14 +27,14 @@ pub trait Tables {
 
 /// The result of classification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Verdict {
+pub struct Classification {
     /// The class.
     pub class: Class,
     /// The flow paces itself.
     pub is_own: bool,
 }
 
-impl Verdict {
+impl Classification {
     const OTHER: Self = Self { class: Class::Other, is_own: false };
 
     /// Unknown class numbers and [`NOTHING`] map to [`Class::Other`].
@@ -51,11 +51,11 @@ impl Verdict {
 /// and malformed packets are always [`Class::Other`]. Tunnel lanes are recognised by their DSCP; if the network clears
 /// it, their incoming packets count as bulk.
 #[inline(always)]
-pub fn class_of(reading: &Reading, direction: Direction, tables: &impl Tables) -> Verdict {
+pub fn class_of(reading: &ParsedHeaders, direction: Direction, tables: &impl Tables) -> Classification {
     let has_ports = match reading.kind {
         Kind::Segment => true,
         Kind::Ip => false,
-        Kind::Fragment | Kind::NotIp | Kind::Odd(_) => return Verdict::OTHER,
+        Kind::Fragment | Kind::NotIp | Kind::Malformed(_) => return Classification::OTHER,
     };
     let segment = &reading.segment;
     let uses = tables.uses();
@@ -79,9 +79,9 @@ pub fn class_of(reading: &Reading, direction: Direction, tables: &impl Tables) -
     if found == NOTHING && uses & USES_DSCP != 0 {
         found = number(tables.dscp(segment.dscp));
     }
-    let verdict = Verdict::of(found);
+    let verdict = Classification::of(found);
     if verdict.is_own && segment.dscp == TUNNEL_DSCP {
-        return Verdict { class: Class::Tunnel, ..verdict };
+        return Classification { class: Class::Tunnel, ..verdict };
     }
     verdict
 }
@@ -129,7 +129,7 @@ const PEER: u32 = PORT_PEER as u32;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::parse::{Oddity, PROTOCOL_TCP, PROTOCOL_UDP};
+    use crate::parse::{PROTOCOL_TCP, PROTOCOL_UDP, ParseError};
     use dwcp_abi::bpf::mapped;
 
     #[derive(Default)]
@@ -177,10 +177,10 @@ mod tests {
         }
     }
 
-    fn segment(protocol: u8, source_port: u16, destination_port: u16, dscp: u8) -> Reading {
+    fn segment(protocol: u8, source_port: u16, destination_port: u16, dscp: u8) -> ParsedHeaders {
         let (source, destination) = (mapped(1), mapped(2));
         let segment = Segment { protocol, dscp, source_port, destination_port, source, destination };
-        Reading { kind: Kind::Segment, segment }
+        ParsedHeaders { kind: Kind::Segment, segment }
     }
 
     fn tcp(tables: &Fixed, source_port: u16, destination_port: u16, dscp: u8) -> Class {
@@ -199,9 +199,9 @@ mod tests {
     fn ports_are_per_protocol() {
         let tables = Fixed::default();
         let tcp = class_of(&segment(PROTOCOL_TCP, 1, 7000, 0), Direction::Egress, &tables);
-        assert_eq!(tcp, Verdict { class: Class::Bulk, is_own: true });
+        assert_eq!(tcp, Classification { class: Class::Bulk, is_own: true });
         let udp = class_of(&segment(PROTOCOL_UDP, 1, 7000, 0), Direction::Egress, &tables);
-        assert_eq!(udp, Verdict { class: Class::Tunnel, is_own: false });
+        assert_eq!(udp, Classification { class: Class::Tunnel, is_own: false });
     }
 
     #[test]
@@ -219,9 +219,9 @@ mod tests {
         let tables = Fixed { uses: USES_DSCP, ..Fixed::default() };
         let verdict =
             |port| class_of(&segment(PROTOCOL_TCP, 1, port, TUNNEL_DSCP), Direction::Egress, &tables);
-        assert_eq!(verdict(7000), Verdict { class: Class::Tunnel, is_own: true });
-        assert_eq!(verdict(7003), Verdict { class: Class::Tunnel, is_own: true });
-        assert_eq!(verdict(7001), Verdict { class: Class::Control, is_own: false }, "no lane");
+        assert_eq!(verdict(7000), Classification { class: Class::Tunnel, is_own: true });
+        assert_eq!(verdict(7003), Classification { class: Class::Tunnel, is_own: true });
+        assert_eq!(verdict(7001), Classification { class: Class::Control, is_own: false }, "no lane");
     }
 
     #[test]
@@ -231,7 +231,7 @@ mod tests {
         assert_eq!(tcp(&tables, 1, 7000, 10), Class::Bulk);
         let ip = |dscp, tables| {
             let segment = Segment { dscp, ..Segment::default() };
-            class_of(&Reading { kind: Kind::Ip, segment }, Direction::Egress, tables).class
+            class_of(&ParsedHeaders { kind: Kind::Ip, segment }, Direction::Egress, tables).class
         };
         assert_eq!(ip(10, &tables), Class::Tunnel);
         assert_eq!(ip(11, &tables), Class::Other);
@@ -257,7 +257,7 @@ mod tests {
             source: remote,
             destination: local,
         };
-        let reply = Reading { kind: Kind::Segment, segment: reply };
+        let reply = ParsedHeaders { kind: Kind::Segment, segment: reply };
         let reply = class_of(&reply, Direction::Ingress, &tables);
         assert_eq!(reply.class, Class::Consensus, "both directions belong to one connection");
     }
@@ -266,8 +266,8 @@ mod tests {
     fn unclassifiable_packets_are_other() {
         let tables = Fixed { uses: USES_MARKS, mark: Some(1), ..Fixed::default() };
         assert_eq!(tcp(&Fixed::default(), 1, 7002, 0), Class::Other);
-        for kind in [Kind::Fragment, Kind::NotIp, Kind::Odd(Oddity::Truncated)] {
-            let reading = Reading { kind, segment: Segment::default() };
+        for kind in [Kind::Fragment, Kind::NotIp, Kind::Malformed(ParseError::Truncated)] {
+            let reading = ParsedHeaders { kind, segment: Segment::default() };
             assert_eq!(class_of(&reading, Direction::Ingress, &tables).class, Class::Other);
         }
     }

@@ -14,9 +14,9 @@ use dwcp_abi::bpf::{
     USES_DEPARTURE, aggregate, counter_index,
 };
 use dwcp_ebpf::{
-    class::{Verdict, class_of, flow_key},
+    class::{Classification, class_of, flow_key},
     departure::{Departure, departure},
-    parse::{self, Kind, Oddity, PROTOCOL_UDP, Packet, Reading, Segment},
+    parse::{self, Kind, PROTOCOL_UDP, Packet, ParseError, ParsedHeaders, Segment},
 };
 
 use crate::maps::{self, Kernel};
@@ -49,7 +49,7 @@ fn dwcp_egress(context: TcContext) -> i32 {
 /// Classifies and counts a packet in either direction. The callers pass packets on with `TC_ACT_UNSPEC`, because
 /// `TC_ACT_OK` would hide them from later filters.
 #[inline(always)]
-fn account(context: &TcContext, direction: Direction) -> (Reading, Verdict, u64) {
+fn account(context: &TcContext, direction: Direction) -> (ParsedHeaders, Classification, u64) {
     let reading = read(context);
     let uses = maps::switch().uses;
     let skb = context.skb.skb;
@@ -64,7 +64,7 @@ fn account(context: &TcContext, direction: Direction) -> (Reading, Verdict, u64)
     let verdict = class_of(&reading, direction, &Kernel { uses, mark, cgroup });
     count(context, direction, verdict);
     match reading.kind {
-        Kind::Odd(oddity) => note_odd(context, direction, oddity),
+        Kind::Malformed(oddity) => note_odd(context, direction, oddity),
         // The sockops program tracks TCP connections.
         Kind::Segment if reading.segment.protocol == PROTOCOL_UDP && verdict.class.number() != 0 => {
             note_flow(context, direction, &reading.segment, verdict);
@@ -76,7 +76,7 @@ fn account(context: &TcContext, direction: Direction) -> (Reading, Verdict, u64)
 }
 
 #[inline(always)]
-fn count(context: &TcContext, direction: Direction, verdict: Verdict) {
+fn count(context: &TcContext, direction: Direction, verdict: Classification) {
     let Some(slot) = maps::DWCP_COUNTERS.get_ptr_mut(counter_index(direction, verdict.class)) else {
         return;
     };
@@ -96,7 +96,7 @@ fn segments(context: &TcContext) -> u64 {
 
 /// Records a classified datagram in the flow table.
 #[inline(always)]
-fn note_flow(context: &TcContext, direction: Direction, segment: &Segment, verdict: Verdict) {
+fn note_flow(context: &TcContext, direction: Direction, segment: &Segment, verdict: Classification) {
     let key = flow_key(segment, direction);
     let (packets, bytes) = (segments(context), u64::from(context.len()));
     // SAFETY: reads a clock.
@@ -135,7 +135,7 @@ fn note_flow(context: &TcContext, direction: Direction, segment: &Segment, verdi
 
 /// Stamps the departure time that the aggregate allows.
 #[inline(always)]
-fn schedule(context: &TcContext, segment: &Segment, verdict: Verdict, policy: &ClassPolicy) -> i32 {
+fn schedule(context: &TcContext, segment: &Segment, verdict: Classification, policy: &ClassPolicy) -> i32 {
     let skb = context.skb.skb;
     // SAFETY: the context pointer is the program's argument, valid for the whole run; the verifier checks the field.
     let interface = unsafe { (*skb).ifindex };
@@ -175,7 +175,7 @@ fn schedule(context: &TcContext, segment: &Segment, verdict: Verdict, policy: &C
 }
 
 #[inline(always)]
-fn note_odd(context: &TcContext, direction: Direction, oddity: Oddity) {
+fn note_odd(context: &TcContext, direction: Direction, oddity: ParseError) {
     let Some(slot) = maps::DWCP_ODD.get_ptr_mut(0) else {
         return;
     };
@@ -195,9 +195,9 @@ fn note_odd(context: &TcContext, direction: Direction, oddity: Oddity) {
 
 /// Parses the headers by direct packet access. A helper call per header would cost as much as the rest of the program.
 #[inline(always)]
-pub(crate) fn read(context: &TcContext) -> Reading {
+pub(crate) fn read(context: &TcContext) -> ParsedHeaders {
     let reading = parse::read(&Frame::of(context));
-    if reading.kind != Kind::Odd(Oddity::Truncated) {
+    if reading.kind != Kind::Malformed(ParseError::Truncated) {
         return reading;
     }
     // Some drivers leave headers in non-linear fragments. Pull them into the linear part and reload the pointers.

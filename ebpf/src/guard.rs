@@ -10,7 +10,7 @@ use aya_ebpf::{
 use dwcp_abi::bpf::{GuardRules, Guarded};
 use dwcp_ebpf::{
     bucket,
-    parse::{Kind, PROTOCOL_TCP, Reading},
+    parse::{Kind, PROTOCOL_TCP, ParsedHeaders},
 };
 
 use crate::{classifier::read, maps};
@@ -20,7 +20,7 @@ use crate::{classifier::read, maps};
 fn dwcp_guard(context: TcContext) -> i32 {
     let Some(rules) = maps::DWCP_GUARD.get(0) else { return TC_ACT_UNSPEC };
     // Malformed packets have no trustworthy port; the kernel drops them.
-    let Reading { kind, segment } = read(&context);
+    let ParsedHeaders { kind, segment } = read(&context);
     if kind != Kind::Segment
         || segment.protocol != PROTOCOL_TCP
         || u64::from(segment.destination_port) != rules.port

@@ -12,7 +12,7 @@ pub trait Packet {
 /// The parsed headers. Every field is always initialised, even if it is meaningless, because the verifier rejects
 /// programs that copy uninitialised memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Reading {
+pub struct ParsedHeaders {
     /// How far the headers could be read.
     pub kind: Kind,
     /// The endpoints; complete only for [`Kind::Segment`].
@@ -31,7 +31,7 @@ pub enum Kind {
     /// ARP, LLDP and the like.
     NotIp,
     /// A header is inconsistent or truncated.
-    Odd(Oddity),
+    Malformed(ParseError),
 }
 
 /// Where a packet comes from and goes to.
@@ -54,7 +54,7 @@ pub struct Segment {
 /// What is wrong with a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Oddity {
+pub enum ParseError {
     /// The packet ends inside a header.
     Truncated = 1,
     /// More VLAN tags than [`VLAN_TAGS_MAX`].
@@ -69,16 +69,16 @@ pub enum Oddity {
 
 /// Reads the headers of `packet`.
 #[inline(always)]
-pub fn read(packet: &impl Packet) -> Reading {
+pub fn read(packet: &impl Packet) -> ParsedHeaders {
     let mut segment = Segment::default();
     let kind = read_into(packet, &mut segment);
-    Reading { kind, segment }
+    ParsedHeaders { kind, segment }
 }
 
 #[inline(always)]
 fn read_into(packet: &impl Packet, segment: &mut Segment) -> Kind {
     let Ok((kind, offset)) = ether_type(packet) else {
-        return Kind::Odd(Oddity::VlanDepth);
+        return Kind::Malformed(ParseError::VlanDepth);
     };
     let kind = match kind {
         Some(ETHER_TYPE_IPV4) => ipv4(packet, offset, segment),
@@ -86,7 +86,7 @@ fn read_into(packet: &impl Packet, segment: &mut Segment) -> Kind {
         Some(_) => Some(Kind::NotIp),
         None => None,
     };
-    kind.unwrap_or(Kind::Odd(Oddity::Truncated))
+    kind.unwrap_or(Kind::Malformed(ParseError::Truncated))
 }
 
 /// More tags than allowed.
@@ -114,16 +114,16 @@ fn ether_type(packet: &impl Packet) -> Result<(Option<u16>, usize), TooDeep> {
 fn ipv4(packet: &impl Packet, offset: usize, segment: &mut Segment) -> Option<Kind> {
     let header: [u8; IPV4_HEADER_LENGTH_MIN] = packet.bytes(offset)?;
     if header[0] >> 4 != 4 {
-        return Some(Kind::Odd(Oddity::Version));
+        return Some(Kind::Malformed(ParseError::Version));
     }
     let header_length = usize::from(header[0] & 0x0f) * 4;
     if header_length < IPV4_HEADER_LENGTH_MIN {
-        return Some(Kind::Odd(Oddity::HeaderLength));
+        return Some(Kind::Malformed(ParseError::HeaderLength));
     }
     // A total length of 0 is legal here: the kernel writes it for segmentation offload above 64 KiB (BIG TCP).
     let total_length = usize::from(u16::from_be_bytes([header[2], header[3]]));
     if total_length != 0 && total_length < header_length {
-        return Some(Kind::Odd(Oddity::HeaderLength));
+        return Some(Kind::Malformed(ParseError::HeaderLength));
     }
     segment.dscp = header[1] >> 2;
     let fragment = u16::from_be_bytes([header[6], header[7]]);
@@ -141,7 +141,7 @@ fn ipv4(packet: &impl Packet, offset: usize, segment: &mut Segment) -> Option<Ki
 fn ipv6(packet: &impl Packet, offset: usize, segment: &mut Segment) -> Option<Kind> {
     let header: [u8; 8] = packet.bytes(offset)?;
     if header[0] >> 4 != 6 {
-        return Some(Kind::Odd(Oddity::Version));
+        return Some(Kind::Malformed(ParseError::Version));
     }
     segment.dscp = (u16::from_be_bytes([header[0], header[1]]) >> 6) as u8 & 0x3f;
     segment.source = address_words(packet.bytes(offset + 8)?);
@@ -159,7 +159,7 @@ fn ipv6(packet: &impl Packet, offset: usize, segment: &mut Segment) -> Option<Ki
             protocol => return transport(packet, offset, protocol, segment),
         }
     }
-    Some(Kind::Odd(Oddity::ExtensionDepth))
+    Some(Kind::Malformed(ParseError::ExtensionDepth))
 }
 
 #[inline(always)]
@@ -168,7 +168,7 @@ fn transport(packet: &impl Packet, offset: usize, protocol: u8, segment: &mut Se
         PROTOCOL_TCP => {
             let header: [u8; 14] = packet.bytes(offset)?;
             if header[12] >> 4 < TCP_HEADER_WORDS_MIN {
-                return Some(Kind::Odd(Oddity::HeaderLength));
+                return Some(Kind::Malformed(ParseError::HeaderLength));
             }
             [header[0], header[1], header[2], header[3]]
         }
@@ -177,7 +177,7 @@ fn transport(packet: &impl Packet, offset: usize, protocol: u8, segment: &mut Se
             // A length of 0 marks a jumbogram (RFC 2675). Any other length below the header's is invalid.
             let length = usize::from(u16::from_be_bytes([header[4], header[5]]));
             if length != 0 && length < UDP_HEADER_LENGTH {
-                return Some(Kind::Odd(Oddity::HeaderLength));
+                return Some(Kind::Malformed(ParseError::HeaderLength));
             }
             [header[0], header[1], header[2], header[3]]
         }

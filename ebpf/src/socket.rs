@@ -23,9 +23,9 @@ use dwcp_abi::bpf::{
     Class, ClassPolicy, Direction, Flow, FlowKey, FlowState, USES_DSCP, USES_MARKS, USES_TUPLES, mapped,
 };
 use dwcp_ebpf::{
-    class::{Verdict, class_of},
+    class::{Classification, class_of},
     pace::hold,
-    parse::{Kind, PROTOCOL_TCP, Reading, Segment},
+    parse::{Kind, PROTOCOL_TCP, ParsedHeaders, Segment},
 };
 
 use crate::maps::{self, Kernel};
@@ -198,7 +198,7 @@ fn measure(context: &SockOpsContext, flow: &mut Flow) {
 }
 
 #[inline(always)]
-fn classed(context: &SockOpsContext, key: &FlowKey) -> Verdict {
+fn classed(context: &SockOpsContext, key: &FlowKey) -> Classification {
     let uses = maps::switch().uses & SOCKET_TABLES;
     let mark = if uses & USES_MARKS != 0 { option(context, SOL_SOCKET, SO_MARK) } else { 0 };
     let service = match context.family() {
@@ -214,7 +214,7 @@ fn classed(context: &SockOpsContext, key: &FlowKey) -> Verdict {
         destination: key.remote,
     };
     let tables = Kernel { uses, mark, cgroup: 0 };
-    class_of(&Reading { kind: Kind::Segment, segment }, Direction::Egress, &tables)
+    class_of(&ParsedHeaders { kind: Kind::Segment, segment }, Direction::Egress, &tables)
 }
 
 /// The connection's flow key; `None` for other address families.

@@ -3,7 +3,8 @@ mod frames;
 
 use dwcp_abi::bpf::mapped;
 use dwcp_ebpf::parse::{
-    EXTENSIONS_MAX, Kind, Oddity, PROTOCOL_TCP, PROTOCOL_UDP, Packet, Reading, Segment, VLAN_TAGS_MAX,
+    EXTENSIONS_MAX, Kind, PROTOCOL_TCP, PROTOCOL_UDP, Packet, ParseError, ParsedHeaders, Segment,
+    VLAN_TAGS_MAX,
 };
 
 use frames::{Case, DSCP, Expected, IPV4, IPV6, cases, ethernet, extended, ipv4, ipv6, tcp, udp};
@@ -25,17 +26,17 @@ enum Found {
     Ip { dscp: u8 },
     Fragment,
     NotIp,
-    Odd(Oddity),
+    Malformed(ParseError),
 }
 
 fn read(bytes: &[u8]) -> Found {
-    let Reading { kind, segment } = dwcp_ebpf::parse::read(&Frame(bytes));
+    let ParsedHeaders { kind, segment } = dwcp_ebpf::parse::read(&Frame(bytes));
     match kind {
         Kind::Segment => Found::Segment(segment),
         Kind::Ip => Found::Ip { dscp: segment.dscp },
         Kind::Fragment => Found::Fragment,
         Kind::NotIp => Found::NotIp,
-        Kind::Odd(oddity) => Found::Odd(oddity),
+        Kind::Malformed(oddity) => Found::Malformed(oddity),
     }
 }
 
@@ -71,7 +72,7 @@ fn every_case_parses_as_expected() {
             Found::Ip { dscp } => panic!("{name}: DSCP {dscp}"),
             Found::Fragment => Expected::Fragment,
             Found::NotIp => Expected::NotIp,
-            Found::Odd(_) => Expected::Odd,
+            Found::Malformed(_) => Expected::Odd,
         };
         assert_eq!(found, expected, "{name}");
     }
@@ -91,8 +92,8 @@ fn udp_has_ports_too() {
         assert_eq!(found, segment(PROTOCOL_UDP, IPV4_ENDS), "{length}");
     }
     assert_eq!(read(&ethernet(&[0x8100], IPV6, &ipv6(17, &udp(8)))), segment(PROTOCOL_UDP, IPV6_ENDS));
-    assert_eq!(read(&ethernet(&[], IPV4, &ipv4(17, 0, &udp(7)))), Found::Odd(Oddity::HeaderLength));
-    assert_eq!(read(&ethernet(&[], IPV6, &ipv6(17, &udp(8)[..7]))), Found::Odd(Oddity::Truncated));
+    assert_eq!(read(&ethernet(&[], IPV4, &ipv4(17, 0, &udp(7)))), Found::Malformed(ParseError::HeaderLength));
+    assert_eq!(read(&ethernet(&[], IPV6, &ipv6(17, &udp(8)[..7]))), Found::Malformed(ParseError::Truncated));
 }
 
 #[test]
@@ -102,7 +103,7 @@ fn vlan_tags_are_followed_up_to_two() {
         assert_eq!(read(&ethernet(tags, IPV6, &ipv6(6, &tcp()))), TCP6, "{tags:x?}");
     }
     let deep = vec![0x8100; VLAN_TAGS_MAX + 1];
-    assert_eq!(read(&ethernet(&deep, IPV4, &ipv4(6, 0, &tcp()))), Found::Odd(Oddity::VlanDepth));
+    assert_eq!(read(&ethernet(&deep, IPV4, &ipv4(6, 0, &tcp()))), Found::Malformed(ParseError::VlanDepth));
 }
 
 #[test]
@@ -125,7 +126,10 @@ fn extension_headers_are_followed_and_bounded() {
     let most = vec![(60, 8); EXTENSIONS_MAX];
     assert_eq!(read(&ethernet(&[], IPV6, &extended(&most, 6, &tcp()))), TCP6);
     let more = vec![(60, 8); EXTENSIONS_MAX + 1];
-    assert_eq!(read(&ethernet(&[], IPV6, &extended(&more, 6, &tcp()))), Found::Odd(Oddity::ExtensionDepth));
+    assert_eq!(
+        read(&ethernet(&[], IPV6, &extended(&more, 6, &tcp()))),
+        Found::Malformed(ParseError::ExtensionDepth)
+    );
     // An authentication header is not followed: what comes after it is not read as ports.
     assert_eq!(read(&ethernet(&[], IPV6, &extended(&[(51, 24)], 6, &tcp()))), Found::Ip { dscp: 10 });
 }
@@ -140,17 +144,17 @@ fn other_protocols_have_their_dscp_only() {
 #[test]
 fn inconsistent_headers_are_malformed() {
     let odd = |payload: &[u8], ether_type| read(&ethernet(&[], ether_type, payload));
-    assert_eq!(odd(&ipv6(6, &tcp()), IPV4), Found::Odd(Oddity::Version));
-    assert_eq!(odd(&ipv4(6, 0, &tcp()), IPV6), Found::Odd(Oddity::Version));
+    assert_eq!(odd(&ipv6(6, &tcp()), IPV4), Found::Malformed(ParseError::Version));
+    assert_eq!(odd(&ipv4(6, 0, &tcp()), IPV6), Found::Malformed(ParseError::Version));
     let mut short_header = ipv4(6, 0, &tcp());
     short_header[0] = 0x44;
-    assert_eq!(odd(&short_header, IPV4), Found::Odd(Oddity::HeaderLength));
+    assert_eq!(odd(&short_header, IPV4), Found::Malformed(ParseError::HeaderLength));
     let mut short_total = ipv4(6, 0, &tcp());
     short_total[2..4].copy_from_slice(&19_u16.to_be_bytes());
-    assert_eq!(odd(&short_total, IPV4), Found::Odd(Oddity::HeaderLength));
+    assert_eq!(odd(&short_total, IPV4), Found::Malformed(ParseError::HeaderLength));
     let mut short_tcp = tcp();
     short_tcp[12] = 4 << 4;
-    assert_eq!(odd(&ipv4(6, 0, &short_tcp), IPV4), Found::Odd(Oddity::HeaderLength));
+    assert_eq!(odd(&ipv4(6, 0, &short_tcp), IPV4), Found::Malformed(ParseError::HeaderLength));
 }
 
 #[test]
@@ -171,7 +175,7 @@ fn every_cut_is_truncated_and_never_a_wrong_port() {
         // The parser does not read the last six bytes of the TCP header.
         for length in 0..bytes.len() - 6 {
             let reading = read(&bytes[..length]);
-            assert_eq!(reading, Found::Odd(Oddity::Truncated), "{length} of {} bytes", bytes.len());
+            assert_eq!(reading, Found::Malformed(ParseError::Truncated), "{length} of {} bytes", bytes.len());
         }
     }
 }

@@ -191,12 +191,12 @@ fn pack_seeds() -> Vec<Vec<u8>> {
 }
 
 /// The baseline and dictionary that a block may reference.
-struct Resolver<'a> {
+struct FixedResolver<'a> {
     baseline: MemoryBaseline<'a>,
     dictionary: &'a Dictionary,
 }
 
-impl Known for Resolver<'_> {
+impl Known for FixedResolver<'_> {
     fn baseline(&self, _id: ContentId) -> Option<&dyn Baseline> {
         Some(&self.baseline)
     }
@@ -246,7 +246,7 @@ fn block(bytes: &[u8]) {
     };
     let block = [&header.to_bytes()[..], name, coded].concat();
     let base = if codec == BlockCodec::Archive { ARCHIVE.clone() } else { base() };
-    let resolver = Resolver { baseline: MemoryBaseline::new(&base), dictionary: &DICTIONARY };
+    let resolver = FixedResolver { baseline: MemoryBaseline::new(&base), dictionary: &DICTIONARY };
     let mut plain = vec![0xcd; plain_length + MARGIN];
     let decoded = Decoder::new(limits()).decode_with(&block, plain_length as u32, &resolver, &mut plain);
     assert!(decoded.is_err() || decoded == Ok(plain_length));
@@ -367,7 +367,7 @@ fn archive(bytes: &[u8]) {
     drop(ArchiveMap::draw(&MemoryBaseline::new(plain)));
     let Some(length) = unpacked(&mut Encoder::new(limits()), plain, &mut block) else { return };
     let (resolver, mut again) =
-        (Resolver { baseline: MemoryBaseline::new(&ARCHIVE), dictionary: &DICTIONARY }, plain.to_vec());
+        (FixedResolver { baseline: MemoryBaseline::new(&ARCHIVE), dictionary: &DICTIONARY }, plain.to_vec());
     let decoded =
         Decoder::new(limits()).decode_with(&block[..length], plain.len() as u32, &resolver, &mut again);
     assert!(decoded.is_ok() && again == plain, "{decoded:?}");
@@ -380,7 +380,7 @@ fn dictionary(bytes: &[u8]) {
     let prepared = PreparedDictionary::new(&dictionary, 3).expect("the dictionary was validated");
     let encoded = Encoder::new(limits()).encode_with_dictionary(&plain, &prepared, &mut block);
     let block = &block[..encoded.expect("the buffer is large enough").length];
-    let resolver = Resolver { baseline: MemoryBaseline::new(&plain), dictionary: &dictionary };
+    let resolver = FixedResolver { baseline: MemoryBaseline::new(&plain), dictionary: &dictionary };
     let mut again = vec![0; plain.len()];
     let decoded = Decoder::new(limits()).decode_with(block, plain.len() as u32, &resolver, &mut again);
     assert!(decoded.is_err() || again == plain, "wrong data with a matching checksum");
@@ -488,7 +488,7 @@ fn state_seeds() -> Vec<Vec<u8>> {
     };
     let entries = vec![(Stamp(4), entry(b"k", Some(b"v".to_vec()))), (Stamp(5), entry(b"l", None))];
     let node = NodeId(3);
-    let hello = Hello { question: 1, seen: vec![Wanted { node, request: Told::ByYou, spans }] };
+    let hello = Hello { question: 1, seen: vec![Wanted { node, told: Told::ByYou, spans }] };
     let offers = vec![Offer { node, end: Stamp(6), sum: 8 }];
     let sections = vec![Section { node, from: Stamp(2), to: Stamp(6), entries }];
     let answer = Answer { question: 1, more: true, offers, sections };

@@ -33,7 +33,7 @@ fn main() -> Result<()> {
         ("iperf3 -P 1".to_owned(), Box::new(|| peers::iperf3(1, bytes))),
         ("cp".to_owned(), Box::new(|| peers::copy(&source, &room()?, bytes))),
         ("plain program".to_owned(), Box::new(|| plain::copy(&source, &room()?, bytes))),
-        ("spliced".to_owned(), Box::new(|| plain::lend(&source, &room()?, bytes))),
+        ("spliced".to_owned(), Box::new(|| plain::splice_copy(&source, &room()?, bytes))),
         ("rsync daemon".to_owned(), Box::new(|| peers::rsync(&source, &room()?, bytes))),
     ];
     let only = std::env::args().nth(1).unwrap_or_default();
@@ -47,7 +47,7 @@ fn main() -> Result<()> {
             scratch.warm_free(bytes)?;
             let cost = pair.send(source, bytes)?;
             if !std::mem::replace(&mut checked, true) {
-                same(source, &pair.arrived().join("source"))?;
+                same(source, &pair.export_dir().join("source"))?;
             }
             Ok(Some(cost))
         };

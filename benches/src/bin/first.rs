@@ -13,11 +13,11 @@ use std::time::Instant;
 use anyhow::Result;
 use dwcp_abi::link::Transport;
 use dwcp_benches::data;
-use dwcp_benches::far::FarPair;
+use dwcp_benches::far::WanPair;
 use dwcp_benches::measure::Cost;
 use dwcp_benches::node::defaults;
 use dwcp_benches::report::{Report, Variant};
-use dwcp_benches::road::{LINKS, LinkRow, Road, SLOW_LINK};
+use dwcp_benches::road::{EmulatedLink, LINKS, LinkProfile, SLOW_LINK};
 use dwcp_benches::scratch::Scratch;
 use dwcp_benches::setting;
 use dwcp_wan::{Emulator, unavailable};
@@ -96,24 +96,24 @@ const NOISE_BYTES: u64 = 250_000_000;
 /// receiver.
 fn send(
     scratch: &Scratch,
-    link: &'static LinkRow,
+    link: &'static LinkProfile,
     transport: Transport,
     warm: &Path,
     (source, bytes): (&Path, u64),
 ) -> Result<(Cost, u64)> {
-    let road = Road::lay(link)?;
-    let ends = (road.first(), road.second());
-    let mut nodes = FarPair::start_with(scratch, ends, Emulator::ADDRESSES[1], transport, (&[], &[]))?;
+    let wan = EmulatedLink::create(link)?;
+    let ends = (wan.first(), wan.second());
+    let mut nodes = WanPair::start_with(scratch, ends, Emulator::ADDRESSES[1], transport, (&[], &[]))?;
     nodes.send(warm)?;
     let before = nodes.cpu()?;
-    let (wall_s, counted) = road.count(|| {
+    let (wall_s, counted) = wan.count(|| {
         let begun = Instant::now();
         nodes.send(source)?;
         Ok(begun.elapsed().as_secs_f64())
     })?;
     let cpu_s = (nodes.cpu()? - before).as_secs_f64();
     drop(nodes);
-    if let Some(reason) = road.close()?.void() {
+    if let Some(reason) = wan.close()?.void() {
         println!("bench first: {reason}");
     }
     Ok((Cost { wall_s, cpu_s, bytes }, counted.all.bytes))

@@ -17,7 +17,7 @@ use dwcp_benches::measure::{median, process_cpu};
 use dwcp_benches::report::load;
 use dwcp_benches::scratch::Scratch;
 use dwcp_benches::setting;
-use dwcp_benches::site::Site;
+use dwcp_benches::site::FullNode;
 use nix::sched::{CpuSet, sched_setaffinity};
 use nix::unistd::Pid;
 
@@ -25,11 +25,11 @@ fn main() -> Result<()> {
     let scratch = Scratch::new()?;
     let source = scratch.file("source", setting("DWCP_BENCH_MIB", 1024) << 20)?;
     let root = scratch.fresh("sites")?;
-    let sender = Site::start(root.join("a"), "left", 0)?;
-    let receiver = Site::start(root.join("b"), "right", 0)?;
+    let sender = FullNode::start(root.join("a"), "left", 0)?;
+    let receiver = FullNode::start(root.join("b"), "right", 0)?;
     sched_setaffinity(Pid::from_raw(0), &core(1)?)?;
-    receiver.meet(&sender, "")?;
-    sender.meet(&receiver, &receiver.peer_address)?;
+    receiver.add_peer(&sender, "")?;
+    sender.add_peer(&receiver, &receiver.peer_address)?;
     // The first transfer opens the lanes and touches the buffers.
     transfer(&sender, &receiver, &source, &RequestLoad::Off)?;
 
@@ -143,14 +143,14 @@ struct Sent {
 }
 
 /// Sends the source, optionally with concurrent requests.
-fn transfer(from: &Site, to: &Site, source: &Path, requests: &RequestLoad) -> Result<Sent> {
+fn transfer(from: &FullNode, to: &FullNode, source: &Path, requests: &RequestLoad) -> Result<Sent> {
     let cpu = || -> Result<Duration> { Ok(process_cpu(from.dataplane())? + process_cpu(to.dataplane())?) };
     let arrived = to.export().join("source");
     if arrived.exists() {
         std::fs::remove_file(&arrived)?;
     }
     let before = cpu()?;
-    let id = from.order("right", source, LANES)?;
+    let id = from.submit("right", source, LANES)?;
     let mut answers = Latencies::default();
     loop {
         match requests {
@@ -170,7 +170,7 @@ fn transfer(from: &Site, to: &Site, source: &Path, requests: &RequestLoad) -> Re
 }
 
 /// Sends requests on a fixed schedule for `time`, alternating between control and the floor server.
-fn send_requests(site: &Site, floor: &str, time: Duration) -> Result<Latencies> {
+fn send_requests(site: &FullNode, floor: &str, time: Duration) -> Result<Latencies> {
     let (address, floor) = (site.api().to_owned(), floor.to_owned());
     let client = std::thread::spawn(move || -> Result<Latencies> {
         raise_priority();
@@ -205,7 +205,7 @@ fn send_requests(site: &Site, floor: &str, time: Duration) -> Result<Latencies> 
 }
 
 /// Measures the maximum request rate over several connections, with control alone on its core.
-fn max_request_rate(site: &Site) -> Result<(f64, f64)> {
+fn max_request_rate(site: &FullNode) -> Result<(f64, f64)> {
     let pid = Pid::from_raw(site.control() as i32);
     sched_setaffinity(pid, &core(1)?)?;
     sched_setaffinity(Pid::from_raw(0), &core(0)?)?;

@@ -10,10 +10,10 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::Result;
-use dwcp_benches::far::FarPair;
+use dwcp_benches::far::WanPair;
 use dwcp_benches::node::{BUFFER_BYTES, Cipher, Shape, defaults};
 use dwcp_benches::pair::Pair;
-use dwcp_benches::road::{LINKS, Road};
+use dwcp_benches::road::{EmulatedLink, LINKS};
 use dwcp_benches::scratch::{Scratch, same};
 use dwcp_benches::setting;
 use dwcp_wan::{Emulator, unavailable};
@@ -73,17 +73,17 @@ fn next_version(scratch: &Scratch, source: &Path) -> Result<Option<Value>> {
         println!("{NEXT_VERSION}: skipped: {reason}");
         return Ok(None);
     }
-    let road = Road::lay(&LINKS[0])?;
-    let mut nodes = FarPair::start(scratch, (road.first(), road.second()), Emulator::ADDRESSES[1])?;
+    let wan = EmulatedLink::create(&LINKS[0])?;
+    let mut nodes = WanPair::start(scratch, (wan.first(), wan.second()), Emulator::ADDRESSES[1])?;
     nodes.send(&scratch.file("warm", 40_000_000)?)?;
     nodes.await_kept(1)?;
     nodes.send(source)?;
     nodes.await_kept(2)?;
     let bytes = change(source)?;
     let begun = Instant::now();
-    let ((), counted) = road.count(|| nodes.send(source))?;
+    let ((), counted) = wan.count(|| nodes.send(source))?;
     let seconds = begun.elapsed().as_secs_f64();
-    same(source, &nodes.arrived().join("large"))?;
+    same(source, &nodes.export_dir().join("large"))?;
     let (sender, receiver) = nodes.peak_resident_bytes()?;
     let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
     let sent = counted.all.bytes;

@@ -35,7 +35,7 @@ fn main() -> Result<()> {
             pair.send(warm, warm_bytes)?;
             let cost = pair.send(source, bytes)?;
             let name = "source/042/04242";
-            same(&source.with_file_name(name), &pair.arrived().join(name))?;
+            same(&source.with_file_name(name), &pair.export_dir().join(name))?;
             Ok(Some(cost))
         };
         variants.push((label.to_owned(), Box::new(send)));

@@ -14,11 +14,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use dwcp_benches::data::{self, Pair};
-use dwcp_benches::far::FarPair;
+use dwcp_benches::far::WanPair;
 use dwcp_benches::measure::median;
 use dwcp_benches::peers::installed;
 use dwcp_benches::report::load;
-use dwcp_benches::road::{LinkRow, Road, SECOND, SHARED_LINK, SLOW_LINK, rsync_daemon, start};
+use dwcp_benches::road::{EmulatedLink, LinkProfile, SECOND, SHARED_LINK, SLOW_LINK, rsync_daemon, start};
 use dwcp_benches::scratch::{Scratch, same};
 use dwcp_benches::setting;
 use dwcp_wan::{Emulator, unavailable};
@@ -94,7 +94,7 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-fn link() -> &'static LinkRow {
+fn link() -> &'static LinkProfile {
     if setting("DWCP_BENCH_SLOW", 0) > 0 { &SHARED_LINK } else { &SLOW_LINK }
 }
 
@@ -119,33 +119,33 @@ fn print(name: &str, plain: usize, [first, ours, rsync, asked]: [Sent; 4]) {
 /// stored baseline.
 fn measure(pair: &Pair) -> Result<[Sent; 4]> {
     let scratch = Scratch::new()?;
-    let road = Road::lay(link())?;
+    let wan = EmulatedLink::create(link())?;
     let source = scratch.path().join(&pair.name);
     fs::write(&source, &pair.baseline)?;
-    let mut nodes = FarPair::start(&scratch, (road.first(), road.second()), Emulator::ADDRESSES[1])?;
+    let mut nodes = WanPair::start(&scratch, (wan.first(), wan.second()), Emulator::ADDRESSES[1])?;
     nodes.send(&scratch.file("warm", 4_000_000)?)?;
     nodes.await_kept(1)?;
-    let first = timed(&road, || nodes.send(&source))?;
+    let first = timed(&wan, || nodes.send(&source))?;
     nodes.await_kept(2)?;
     fs::write(&source, &pair.target)?;
     sleep(PAUSE);
-    let ours = timed(&road, || nodes.send(&source))?;
-    let arrived = nodes.arrived().join(&pair.name);
+    let ours = timed(&wan, || nodes.send(&source))?;
+    let arrived = nodes.export_dir().join(&pair.name);
     same(&source, &arrived)?;
     nodes.await_kept(3)?;
-    nodes.forget()?;
+    nodes.clear_baselines()?;
     fs::write(&arrived, &pair.baseline)?;
     sleep(PAUSE);
-    let asked = timed(&road, || nodes.send(&source))?;
+    let asked = timed(&wan, || nodes.send(&source))?;
     same(&source, &arrived)?;
     drop(nodes);
-    let rsync = if installed("rsync") { rsync(&road, &scratch, &source, pair)? } else { Sent::default() };
-    road.close()?;
+    let rsync = if installed("rsync") { rsync(&wan, &scratch, &source, pair)? } else { Sent::default() };
+    wan.close()?;
     Ok([first, ours, rsync, asked])
 }
 
-fn timed(road: &Road, work: impl FnOnce() -> Result<()>) -> Result<Sent> {
-    let (seconds, counted) = road.count(|| {
+fn timed(wan: &EmulatedLink, work: impl FnOnce() -> Result<()>) -> Result<Sent> {
+    let (seconds, counted) = wan.count(|| {
         let begun = Instant::now();
         work()?;
         Ok(begun.elapsed().as_secs_f64())
@@ -153,16 +153,16 @@ fn timed(road: &Road, work: impl FnOnce() -> Result<()>) -> Result<Sent> {
     Ok(Sent { seconds, bytes: counted.all.bytes })
 }
 
-fn rsync(road: &Road, scratch: &Scratch, source: &Path, pair: &Pair) -> Result<Sent> {
-    let (_daemon, to) = rsync_daemon(road, scratch, PORT)?;
+fn rsync(wan: &EmulatedLink, scratch: &Scratch, source: &Path, pair: &Pair) -> Result<Sent> {
+    let (_daemon, to) = rsync_daemon(wan, scratch, PORT)?;
     let destination = to.join(&pair.name);
     fs::write(&destination, &pair.baseline)?;
     // Otherwise rsync's quick check may skip a version with the same size and mtime.
     fs::File::options().write(true).open(&destination)?.set_modified(std::time::UNIX_EPOCH)?;
-    let sent = timed(road, || {
+    let sent = timed(wan, || {
         let mut client = Command::new("rsync");
         client.args(["-a", "-z"]).arg(source).arg(format!("rsync://{SECOND}:{PORT}/data/"));
-        let status = start(road.first(), client.stdout(Stdio::null()))?.0.wait()?;
+        let status = start(wan.first(), client.stdout(Stdio::null()))?.0.wait()?;
         ensure!(status.success(), "rsync: {status}");
         Ok(())
     })?;

@@ -46,30 +46,30 @@ pub trait Selector {
 
 /// A selector that always defers to the cost model.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Unlearned;
+pub struct CostModelOnly;
 
-impl Selector for Unlearned {
+impl Selector for CostModelOnly {
     fn select(&self, _features: &Features) -> Option<Choice> {
         None
     }
 }
 
 /// Selects a codec for each block.
-pub struct Chooser<S = Unlearned> {
+pub struct Chooser<S = CostModelOnly> {
     probe: Probe,
     selector: S,
     model: CostModel,
 }
 
-impl Chooser<Unlearned> {
+impl Chooser<CostModelOnly> {
     /// Uses only the cost model.
     #[must_use]
     pub fn new() -> Self {
-        Self::with_selector(Unlearned)
+        Self::with_selector(CostModelOnly)
     }
 }
 
-impl Default for Chooser<Unlearned> {
+impl Default for Chooser<CostModelOnly> {
     fn default() -> Self {
         Self::new()
     }

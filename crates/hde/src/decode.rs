@@ -5,9 +5,9 @@ use dwcp_abi::wire::{
 };
 use zstd_safe::DCtx;
 
-use crate::archive::block::Archives;
+use crate::archive::block::ArchiveCodec;
 use crate::codec::{lz4, reference, snappy, zstd};
-use crate::delta::apply::Applier;
+use crate::delta::apply::DeltaDecoder;
 use crate::{Baseline, BaselineError, Dictionary, Limits};
 
 /// Decodes blocks sequentially. Memory use is constant, except that delta blocks need buffers of up to four times the
@@ -15,8 +15,8 @@ use crate::{Baseline, BaselineError, Dictionary, Limits};
 pub struct Decoder {
     limits: Limits,
     zstd: DCtx<'static>,
-    delta: Applier,
-    archives: Archives,
+    delta: DeltaDecoder,
+    archives: ArchiveCodec,
 }
 
 /// Resolves the content IDs that a block references.
@@ -35,9 +35,9 @@ pub trait Known {
 
 /// A resolver with no baselines or dictionaries.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Nothing;
+pub struct EmptyResolver;
 
-impl Known for Nothing {
+impl Known for EmptyResolver {
     fn baseline(&self, _id: ContentId) -> Option<&dyn Baseline> {
         None
     }
@@ -103,7 +103,12 @@ impl Decoder {
     /// Panics if the zstd context cannot be allocated.
     #[must_use]
     pub fn new(limits: Limits) -> Self {
-        Self { limits, zstd: DCtx::create(), delta: Applier::default(), archives: Archives::default() }
+        Self {
+            limits,
+            zstd: DCtx::create(),
+            delta: DeltaDecoder::default(),
+            archives: ArchiveCodec::default(),
+        }
     }
 
     /// Decodes a block without references into the front of `out`. Returns the decoded length, which always equals
@@ -118,7 +123,7 @@ impl Decoder {
         plain_length_expected: u32,
         out: &mut [u8],
     ) -> Result<usize, DecodeError> {
-        self.decode_with(block, plain_length_expected, &Nothing, out)
+        self.decode_with(block, plain_length_expected, &EmptyResolver, out)
     }
 
     /// Like [`Self::decode`], for blocks that may reference baselines and dictionaries.
@@ -141,12 +146,12 @@ impl Decoder {
         match header.names {
             Names::Nothing => self.decode_alone(header.codec, rest, plain)?,
             Names::Dictionary => {
-                let (id, coded) = named(rest)?;
+                let (id, coded) = split_content_id(rest)?;
                 let dictionary = resolver.dictionary(id).ok_or(DecodeError::DictionaryMissing(id))?;
                 zstd::decode_with(&mut self.zstd, dictionary, coded, plain)?;
             }
             Names::Baseline => {
-                let (id, coded) = named(rest)?;
+                let (id, coded) = split_content_id(rest)?;
                 let baseline = resolver.baseline(id).ok_or(DecodeError::BaselineMissing(id))?;
                 self.decode_against(header.codec, (baseline, resolver.before()), coded, plain)?;
             }
@@ -237,7 +242,7 @@ impl Decoder {
 }
 
 /// Splits the content ID from the payload.
-fn named(rest: &[u8]) -> Result<(ContentId, &[u8]), DecodeError> {
+fn split_content_id(rest: &[u8]) -> Result<(ContentId, &[u8]), DecodeError> {
     let (id, coded) = rest.split_first_chunk().ok_or(DecodeError::Corrupt { field: "block name" })?;
     Ok((ContentId(*id), coded))
 }

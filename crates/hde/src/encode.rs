@@ -5,7 +5,7 @@ use dwcp_abi::wire::{
 };
 use zstd_safe::CCtx;
 
-use crate::archive::block::Archives;
+use crate::archive::block::ArchiveCodec;
 use crate::codec::{lz4, reference, snappy, zstd};
 use crate::delta::encode::{Coded, DeltaEncoder};
 use crate::delta::{Against, Own, Segment};
@@ -20,7 +20,7 @@ pub struct Encoder {
     snappy: snap::raw::Encoder,
     zstd: CCtx<'static>,
     delta: DeltaEncoder,
-    archives: Archives,
+    archives: ArchiveCodec,
 }
 
 /// The result of encoding a block.
@@ -86,7 +86,7 @@ impl Encoder {
             snappy: snap::raw::Encoder::new(),
             zstd: CCtx::create(),
             delta: DeltaEncoder::default(),
-            archives: Archives::default(),
+            archives: ArchiveCodec::default(),
         }
     }
 
@@ -151,7 +151,7 @@ impl Encoder {
     ) -> Result<EncodedDelta, EncodeError> {
         self.check(plain, out, self.limits.plain_length_max())?;
         let level = level.clamp(1, dwcp_abi::wire::ZSTD_LEVEL_MAX);
-        let coded = self.room(plain, out);
+        let coded = self.payload_area(plain, out);
         match self.delta.encode(&mut self.zstd, (plain, own), against, hint, level, coded) {
             Some(coded) => {
                 let length = finish(plain, coded, level, against.baseline.id(), out);
@@ -180,8 +180,9 @@ impl Encoder {
     ) -> Result<Option<Encoded>, EncodeError> {
         self.check(plain, out, self.limits.plain_length_max())?;
         let level = level.clamp(1, dwcp_abi::wire::ZSTD_LEVEL_MAX);
-        let room = self.room(plain, out);
-        let coded = self.delta.encode_copies(&mut self.zstd, (plain, Some(own)), [].into_iter(), level, room);
+        let payload_area = self.payload_area(plain, out);
+        let coded =
+            self.delta.encode_copies(&mut self.zstd, (plain, Some(own)), [].into_iter(), level, payload_area);
         Ok(coded
             .map(|coded| Encoded { length: finish(plain, coded, level, baseline, out), codec: coded.codec }))
     }
@@ -201,8 +202,8 @@ impl Encoder {
     ) -> Result<Option<Encoded>, EncodeError> {
         self.check(plain, out, self.limits.plain_length_max())?;
         let level = level.clamp(1, dwcp_abi::wire::ZSTD_LEVEL_MAX);
-        let room = self.room(plain, out);
-        let length_max = room.len().min(below.saturating_sub(DELTA_AT + 1));
+        let payload_area = self.payload_area(plain, out);
+        let length_max = payload_area.len().min(below.saturating_sub(DELTA_AT + 1));
         let coded = self.archives.encode(
             (&mut self.delta, &mut self.zstd),
             (plain, before),
@@ -210,7 +211,7 @@ impl Encoder {
             (level, length_max),
         );
         let Some(bytes) = coded else { return Ok(None) };
-        room[..bytes.len()].copy_from_slice(bytes);
+        payload_area[..bytes.len()].copy_from_slice(bytes);
         let coded = Coded { codec: BlockCodec::Archive, length: bytes.len(), hint_next: 0, literals: 0 };
         Ok(Some(Encoded { length: finish(plain, coded, level, against.0.id(), out), codec: coded.codec }))
     }
@@ -227,12 +228,12 @@ impl Encoder {
     ) -> Result<EncodedDelta, EncodeError> {
         self.check(plain, out, self.limits.plain_length_max())?;
         let hint_next = offset.saturating_add(plain.len() as u64);
-        let Some(room) = self.room(plain, out).first_chunk_mut() else {
+        let Some(payload_area) = self.payload_area(plain, out).first_chunk_mut() else {
             let encoded = self.encode(plain, Choice::RAW, out)?;
             return Ok(EncodedDelta { encoded, hint_next, literals: plain.len() });
         };
-        *room = offset.to_le_bytes();
-        let coded = Coded { codec: BlockCodec::Same, length: room.len(), hint_next, literals: 0 };
+        *payload_area = offset.to_le_bytes();
+        let coded = Coded { codec: BlockCodec::Same, length: payload_area.len(), hint_next, literals: 0 };
         let encoded = Encoded { length: finish(plain, coded, 0, baseline, out), codec: coded.codec };
         Ok(EncodedDelta { encoded, hint_next, literals: 0 })
     }
@@ -262,7 +263,7 @@ impl Encoder {
                 length: ((part.target + part.length).min(end) - start) as usize,
             }
         });
-        let coded = self.room(plain, out);
+        let coded = self.payload_area(plain, out);
         let Some(coded) = self.delta.encode_copies(&mut self.zstd, (plain, own), within, level, coded) else {
             return self.encode(plain, Choice::zstd(level), out);
         };
@@ -291,7 +292,7 @@ impl Encoder {
         self.check(plain, out, dwcp_abi::wire::REFERENCE_PLAIN_MAX as usize)?;
         let level = level.clamp(1, dwcp_abi::wire::ZSTD_LEVEL_MAX);
         let Some(bytes) = baseline.bytes() else { return Ok(None) };
-        let Some(length) = reference::encode(bytes, plain, level, self.room(plain, out)) else {
+        let Some(length) = reference::encode(bytes, plain, level, self.payload_area(plain, out)) else {
             return Ok(None);
         };
         let codec = BlockCodec::Reference;
@@ -313,7 +314,7 @@ impl Encoder {
     ) -> Result<Encoded, EncodeError> {
         self.check(plain, out, self.limits.plain_length_max())?;
         let (bytes, level) = (past.bytes().unwrap_or_default(), choice.level().max(1));
-        let coded = self.room(plain, out);
+        let coded = self.payload_area(plain, out);
         let Some(length) = reference::encode_after(&mut self.zstd, bytes, plain, level, coded) else {
             return self.encode(plain, choice, out);
         };
@@ -333,7 +334,7 @@ impl Encoder {
         out: &mut [u8],
     ) -> Result<Encoded, EncodeError> {
         self.check(plain, out, self.limits.plain_length_max())?;
-        let coded = self.room(plain, out);
+        let coded = self.payload_area(plain, out);
         let Some(coded_length) = zstd::encode_with(&mut self.zstd, plain, dictionary.encoder(), coded) else {
             return self.encode(plain, Choice::RAW, out);
         };
@@ -361,7 +362,7 @@ impl Encoder {
     }
 
     /// The payload area of a block that has a content ID, limited to the size that the minimum ratio allows.
-    fn room<'a>(&self, plain: &[u8], out: &'a mut [u8]) -> &'a mut [u8] {
+    fn payload_area<'a>(&self, plain: &[u8], out: &'a mut [u8]) -> &'a mut [u8] {
         let length = self.limits.coded_length_max(plain.len()).saturating_sub(CONTENT_ID_BYTES);
         out.get_mut(DELTA_AT..DELTA_AT + length).unwrap_or_default()
     }
@@ -375,8 +376,8 @@ impl Encoder {
     }
 
     fn code(&mut self, plain: &[u8], choice: Choice, body: &mut [u8]) -> Option<usize> {
-        let room = self.limits.coded_length_max(plain.len());
-        let coded = body.get_mut(..room).filter(|room| !room.is_empty())?;
+        let payload_area = self.limits.coded_length_max(plain.len());
+        let coded = body.get_mut(..payload_area).filter(|payload_area| !payload_area.is_empty())?;
         match choice.codec() {
             BlockCodec::Raw
             | BlockCodec::Same

@@ -25,11 +25,11 @@ pub use archive::ArchiveMap;
 pub use baseline::{Baseline, BaselineError, MemoryBaseline, content_id, id_of_digest};
 pub use choice::{Choice, ChoiceError};
 pub use chooser::{
-    Chooser, Conditions, Configured, Features, ObjectMemory, SKIP_BLOCKS_MAX, Selector, Unlearned,
+    Chooser, Conditions, Configured, CostModelOnly, Features, ObjectMemory, SKIP_BLOCKS_MAX, Selector,
 };
 pub use compound::{PARTS_MAX, compound, parts_of};
 pub use cost::{CostModel, Outcome};
-pub use decode::{DecodeError, Decoder, Known, Nothing};
+pub use decode::{DecodeError, Decoder, EmptyResolver, Known};
 pub use delta::{
     Against, Auto, CoarseIndex, DELTA_BLOCK_BYTES, Index, Method, Own, Repeats, SEGMENT_BYTES_MAX, Span,
     WINDOW_BYTES, Window, features,

@@ -224,19 +224,20 @@ impl Versions {
         if !self.is_too_large() {
             return None;
         }
-        let (hasty, former) = self.candidates();
-        if hasty.is_empty()
-            && let Some(pack) = self.next_pack(&former)
+        let (superseded, older) = self.candidates();
+        if superseded.is_empty()
+            && let Some(pack) = self.next_pack(&older)
         {
             return Some(pack);
         }
-        let removed = if hasty.is_empty() { self.evict(&former) } else { self.evict_hasty(hasty) };
+        let removed =
+            if superseded.is_empty() { self.evict(&older) } else { self.evict_superseded(superseded) };
         (!removed.is_empty()).then_some(Relief::Delete(removed))
     }
 
     /// Picks the least recently used older version that can become a delta.
-    fn next_pack(&self, former: &DeltaCandidates) -> Option<Relief> {
-        let packable = former.iter().filter(|(version, _)| self.may_pack(**version));
+    fn next_pack(&self, older: &DeltaCandidates) -> Option<Relief> {
+        let packable = older.iter().filter(|(version, _)| self.may_pack(**version));
         let (version, newest) = packable.min_by_key(|(version, _)| self.records.get(*version).map(by_use))?;
         Some(Relief::Pack { version: *version, newest: *newest })
     }
@@ -246,9 +247,9 @@ impl Versions {
         self.records.len() <= VERSIONS_MAX && self.depth_below(whole) < self.rules.chain_max
     }
 
-    fn evict_hasty(&mut self, hasty: ByUse) -> Vec<ContentId> {
+    fn evict_superseded(&mut self, superseded: ByUse) -> Vec<ContentId> {
         let mut removed = Vec::new();
-        for (_, content) in hasty {
+        for (_, content) in superseded {
             if !self.is_too_large() {
                 break;
             }
@@ -260,7 +261,7 @@ impl Versions {
 
     /// Evicts versions without dependants in LRU order. Stops when the store is within its limits, or when a chain has
     /// become short enough for its full version to be converted to a delta instead.
-    fn evict(&mut self, former: &DeltaCandidates) -> Vec<ContentId> {
+    fn evict(&mut self, older: &DeltaCandidates) -> Vec<ContentId> {
         let free = self.records.values().filter(|record| !self.is_needed(record.content));
         let (mut free, mut removed) = (free.map(by_use).collect::<ByUse>(), Vec::new());
         while self.is_too_large()
@@ -270,7 +271,7 @@ impl Versions {
             removed.push(content);
             let Some(parent) = parent else { continue };
             let whole = self.chain(parent).ok().and_then(|chain| chain.first().copied());
-            if whole.is_some_and(|whole| former.contains_key(&whole) && self.may_pack(whole)) {
+            if whole.is_some_and(|whole| older.contains_key(&whole) && self.may_pack(whole)) {
                 break;
             }
             if !self.is_needed(parent) {
@@ -341,36 +342,36 @@ impl Versions {
     /// Returns the versions that can be deleted immediately, and those that can become deltas if their chains are short
     /// enough.
     fn candidates(&self) -> (ByUse, DeltaCandidates) {
-        let (mut hasty, mut former) = (ByUse::new(), DeltaCandidates::new());
+        let (mut superseded, mut older) = (ByUse::new(), DeltaCandidates::new());
         for versions in self.objects().values() {
-            hasty.extend(self.hasty(versions));
-            former.extend(self.former(versions));
+            superseded.extend(self.superseded(versions));
+            older.extend(self.older(versions));
         }
-        (hasty, former)
+        (superseded, older)
     }
 
     /// Versions that were stored within the interval after the previous retained one, and have since been superseded.
-    fn hasty(&self, versions: &[&VersionRecord]) -> Vec<(Duration, ContentId)> {
+    fn superseded(&self, versions: &[&VersionRecord]) -> Vec<(Duration, ContentId)> {
         let [first, between @ .., _newest] = versions else { return Vec::new() };
-        let (mut hasty, mut before) = (Vec::new(), first.kept_at);
+        let (mut superseded, mut before) = (Vec::new(), first.kept_at);
         for record in between {
-            let is_hasty = record.kept_at.saturating_sub(before) < self.rules.interval;
-            if is_hasty && !self.is_needed(record.content) {
-                hasty.push(by_use(record));
+            let is_superseded = record.kept_at.saturating_sub(before) < self.rules.interval;
+            if is_superseded && !self.is_needed(record.content) {
+                superseded.push(by_use(record));
             } else {
                 before = record.kept_at;
             }
         }
-        hasty
+        superseded
     }
 
     /// An object's older versions that are stored in full, each paired with the newest.
-    fn former(&self, versions: &[&VersionRecord]) -> Vec<(ContentId, ContentId)> {
-        let Some((newest, former)) = versions.split_last() else { return Vec::new() };
+    fn older(&self, versions: &[&VersionRecord]) -> Vec<(ContentId, ContentId)> {
+        let Some((newest, older)) = versions.split_last() else { return Vec::new() };
         if newest.parent.is_some() || newest.stored_bytes > self.rules.bytes_max {
             return Vec::new();
         }
-        let whole = former.iter().filter(|record| record.parent.is_none());
+        let whole = older.iter().filter(|record| record.parent.is_none());
         whole.map(|record| (record.content, newest.content)).collect()
     }
 

@@ -11,9 +11,9 @@ use dwcp_hde::{
 const CHUNK: usize = 64 << 10;
 const UNNAMED: ContentId = ContentId([0; 16]);
 
-struct Resolver<'a>(MemoryBaseline<'a>, Option<MemoryBaseline<'a>>);
+struct FixedResolver<'a>(MemoryBaseline<'a>, Option<MemoryBaseline<'a>>);
 
-impl Known for Resolver<'_> {
+impl Known for FixedResolver<'_> {
     fn baseline(&self, _id: ContentId) -> Option<&dyn Baseline> {
         Some(&self.0)
     }
@@ -49,7 +49,7 @@ fn blocks(object: &[u8], baseline: &[u8], order: &[usize]) -> Vec<Vec<u8>> {
 
 fn decode(block: &[u8], baseline: &[u8], before: Option<&[u8]>) -> Result<Vec<u8>, DecodeError> {
     let named = |bytes| MemoryBaseline::named(UNNAMED, bytes);
-    let (resolver, mut plain) = (Resolver(named(baseline), before.map(named)), vec![0; CHUNK]);
+    let (resolver, mut plain) = (FixedResolver(named(baseline), before.map(named)), vec![0; CHUNK]);
     Decoder::new(limits()).decode_with(block, CHUNK as u32, &resolver, &mut plain).map(|_| plain)
 }
 

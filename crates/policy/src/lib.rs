@@ -21,5 +21,5 @@ pub use breaker::{Breaker, BreakerLimits, BreakerState};
 pub use breakers::{Breakers, Permit, Unproven};
 pub use health::{Component, ComponentState, Overall, Report, overall};
 pub use protocol::{ClusterSight, FaultAssumption, ProtocolChoice, ProtocolLimits, ProtocolSelector};
-pub use rate_limit::{RateLimiter, Verdict};
+pub use rate_limit::{RateLimitDecision, RateLimiter};
 pub use recovery::{Recovery, RecoveryLimits, RecoveryState};

@@ -53,7 +53,7 @@ pub struct ProtocolLimits {
     /// Leave a protocol only below this fraction of the threshold that selected it.
     pub leave_below: f64,
     /// Consecutive samples that must favour the same protocol.
-    pub looks: u32,
+    pub confirmations: u32,
     /// Minimum time between switches.
     pub dwell: Duration,
 }
@@ -67,7 +67,7 @@ impl Default for ProtocolLimits {
             samples_from: 50,
             load_from_per_s: 2000.0,
             leave_below: 0.5,
-            looks: 3,
+            confirmations: 3,
             dwell: Duration::from_secs(300),
         }
     }
@@ -97,19 +97,19 @@ impl ProtocolSelector {
     }
 
     /// Processes a sample. Returns a protocol if the cluster should switch to it now.
-    pub fn handle_sight(&mut self, sight: &ClusterSight, now: Duration) -> Option<ProtocolChoice> {
-        let best = self.best(sight);
+    pub fn handle_sight(&mut self, sample: &ClusterSight, now: Duration) -> Option<ProtocolChoice> {
+        let best = self.best(sample);
         if best == self.present {
             self.wanted = None;
             return None;
         }
-        let looks = match self.wanted {
-            Some((wanted, looks)) if wanted == best => looks.saturating_add(1),
+        let confirmations = match self.wanted {
+            Some((wanted, confirmations)) if wanted == best => confirmations.saturating_add(1),
             _ => 1,
         };
-        self.wanted = Some((best, looks));
+        self.wanted = Some((best, confirmations));
         let is_dwelling = self.changed.is_some_and(|changed| now < changed + self.limits.dwell);
-        if looks < self.limits.looks || is_dwelling {
+        if confirmations < self.limits.confirmations || is_dwelling {
             return None;
         }
         // `handle_present` reports whether the cluster switches. Start the dwell time now to avoid repeating the
@@ -118,7 +118,7 @@ impl ProtocolSelector {
         Some(best)
     }
 
-    fn best(&self, sight: &ClusterSight) -> ProtocolChoice {
+    fn best(&self, sample: &ClusterSight) -> ProtocolChoice {
         let limits = &self.limits;
         let held =
             |choice, bound: f64| if self.present == choice { bound * limits.leave_below } else { bound };
@@ -126,14 +126,14 @@ impl ProtocolSelector {
         let samples = held(ProtocolChoice::ProBft, limits.samples_from as f64);
         let much = held(ProtocolChoice::Bullshark, limits.load_from_per_s);
         // Crash faults need only a majority and two steps (Raft). Under high load, all members propose (Bullshark).
-        if sight.faults == FaultAssumption::Byzantine && sight.members as f64 >= samples {
+        if sample.faults == FaultAssumption::Byzantine && sample.members as f64 >= samples {
             return ProtocolChoice::ProBft;
         }
-        if sight.faults == FaultAssumption::Byzantine && sight.members as f64 >= many {
+        if sample.faults == FaultAssumption::Byzantine && sample.members as f64 >= many {
             return ProtocolChoice::TPbft;
         }
-        match sight.faults {
-            _ if sight.commands_per_s >= much => ProtocolChoice::Bullshark,
+        match sample.faults {
+            _ if sample.commands_per_s >= much => ProtocolChoice::Bullshark,
             FaultAssumption::Crash => ProtocolChoice::Raft,
             FaultAssumption::Byzantine => ProtocolChoice::Pbft,
         }
@@ -144,7 +144,7 @@ impl ProtocolSelector {
 mod tests {
     use super::*;
 
-    fn sight(members: usize, commands_per_s: f64) -> ClusterSight {
+    fn sample(members: usize, commands_per_s: f64) -> ClusterSight {
         ClusterSight { faults: FaultAssumption::Byzantine, members, commands_per_s }
     }
 
@@ -154,13 +154,13 @@ mod tests {
 
     fn choices(
         selector: &mut ProtocolSelector,
-        sight: &ClusterSight,
+        sample: &ClusterSight,
         seconds: core::ops::Range<u64>,
     ) -> usize {
         let mut changes = 0;
         for second in seconds {
             let now = Duration::from_secs(second);
-            if let Some(choice) = selector.handle_sight(sight, now) {
+            if let Some(choice) = selector.handle_sight(sample, now) {
                 selector.handle_present(choice, now);
                 changes += 1;
             }
@@ -170,20 +170,21 @@ mod tests {
 
     #[test]
     fn size_and_load_decide() {
-        for (sight, wanted) in [
-            (sight(4, 10.0), None),
-            (sight(4, 5000.0), Some(ProtocolChoice::Bullshark)),
-            (sight(30, 10.0), Some(ProtocolChoice::TPbft)),
-            (sight(60, 10.0), Some(ProtocolChoice::ProBft)),
-            (ClusterSight { faults: FaultAssumption::Crash, ..sight(30, 10.0) }, Some(ProtocolChoice::Raft)),
+        for (sample, wanted) in [
+            (sample(4, 10.0), None),
+            (sample(4, 5000.0), Some(ProtocolChoice::Bullshark)),
+            (sample(30, 10.0), Some(ProtocolChoice::TPbft)),
+            (sample(60, 10.0), Some(ProtocolChoice::ProBft)),
+            (ClusterSight { faults: FaultAssumption::Crash, ..sample(30, 10.0) }, Some(ProtocolChoice::Raft)),
             (
-                ClusterSight { faults: FaultAssumption::Crash, ..sight(3, 9e3) },
+                ClusterSight { faults: FaultAssumption::Crash, ..sample(3, 9e3) },
                 Some(ProtocolChoice::Bullshark),
             ),
         ] {
             let mut selector = selector();
-            let last = (0..3).map(|second| selector.handle_sight(&sight, Duration::from_secs(second))).last();
-            assert_eq!(last, Some(wanted), "{sight:?}");
+            let last =
+                (0..3).map(|second| selector.handle_sight(&sample, Duration::from_secs(second))).last();
+            assert_eq!(last, Some(wanted), "{sample:?}");
         }
     }
 
@@ -192,7 +193,7 @@ mod tests {
         let mut selector = selector();
         for second in 0..100 {
             let load = if second % 3 == 2 { 0.0 } else { 5000.0 };
-            assert_eq!(selector.handle_sight(&sight(4, load), Duration::from_secs(second)), None);
+            assert_eq!(selector.handle_sight(&sample(4, load), Duration::from_secs(second)), None);
         }
     }
 
@@ -203,7 +204,7 @@ mod tests {
         let mut changes = 0;
         for round in 0..360 {
             let load = if round % 2 == 0 { 5000.0 } else { 0.0 };
-            changes += choices(&mut selector, &sight(4, load), 10 * round..10 * (round + 1));
+            changes += choices(&mut selector, &sample(4, load), 10 * round..10 * (round + 1));
         }
         assert!((1..=12).contains(&changes), "{changes} changes in an hour");
     }
@@ -211,9 +212,9 @@ mod tests {
     #[test]
     fn a_load_between_the_bounds_changes_nothing() {
         let mut selector = selector();
-        assert_eq!(choices(&mut selector, &sight(4, 1500.0), 0..1000), 0);
-        assert_eq!(choices(&mut selector, &sight(4, 3000.0), 1000..1010), 1);
-        assert_eq!(choices(&mut selector, &sight(4, 1500.0), 1010..5000), 0);
-        assert_eq!(choices(&mut selector, &sight(4, 900.0), 5000..5010), 1);
+        assert_eq!(choices(&mut selector, &sample(4, 1500.0), 0..1000), 0);
+        assert_eq!(choices(&mut selector, &sample(4, 3000.0), 1000..1010), 1);
+        assert_eq!(choices(&mut selector, &sample(4, 1500.0), 1010..5000), 0);
+        assert_eq!(choices(&mut selector, &sample(4, 900.0), 5000..5010), 1);
     }
 }

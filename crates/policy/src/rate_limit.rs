@@ -25,7 +25,7 @@ struct Bucket {
 
 /// The decision for one request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Verdict {
+pub struct RateLimitDecision {
     /// Whether the request is served.
     pub is_served: bool,
     /// Requests that remain available now.
@@ -50,17 +50,17 @@ impl RateLimiter {
     }
 
     /// Decides whether to serve a client's request.
-    pub fn handle_request(&mut self, client: &str, now: Duration) -> Verdict {
+    pub fn handle_request(&mut self, client: &str, now: Duration) -> RateLimitDecision {
         if self.per_minute == 0 {
-            return Verdict { is_served: true, left: u32::MAX, retry_after: Duration::ZERO };
+            return RateLimitDecision { is_served: true, left: u32::MAX, retry_after: Duration::ZERO };
         }
         let (per_minute, full_milli) = (u64::from(self.per_minute), u64::from(self.per_minute) * MILLI);
         if !self.buckets.contains_key(client) && self.buckets.len() >= self.clients_max {
-            self.forget_idle(now);
+            self.evict_idle(now);
         }
         if !self.buckets.contains_key(client) && self.buckets.len() >= self.clients_max {
             // The table is full, so treat a new client as having exhausted its quota.
-            return Verdict { is_served: false, left: 0, retry_after: MINUTE };
+            return RateLimitDecision { is_served: false, left: 0, retry_after: MINUTE };
         }
         let fresh = Bucket { level_milli: full_milli, at: now };
         let bucket = self.buckets.entry(client.to_owned()).or_insert(fresh);
@@ -72,7 +72,7 @@ impl RateLimiter {
         let missing_milli = MILLI.saturating_sub(bucket.level_milli);
         let retry_ms = if is_served { 0 } else { (missing_milli * 60).div_ceil(per_minute) };
         let left = u32::try_from(bucket.level_milli / MILLI).unwrap_or(u32::MAX);
-        Verdict { is_served, left, retry_after: Duration::from_millis(retry_ms) }
+        RateLimitDecision { is_served, left, retry_after: Duration::from_millis(retry_ms) }
     }
 
     /// Number of tracked clients.
@@ -81,7 +81,7 @@ impl RateLimiter {
         self.buckets.len()
     }
 
-    fn forget_idle(&mut self, now: Duration) {
+    fn evict_idle(&mut self, now: Duration) {
         self.buckets.retain(|_, bucket| now.saturating_sub(bucket.at) < MINUTE);
     }
 }

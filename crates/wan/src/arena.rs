@@ -36,7 +36,7 @@ impl Arena {
     }
 
     /// Returns space for a maximum-size packet, or `None` if the ring is full.
-    pub(crate) fn room(&mut self) -> Option<&mut [u8]> {
+    pub(crate) fn reserve(&mut self) -> Option<&mut [u8]> {
         let Some(oldest) = self.slots.front() else {
             self.head = 0;
             return self.bytes.get_mut(..PACKET_BYTES_MAX);
@@ -59,8 +59,8 @@ impl Arena {
         self.first + self.slots.len() as u64
     }
 
-    /// Stores the first `length` bytes of the space from [`Self::room`] until `left` segments have been released.
-    pub(crate) fn keep(&mut self, length: usize, shape: Shape, left: u32) {
+    /// Stores the first `length` bytes of the space from [`Self::reserve`] until `left` segments have been released.
+    pub(crate) fn commit(&mut self, length: usize, shape: Shape, left: u32) {
         debug_assert!(left > 0 && length <= PACKET_BYTES_MAX);
         self.slots.push_back(Slot { offset: self.head, shape, left });
         self.head += length;
@@ -101,9 +101,9 @@ mod tests {
             let id = arena.next_id();
             let mark = (turn % 251) as u8;
             let length = 1_000 + (turn * 7_919 % 60_000) as usize;
-            if let Some(room) = arena.room() {
+            if let Some(room) = arena.reserve() {
                 room[..length].fill(mark);
-                arena.keep(length, shape(), 2);
+                arena.commit(length, shape(), 2);
                 waiting.push_back((id, mark));
             } else {
                 assert!(waiting.len() > 4, "full with {} packets", waiting.len());
@@ -124,15 +124,15 @@ mod tests {
     fn full_ring_is_reported_and_recovers() {
         let mut arena = Arena::new(4 * PACKET_BYTES_MAX);
         let mut kept = 0;
-        while arena.room().is_some() {
-            arena.keep(60_000, shape(), 1);
+        while arena.reserve().is_some() {
+            arena.commit(60_000, shape(), 1);
             kept += 1;
         }
         assert_eq!(kept, 4);
         // Releasing the first two packets makes space for another.
         arena.release(1, 1);
-        assert!(arena.room().is_none());
+        assert!(arena.reserve().is_none());
         arena.release(0, 1);
-        assert!(arena.room().is_some());
+        assert!(arena.reserve().is_some());
     }
 }

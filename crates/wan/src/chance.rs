@@ -3,9 +3,9 @@
 
 /// A seeded stream of numbers.
 #[derive(Debug, Clone)]
-pub(crate) struct Chance(u64);
+pub(crate) struct Rng(u64);
 
-impl Chance {
+impl Rng {
     /// Creates an independent stream for each purpose, so that draws for one do not affect the others.
     pub(crate) fn new(seed: u64, purpose: u64) -> Self {
         let mut mixer = Self(seed ^ purpose.wrapping_mul(0xd1b5_4a32_d192_ed03));
@@ -37,7 +37,7 @@ mod tests {
 
     #[test]
     fn seeds_and_purposes_differ_and_repeat() {
-        let first = |seed, purpose| Chance::new(seed, purpose).next();
+        let first = |seed, purpose| Rng::new(seed, purpose).next();
         assert_eq!(first(1, 2), first(1, 2));
         assert_ne!(first(1, 2), first(2, 1));
         assert_ne!(first(1, 2), first(1, 3));
@@ -45,9 +45,9 @@ mod tests {
 
     #[test]
     fn frequency_matches_probability() {
-        let mut chance = Chance::new(7, 0);
-        let hits = (0..100_000).filter(|_| chance.happens(0.25)).count();
+        let mut rng = Rng::new(7, 0);
+        let hits = (0..100_000).filter(|_| rng.happens(0.25)).count();
         assert!((24_000..26_000).contains(&hits), "{hits}");
-        assert!(!(0..1_000).any(|_| chance.happens(0.0)) && (0..1_000).all(|_| chance.happens(1.0)));
+        assert!(!(0..1_000).any(|_| rng.happens(0.0)) && (0..1_000).all(|_| rng.happens(1.0)));
     }
 }

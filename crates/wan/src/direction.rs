@@ -6,7 +6,7 @@
 //! in the buffer is dropped.
 use std::collections::{BinaryHeap, VecDeque};
 
-use crate::chance::Chance;
+use crate::chance::Rng;
 use crate::counters::Counters;
 use crate::loss::Losses;
 use crate::packet::Shape;
@@ -34,13 +34,13 @@ pub struct Direction {
     /// When the bottleneck will have drained its queue.
     busy_until_ns: u64,
     losses: Losses,
-    duplicates: Chance,
-    reorders: Chance,
-    swing: Jitter,
+    duplicates: Rng,
+    reorders: Rng,
+    jitter: Jitter,
     /// Segments in flight, in delivery order.
-    line: VecDeque<Flight>,
+    in_order: VecDeque<InFlight>,
     /// Reordered and duplicated segments.
-    strays: BinaryHeap<std::cmp::Reverse<Flight>>,
+    out_of_order: BinaryHeap<std::cmp::Reverse<InFlight>>,
     counters: Counters,
 }
 
@@ -51,12 +51,12 @@ impl Direction {
         Self {
             buffer_bytes: spec.buffer_bytes(round_trip_ns),
             busy_until_ns: 0,
-            losses: Losses::new(spec.loss, Chance::new(seed, 1)),
-            duplicates: Chance::new(seed, 2),
-            reorders: Chance::new(seed, 3),
-            swing: Jitter::new(spec.jitter_ns, Chance::new(seed, 4)),
-            line: VecDeque::new(),
-            strays: BinaryHeap::new(),
+            losses: Losses::new(spec.loss, Rng::new(seed, 1)),
+            duplicates: Rng::new(seed, 2),
+            reorders: Rng::new(seed, 3),
+            jitter: Jitter::new(spec.jitter_ns, Rng::new(seed, 4)),
+            in_order: VecDeque::new(),
+            out_of_order: BinaryHeap::new(),
             counters: Counters::default(),
             spec,
         }
@@ -90,20 +90,20 @@ impl Direction {
                 self.counters.lost += 1;
                 continue;
             }
-            let due_ns = through_ns + self.spec.delay_ns + self.swing.at(through_ns);
-            let flight = Flight { due_ns, packet, segment, size_bytes: size_bytes as u16 };
+            let due_ns = through_ns + self.spec.delay_ns + self.jitter.at(through_ns);
+            let flight = InFlight { due_ns, packet, segment, size_bytes: size_bytes as u16 };
             leaving += 1;
             self.counters.reordered += u64::from(held_ns.is_some());
             match held_ns {
                 Some(held_ns) => {
-                    self.strays.push(std::cmp::Reverse(Flight { due_ns: due_ns + held_ns, ..flight }))
+                    self.out_of_order.push(std::cmp::Reverse(InFlight { due_ns: due_ns + held_ns, ..flight }))
                 }
-                None => self.line_up(flight),
+                None => self.enqueue(flight),
             }
             if is_doubled {
                 self.counters.duplicated += 1;
                 leaving += 1;
-                self.strays.push(std::cmp::Reverse(flight));
+                self.out_of_order.push(std::cmp::Reverse(flight));
             }
         }
         leaving
@@ -165,32 +165,32 @@ impl Direction {
     }
 
     /// Jitter does not reorder: a segment is never delivered before its predecessor.
-    fn line_up(&mut self, mut flight: Flight) {
-        if let Some(last) = self.line.back() {
+    fn enqueue(&mut self, mut flight: InFlight) {
+        if let Some(last) = self.in_order.back() {
             flight.due_ns = flight.due_ns.max(last.due_ns);
         }
-        self.line.push_back(flight);
+        self.in_order.push_back(flight);
     }
 
-    fn peek(&self) -> Option<&Flight> {
-        let stray = self.strays.peek().map(|stray| &stray.0);
-        match (self.line.front(), stray) {
+    fn peek(&self) -> Option<&InFlight> {
+        let stray = self.out_of_order.peek().map(|stray| &stray.0);
+        match (self.in_order.front(), stray) {
             (Some(lined), Some(stray)) if stray.due_ns < lined.due_ns => Some(stray),
             (None, stray) => stray,
             (lined, _) => lined,
         }
     }
 
-    fn next_due(&mut self, now_ns: u64) -> Option<Flight> {
-        let lined = self.line.front().map_or(u64::MAX, |flight| flight.due_ns);
-        let stray = self.strays.peek().map_or(u64::MAX, |stray| stray.0.due_ns);
+    fn next_due(&mut self, now_ns: u64) -> Option<InFlight> {
+        let lined = self.in_order.front().map_or(u64::MAX, |flight| flight.due_ns);
+        let stray = self.out_of_order.peek().map_or(u64::MAX, |stray| stray.0.due_ns);
         if lined.min(stray) > now_ns {
             return None;
         }
-        if stray < lined { self.strays.pop().map(|stray| stray.0) } else { self.line.pop_front() }
+        if stray < lined { self.out_of_order.pop().map(|stray| stray.0) } else { self.in_order.pop_front() }
     }
 
-    fn leave(&mut self, now_ns: u64, flight: Flight) {
+    fn leave(&mut self, now_ns: u64, flight: InFlight) {
         self.counters.delivered += 1;
         self.counters.delivered_bytes += u64::from(flight.size_bytes);
         self.counters.late.add(now_ns - flight.due_ns);
@@ -199,7 +199,7 @@ impl Direction {
 
 /// A segment in flight, ordered by due time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Flight {
+struct InFlight {
     due_ns: u64,
     packet: PacketId,
     segment: u16,
@@ -209,30 +209,30 @@ struct Flight {
 /// Jitter: an extra delay that is interpolated linearly between random points, slowly enough not to reorder.
 #[derive(Debug)]
 struct Jitter {
-    most_ns: u64,
-    chance: Chance,
+    max_ns: u64,
+    rng: Rng,
     /// The current interval, as its start and end (time, value).
     from: (u64, f64),
     to: (u64, f64),
 }
 
 impl Jitter {
-    fn new(most_ns: u64, chance: Chance) -> Self {
-        Self { most_ns, chance, from: (0, 0.0), to: (0, 0.0) }
+    fn new(max_ns: u64, rng: Rng) -> Self {
+        Self { max_ns, rng, from: (0, 0.0), to: (0, 0.0) }
     }
 
     fn at(&mut self, now_ns: u64) -> u64 {
-        if self.most_ns == 0 {
+        if self.max_ns == 0 {
             return 0;
         }
-        let step_ns = JITTER_STEP_NS_MIN.max(2 * self.most_ns);
+        let step_ns = JITTER_STEP_NS_MIN.max(2 * self.max_ns);
         // After an idle period, skip the points that were never used.
         if now_ns >= self.to.0 + step_ns {
             self.to.0 = now_ns;
         }
         if now_ns >= self.to.0 {
             self.from = self.to;
-            self.to = (self.from.0 + step_ns, self.chance.share() * self.most_ns as f64);
+            self.to = (self.from.0 + step_ns, self.rng.share() * self.max_ns as f64);
         }
         let share = (now_ns - self.from.0) as f64 / step_ns as f64;
         (self.from.1 + (self.to.1 - self.from.1) * share) as u64

@@ -12,7 +12,7 @@ use thiserror::Error;
 use crate::counters::Snapshot;
 use crate::direction::Direction;
 use crate::namespace::Namespace;
-use crate::relay::{Relay, Shared, Way};
+use crate::relay::{Channel, Relay, Shared};
 use crate::spec::{Spec, SpecError};
 
 /// A link between two ends.
@@ -100,14 +100,14 @@ impl Emulator {
         for (number, end) in ends.iter().enumerate() {
             configure(end, number, link.mtu_bytes).map_err(StartError::Configuration)?;
         }
-        let way = |spec: &Spec, seed: u64| {
+        let channel = |spec: &Spec, seed: u64| {
             let direction = Direction::new(spec.clone(), link.round_trip_ns(), seed);
-            Way::new(direction, arena_bytes(spec, link.round_trip_ns()))
+            Channel::new(direction, arena_bytes(spec, link.round_trip_ns()))
         };
         // Use independent random streams for the two directions.
-        let ways = [way(&link.there, link.seed), way(&link.back, !link.seed)];
+        let channels = [channel(&link.there, link.seed), channel(&link.back, !link.seed)];
         let shared = Arc::new(Shared::default());
-        let relay = Relay::new(tuns, ways, Arc::clone(&shared));
+        let relay = Relay::new(tuns, channels, Arc::clone(&shared));
         let thread = std::thread::Builder::new().name("wan".to_owned()).spawn(move || relay.run());
         Ok(Self { ends, shared, thread: Some(thread.map_err(StartError::Configuration)?) })
     }
@@ -145,7 +145,7 @@ impl Emulator {
         for end in &self.ends {
             drops += end.device_drops(DEVICE)?;
         }
-        self.shared.is_over.store(true, Ordering::Relaxed);
+        self.shared.stop.store(true, Ordering::Relaxed);
         let Some(thread) = self.thread.take() else { return Err(io::ErrorKind::NotFound.into()) };
         let mut snapshot = thread.join().expect("the relay does not panic")?;
         // Packets that a device dropped never reached the model, so they also invalidate the run.
@@ -156,7 +156,7 @@ impl Emulator {
 
 impl Drop for Emulator {
     fn drop(&mut self) {
-        self.shared.is_over.store(true, Ordering::Relaxed);
+        self.shared.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
             // The final counters are not needed.
             drop(thread.join());
@@ -179,9 +179,9 @@ fn configure(end: &Namespace, number: usize, mtu_bytes: u16) -> io::Result<()> {
 fn arena_bytes(spec: &Spec, round_trip_ns: u64) -> usize {
     let Some(rate_bits_per_s) = spec.rate_bits_per_s else { return ARENA_BYTES_UNLIMITED };
     let held_ns = spec.reorder.map_or(0, |reorder| reorder.delay_ns);
-    let on_the_way = (spec.delay_ns + spec.jitter_ns + held_ns) as f64 / 1e9 * rate_bits_per_s as f64 / 8.0;
+    let in_flight = (spec.delay_ns + spec.jitter_ns + held_ns) as f64 / 1e9 * rate_bits_per_s as f64 / 8.0;
     let buffered = spec.buffer_bytes(round_trip_ns).unwrap_or(0) as f64;
-    ((on_the_way + buffered) * 1.5) as usize + ARENA_BYTES_SPARE
+    ((in_flight + buffered) * 1.5) as usize + ARENA_BYTES_SPARE
 }
 
 const DEVICE: &str = "wan0";

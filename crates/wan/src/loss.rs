@@ -1,6 +1,6 @@
 //! Packet loss models, called by `direction`. There is one decision per segment in arrival order, so a seed loses the
 //! same segments however the kernel batches them.
-use crate::chance::Chance;
+use crate::chance::Rng;
 
 /// A loss model. Probabilities are in 0.0..=1.0.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
@@ -59,24 +59,24 @@ impl Loss {
 #[derive(Debug, Clone)]
 pub(crate) struct Losses {
     loss: Loss,
-    chance: Chance,
+    rng: Rng,
     /// Segments remaining in the current burst.
     left_of_run: u32,
     in_bad_state: bool,
 }
 
 impl Losses {
-    pub(crate) fn new(loss: Loss, chance: Chance) -> Self {
-        Self { loss, chance, left_of_run: 0, in_bad_state: false }
+    pub(crate) fn new(loss: Loss, rng: Rng) -> Self {
+        Self { loss, rng, left_of_run: 0, in_bad_state: false }
     }
 
     /// Whether the next segment is lost.
     pub(crate) fn next(&mut self) -> bool {
         match self.loss {
             Loss::None => false,
-            Loss::Random { probability } => self.chance.happens(probability),
+            Loss::Random { probability } => self.rng.happens(probability),
             Loss::Bursts { probability, length } => {
-                if self.left_of_run == 0 && self.chance.happens(probability) {
+                if self.left_of_run == 0 && self.rng.happens(probability) {
                     self.left_of_run = length;
                 }
                 let is_lost = self.left_of_run > 0;
@@ -84,8 +84,8 @@ impl Losses {
                 is_lost
             }
             Loss::GilbertElliott { to_bad, to_good, loss_good, loss_bad } => {
-                let is_lost = self.chance.happens(if self.in_bad_state { loss_bad } else { loss_good });
-                self.in_bad_state ^= self.chance.happens(if self.in_bad_state { to_good } else { to_bad });
+                let is_lost = self.rng.happens(if self.in_bad_state { loss_bad } else { loss_good });
+                self.in_bad_state ^= self.rng.happens(if self.in_bad_state { to_good } else { to_bad });
                 is_lost
             }
         }
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     fn lost(loss: Loss, segments: usize) -> Vec<bool> {
-        let mut losses = Losses::new(loss, Chance::new(5, 0));
+        let mut losses = Losses::new(loss, Rng::new(5, 0));
         (0..segments).map(|_| losses.next()).collect()
     }
 

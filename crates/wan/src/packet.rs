@@ -24,7 +24,7 @@ enum Kind {
 
 /// The result of parsing a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Seen {
+pub enum Parsed {
     /// One or more segments from one end to the other.
     Packet(Shape),
     /// A multicast packet.
@@ -63,13 +63,13 @@ impl Shape {
 
 /// Parses a packet that starts with its `virtio_net_hdr`.
 #[must_use]
-pub fn look(bytes: &[u8]) -> Seen {
-    let Some((virtual_header, packet)) = bytes.split_first_chunk() else { return Seen::Malformed };
-    let Some(is_multicast) = multicast(packet) else { return Seen::Malformed };
+pub fn parse(bytes: &[u8]) -> Parsed {
+    let Some((virtual_header, packet)) = bytes.split_first_chunk() else { return Parsed::Malformed };
+    let Some(is_multicast) = multicast(packet) else { return Parsed::Malformed };
     if is_multicast {
-        return Seen::Multicast;
+        return Parsed::Multicast;
     }
-    shape(&VirtualHeader::parse(virtual_header), packet).map_or(Seen::Malformed, Seen::Packet)
+    shape(&VirtioNetHeader::parse(virtual_header), packet).map_or(Parsed::Malformed, Parsed::Packet)
 }
 
 /// Whether the destination is a multicast address; `None` if this is not an IP packet.
@@ -81,7 +81,7 @@ fn multicast(packet: &[u8]) -> Option<bool> {
     }
 }
 
-fn shape(virtual_header: &VirtualHeader, packet: &[u8]) -> Option<Shape> {
+fn shape(virtual_header: &VirtioNetHeader, packet: &[u8]) -> Option<Shape> {
     let kind = match virtual_header.segmentation & !SEGMENTATION_ECN {
         SEGMENTATION_NONE => {
             let length = u16::try_from(packet.len()).ok()?;
@@ -104,12 +104,12 @@ fn shape(virtual_header: &VirtualHeader, packet: &[u8]) -> Option<Shape> {
     let smallest = if packet[0] >> 4 == 4 { IPV4_BYTES } else { IPV6_BYTES };
     let header_bytes = transport + transport_bytes;
     let payload_bytes = packet.len().checked_sub(header_bytes).filter(|&bytes| bytes > 0)?;
-    let is_sound = transport >= smallest
+    let is_valid = transport >= smallest
         && header_bytes <= HEADERS_BYTES_MAX
         && transport_bytes >= UDP_BYTES
         && (kind == Kind::Udp || transport_bytes >= TCP_BYTES)
         && virtual_header.segment_bytes > 0;
-    is_sound.then_some(Shape {
+    is_valid.then_some(Shape {
         header_bytes: header_bytes as u16,
         segment_payload_bytes: virtual_header.segment_bytes,
         payload_bytes: payload_bytes as u32,
@@ -120,7 +120,7 @@ fn shape(virtual_header: &VirtualHeader, packet: &[u8]) -> Option<Shape> {
 /// The headers of a run of segments, to be sent before the payload.
 #[derive(Debug)]
 pub struct Headers {
-    bytes: [u8; VirtualHeader::BYTES + HEADERS_BYTES_MAX],
+    bytes: [u8; VirtioNetHeader::BYTES + HEADERS_BYTES_MAX],
     length: usize,
 }
 
@@ -129,19 +129,22 @@ impl Headers {
     /// range is the run's payload within it.
     #[must_use]
     pub fn of_run(bytes: &[u8], shape: &Shape, first: u16, count: u16) -> (Self, Range<usize>) {
-        let mut headers = Self { bytes: [0; _], length: VirtualHeader::BYTES };
-        let packet = &bytes[VirtualHeader::BYTES..];
+        let mut headers = Self { bytes: [0; _], length: VirtioNetHeader::BYTES };
+        let packet = &bytes[VirtioNetHeader::BYTES..];
         if shape.kind == Kind::Whole {
-            headers.bytes[..VirtualHeader::BYTES].copy_from_slice(&bytes[..VirtualHeader::BYTES]);
-            return (headers, VirtualHeader::BYTES..VirtualHeader::BYTES + usize::from(shape.header_bytes));
+            headers.bytes[..VirtioNetHeader::BYTES].copy_from_slice(&bytes[..VirtioNetHeader::BYTES]);
+            return (
+                headers,
+                VirtioNetHeader::BYTES..VirtioNetHeader::BYTES + usize::from(shape.header_bytes),
+            );
         }
         let header_bytes = usize::from(shape.header_bytes);
         let payload = shape.payload(first, count);
         headers.length += header_bytes;
-        let (virtual_header, rest) = headers.bytes.split_at_mut(VirtualHeader::BYTES);
+        let (virtual_header, rest) = headers.bytes.split_at_mut(VirtioNetHeader::BYTES);
         let target = &mut rest[..header_bytes];
         target.copy_from_slice(&packet[..header_bytes]);
-        let original = bytes.first_chunk().map(VirtualHeader::parse).unwrap_or_default();
+        let original = bytes.first_chunk().map(VirtioNetHeader::parse).unwrap_or_default();
         let transport = usize::from(original.checksum_start);
         match shape.kind {
             Kind::Tcp => rewrite_tcp(&mut target[transport..], shape, first, count),
@@ -152,14 +155,14 @@ impl Headers {
         let sum = pseudo_sum(target, shape.kind, header_bytes - transport + payload.len());
         put(target, transport + usize::from(original.checksum_offset), sum);
         let is_single = count == 1;
-        let rebuilt = VirtualHeader {
+        let rebuilt = VirtioNetHeader {
             segmentation: if is_single { SEGMENTATION_NONE } else { original.segmentation },
             header_bytes: shape.header_bytes,
             segment_bytes: if is_single { 0 } else { original.segment_bytes },
             ..original
         };
         virtual_header.copy_from_slice(&rebuilt.encode());
-        let start = VirtualHeader::BYTES + header_bytes;
+        let start = VirtioNetHeader::BYTES + header_bytes;
         (headers, start + payload.start..start + payload.end)
     }
 
@@ -225,7 +228,7 @@ fn put(bytes: &mut [u8], at: usize, value: u16) {
 /// `struct virtio_net_hdr` (include/uapi/linux/virtio_net.h), little endian:
 /// `flags:1 gso_type:1 hdr_len:2 gso_size:2 csum_start:2 csum_offset:2`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct VirtualHeader {
+struct VirtioNetHeader {
     flags: u8,
     segmentation: u8,
     header_bytes: u16,
@@ -234,7 +237,7 @@ struct VirtualHeader {
     checksum_offset: u16,
 }
 
-impl VirtualHeader {
+impl VirtioNetHeader {
     const BYTES: usize = dwcp_sys::tun::Tun::HEADER_BYTES;
 
     fn parse(bytes: &[u8; Self::BYTES]) -> Self {

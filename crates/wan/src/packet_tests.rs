@@ -40,7 +40,7 @@ fn gso_packet(variant: Variant, segment_bytes: u16, payload_bytes: usize, sequen
     } else {
         put(&mut packet, transport + 4, (UDP_BYTES + payload_bytes) as u16);
     }
-    let header = VirtualHeader {
+    let header = VirtioNetHeader {
         flags: 1,
         segmentation: if !is_tcp {
             5
@@ -59,22 +59,22 @@ fn gso_packet(variant: Variant, segment_bytes: u16, payload_bytes: usize, sequen
 }
 
 fn run(bytes: &[u8], first: u16, count: u16) -> Vec<u8> {
-    let Seen::Packet(shape) = look(bytes) else { panic!("not a packet") };
+    let Parsed::Packet(shape) = parse(bytes) else { panic!("not a packet") };
     let (headers, payload) = Headers::of_run(bytes, &shape, first, count);
     [headers.as_slice(), &bytes[payload]].concat()
 }
 
 fn shape_of(bytes: &[u8]) -> Shape {
-    match look(bytes) {
-        Seen::Packet(shape) => shape,
+    match parse(bytes) {
+        Parsed::Packet(shape) => shape,
         other => panic!("{other:?}"),
     }
 }
 
 /// Validates a single-segment packet as a receiver would, after a device has completed its checksum.
 fn check(bytes: &[u8]) {
-    let header = VirtualHeader::parse(bytes.first_chunk().unwrap());
-    let packet = &bytes[VirtualHeader::BYTES..];
+    let header = VirtioNetHeader::parse(bytes.first_chunk().unwrap());
+    let packet = &bytes[VirtioNetHeader::BYTES..];
     let transport = usize::from(header.checksum_start);
     let (length, protocol, addresses) = if packet[0] >> 4 == 6 {
         (IPV6_BYTES + words(&packet[4..6]) as usize, packet[6], &packet[8..40])
@@ -143,10 +143,10 @@ fn a_packet_of_one_segment_passes_untouched() {
 fn multicast_is_detected() {
     let mut bytes = gso_packet(Variant::Udp4, 1_000, 3_000, 0);
     bytes[10 + 16] = 224;
-    assert_eq!(look(&bytes), Seen::Multicast);
+    assert_eq!(parse(&bytes), Parsed::Multicast);
     let mut bytes = gso_packet(Variant::Udp6, 1_000, 3_000, 0);
     bytes[10 + 24] = 0xff;
-    assert_eq!(look(&bytes), Seen::Multicast);
+    assert_eq!(parse(&bytes), Parsed::Multicast);
 }
 
 proptest! {
@@ -173,7 +173,7 @@ proptest! {
 
     #[test]
     fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
-        if let Seen::Packet(shape) = look(&bytes) {
+        if let Parsed::Packet(shape) = parse(&bytes) {
             for segment in 0..shape.segments().min(50) {
                 run(&bytes, segment, 1);
             }

@@ -15,25 +15,25 @@ use nix::time::{ClockId, clock_gettime};
 use crate::arena::Arena;
 use crate::counters::Snapshot;
 use crate::direction::Direction;
-use crate::packet::{Headers, Seen, look};
+use crate::packet::{Headers, Parsed, parse};
 
 /// State shared between the thread and its owner.
 #[derive(Debug, Default)]
 pub(crate) struct Shared {
     /// Set by the owner to stop the thread.
-    pub(crate) is_over: AtomicBool,
+    pub(crate) stop: AtomicBool,
     /// Updated every few milliseconds. The thread never blocks on this lock.
     pub(crate) latest: Mutex<Snapshot>,
 }
 
 /// One direction and its packets in flight.
 #[derive(Debug)]
-pub(crate) struct Way {
+pub(crate) struct Channel {
     direction: Direction,
     arena: Arena,
 }
 
-impl Way {
+impl Channel {
     /// Creates an empty direction that can hold `arena_bytes` of packets.
     pub(crate) fn new(direction: Direction, arena_bytes: usize) -> Self {
         Self { direction, arena: Arena::new(arena_bytes) }
@@ -42,22 +42,22 @@ impl Way {
     /// Reads a bounded batch of packets from a device.
     fn receive(&mut self, from: &Tun, scratch: &mut [u8], start: Instant) -> Activity {
         for taken in 0..BATCH_PACKETS_MAX {
-            let room = self.arena.room();
+            let room = self.arena.reserve();
             let is_full = room.is_none();
             let place = room.unwrap_or(&mut *scratch);
             let Ok(length) = from.receive(place) else {
                 return if taken > 0 { Activity::Moved } else { Activity::Idle };
             };
             let now_ns = nanoseconds(start);
-            match look(&place[..length]) {
-                Seen::Packet(shape) if !is_full => {
+            match parse(&place[..length]) {
+                Parsed::Packet(shape) if !is_full => {
                     let leaving = self.direction.handle_packet(now_ns, self.arena.next_id(), &shape);
                     if leaving > 0 {
-                        self.arena.keep(length, shape, leaving);
+                        self.arena.commit(length, shape, leaving);
                     }
                 }
-                Seen::Multicast => self.direction.count_multicast(),
-                Seen::Packet(_) | Seen::Malformed => self.direction.count_refused(),
+                Parsed::Multicast => self.direction.count_multicast(),
+                Parsed::Packet(_) | Parsed::Malformed => self.direction.count_refused(),
             }
         }
         Activity::Moved
@@ -92,8 +92,8 @@ enum Activity {
 pub(crate) struct Relay {
     /// The device at each end.
     tuns: [Tun; 2],
-    /// `ways[i]` carries packets from `tuns[i]` to the other device.
-    ways: [Way; 2],
+    /// `channels[i]` carries packets from `tuns[i]` to the other device.
+    channels: [Channel; 2],
     /// Receives the packets that do not fit in the arena.
     scratch: Vec<u8>,
     start: Instant,
@@ -102,9 +102,9 @@ pub(crate) struct Relay {
 }
 
 impl Relay {
-    pub(crate) fn new(tuns: [Tun; 2], ways: [Way; 2], shared: Arc<Shared>) -> Self {
+    pub(crate) fn new(tuns: [Tun; 2], channels: [Channel; 2], shared: Arc<Shared>) -> Self {
         let scratch = vec![0; 1 << 17];
-        Self { tuns, ways, scratch, start: Instant::now(), published_ns: 0, shared }
+        Self { tuns, channels, scratch, start: Instant::now(), published_ns: 0, shared }
     }
 
     /// Runs until the owner stops it, and returns the final counters.
@@ -117,18 +117,18 @@ impl Relay {
         // If raising the priority is not permitted, the lateness counters show whether it mattered.
         run_before_others().unwrap_or_default();
         // Pairs with the owner's store. The flag publishes no other data.
-        while !self.shared.is_over.load(Ordering::Relaxed) {
+        while !self.shared.stop.load(Ordering::Relaxed) {
             let iteration_ns = nanoseconds(self.start);
-            let turn = self.turn();
+            let run_once = self.run_once();
             self.publish(iteration_ns)?;
-            self.wait(turn, iteration_ns)?;
+            self.wait(run_once, iteration_ns)?;
         }
         self.snapshot()
     }
 
-    fn turn(&mut self) -> Activity {
+    fn run_once(&mut self) -> Activity {
         let [first, second] = &self.tuns;
-        let [there, back] = &mut self.ways;
+        let [there, back] = &mut self.channels;
         let turns = [
             there.receive(first, &mut self.scratch, self.start),
             back.receive(second, &mut self.scratch, self.start),
@@ -140,14 +140,14 @@ impl Relay {
 
     /// Sleeps until something can be due. While packets flow, the thread polls once per quantum instead of waking for
     /// each.
-    fn wait(&self, turn: Activity, iteration_ns: u64) -> io::Result<()> {
+    fn wait(&self, run_once: Activity, iteration_ns: u64) -> io::Result<()> {
         let now_ns = nanoseconds(self.start);
-        if turn == Activity::Moved {
+        if run_once == Activity::Moved {
             let left_ns = (iteration_ns + QUANTUM_NS).saturating_sub(now_ns);
             std::thread::sleep(Duration::from_nanos(left_ns));
             return Ok(());
         }
-        let due_ns = self.ways.iter().filter_map(|way| way.direction.poll_timeout()).min();
+        let due_ns = self.channels.iter().filter_map(|channel| channel.direction.poll_timeout()).min();
         let wait_ns = due_ns.map_or(WAIT_NS_MAX, |due_ns| due_ns.saturating_sub(now_ns).min(WAIT_NS_MAX));
         let mut devices = self.tuns.each_ref().map(|tun| PollFd::new(tun.as_fd(), PollFlags::POLLIN));
         match ppoll(&mut devices, Some(TimeSpec::from_duration(Duration::from_nanos(wait_ns))), None) {
@@ -169,7 +169,7 @@ impl Relay {
     }
 
     fn snapshot(&self) -> io::Result<Snapshot> {
-        let [there, back] = self.ways.each_ref().map(|way| way.direction.counters().clone());
+        let [there, back] = self.channels.each_ref().map(|channel| channel.direction.counters().clone());
         let cpu = Duration::from(clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID)?);
         Ok(Snapshot { at_ns: nanoseconds(self.start), there, back, cpu_ns: cpu.as_nanos() as u64 })
     }

@@ -15,7 +15,7 @@ use super::row::{Row, Signed};
 use super::{PAYLOAD_BYTES, signatures, wire};
 
 /// Results of one measurement window.
-pub(super) struct Figures {
+pub(super) struct WindowStats {
     pub(super) seconds: f64,
     /// Applied by the slowest replica within the window.
     pub(super) transactions: u64,
@@ -26,7 +26,7 @@ pub(super) struct Figures {
     latencies: Vec<Duration>,
 }
 
-impl Figures {
+impl WindowStats {
     pub(super) fn latency_ms(&self, per_mille: usize) -> f64 {
         let index = (self.latencies.len() * per_mille / 1000).min(self.latencies.len().saturating_sub(1));
         self.latencies.get(index).map_or(f64::NAN, |latency| latency.as_secs_f64() * 1e3)
@@ -51,7 +51,7 @@ pub(super) fn drive(
     window: Duration,
     connect: impl Fn(u16) -> Result<TcpStream>,
     cpu: impl Fn() -> Result<Duration>,
-) -> Result<Figures> {
+) -> Result<WindowStats> {
     let mut all = Vec::new();
     for number in 0..row.replicas {
         let progress = Arc::new(Progress::default());
@@ -82,7 +82,7 @@ pub(super) fn drive(
     latencies.sort_unstable();
     let transactions = after.0 - before.0;
     let batch = transactions as f64 / (after.1 - before.1).max(1) as f64;
-    Ok(Figures { seconds, transactions, cpu_s: (cpu_after - cpu_before).as_secs_f64(), batch, latencies })
+    Ok(WindowStats { seconds, transactions, cpu_s: (cpu_after - cpu_before).as_secs_f64(), batch, latencies })
 }
 
 /// Transactions in flight per replica: enough to fill three quarters of the allowed batches, but no more than can

@@ -20,7 +20,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use client::Figures;
+use client::WindowStats;
 use dwcp_benches::measure::{peak_resident_bytes, process_cpu};
 use dwcp_benches::report::load;
 use dwcp_benches::scratch::Scratch;
@@ -69,7 +69,7 @@ fn main() -> Result<()> {
 }
 
 /// Returns `None` if the row needs an emulated link and this machine cannot create one.
-fn measure(row: Row, scratch: &Scratch, window: Duration) -> Result<Option<Figures>> {
+fn measure(row: Row, scratch: &Scratch, window: Duration) -> Result<Option<WindowStats>> {
     let link = match row.delay_ms {
         0 => None,
         delay_ms => match Emulator::start(&Link::both_ways(&format!("rate=1gbit,delay={delay_ms}ms"))?) {
@@ -103,7 +103,7 @@ fn measure(row: Row, scratch: &Scratch, window: Duration) -> Result<Option<Figur
     Ok(Some(stats))
 }
 
-fn show(row: &Row, stats: &Figures, resident_bytes: u64) {
+fn show(row: &Row, stats: &WindowStats, resident_bytes: u64) {
     let (seconds, count) = (stats.seconds, stats.transactions as f64);
     let replicas = match (row.seats, row.delay_ms) {
         (Some(seats), _) => format!("{seats} of {}", row.replicas),

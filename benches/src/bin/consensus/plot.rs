@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 
-use super::client::Figures;
+use super::client::WindowStats;
 use super::row::Row;
 
 /// Transactions per CPU-second, by replica count and then by batch size.
@@ -16,7 +16,7 @@ type Lines = BTreeMap<u16, BTreeMap<usize, f64>>;
 ///
 /// # Errors
 /// Fails if the file cannot be written.
-pub(super) fn write(measured: &[(Row, Figures)]) -> Result<PathBuf> {
+pub(super) fn write(measured: &[(Row, WindowStats)]) -> Result<PathBuf> {
     let mut lines = Lines::new();
     for (row, stats) in measured {
         let rate = stats.transactions as f64 / stats.cpu_s;

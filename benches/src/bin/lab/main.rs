@@ -16,8 +16,8 @@ use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use dwcp_benches::far::FarPair;
-use dwcp_benches::neighbour::{EARLIER, Neighbour, WATCHED};
+use dwcp_benches::far::WanPair;
+use dwcp_benches::neighbour::{CompetingFlow, HEAD_START, MEASURED_TIME};
 use dwcp_benches::scratch::{Scratch, same};
 use dwcp_wan::Namespace;
 
@@ -147,12 +147,12 @@ const TRANSFERS: [&str; 2] = ["first", "next"];
 fn measure(link: &Link, options: &Options) -> Result<Vec<(&'static str, Sent)>> {
     let scratch = Scratch::new()?;
     let (sender, _router, receiver) = build_topology(link)?;
-    let mut pair = FarPair::start(&scratch, (&sender, &receiver), SECOND)?;
+    let mut pair = WanPair::start(&scratch, (&sender, &receiver), SECOND)?;
     let mut send = |name: &str| -> Result<Sent> {
         let source = scratch.path().join(name);
         std::io::copy(&mut File::open("/dev/urandom")?.take(options.bytes), &mut File::create(&source)?)?;
         let sent = timed(&sender, || pair.send(&source))?;
-        same(&source, &pair.arrived().join(name))?;
+        same(&source, &pair.export_dir().join(name))?;
         Ok(sent)
     };
     let mut measured = Vec::new();
@@ -174,23 +174,23 @@ fn measure_fairness(options: &Options) -> Result<ExitCode> {
     for link in &options.links {
         let alike = {
             let (sender, _router, receiver) = build_topology(link)?;
-            let first = Neighbour::begin(&sender, &receiver, SECOND, EARLIER + WATCHED)?;
-            std::thread::sleep(EARLIER);
-            let second = Neighbour::begin(&sender, &receiver, SECOND, WATCHED)?.end()?;
+            let first = CompetingFlow::begin(&sender, &receiver, SECOND, HEAD_START + MEASURED_TIME)?;
+            std::thread::sleep(HEAD_START);
+            let second = CompetingFlow::begin(&sender, &receiver, SECOND, MEASURED_TIME)?.end()?;
             first.end()?;
             mbit_per_s(second)
         };
         let scratch = Scratch::new()?;
         let (sender, _router, receiver) = build_topology(link)?;
-        let mut pair = FarPair::start(&scratch, (&sender, &receiver), SECOND)?;
+        let mut pair = WanPair::start(&scratch, (&sender, &receiver), SECOND)?;
         let source = scratch.path().join("large");
-        let bytes = (link.mbit_per_s * 1e6 / 8.0 * (EARLIER + WATCHED).as_secs_f64()) as u64;
+        let bytes = (link.mbit_per_s * 1e6 / 8.0 * (HEAD_START + MEASURED_TIME).as_secs_f64()) as u64;
         std::io::copy(&mut File::open("/dev/urandom")?.take(bytes), &mut File::create(&source)?)?;
         pair.begin(&source)?;
-        std::thread::sleep(EARLIER);
+        std::thread::sleep(HEAD_START);
         let before = pair.bytes_written()?;
-        let ours = mbit_per_s(Neighbour::begin(&sender, &receiver, SECOND, WATCHED)?.end()?);
-        let written = mbit_per_s((pair.bytes_written()? - before, WATCHED.as_secs_f64()));
+        let ours = mbit_per_s(CompetingFlow::begin(&sender, &receiver, SECOND, MEASURED_TIME)?.end()?);
+        let written = mbit_per_s((pair.bytes_written()? - before, MEASURED_TIME.as_secs_f64()));
         let verdict = if ours < alike { "MISSED" } else { "" };
         failed |= ours < alike;
         println!("{:<18} {alike:>7.1} {ours:>7.1}   dwcp {written:.1} {verdict}", link.to_string());

@@ -58,7 +58,7 @@ fn engine(lanes: usize, data: Data<'_>, bytes: u64) -> Result<Cost> {
         bytes,
         move || {
             let mut sender = Side::new(near, LaneEnd::Dialled, data, bytes)?;
-            sender.order();
+            sender.submit();
             sender.run()
         },
         move || Side::new(far, LaneEnd::Accepted, Data::Hot, bytes)?.run(),

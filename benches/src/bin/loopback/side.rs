@@ -112,7 +112,7 @@ impl<'a> Side<'a> {
     }
 
     /// Submits the sender's only job.
-    pub(crate) fn order(&mut self) {
+    pub(crate) fn submit(&mut self) {
         let streams = self.lanes.len() as u16;
         self.input(Input::Send {
             job: JOB,
@@ -197,14 +197,14 @@ impl<'a> Side<'a> {
                     ensure!(text.is_empty(), "the job failed: {text}");
                     self.state = State::Over;
                 }
-                tree => self.answer(tree),
+                tree => self.simulate_tree(tree),
             }
         }
         Ok(())
     }
 
     /// Simulates a worker's responses to file tree operations.
-    fn answer(&mut self, output: Output) {
+    fn simulate_tree(&mut self, output: Output) {
         match output {
             Output::OpenScanner { job, .. } => self.input(Input::ScannerOpened { job, result: Ok(()) }),
             Output::Fill { job } => self.fill(job),

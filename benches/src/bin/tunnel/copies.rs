@@ -114,10 +114,10 @@ impl Pair {
         let shape = Shape { workers: 1, lanes: 1, cipher };
         let near = Node::start(&root.join("a"), shape, 0, "")?;
         let far = Node::start(&root.join("b"), shape, 1, &address)?;
-        near.plan_more(shape.transport(), &far, &address, &[listening(&entrance, target)])?;
-        far.plan_more(shape.transport(), &near, "", &[allowing()])?;
-        near.await_plan()?;
-        far.await_plan()?;
+        near.configure_with(shape.transport(), &far, &address, &[listening(&entrance, target)])?;
+        far.configure_with(shape.transport(), &near, "", &[allowing()])?;
+        near.await_config()?;
+        far.await_config()?;
         Ok(Self { entrance, _nodes: [near, far] })
     }
 }

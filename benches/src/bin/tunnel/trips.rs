@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use dwcp_abi::link::Transport;
-use dwcp_benches::far::FarPair;
+use dwcp_benches::far::WanPair;
 use dwcp_benches::node::{BBR, defaults};
 use dwcp_benches::scratch::{Noise, Scratch};
 use dwcp_wan::{Emulator, Link, Namespace};
@@ -92,7 +92,7 @@ fn measure(scratch: &Scratch, route: Route, background: Background, seconds: u64
     let through = format!("127.0.0.1:{}", target.port());
     let plan = (&[listening(ENTRANCE, &through)][..], &[allowing()][..]);
     let transport = Transport { congestion: BBR, ..defaults() };
-    let mut pair = FarPair::start_with(scratch, (near, far), Emulator::ADDRESSES[1], transport, plan)?;
+    let mut pair = WanPair::start_with(scratch, (near, far), Emulator::ADDRESSES[1], transport, plan)?;
     let address = match route {
         Route::Plain => SocketAddr::new(Emulator::ADDRESSES[1], target.port()),
         Route::Tunnel => ENTRANCE.parse()?,

@@ -3,8 +3,8 @@ use std::path::Path;
 use std::thread::sleep;
 
 use anyhow::{Result, ensure};
-use dwcp_benches::neighbour::{EARLIER, Neighbour, WATCHED};
-use dwcp_benches::road::Road;
+use dwcp_benches::neighbour::{CompetingFlow, HEAD_START, MEASURED_TIME};
+use dwcp_benches::road::EmulatedLink;
 use dwcp_benches::scratch::Scratch;
 use dwcp_wan::Emulator;
 
@@ -12,29 +12,31 @@ use crate::ours;
 use crate::row::Outcome;
 
 /// Competes with another plain connection.
-pub(crate) fn beside_another(road: &Road) -> Result<Outcome> {
-    let first = Neighbour::begin(road.first(), road.second(), Emulator::ADDRESSES[1], EARLIER + WATCHED)?;
-    let outcome = latecomer(road)?;
+pub(crate) fn beside_another(wan: &EmulatedLink) -> Result<Outcome> {
+    let first =
+        CompetingFlow::begin(wan.first(), wan.second(), Emulator::ADDRESSES[1], HEAD_START + MEASURED_TIME)?;
+    let outcome = latecomer(wan)?;
     first.end()?;
     Ok(outcome)
 }
 
 /// Competes with a DWCP transfer that lasts longer than the measurement.
-pub(crate) fn beside_ours(road: &Road, scratch: &Scratch, source: &Path) -> Result<Outcome> {
-    let mut pair = ours::start(road, scratch)?;
+pub(crate) fn beside_ours(wan: &EmulatedLink, scratch: &Scratch, source: &Path) -> Result<Outcome> {
+    let mut pair = ours::start(wan, scratch)?;
     pair.begin(source)?;
-    let outcome = latecomer(road)?;
+    let outcome = latecomer(wan)?;
     ensure!(pair.bytes_written()? > 0, "the DWCP transfer made no progress");
     Ok(outcome)
 }
 
 /// Measures a connection that starts later.
-fn latecomer(road: &Road) -> Result<Outcome> {
-    sleep(EARLIER);
-    let (all, counted) =
-        road.count(|| Neighbour::begin(road.first(), road.second(), Emulator::ADDRESSES[1], WATCHED)?.end())?;
-    Ok(Outcome { all, settled: None, risen_s: None, counted })
+fn latecomer(wan: &EmulatedLink) -> Result<Outcome> {
+    sleep(HEAD_START);
+    let (all, counted) = wan.count(|| {
+        CompetingFlow::begin(wan.first(), wan.second(), Emulator::ADDRESSES[1], MEASURED_TIME)?.end()
+    })?;
+    Ok(Outcome { all, settled: None, ramp_up_s: None, counted })
 }
 
 /// How long the first flow must last.
-pub(crate) const SECONDS: u64 = EARLIER.as_secs() + WATCHED.as_secs();
+pub(crate) const SECONDS: u64 = HEAD_START.as_secs() + MEASURED_TIME.as_secs();

@@ -1,23 +1,23 @@
 //! Progress samples of a stream, and the rates derived from them in the same way for every tool.
-use dwcp_benches::road::{Counted, SETTLED};
+use dwcp_benches::road::{LinkCounters, SETTLED};
 
 use crate::row::Outcome;
 
 /// Bytes received, and seconds since the start.
-pub(crate) type Look = (u64, f64);
+pub(crate) type Sample = (u64, f64);
 
 /// Summarises samples that run from a stream's start (zero bytes) to its end.
-pub(crate) fn outcome(samples: &[Look], counted: Counted) -> Outcome {
+pub(crate) fn outcome(samples: &[Sample], counted: LinkCounters) -> Outcome {
     let all = samples.last().copied().unwrap_or_default();
     let early = samples.iter().find(|(_, at_s)| *at_s >= SETTLED.as_secs_f64());
     let settled = early.map(|early| (all.0 - early.0, all.1 - early.1));
-    Outcome { all, settled, risen_s: risen_s(samples), counted }
+    Outcome { all, settled, ramp_up_s: ramp_up_s(samples), counted }
 }
 
 /// Returns the end of the first half second that reaches 90 % of the final rate, which is the rate over the second half
 /// of the samples.
-fn risen_s(samples: &[Look]) -> Option<f64> {
-    let rate = |from: &Look, to: &Look| (to.0 - from.0) as f64 / (to.1 - from.1);
+fn ramp_up_s(samples: &[Sample]) -> Option<f64> {
+    let rate = |from: &Sample, to: &Sample| (to.0 - from.0) as f64 / (to.1 - from.1);
     let final_rate = rate(samples.get(samples.len() / 2)?, samples.last()?);
     let mut spans = samples.iter().enumerate().filter_map(|(index, from)| {
         let to = samples[index..].iter().find(|to| to.1 - from.1 >= SPAN_S)?;
@@ -39,16 +39,16 @@ mod tests {
         // Nothing for one second, then half the final rate until the third second.
         let arrived = |tenth: u64| tenth.saturating_sub(10) * 5 + tenth.saturating_sub(30) * 5;
         let samples: Vec<_> = (0..=100).map(|tenth| (arrived(tenth), tenth as f64 / 10.0)).collect();
-        let at_s = risen_s(&samples).unwrap();
+        let at_s = ramp_up_s(&samples).unwrap();
         assert!((3.3..3.6).contains(&at_s), "{at_s}");
         // The same stream sampled less often, as by a tool with its own reporting interval.
         let sparse: Vec<_> = samples.iter().copied().step_by(5).collect();
-        assert_eq!(risen_s(&sparse), Some(3.5));
+        assert_eq!(ramp_up_s(&sparse), Some(3.5));
     }
 
     #[test]
     fn stalled_stream_has_no_ramp_up_time() {
-        let samples: Vec<Look> = (0..=10).map(|second| (0, f64::from(second))).collect();
-        assert_eq!([risen_s(&samples), risen_s(&samples[..1]), risen_s(&[])], [None; 3]);
+        let samples: Vec<Sample> = (0..=10).map(|second| (0, f64::from(second))).collect();
+        assert_eq!([ramp_up_s(&samples), ramp_up_s(&samples[..1]), ramp_up_s(&[])], [None; 3]);
     }
 }

@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, bail};
 use dwcp_benches::measure::median;
 use dwcp_benches::report::load;
-use dwcp_benches::road::{Congestion, LINK_FOR_TREES, LINKS, LinkRow, Road, SHARED_LINK, Tuning};
+use dwcp_benches::road::{Congestion, EmulatedLink, LINK_FOR_TREES, LINKS, LinkProfile, SHARED_LINK, Tuning};
 use dwcp_benches::scratch::Scratch;
 use dwcp_benches::setting;
 use dwcp_wan::unavailable;
@@ -83,7 +83,7 @@ struct Bench {
 /// A row before it is measured.
 #[derive(Debug, Clone, Copy)]
 struct Planned {
-    link: &'static LinkRow,
+    link: &'static LinkProfile,
     kind: Kind,
     tool: Tool,
 }
@@ -175,82 +175,82 @@ fn beside(tool: Tool) -> Planned {
 impl Bench {
     /// Measures a row on a new link, so that no state carries over.
     fn run(&mut self, planned: &Planned) -> Result<()> {
-        let road = Road::lay(planned.link)?;
+        let wan = EmulatedLink::create(planned.link)?;
         let outcome = match planned.kind {
-            Kind::Stream => self.stream(&road, planned.tool),
-            Kind::File => self.file(&road, planned.tool),
-            Kind::Tree => self.tree(&road, planned.tool, &self.small_files()?),
-            Kind::RealTree => self.tree(&road, planned.tool, &self.texts()?),
-            Kind::Fair => self.fair(&road, planned.tool),
+            Kind::Stream => self.stream(&wan, planned.tool),
+            Kind::File => self.file(&wan, planned.tool),
+            Kind::Tree => self.tree(&wan, planned.tool, &self.small_files()?),
+            Kind::RealTree => self.tree(&wan, planned.tool, &self.texts()?),
+            Kind::Fair => self.fair(&wan, planned.tool),
         };
         let label = planned.label();
         let Some(outcome) = outcome? else {
             println!("{label}: skipped: its program is not installed");
             return Ok(());
         };
-        let row = Row::new(label, planned.link, outcome, &road.close()?);
+        let row = Row::new(label, planned.link, outcome, &wan.close()?);
         row.print();
         self.rows.push(row);
         Ok(())
     }
 
-    fn stream(&self, road: &Road, tool: Tool) -> Result<Option<Outcome>> {
+    fn stream(&self, wan: &EmulatedLink, tool: Tool) -> Result<Option<Outcome>> {
         match tool {
             Tool::Iperf3(streams, congestion, tuning) => {
-                road.tune(tuning)?;
-                peers::iperf3(road, self.seconds, streams, congestion)
+                wan.tune(tuning)?;
+                peers::iperf3(wan, self.seconds, streams, congestion)
             }
             Tool::Other(_, congestion, tuning) => {
-                road.prepare(congestion, tuning)?;
-                peers::rsync_for(road, &self.scratch, &self.large(road, self.seconds)?, self.seconds)
+                wan.prepare(congestion, tuning)?;
+                peers::rsync_for(wan, &self.scratch, &self.large(wan, self.seconds)?, self.seconds)
             }
             Tool::Ours | Tool::OursAtFirst => {
                 let warm = self.source("warm", WARM_BYTES)?;
                 let before = matches!(tool, Tool::Ours).then_some(warm.as_path());
-                let large = self.large(road, self.seconds)?;
-                ours::stream(road, &self.scratch, before, (&large, self.seconds)).map(Some)
+                let large = self.large(wan, self.seconds)?;
+                ours::stream(wan, &self.scratch, before, (&large, self.seconds)).map(Some)
             }
             Tool::OursPacked | Tool::Connection => Ok(None),
         }
     }
 
-    fn file(&self, road: &Road, tool: Tool) -> Result<Option<Outcome>> {
+    fn file(&self, wan: &EmulatedLink, tool: Tool) -> Result<Option<Outcome>> {
         let source = self.source("medium", FILE_BYTES)?;
         match tool {
             Tool::Ours => {
                 let warm = self.source("warm", WARM_BYTES)?;
-                ours::send(road, &self.scratch, &warm, (&source, FILE_BYTES)).map(Some)
+                ours::send(wan, &self.scratch, &warm, (&source, FILE_BYTES)).map(Some)
             }
             Tool::Other(copier, congestion, tuning) => {
-                road.prepare(congestion, tuning)?;
-                copier.copy(road, &self.scratch, &source, FILE_BYTES)
+                wan.prepare(congestion, tuning)?;
+                copier.copy(wan, &self.scratch, &source, FILE_BYTES)
             }
             Tool::Iperf3(..) | Tool::OursAtFirst | Tool::OursPacked | Tool::Connection => Ok(None),
         }
     }
 
-    fn tree(&self, road: &Road, tool: Tool, tree: &Path) -> Result<Option<Outcome>> {
+    fn tree(&self, wan: &EmulatedLink, tool: Tool, tree: &Path) -> Result<Option<Outcome>> {
         let bytes = TREE_FILES * TREE_FILE_BYTES;
         let warm = self.source("warm", WARM_BYTES)?;
         match tool {
-            Tool::Ours => ours::send(road, &self.scratch, &warm, (tree, bytes)).map(Some),
+            Tool::Ours => ours::send(wan, &self.scratch, &warm, (tree, bytes)).map(Some),
             Tool::OursPacked => {
                 let file = self.source("packed", bytes)?;
-                ours::send(road, &self.scratch, &warm, (&file, bytes)).map(Some)
+                ours::send(wan, &self.scratch, &warm, (&file, bytes)).map(Some)
             }
             Tool::Other(copier, congestion, tuning) => {
-                road.prepare(congestion, tuning)?;
-                copier.copy(road, &self.scratch, tree, bytes)
+                wan.prepare(congestion, tuning)?;
+                copier.copy(wan, &self.scratch, tree, bytes)
             }
             Tool::Iperf3(..) | Tool::OursAtFirst | Tool::Connection => Ok(None),
         }
     }
 
-    fn fair(&self, road: &Road, tool: Tool) -> Result<Option<Outcome>> {
-        road.prepare(Congestion::Cubic, Tuning::None)?;
+    fn fair(&self, wan: &EmulatedLink, tool: Tool) -> Result<Option<Outcome>> {
+        wan.prepare(Congestion::Cubic, Tuning::None)?;
         match tool {
-            Tool::Connection => fair::beside_another(road).map(Some),
-            Tool::Ours => fair::beside_ours(road, &self.scratch, &self.large(road, fair::SECONDS)?).map(Some),
+            Tool::Connection => fair::beside_another(wan).map(Some),
+            Tool::Ours => fair::beside_ours(wan, &self.scratch, &self.large(wan, fair::SECONDS)?).map(Some),
             Tool::Iperf3(..) | Tool::OursAtFirst | Tool::OursPacked | Tool::Other(..) => Ok(None),
         }
     }
@@ -258,7 +258,7 @@ impl Bench {
     /// Returns the number of DWCP streams that ramped up in time, and their total.
     fn risen_in_time(&self) -> (usize, usize) {
         let ours = self.rows.iter().filter(|row| row.void.is_none() && row.label.contains("dwcp"));
-        let verdicts: Vec<bool> = ours.filter_map(|row| row.is_risen_in_time).collect();
+        let verdicts: Vec<bool> = ours.filter_map(|row| row.is_ramp_up_on_target).collect();
         (verdicts.iter().filter(|&&is_in_time| is_in_time).count(), verdicts.len())
     }
 
@@ -276,8 +276,8 @@ impl Bench {
     }
 
     /// A file larger than the link can carry in `seconds`.
-    fn large(&self, road: &Road, seconds: u64) -> Result<PathBuf> {
-        self.source("large", road.link.rate_bits_per_s / 8 * (seconds + 1))
+    fn large(&self, wan: &EmulatedLink, seconds: u64) -> Result<PathBuf> {
+        self.source("large", wan.link.rate_bits_per_s / 8 * (seconds + 1))
     }
 
     /// Returns a file of at least `bytes`, creating it on first use.

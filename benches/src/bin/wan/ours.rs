@@ -4,8 +4,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use dwcp_benches::far::FarPair;
-use dwcp_benches::road::Road;
+use dwcp_benches::far::WanPair;
+use dwcp_benches::road::EmulatedLink;
 use dwcp_benches::scratch::{Scratch, same};
 use dwcp_wan::Emulator;
 
@@ -15,62 +15,62 @@ use crate::row::Outcome;
 /// Sends a large file for `seconds` and counts the bytes that the receiver writes. Without an earlier transfer
 /// (`before`), the time includes lane setup.
 pub(crate) fn stream(
-    road: &Road,
+    wan: &EmulatedLink,
     scratch: &Scratch,
     before: Option<&Path>,
     (source, seconds): (&Path, u64),
 ) -> Result<Outcome> {
-    let mut pair = start(road, scratch)?;
+    let mut pair = start(wan, scratch)?;
     if let Some(before) = before {
         pair.send(before)?;
         sleep(PAUSE);
     }
     let written = pair.bytes_written()?;
-    let (looks, counted) = road.count(|| {
+    let (samples, counted) = wan.count(|| {
         let begun = Instant::now();
         pair.begin(source)?;
-        let mut looks = vec![(0, 0.0)];
-        while looks.last().is_some_and(|&(_, at_s)| at_s < seconds as f64) {
+        let mut samples = vec![(0, 0.0)];
+        while samples.last().is_some_and(|&(_, at_s)| at_s < seconds as f64) {
             ensure!(begun.elapsed() < Duration::from_secs(seconds) + TIMEOUT, "the transfer is stalled");
             sleep(POLL_INTERVAL);
             // The counters are published ten times a second, and are exact at that moment. A read that races with an
             // update is retried at the next poll.
             let received = pair.bytes_written().ok().map(|bytes| bytes - written);
-            let received = received.filter(|&bytes| looks.last().is_some_and(|&(last, _)| bytes > last));
-            looks.extend(received.map(|bytes| (bytes, begun.elapsed().as_secs_f64())));
+            let received = received.filter(|&bytes| samples.last().is_some_and(|&(last, _)| bytes > last));
+            samples.extend(received.map(|bytes| (bytes, begun.elapsed().as_secs_f64())));
         }
-        Ok(looks)
+        Ok(samples)
     })?;
-    let outcome = looks::outcome(&looks, counted);
+    let outcome = looks::outcome(&samples, counted);
     ensure!(outcome.all.0 > 0, "nothing arrived");
     Ok(outcome)
 }
 
 /// Times a file or tree from submission to completion, after a warm-up transfer.
 pub(crate) fn send(
-    road: &Road,
+    wan: &EmulatedLink,
     scratch: &Scratch,
     warm: &Path,
     (source, bytes): (&Path, u64),
 ) -> Result<Outcome> {
-    let mut pair = start(road, scratch)?;
+    let mut pair = start(wan, scratch)?;
     pair.send(warm)?;
     // Long enough for TCP to reset its congestion window after idling (RFC 2861).
     sleep(PAUSE);
-    let (taken, counted) = road.count(|| {
+    let (taken, counted) = wan.count(|| {
         let begun = Instant::now();
         pair.send(source)?;
         Ok(begun.elapsed().as_secs_f64())
     })?;
     if let (true, Some(name)) = (source.is_file(), source.file_name()) {
-        same(source, &pair.arrived().join(name))?;
+        same(source, &pair.export_dir().join(name))?;
     }
-    Ok(Outcome { all: (bytes, taken), settled: None, risen_s: None, counted })
+    Ok(Outcome { all: (bytes, taken), settled: None, ramp_up_s: None, counted })
 }
 
 /// Starts both dataplanes with default settings.
-pub(crate) fn start(road: &Road, scratch: &Scratch) -> Result<FarPair> {
-    FarPair::start(scratch, (road.first(), road.second()), Emulator::ADDRESSES[1])
+pub(crate) fn start(wan: &EmulatedLink, scratch: &Scratch) -> Result<WanPair> {
+    WanPair::start(scratch, (wan.first(), wan.second()), Emulator::ADDRESSES[1])
 }
 
 const PAUSE: Duration = Duration::from_secs(1);

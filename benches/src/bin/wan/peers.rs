@@ -8,12 +8,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use dwcp_benches::peers::installed;
-use dwcp_benches::road::{Congestion, FIRST, Road, Running, SECOND, await_listener, rsync_daemon, start};
+use dwcp_benches::road::{
+    Congestion, EmulatedLink, FIRST, Running, SECOND, await_listener, rsync_daemon, start,
+};
 use dwcp_benches::scratch::{Scratch, same};
 use dwcp_wan::Namespace;
 use serde_json::Value;
 
-use crate::looks::{self, Look};
+use crate::looks::{self, Sample};
 use crate::row::Outcome;
 use crate::ssh;
 
@@ -38,17 +40,17 @@ impl Copier {
     /// Copies a file or tree of `bytes` completely. Only rsync and scp support trees.
     pub(crate) fn copy(
         self,
-        road: &Road,
+        wan: &EmulatedLink,
         scratch: &Scratch,
         source: &Path,
         bytes: u64,
     ) -> Result<Option<Outcome>> {
         match self {
-            Self::Rsync => rsync(road, scratch, source, bytes, &[]),
-            Self::RsyncCompressing => rsync(road, scratch, source, bytes, &["-z"]),
-            Self::Rclone => rclone(road, scratch, source, bytes),
-            Self::Aria2 => aria2(road, scratch, source, bytes),
-            Self::Scp => ssh::scp(road, scratch, source, bytes),
+            Self::Rsync => rsync(wan, scratch, source, bytes, &[]),
+            Self::RsyncCompressing => rsync(wan, scratch, source, bytes, &["-z"]),
+            Self::Rclone => rclone(wan, scratch, source, bytes),
+            Self::Aria2 => aria2(wan, scratch, source, bytes),
+            Self::Scp => ssh::scp(wan, scratch, source, bytes),
         }
     }
 }
@@ -69,7 +71,7 @@ const PORT: u16 = 5_201;
 
 /// Runs iperf3 with `streams` for `seconds`, counting at the receiver.
 pub(crate) fn iperf3(
-    road: &Road,
+    wan: &EmulatedLink,
     seconds: u64,
     streams: u16,
     congestion: Congestion,
@@ -79,15 +81,15 @@ pub(crate) fn iperf3(
     }
     let mut server = Command::new("iperf3");
     server.args(["-s", "-1", "-J", "-i", "0.5"]).stdout(Stdio::piped());
-    let mut server = start(road.second(), &mut server)?;
+    let mut server = start(wan.second(), &mut server)?;
     let mut output = server.0.stdout.take().context("piped")?;
     let reading = std::thread::spawn(move || std::io::read_to_string(&mut output));
-    await_listener(road.second(), PORT)?;
-    let ((), counted) = road.count(|| {
+    await_listener(wan.second(), PORT)?;
+    let ((), counted) = wan.count(|| {
         let mut client = Command::new("iperf3");
         client.args(["-c", SECOND, "-C", congestion.name(), "-J", "-P", &streams.to_string()]);
         client.args(["-t", &seconds.to_string()]).stdout(Stdio::null());
-        let status = start(road.first(), &mut client)?.0.wait()?;
+        let status = start(wan.first(), &mut client)?.0.wait()?;
         ensure!(status.success(), "iperf3: {status}");
         Ok(())
     })?;
@@ -99,10 +101,10 @@ pub(crate) fn iperf3(
 }
 
 /// Converts iperf3's half-second intervals to samples. The partial interval after the client ends is dropped.
-fn samples_of(intervals: &[Value], seconds: u64) -> Vec<Look> {
-    let mut looks = vec![(0, 0.0)];
+fn samples_of(intervals: &[Value], seconds: u64) -> Vec<Sample> {
+    let mut samples = vec![(0, 0.0)];
     let mut arrived = 0;
-    looks.extend(intervals.iter().map_while(|interval| {
+    samples.extend(intervals.iter().map_while(|interval| {
         let sum = &interval["sum"];
         if sum["start"].as_f64()? > seconds as f64 - 0.25 {
             return None;
@@ -110,12 +112,12 @@ fn samples_of(intervals: &[Value], seconds: u64) -> Vec<Look> {
         arrived += sum["bytes"].as_u64()?;
         Some((arrived, sum["end"].as_f64()?))
     }));
-    looks
+    samples
 }
 
 /// Sends a large file to the rsync daemon for `seconds`.
 pub(crate) fn rsync_for(
-    road: &Road,
+    wan: &EmulatedLink,
     scratch: &Scratch,
     source: &Path,
     seconds: u64,
@@ -123,24 +125,24 @@ pub(crate) fn rsync_for(
     if !installed("rsync") {
         return Ok(None);
     }
-    let (_daemon, to) = rsync_daemon(road, scratch, PORT)?;
+    let (_daemon, to) = rsync_daemon(wan, scratch, PORT)?;
     let arriving = to.join(source.file_name().context("a file")?);
     let size = || fs::metadata(&arriving).map_or(0, |metadata| metadata.len());
-    let (looks, counted) = road.count(|| {
+    let (samples, counted) = wan.count(|| {
         let begun = Instant::now();
-        let _client = start(road.first(), rsync_client(source).stderr(Stdio::null()))?;
-        let mut looks = vec![(0, 0.0)];
+        let _client = start(wan.first(), rsync_client(source).stderr(Stdio::null()))?;
+        let mut samples = vec![(0, 0.0)];
         while begun.elapsed() < Duration::from_secs(seconds) {
             sleep(POLL_INTERVAL);
-            looks.push((size(), begun.elapsed().as_secs_f64()));
+            samples.push((size(), begun.elapsed().as_secs_f64()));
         }
-        Ok(looks)
+        Ok(samples)
     })?;
-    Ok(Some(looks::outcome(&looks, counted)))
+    Ok(Some(looks::outcome(&samples, counted)))
 }
 
 fn rsync(
-    road: &Road,
+    wan: &EmulatedLink,
     scratch: &Scratch,
     source: &Path,
     bytes: u64,
@@ -149,8 +151,8 @@ fn rsync(
     if !installed("rsync") {
         return Ok(None);
     }
-    let (_daemon, to) = rsync_daemon(road, scratch, PORT)?;
-    transfer(road, road.first(), rsync_client(source).args(more), (source, bytes), &to).map(Some)
+    let (_daemon, to) = rsync_daemon(wan, scratch, PORT)?;
+    transfer(wan, wan.first(), rsync_client(source).args(more), (source, bytes), &to).map(Some)
 }
 
 fn rsync_client(source: &Path) -> Command {
@@ -159,38 +161,38 @@ fn rsync_client(source: &Path) -> Command {
     client
 }
 
-fn rclone(road: &Road, scratch: &Scratch, source: &Path, bytes: u64) -> Result<Option<Outcome>> {
-    let Some(_server) = http_server(road, source)? else { return Ok(None) };
+fn rclone(wan: &EmulatedLink, scratch: &Scratch, source: &Path, bytes: u64) -> Result<Option<Outcome>> {
+    let Some(_server) = http_server(wan, source)? else { return Ok(None) };
     let (to, name) = (scratch.fresh("to")?, file_name(source)?);
     let mut client = Command::new("rclone");
     client.args(["copyto", "--config=/dev/null", "--multi-thread-streams=16"]);
     client.args(["--multi-thread-cutoff=1M", &format!("--http-url=http://{FIRST}:{PORT}")]);
     client.arg(format!(":http:{name}")).arg(to.join(&name));
-    transfer(road, road.second(), &mut client, (source, bytes), &to).map(Some)
+    transfer(wan, wan.second(), &mut client, (source, bytes), &to).map(Some)
 }
 
-fn aria2(road: &Road, scratch: &Scratch, source: &Path, bytes: u64) -> Result<Option<Outcome>> {
+fn aria2(wan: &EmulatedLink, scratch: &Scratch, source: &Path, bytes: u64) -> Result<Option<Outcome>> {
     if !installed("aria2c") {
         return Ok(None);
     }
-    let Some(_server) = http_server(road, source)? else { return Ok(None) };
+    let Some(_server) = http_server(wan, source)? else { return Ok(None) };
     let (to, name) = (scratch.fresh("to")?, file_name(source)?);
     let mut client = Command::new("aria2c");
     client.args(["-q", "-x16", "-s16", "-k1M", "--file-allocation=none", "-d"]).arg(&to);
     client.arg(format!("http://{FIRST}:{PORT}/{name}"));
-    transfer(road, road.second(), &mut client, (source, bytes), &to).map(Some)
+    transfer(wan, wan.second(), &mut client, (source, bytes), &to).map(Some)
 }
 
 /// rclone's HTTP server, which supports range requests.
-fn http_server(road: &Road, source: &Path) -> Result<Option<Running>> {
+fn http_server(wan: &EmulatedLink, source: &Path) -> Result<Option<Running>> {
     if !installed("rclone") {
         return Ok(None);
     }
     let mut server = Command::new("rclone");
     server.args(["serve", "http", "--config=/dev/null", "-q", "--addr", &format!("{FIRST}:{PORT}")]);
     server.arg(source.parent().context("a file in a directory")?).stderr(Stdio::null());
-    let server = start(road.first(), &mut server)?;
-    await_listener(road.first(), PORT)?;
+    let server = start(wan.first(), &mut server)?;
+    await_listener(wan.first(), PORT)?;
     Ok(Some(server))
 }
 
@@ -201,13 +203,13 @@ fn file_name(path: &Path) -> Result<String> {
 /// Runs a client at one end and verifies the received file. A client that times out is killed, and the bytes that
 /// crossed the link until then are counted.
 pub(crate) fn transfer(
-    road: &Road,
+    wan: &EmulatedLink,
     end: &Namespace,
     client: &mut Command,
     (source, bytes): (&Path, u64),
     to: &Path,
 ) -> Result<Outcome> {
-    let ((is_done, taken), counted) = road.count(|| {
+    let ((is_done, taken), counted) = wan.count(|| {
         let begun = Instant::now();
         let is_done = finishes(end, client)?;
         Ok((is_done, begun.elapsed().as_secs_f64()))
@@ -216,7 +218,7 @@ pub(crate) fn transfer(
         same(source, &to.join(file_name(source)?))?;
     }
     let arrived = if is_done { bytes } else { counted.all.delivered_bytes };
-    Ok(Outcome { all: (arrived, taken), settled: None, risen_s: None, counted })
+    Ok(Outcome { all: (arrived, taken), settled: None, ramp_up_s: None, counted })
 }
 
 /// Runs a program to completion. Returns false on timeout.

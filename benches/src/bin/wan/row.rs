@@ -2,7 +2,7 @@
 use dwcp_wan::Snapshot;
 use serde_json::{Value, json};
 
-use dwcp_benches::road::{Counted, LinkRow};
+use dwcp_benches::road::{LinkCounters, LinkProfile};
 
 /// A tool's raw results.
 #[derive(Debug)]
@@ -12,8 +12,8 @@ pub(crate) struct Outcome {
     /// The same, excluding the startup phase.
     pub(crate) settled: Option<(u64, f64)>,
     /// When the rate reached 90 % of its final value.
-    pub(crate) risen_s: Option<f64>,
-    pub(crate) counted: Counted,
+    pub(crate) ramp_up_s: Option<f64>,
+    pub(crate) counted: LinkCounters,
 }
 
 #[derive(Debug)]
@@ -25,9 +25,9 @@ pub(crate) struct Row {
     share_settled: Option<f64>,
     /// The same, as a fraction of the maximum TCP goodput.
     of_possible: Option<f64>,
-    risen_s: Option<f64>,
+    ramp_up_s: Option<f64>,
     /// Whether the ramp-up time met DWCP's target.
-    pub(crate) is_risen_in_time: Option<bool>,
+    pub(crate) is_ramp_up_on_target: Option<bool>,
     resent: f64,
     queue_mean_ms: f64,
     queue_p95_ms: f64,
@@ -37,7 +37,7 @@ pub(crate) struct Row {
 }
 
 impl Row {
-    pub(crate) fn new(label: String, link: &LinkRow, outcome: Outcome, link_total: &Snapshot) -> Self {
+    pub(crate) fn new(label: String, link: &LinkProfile, outcome: Outcome, link_total: &Snapshot) -> Self {
         let share = |(bytes, seconds): (u64, f64)| bytes as f64 * 8.0 / seconds / link.rate_bits_per_s as f64;
         let settled = &outcome.counted.settled;
         let share_settled = outcome.settled.map(share);
@@ -50,8 +50,8 @@ impl Row {
             share: share(outcome.all),
             share_settled,
             of_possible: share_settled.map(|share| share / (PAYLOAD_SHARE * (1.0 - link.loss))),
-            risen_s: outcome.risen_s,
-            is_risen_in_time: outcome.risen_s.map(|at_s| at_s <= 10.0 * link.round_trip_s() + 2.0),
+            ramp_up_s: outcome.ramp_up_s,
+            is_ramp_up_on_target: outcome.ramp_up_s.map(|at_s| at_s <= 10.0 * link.round_trip_s() + 2.0),
             resent: outcome.counted.resent,
             queue_mean_ms: ms(settled.queue.mean_ns()),
             queue_p95_ms: ms(settled.queue.quantile_ns(0.95)),
@@ -70,7 +70,7 @@ impl Row {
             self.share,
             optional(self.share_settled),
             optional(self.of_possible),
-            optional(self.risen_s),
+            optional(self.ramp_up_s),
             self.resent * 100.0,
             self.queue_mean_ms,
             self.queue_p95_ms,
@@ -84,7 +84,7 @@ impl Row {
         json!({
             "label": self.label, "seconds": rounded(self.seconds), "share": rounded(self.share),
             "share_settled": self.share_settled.map(rounded), "of_possible": self.of_possible.map(rounded),
-            "risen_s": self.risen_s.map(rounded), "resent": rounded(self.resent),
+            "risen_s": self.ramp_up_s.map(rounded), "resent": rounded(self.resent),
             "queue_mean_ms": rounded(self.queue_mean_ms), "queue_p95_ms": rounded(self.queue_p95_ms),
             "idle": rounded(self.idle), "relay_cpu": rounded(self.relay_cpu), "void": self.void,
         })

@@ -6,14 +6,19 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Result, ensure};
 use dwcp_benches::peers::installed;
-use dwcp_benches::road::{Road, Running, SECOND, await_listener, start};
+use dwcp_benches::road::{EmulatedLink, Running, SECOND, await_listener, start};
 use dwcp_benches::scratch::Scratch;
 
 use crate::peers::transfer;
 use crate::row::Outcome;
 
 /// Copies a file or tree completely.
-pub(crate) fn scp(road: &Road, scratch: &Scratch, source: &Path, bytes: u64) -> Result<Option<Outcome>> {
+pub(crate) fn scp(
+    wan: &EmulatedLink,
+    scratch: &Scratch,
+    source: &Path,
+    bytes: u64,
+) -> Result<Option<Outcome>> {
     if !installed("scp") || !Path::new(SERVER).is_file() {
         return Ok(None);
     }
@@ -21,17 +26,17 @@ pub(crate) fn scp(road: &Road, scratch: &Scratch, source: &Path, bytes: u64) -> 
     let mut keygen = Command::new("ssh-keygen");
     keygen.args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(&key);
     ensure!(keygen.status()?.success(), "ssh-keygen failed");
-    let _server = server(road, &key)?;
+    let _server = server(wan, &key)?;
     let to = scratch.fresh("to")?;
     let mut client = Command::new("scp");
     client.args(["-q", "-r", "-B", "-F", "/dev/null", "-P", &PORT.to_string(), "-i"]).arg(&key);
     client.args(["-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null"]);
     client.arg(source).arg(format!("root@{SECOND}:{}/", to.display()));
-    transfer(road, road.first(), &mut client, (source, bytes), &to).map(Some)
+    transfer(wan, wan.first(), &mut client, (source, bytes), &to).map(Some)
 }
 
 /// The same key serves as the host key and the authorised client key.
-fn server(road: &Road, key: &Path) -> Result<Running> {
+fn server(wan: &EmulatedLink, key: &Path) -> Result<Running> {
     // The system's sshd service would normally create this.
     fs::create_dir_all("/run/sshd")?;
     let mut server = Command::new(SERVER);
@@ -40,8 +45,8 @@ fn server(road: &Road, key: &Path) -> Result<Running> {
     server.args(["-o", "StrictModes=no", "-o", "PidFile=none", "-o", "Subsystem=sftp internal-sftp"]);
     // Let a session whose client was killed time out.
     server.args(["-o", "ClientAliveInterval=10"]);
-    let server = start(road.second(), server.stderr(Stdio::null()))?;
-    await_listener(road.second(), PORT)?;
+    let server = start(wan.second(), server.stderr(Stdio::null()))?;
+    await_listener(wan.second(), PORT)?;
     Ok(server)
 }
 

@@ -23,12 +23,12 @@ pub(super) struct Writer<'a> {
     bytes: &'a mut [u8],
     at: usize,
     /// The bits already written to the current, partial byte.
-    begun: u64,
+    partial: u64,
 }
 
 impl<'a> Writer<'a> {
     pub(super) const fn new(bytes: &'a mut [u8]) -> Self {
-        Self { bytes, at: 0, begun: 0 }
+        Self { bytes, at: 0, partial: 0 }
     }
 
     pub(super) const fn at(&self) -> usize {
@@ -43,7 +43,7 @@ impl<'a> Writer<'a> {
     /// Appends up to 56 bits. Returns `None` if the buffer is full.
     #[inline]
     pub(super) fn put(&mut self, bits: u64, count: usize) -> Option<()> {
-        let (word, filled) = (self.begun | bits << (self.at % 8), self.at % 8 + count);
+        let (word, filled) = (self.partial | bits << (self.at % 8), self.at % 8 + count);
         let rest = &mut self.bytes[self.at / 8..];
         match rest.first_chunk_mut() {
             Some(room) => *room = word.to_le_bytes(),
@@ -52,7 +52,7 @@ impl<'a> Writer<'a> {
                 rest.get_mut(..length)?.copy_from_slice(&word.to_le_bytes()[..length]);
             }
         }
-        (self.at, self.begun) = (self.at + count, word >> (filled / 8 * 8));
+        (self.at, self.partial) = (self.at + count, word >> (filled / 8 * 8));
         Some(())
     }
 
@@ -62,9 +62,9 @@ impl<'a> Writer<'a> {
         let room = self.bytes.get_mut(first..end.div_ceil(8))?;
         room.copy_from_slice(source.split_off(..room.len())?);
         if let Some(byte) = room.first_mut() {
-            *byte = *byte & 0xff << (self.at % 8) | self.begun as u8;
+            *byte = *byte & 0xff << (self.at % 8) | self.partial as u8;
         }
-        (self.at, self.begun) = (end, low(room.last().map_or(0, |byte| u64::from(*byte)), end % 8) as u64);
+        (self.at, self.partial) = (end, low(room.last().map_or(0, |byte| u64::from(*byte)), end % 8) as u64);
         Some(())
     }
 }

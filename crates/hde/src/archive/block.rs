@@ -8,7 +8,7 @@ use super::ArchiveMap;
 use super::codes::Codes;
 use super::scan::{Scan, lead};
 use super::tokens::{RECORDS_MAX, Record, pack, unpack};
-use crate::delta::apply::Applier;
+use crate::delta::apply::DeltaDecoder;
 use crate::delta::encode::DeltaEncoder;
 use crate::delta::{put, take};
 use crate::{Against, Baseline, DecodeError, Index, MemoryBaseline};
@@ -16,17 +16,17 @@ use crate::{Against, Baseline, DecodeError, Index, MemoryBaseline};
 /// Encoder and decoder for archive blocks. Allocates its buffers on first use and keeps them: typically 3 MiB, at most
 /// 14 MiB.
 #[derive(Default)]
-pub(crate) struct Archives {
+pub(crate) struct ArchiveCodec {
     /// Unpacked records of the chunk (this field) and of the baseline (the next).
     tokens: Vec<u8>,
-    former: Vec<u8>,
+    baseline_tokens: Vec<u8>,
     /// The chunk, preceded by its lead (see [`lead`]).
-    led: Vec<u8>,
+    with_lead: Vec<u8>,
     /// Scratch space: first for baseline bytes, then for the encoded output.
     bytes: Vec<u8>,
 }
 
-impl Archives {
+impl ArchiveCodec {
     /// Encodes `plain`. Returns `None` if the result would exceed `length_max`.
     pub(crate) fn encode(
         &mut self,
@@ -36,23 +36,25 @@ impl Archives {
         (level, length_max): (u8, usize),
     ) -> Option<&[u8]> {
         if before.and_then(|before| self.find_lead(before)).is_none() {
-            self.led.clear();
+            self.with_lead.clear();
         }
-        let lead_length = self.led.len() as u32;
-        self.led.extend_from_slice(plain);
+        let lead_length = self.with_lead.len() as u32;
+        self.with_lead.extend_from_slice(plain);
         self.tokens.clear();
-        let mut scan = Scan::new(&self.led, 0);
+        let mut scan = Scan::new(&self.with_lead, 0);
         let records = std::iter::from_fn(|| scan.next(&mut self.tokens, TOKEN_BYTES_MAX)).take(RECORDS_MAX);
-        if records.last()?.end < 8 * self.led.len() || self.tokens.len() > TOKEN_BYTES_MAX {
+        if records.last()?.end < 8 * self.with_lead.len() || self.tokens.len() > TOKEN_BYTES_MAX {
             return None;
         }
-        let records = map.like(&self.tokens, ARCHIVE_BYTES_MAX.min(2 * plain.len() + BESIDE_BYTES));
+        let records =
+            map.similar_records(&self.tokens, ARCHIVE_BYTES_MAX.min(2 * plain.len() + MARGIN_BYTES));
         if records.is_empty() {
             return None;
         }
         let list = list_of(&records);
-        self.unpack_former(&list, baseline).ok()?;
-        let (former, index) = (MemoryBaseline::named(baseline.id(), &self.former), Index::new(&self.former));
+        self.unpack_baseline(&list, baseline).ok()?;
+        let (baseline_tokens, index) =
+            (MemoryBaseline::named(baseline.id(), &self.baseline_tokens), Index::new(&self.baseline_tokens));
         let head = ArchiveHead {
             list_length: list.len() as u32,
             tokens_length: self.tokens.len() as u32,
@@ -62,7 +64,7 @@ impl Archives {
         self.bytes.extend(head.to_bytes().iter().chain(&list));
         let start = self.bytes.len();
         self.bytes.resize(length_max, 0);
-        let (against, room) = (Against::whole(&former, &index)?, self.bytes.get_mut(start..)?);
+        let (against, room) = (Against::whole(&baseline_tokens, &index)?, self.bytes.get_mut(start..)?);
         let coded = delta.encode(context, (&self.tokens, None), &against, 0, level, room)?;
         // Identical tokens mean identical bits, which an ordinary delta finds without unpacking.
         (coded.codec == BlockCodec::Delta).then(|| &self.bytes[..start + coded.length])
@@ -71,33 +73,33 @@ impl Archives {
     /// Fills `plain` from `coded` and the baseline.
     pub(crate) fn decode(
         &mut self,
-        (delta, context): (&mut Applier, &mut DCtx<'static>),
+        (delta, context): (&mut DeltaDecoder, &mut DCtx<'static>),
         coded: &[u8],
         baseline: &dyn Baseline,
         plain: &mut [u8],
     ) -> Result<(), DecodeError> {
         let mut reader = Reader::new(coded);
         let head = ArchiveHead::read(&mut reader)?;
-        self.unpack_former(reader.bytes(head.list_length as usize)?, baseline)?;
+        self.unpack_baseline(reader.bytes(head.list_length as usize)?, baseline)?;
         self.tokens.resize(head.tokens_length as usize, 0);
-        let former = MemoryBaseline::named(baseline.id(), &self.former);
-        delta.apply(context, reader.rest(), (&former, None), &mut self.tokens)?;
-        self.led.resize(head.lead_length as usize + plain.len(), 0);
-        pack(&self.tokens, &mut self.led).ok_or(DecodeError::Corrupt { field: "archive tokens" })?;
-        plain.copy_from_slice(&self.led[head.lead_length as usize..]);
+        let baseline_tokens = MemoryBaseline::named(baseline.id(), &self.baseline_tokens);
+        delta.apply(context, reader.rest(), (&baseline_tokens, None), &mut self.tokens)?;
+        self.with_lead.resize(head.lead_length as usize + plain.len(), 0);
+        pack(&self.tokens, &mut self.with_lead).ok_or(DecodeError::Corrupt { field: "archive tokens" })?;
+        plain.copy_from_slice(&self.with_lead[head.lead_length as usize..]);
         Ok(())
     }
 
     fn find_lead(&mut self, before: &dyn Baseline) -> Option<()> {
-        let start = before.length().saturating_sub(BEFORE_BYTES);
+        let start = before.length().saturating_sub(LOOKBACK_BYTES);
         self.bytes.resize((before.length() - start) as usize, 0);
         before.read(start, &mut self.bytes).ok()?;
-        lead(&self.bytes, &mut self.tokens, &mut self.led)
+        lead(&self.bytes, &mut self.tokens, &mut self.with_lead)
     }
 
     /// Unpacks the baseline records that `list` references.
-    fn unpack_former(&mut self, mut list: &[u8], baseline: &dyn Baseline) -> Result<(), DecodeError> {
-        self.former.clear();
+    fn unpack_baseline(&mut self, mut list: &[u8], baseline: &dyn Baseline) -> Result<(), DecodeError> {
+        self.baseline_tokens.clear();
         let (mut at, mut bits_left) = (0_u64, 8 * ARCHIVE_BYTES_MAX as u64);
         for _ in 0..RECORDS_MAX {
             if list.is_empty() {
@@ -117,13 +119,16 @@ impl Archives {
             baseline.read(start / 8, &mut self.bytes)?;
             let codes = || Codes::read(&self.bytes, record.header).filter(|codes| codes.end <= record.end);
             let codes = (block > 0).then(|| codes().ok_or(LIST)).transpose()?;
-            unpack(&self.bytes, record, codes.as_ref(), &mut self.former, TOKEN_BYTES_MAX);
+            unpack(&self.bytes, record, codes.as_ref(), &mut self.baseline_tokens, TOKEN_BYTES_MAX);
         }
         if list.is_empty() { Ok(()) } else { Err(LIST) }
     }
 
     pub(crate) const fn memory_bytes(&self) -> usize {
-        self.tokens.capacity() + self.former.capacity() + self.led.capacity() + self.bytes.capacity()
+        self.tokens.capacity()
+            + self.baseline_tokens.capacity()
+            + self.with_lead.capacity()
+            + self.bytes.capacity()
     }
 }
 
@@ -138,10 +143,10 @@ fn list_of(records: &[Record]) -> Vec<u8> {
 
 /// The encoder unpacks twice the chunk's length of the baseline plus this margin, because chunk boundaries fall inside
 /// records.
-const BESIDE_BYTES: usize = 128 << 10;
+const MARGIN_BYTES: usize = 128 << 10;
 
 /// How far to search before a chunk for the header of its first deflate block. zlib and gzip start a new block every 20
 /// to 60 kB.
-const BEFORE_BYTES: u64 = 96 << 10;
+const LOOKBACK_BYTES: u64 = 96 << 10;
 
 const LIST: DecodeError = DecodeError::Corrupt { field: "archive records" };

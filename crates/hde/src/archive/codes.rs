@@ -18,14 +18,14 @@ pub(super) struct Code<const SYMBOLS: usize, const TABLE: usize> {
     words: [(u16, u8); SYMBOLS],
     /// Lookup table for short codewords, indexed by the next input bits.
     table: [Entry; TABLE],
-    meaning: Meaning,
+    symbol_range: SymbolRange,
     /// Symbols sorted by codeword length; `counts` has the number of each length.
     sorted: [u16; SYMBOLS],
     counts: [u16; 16],
 }
 
 /// Maps a symbol to its base value and number of extra bits, or to `None` if the symbol is invalid.
-type Meaning = fn(usize) -> Option<(usize, usize)>;
+type SymbolRange = fn(usize) -> Option<(usize, usize)>;
 
 /// A decoded symbol packed into one register: base value, codeword length, and length including the extra bits.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -36,7 +36,7 @@ impl Entry {
     pub(super) const NONE: Self = Self(0xffff_0000);
 
     #[inline]
-    pub(super) const fn least(self) -> usize {
+    pub(super) const fn base(self) -> usize {
         (self.0 >> 16) as usize
     }
 
@@ -48,7 +48,7 @@ impl Entry {
     /// The symbol's value, including the extra bits in `word`.
     #[inline]
     pub(super) const fn number(self, word: u64) -> usize {
-        self.least() + (low(word, self.bits()) >> (self.0 >> 8) as u8)
+        self.base() + (low(word, self.bits()) >> (self.0 >> 8) as u8)
     }
 }
 
@@ -72,12 +72,14 @@ impl Codes {
         };
         let (main, distances) = (&lengths[..main], &lengths[main..main + 32]);
         // The distance code may be incomplete if the block uses at most one distance.
-        let has_few = distances.iter().all(|length| *length <= 1) && used(distances) <= WHOLE;
-        let is_sound = main[END] > 0 && used(main) == WHOLE && (used(distances) == WHOLE || has_few);
+        let has_few = distances.iter().all(|length| *length <= 1) && kraft_sum(distances) <= KRAFT_COMPLETE;
+        let is_valid = main[END] > 0
+            && kraft_sum(main) == KRAFT_COMPLETE
+            && (kraft_sum(distances) == KRAFT_COMPLETE || has_few);
         let is_final = word & 1 == 1;
-        is_sound.then(|| Self {
-            main: Code::new(main, of_main),
-            distances: Code::new(distances, of_distance),
+        is_valid.then(|| Self {
+            main: Code::new(main, literal_length_range),
+            distances: Code::new(distances, distance_range),
             end,
             is_final,
         })
@@ -91,13 +93,13 @@ fn read_lengths(bytes: &[u8], at: usize, lengths: &mut [u8]) -> Option<usize> {
     for (place, symbol) in ORDER.into_iter().take(count).enumerate() {
         own[symbol] = low(word >> (3 * place), 3) as u8;
     }
-    let code =
-        (used(&own) == WHOLE).then(|| Code::<19, { 1 << 7 }>::new(&own, |symbol| Some((symbol, 0))))?;
+    let code = (kraft_sum(&own) == KRAFT_COMPLETE)
+        .then(|| Code::<19, { 1 << 7 }>::new(&own, |symbol| Some((symbol, 0))))?;
     let (mut at, mut filled) = (at + 4 + 3 * count, 0_usize);
     while filled < lengths.len() {
         let word = peek(bytes, at);
         let entry = code.decode(word);
-        let (symbol, bits) = (entry.least(), entry.bits());
+        let (symbol, bits) = (entry.base(), entry.bits());
         let (length, least, extra) = match symbol {
             0..16 => (symbol as u8, 1, 0),
             16 => (lengths[filled.checked_sub(1)?], 3, 2),
@@ -112,18 +114,18 @@ fn read_lengths(bytes: &[u8], at: usize, lengths: &mut [u8]) -> Option<usize> {
     Some(at)
 }
 
-/// The Kraft sum of these code lengths. It equals [`WHOLE`] for a complete code.
-fn used(lengths: &[u8]) -> u32 {
-    lengths.iter().filter(|length| **length > 0).map(|length| WHOLE >> length).sum()
+/// The Kraft sum of these code lengths. It equals [`KRAFT_COMPLETE`] for a complete code.
+fn kraft_sum(lengths: &[u8]) -> u32 {
+    lengths.iter().filter(|length| **length > 0).map(|length| KRAFT_COMPLETE >> length).sum()
 }
 
 impl<const SYMBOLS: usize, const TABLE: usize> Code<SYMBOLS, TABLE> {
     /// Builds the canonical code for these lengths, which must not be over-subscribed.
-    fn new(lengths: &[u8], meaning: Meaning) -> Self {
+    fn new(lengths: &[u8], symbol_range: SymbolRange) -> Self {
         let mut code = Self {
             words: [(0, 0); SYMBOLS],
             table: [Entry::NONE; TABLE],
-            meaning,
+            symbol_range,
             sorted: [0; SYMBOLS],
             counts: [0; 16],
         };
@@ -151,7 +153,7 @@ impl<const SYMBOLS: usize, const TABLE: usize> Code<SYMBOLS, TABLE> {
 
     fn entry(&self, symbol: u16, bits: usize) -> Entry {
         let entry = |(least, extra)| Entry((least << 16 | bits << 8 | (bits + extra)) as u32);
-        (self.meaning)(usize::from(symbol)).map_or(Entry::NONE, entry)
+        (self.symbol_range)(usize::from(symbol)).map_or(Entry::NONE, entry)
     }
 
     /// Decodes the symbol at the start of `bits`.
@@ -189,7 +191,7 @@ impl<const SYMBOLS: usize, const TABLE: usize> Code<SYMBOLS, TABLE> {
 
 /// Literals and end-of-block map to themselves. Lengths are offset by [`SHORTEST`], so that the two encodings of the
 /// longest match get distinct values.
-fn of_main(symbol: usize) -> Option<(usize, usize)> {
+fn literal_length_range(symbol: usize) -> Option<(usize, usize)> {
     match symbol {
         0..=END => Some((symbol, 0)),
         SHORTEST..LONGEST => {
@@ -201,7 +203,7 @@ fn of_main(symbol: usize) -> Option<(usize, usize)> {
     }
 }
 
-fn of_distance(symbol: usize) -> Option<(usize, usize)> {
+fn distance_range(symbol: usize) -> Option<(usize, usize)> {
     (symbol < 30).then(|| first_of(symbol, 1))
 }
 
@@ -226,6 +228,6 @@ pub(super) const LONGEST: usize = 285;
 
 const FIXED: usize = 1;
 const DYNAMIC: usize = 2;
-const WHOLE: u32 = 1 << 15;
+const KRAFT_COMPLETE: u32 = 1 << 15;
 /// The order in which a header lists the lengths of the code length code.
 const ORDER: [usize; 19] = [16, 17, 18, 0, 8, 7, 9, 6, 10, 5, 11, 4, 12, 3, 13, 2, 14, 1, 15];

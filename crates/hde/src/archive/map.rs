@@ -66,7 +66,7 @@ impl ArchiveMap {
 
     /// Returns the records that share the most anchors with `tokens`, in baseline order and totalling at most
     /// `bytes_max`.
-    pub(super) fn like(&self, tokens: &[u8], bytes_max: usize) -> Vec<Record> {
+    pub(super) fn similar_records(&self, tokens: &[u8], bytes_max: usize) -> Vec<Record> {
         let mut votes = Vec::new();
         each_anchor(tokens, |_, hash| {
             let slot = self.slot_of(hash).map(|slot| self.slots[slot]);

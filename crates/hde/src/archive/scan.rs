@@ -83,11 +83,11 @@ fn candidates(bytes: &[u8], start: usize, end: usize) -> impl Iterator<Item = us
 #[inline]
 fn is_complete(lengths: u64, count: usize) -> bool {
     let lengths = low(lengths, 3 * count) as u64;
-    (0..5).map(|group| USED[low(lengths >> (12 * group), 12)]).sum::<u16>() == 128
+    (0..5).map(|group| KRAFT_SUMS[low(lengths >> (12 * group), 12)]).sum::<u16>() == 128
 }
 
 /// The Kraft sum of four three-bit lengths, in 128ths.
-static USED: [u16; 1 << 12] = {
+static KRAFT_SUMS: [u16; 1 << 12] = {
     let mut table = [0; 1 << 12];
     let mut lengths = 1;
     while lengths < table.len() {

@@ -39,7 +39,7 @@ pub(super) fn unpack(
     let Some(codes) = codes else { return at };
     let mut tokens = Tokens { at, run: 0, length: out.len() };
     let last = loop {
-        let room = length_max.saturating_sub(tokens.length).min(ROOM_BYTES);
+        let room = length_max.saturating_sub(tokens.length).min(GROWTH_BYTES);
         out.resize(tokens.length + room + TOKEN_BYTES, 0);
         match tokens.fill((bytes, record.end), codes, out) {
             None if room > 0 => {}
@@ -72,15 +72,15 @@ impl Tokens {
             }
             let word = peek(bytes, at);
             let entry = codes.main.decode(word);
-            if entry.least() < END && at + entry.bits() <= end {
+            if entry.base() < END && at + entry.bits() <= end {
                 // The first literal of a run reserves a byte for the run's length.
                 length += usize::from(run == 0);
-                (out[length - 1 - usize::from(run)], out[length]) = (run, entry.least() as u8);
+                (out[length - 1 - usize::from(run)], out[length]) = (run, entry.base() as u8);
                 (at, length, run) =
                     (at + entry.bits(), length + 1, if run + 1 == MARK { 0 } else { run + 1 });
                 continue;
             }
-            if entry.least() <= END {
+            if entry.base() <= END {
                 let is_whole = at + entry.bits() <= end;
                 at += if is_whole { entry.bits() } else { 0 };
                 break Some(if is_whole { ENDED } else { CUT });
@@ -184,9 +184,9 @@ const fn joined((first, count): (u64, usize), (second, more): (u64, usize)) -> (
 /// Maximum number of records in a block, and of baseline records that it references.
 pub(super) const RECORDS_MAX: usize = 4096;
 
-/// Size of the longest token. The output grows by `ROOM_BYTES` at a time.
+/// Size of the longest token. The output grows by `GROWTH_BYTES` at a time.
 const TOKEN_BYTES: usize = 3;
-const ROOM_BYTES: usize = 4096;
+const GROWTH_BYTES: usize = 4096;
 
 const MARK: u8 = 0x7f;
 const ENDED: u8 = 0;

@@ -3,7 +3,7 @@ use dwcp_abi::codec::Reader;
 use dwcp_abi::wire::{DeltaHead, DeltaKind, Stream};
 use zstd_safe::DCtx;
 
-use super::reads::read_places;
+use super::reads::read_ranges;
 use super::repeats::Pages;
 use super::streams::{take, unzigzag};
 use super::{near, pieces, words};
@@ -11,13 +11,13 @@ use crate::{Baseline, DecodeError};
 
 /// A segment whose range has been checked against the baseline's length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct CopyRange {
     pub(crate) target: usize,
     pub(crate) base: u64,
     pub(crate) length: usize,
 }
 
-impl Place {
+impl CopyRange {
     pub(crate) const fn target_end(&self) -> usize {
         self.target + self.length
     }
@@ -29,16 +29,16 @@ impl Place {
 
 /// Decodes delta blocks. Its reusable buffers total at most four times the longest block plus 3 MiB.
 #[derive(Debug, Default)]
-pub(crate) struct Applier {
+pub(crate) struct DeltaDecoder {
     streams: [Vec<u8>; dwcp_abi::wire::STREAMS],
-    places: Vec<Place>,
-    near: Vec<u8>,
+    places: Vec<CopyRange>,
+    literal_context: Vec<u8>,
     pages: Pages,
     /// Content of the earlier pages that the block references.
     repeated: Vec<u8>,
 }
 
-impl Applier {
+impl DeltaDecoder {
     /// Fills `plain` from `coded`, the baseline, and the preceding part of the object (`before`).
     pub(crate) fn apply(
         &mut self,
@@ -56,12 +56,12 @@ impl Applier {
         for (stream, length) in self.streams.iter_mut().zip(head.lengths).take(Stream::Literals as usize) {
             pieces::read(context, &mut reader, length as usize, stream)?;
         }
-        self.read_places(&head, plain.len(), baseline.length())?;
+        self.parse_segments(&head, plain.len(), baseline.length())?;
         let literals = head.lengths[Stream::Literals as usize] as usize;
-        self.read_near(head.kind, baseline, plain.len(), literals)?;
-        self.near.extend_from_slice(&self.repeated);
+        self.read_context(head.kind, baseline, plain.len(), literals)?;
+        self.literal_context.extend_from_slice(&self.repeated);
         let stream = &mut self.streams[Stream::Literals as usize];
-        pieces::read_near(context, &mut reader, &self.near, literals, stream)?;
+        pieces::read_literals(context, &mut reader, &self.literal_context, literals, stream)?;
         reader.finish()?;
         self.fill(head.kind, baseline, plain)
     }
@@ -69,11 +69,16 @@ impl Applier {
     pub(crate) fn memory_bytes(&self) -> usize {
         let streams: usize = self.streams.iter().map(Vec::capacity).sum();
         let pages = self.pages.memory_bytes() + self.repeated.capacity();
-        streams + pages + self.near.capacity() + self.places.capacity() * size_of::<Place>()
+        streams + pages + self.literal_context.capacity() + self.places.capacity() * size_of::<CopyRange>()
     }
 
     /// Parses the segments and checks that they are in target order and within the target and the baseline.
-    fn read_places(&mut self, head: &DeltaHead, plain: usize, base_length: u64) -> Result<(), DecodeError> {
+    fn parse_segments(
+        &mut self,
+        head: &DeltaHead,
+        plain: usize,
+        base_length: u64,
+    ) -> Result<(), DecodeError> {
         let [gaps, lengths, seeks, ..] = &self.streams;
         let (mut gaps, mut lengths, mut seeks) = (&gaps[..], &lengths[..], &seeks[..]);
         // Each segment takes at least a byte of every stream, so the received size bounds the allocation.
@@ -91,28 +96,28 @@ impl Applier {
             let base =
                 expected.checked_add(gap).and_then(|at| at.checked_add_signed(seek)).ok_or(SEGMENTS)?;
             expected = base.checked_add(length).filter(|end| *end <= base_length).ok_or(SEGMENTS)?;
-            self.places.push(Place { target: target as usize, base, length: length as usize });
+            self.places.push(CopyRange { target: target as usize, base, length: length as usize });
             at = end;
         }
         if gaps.is_empty() && lengths.is_empty() && seeks.is_empty() { Ok(()) } else { Err(SEGMENTS) }
     }
 
-    fn read_near(
+    fn read_context(
         &mut self,
         kind: DeltaKind,
         baseline: &dyn Baseline,
         plain: usize,
         literals: usize,
     ) -> Result<(), DecodeError> {
-        self.near.clear();
+        self.literal_context.clear();
         if literals == 0 {
             return Ok(());
         }
         if kind != DeltaKind::Copies {
-            return gather_near(&mut self.near, &self.places, plain, literals, baseline);
+            return gather_context(&mut self.literal_context, &self.places, plain, literals, baseline);
         }
         let copied = near::copied(&self.places, plain, literals);
-        gather(&mut self.near, copied.iter().map(|part| (part.base, part.length)), baseline)
+        gather(&mut self.literal_context, copied.iter().map(|part| (part.base, part.length)), baseline)
     }
 
     fn fill(
@@ -121,7 +126,7 @@ impl Applier {
         baseline: &dyn Baseline,
         plain: &mut [u8],
     ) -> Result<(), DecodeError> {
-        read_places(baseline, &mut self.places, plain)?;
+        read_ranges(baseline, &mut self.places, plain)?;
         let [.., values, literals] = &self.streams;
         let mut fill = Fill { kind, runs: self.runs(), values: &values[..], literals: &literals[..] };
         let mut at = 0;
@@ -147,9 +152,9 @@ impl Applier {
 }
 
 /// Reads the literal context (the baseline ranges near `places`) into `near`.
-pub(crate) fn gather_near(
+pub(crate) fn gather_context(
     near: &mut Vec<u8>,
-    places: &[Place],
+    places: &[CopyRange],
     plain: usize,
     literals: usize,
     baseline: &dyn Baseline,
@@ -169,12 +174,12 @@ fn gather(
     let follow = |(base, length): (u64, usize)| {
         let target = end;
         end += length;
-        Place { target, base, length }
+        CopyRange { target, base, length }
     };
-    let mut places: Vec<Place> = parts.map(follow).collect();
+    let mut places: Vec<CopyRange> = parts.map(follow).collect();
     near.clear();
     near.resize(end, 0);
-    read_places(baseline, &mut places, near)
+    read_ranges(baseline, &mut places, near)
 }
 
 /// The unconsumed parts of the streams during decoding.
@@ -240,7 +245,7 @@ struct Runs<'a> {
     pending: Option<u64>,
 }
 
-struct RunAhead {
+struct NextRun {
     skip: usize,
     length: usize,
 }
@@ -248,7 +253,7 @@ struct RunAhead {
 impl Runs<'_> {
     /// Returns the next run if it starts within `left` bytes; otherwise consumes that many bytes of the skip.
     #[inline]
-    fn within(&mut self, left: usize) -> Result<Option<RunAhead>, DecodeError> {
+    fn within(&mut self, left: usize) -> Result<Option<NextRun>, DecodeError> {
         let skip = match self.pending.take() {
             Some(skip) => skip,
             None if self.skips.is_empty() => return Ok(None),
@@ -259,7 +264,7 @@ impl Runs<'_> {
             return Ok(None);
         }
         let length = take(&mut self.lengths).filter(|length| *length <= left as u64 - skip).ok_or(RUNS)?;
-        Ok(Some(RunAhead { skip: skip as usize, length: length as usize }))
+        Ok(Some(NextRun { skip: skip as usize, length: length as usize }))
     }
 
     fn finish(self) -> Result<(), DecodeError> {

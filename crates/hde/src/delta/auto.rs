@@ -151,7 +151,7 @@ fn room(scratch: &mut Vec<u8>, length: usize) -> &mut [u8] {
 #[derive(Default)]
 struct Literals {
     /// The first block in which each anchor occurred.
-    seen: HashMap<u32, u32, Spread>,
+    seen: HashMap<u32, u32, AnchorHasher>,
     blocks: u32,
     anchors: usize,
     repeated: usize,
@@ -185,9 +185,9 @@ impl Literals {
 
 /// A trivial hasher, since anchor hashes are already well distributed.
 #[derive(Default, Clone)]
-struct Spread(u64);
+struct AnchorHasher(u64);
 
-impl std::hash::BuildHasher for Spread {
+impl std::hash::BuildHasher for AnchorHasher {
     type Hasher = Self;
 
     fn build_hasher(&self) -> Self {
@@ -195,7 +195,7 @@ impl std::hash::BuildHasher for Spread {
     }
 }
 
-impl std::hash::Hasher for Spread {
+impl std::hash::Hasher for AnchorHasher {
     fn finish(&self) -> u64 {
         self.0
     }

@@ -3,7 +3,7 @@
 use dwcp_abi::wire::{BlockCodec, DELTA_SEGMENT_BYTES_MIN, DeltaHead, DeltaKind, STREAMS};
 use zstd_safe::CCtx;
 
-use super::apply::{Place, gather_near};
+use super::apply::{CopyRange, gather_context};
 use super::matcher::{Segment, find};
 use super::pieces::{self, Out};
 use super::repeats::{Own, Pages};
@@ -50,7 +50,7 @@ pub(crate) struct Coded {
 #[derive(Default)]
 pub(crate) struct DeltaEncoder {
     segments: Vec<Segment>,
-    places: Vec<Place>,
+    places: Vec<CopyRange>,
     runs: Vec<Run>,
     tables: Tables,
     /// The table pass improved on the anchor-based matches.
@@ -97,8 +97,8 @@ impl DeltaEncoder {
         self.place(window_offset);
         self.write_numbers(plain, kind, window_offset);
         let baseline = against.baseline;
-        let near = |near: &mut Vec<u8>, places: &[Place], literals| {
-            gather_near(near, places, plain.len(), literals, baseline).ok()
+        let near = |near: &mut Vec<u8>, places: &[CopyRange], literals| {
+            gather_context(near, places, plain.len(), literals, baseline).ok()
         };
         let object = self.find_pages(plain, own);
         let length = self.write(context, (plain, object), (kind, level), near, out)?;
@@ -132,7 +132,7 @@ impl DeltaEncoder {
         }
         self.place(0);
         self.write_numbers(plain, DeltaKind::Copies, 0);
-        let near = |near: &mut Vec<u8>, places: &[Place], literals| {
+        let near = |near: &mut Vec<u8>, places: &[CopyRange], literals| {
             near.clear();
             near.push(0);
             for part in near::copied(places, plain.len(), literals) {
@@ -216,7 +216,7 @@ impl DeltaEncoder {
     /// Converts the segments from window offsets to baseline offsets.
     fn place(&mut self, window_offset: u64) {
         self.places.clear();
-        self.places.extend(self.segments.iter().map(|segment| Place {
+        self.places.extend(self.segments.iter().map(|segment| CopyRange {
             target: segment.target,
             base: window_offset + segment.base as u64,
             length: segment.length,
@@ -236,7 +236,7 @@ impl DeltaEncoder {
         context: &mut CCtx<'static>,
         (plain, object): (&[u8], Option<&dyn Baseline>),
         (kind, level): (DeltaKind, u8),
-        gather: impl FnOnce(&mut Vec<u8>, &[Place], usize) -> Option<()>,
+        gather: impl FnOnce(&mut Vec<u8>, &[CopyRange], usize) -> Option<()>,
         out: &mut [u8],
     ) -> Option<usize> {
         let Streams { gaps, lengths, seeks, skips, runs, values, literals } = &self.streams;
@@ -265,7 +265,7 @@ impl DeltaEncoder {
             let end = self.near.len();
             self.near.extend_from_slice(literals);
             let (near, literals) = self.near.split_at(end);
-            pieces::write_near(context, literals, near, level, &mut out)?;
+            pieces::write_literals(context, literals, near, level, &mut out)?;
         }
         Some(out.written())
     }
@@ -284,7 +284,7 @@ impl DeltaEncoder {
         let streams = [gaps, lengths, seeks, skips, runs, values, literals];
         streams.iter().map(|stream| stream.capacity()).sum::<usize>()
             + self.segments.capacity() * size_of::<Segment>()
-            + self.places.capacity() * size_of::<Place>()
+            + self.places.capacity() * size_of::<CopyRange>()
             + self.runs.capacity() * size_of::<Run>()
             + self.near.capacity()
             + self.pages.memory_bytes()

@@ -93,8 +93,8 @@ impl Search<'_> {
             if !walk.step(self.target, self.baseline, end) {
                 break;
             }
-            if let Some(rival) = self.rival(&mut walk) {
-                return Some(self.change_over(&walk, rival));
+            if let Some(better_alignment) = self.better_alignment(&mut walk) {
+                return Some(self.switch_alignment(&walk, better_alignment));
             }
         }
         let end = walk.best_end;
@@ -103,7 +103,7 @@ impl Search<'_> {
     }
 
     /// Looks up the anchors in the bytes just passed, and returns an alignment that matches the following bytes better.
-    fn rival(&self, walk: &mut Walk) -> Option<Alignment> {
+    fn better_alignment(&self, walk: &mut Walk) -> Option<Alignment> {
         while let Some(start) = walk.gear.next(self.target, walk.at) {
             let Some(window) = self.target[start..].first_chunk::<WINDOW>() else { continue };
             let own = walk.alignment.base_of(start);
@@ -120,7 +120,7 @@ impl Search<'_> {
     }
 
     /// Whether the target from `start` matches the baseline at `rival` sufficiently better than at `own`.
-    fn gains(&self, start: usize, own: usize, rival: usize) -> bool {
+    fn gains(&self, start: usize, own: usize, better_alignment: usize) -> bool {
         let mut lead = 0_i64;
         let end = self.target.len().min(start + RIVAL_BYTES_MAX);
         for from in (start..end).step_by(RIVAL_STEP) {
@@ -131,7 +131,7 @@ impl Search<'_> {
                 let length = target.len().min(base_bytes.len());
                 equal_count(&target[..length], &base_bytes[..length]) as i64
             };
-            lead += similarity(rival + ahead) - similarity(own + ahead);
+            lead += similarity(better_alignment + ahead) - similarity(own + ahead);
             if lead >= RIVAL_GAIN {
                 return true;
             }
@@ -143,20 +143,21 @@ impl Search<'_> {
     }
 
     /// Ends the current alignment at the point where `rival` becomes better.
-    fn change_over(&mut self, walk: &Walk, rival: Alignment) -> Alignment {
+    fn switch_alignment(&mut self, walk: &Walk, better_alignment: Alignment) -> Alignment {
         let old = walk.alignment;
-        let forward_end = walk.best_end.min(rival.at).max(old.start);
-        let back = self.backward(rival, old.start.max(forward_end.saturating_sub(OVERLAP_BYTES_MAX)));
+        let forward_end = walk.best_end.min(better_alignment.at).max(old.start);
+        let back =
+            self.backward(better_alignment, old.start.max(forward_end.saturating_sub(OVERLAP_BYTES_MAX)));
         let start = if back < forward_end {
             let range = back..forward_end;
-            let base = rival.base - (rival.at - back);
+            let base = better_alignment.base - (better_alignment.at - back);
             let first = &self.baseline[old.base_of(back)..][..range.len()];
             back + best_split(&self.target[range.clone()], first, &self.baseline[base..][..range.len()])
         } else {
             back
         };
         self.keep(old.start, old.base_of(old.start), forward_end.min(start));
-        Alignment { start, ..rival }
+        Alignment { start, ..better_alignment }
     }
 
     /// Extends an alignment backwards, but not before `floor`, and returns its first target byte.

@@ -2,19 +2,19 @@
 //! resemble. The encoder and the decoder must derive the same ranges from the same segments.
 use std::ops::Range;
 
-use super::apply::Place;
+use super::apply::CopyRange;
 
 /// Returns the context ranges in a baseline of `base_length` bytes, in segment order. They total at most twice
 /// `literals` plus 64 KiB, and at most 1 MiB.
 pub(crate) fn parts(
-    places: &[Place],
+    places: &[CopyRange],
     plain_length: usize,
     base_length: u64,
     literals: usize,
 ) -> Vec<Range<u64>> {
     let mut parts =
         Parts { parts: Vec::new(), left: (2 * literals as u64 + 64 * 1024).min(NEAR_BYTES_MAX), base_length };
-    let mut before: Option<&Place> = None;
+    let mut before: Option<&CopyRange> = None;
     for place in places {
         let gap = (place.target - before.map_or(0, |before| before.target_end())) as u64;
         if gap > 0 {
@@ -31,14 +31,14 @@ pub(crate) fn parts(
 
 /// Returns the copied bytes next to each gap as context. The encoder can read them from its target and the decoder from
 /// the baseline. The total is limited as in [`parts`].
-pub(crate) fn copied(places: &[Place], plain_length: usize, literals: usize) -> Vec<Place> {
+pub(crate) fn copied(places: &[CopyRange], plain_length: usize, literals: usize) -> Vec<CopyRange> {
     let mut left = (2 * literals + 64 * 1024).min(NEAR_BYTES_MAX as usize);
     let mut copied = Vec::new();
     let mut gap_before = places.first().map_or(0, |first| first.target);
     for (at, place) in places.iter().enumerate() {
         let next = places.get(at + 1).map_or(plain_length, |next| next.target);
         let gap_after = next - place.target_end();
-        let reach = |gap: usize| if gap > 0 { 2 * gap + BESIDE_COPIED } else { 0 };
+        let reach = |gap: usize| if gap > 0 { 2 * gap + COPY_MARGIN } else { 0 };
         let front = reach(gap_before).min(place.length);
         let back = reach(gap_after).min(place.length - front);
         for (start, length) in [(0, front), (place.length - back, back)] {
@@ -46,7 +46,7 @@ pub(crate) fn copied(places: &[Place], plain_length: usize, literals: usize) -> 
             left -= length;
             if length > 0 {
                 let (target, base) = (place.target + start, place.base + start as u64);
-                copied.push(Place { target, base, length });
+                copied.push(CopyRange { target, base, length });
             }
         }
         gap_before = gap_after;
@@ -69,10 +69,10 @@ impl Parts {
             }
             (end, start) => {
                 if let Some(end) = end {
-                    self.push(end.saturating_sub(OVERLAP)..end + gap + BESIDE);
+                    self.push(end.saturating_sub(OVERLAP)..end + gap + GAP_MARGIN);
                 }
                 if let Some(start) = start {
-                    self.push(start.saturating_sub(gap + BESIDE)..start + OVERLAP);
+                    self.push(start.saturating_sub(gap + GAP_MARGIN)..start + OVERLAP);
                 }
             }
         }
@@ -100,11 +100,11 @@ impl Parts {
 const OVERLAP: u64 = 32;
 
 /// Bytes included on each side of a gap, in addition to the gap's length.
-const BESIDE: u64 = 256;
+const GAP_MARGIN: u64 = 256;
 
 /// Copied bytes included next to a gap, in addition to twice its length. This is large because the gap's old content is
 /// unknown.
-const BESIDE_COPIED: usize = 16 * 1024;
+const COPY_MARGIN: usize = 16 * 1024;
 
 /// Two segments are near if the baseline range between them is at most four times the gap plus this.
 const NEAR: u64 = 4096;

@@ -54,7 +54,7 @@ pub(crate) fn write(context: &mut CCtx<'static>, plain: &[u8], level: u8, out: &
 }
 
 /// Writes the literals as one piece, with `near` as the compression context.
-pub(crate) fn write_near(
+pub(crate) fn write_literals(
     context: &mut CCtx<'static>,
     plain: &[u8],
     near: &[u8],
@@ -96,7 +96,7 @@ pub(crate) fn read(
 }
 
 /// Reads literals.
-pub(crate) fn read_near(
+pub(crate) fn read_literals(
     context: &mut DCtx<'static>,
     reader: &mut Reader<'_>,
     near: &[u8],

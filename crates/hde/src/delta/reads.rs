@@ -1,13 +1,13 @@
 //! Reads the baseline ranges that a block needs. For a file each read is a system call, and the peer controls the
 //! number of ranges. Short ranges that are close together are therefore coalesced, whatever their order. Called by
 //! [`super::apply`].
-use super::apply::Place;
+use super::apply::CopyRange;
 use crate::{Baseline, DecodeError};
 
 /// Copies each range from the baseline to `out`. The ranges must be in target order and within `out` and the baseline.
-pub(crate) fn read_places(
+pub(crate) fn read_ranges(
     baseline: &dyn Baseline,
-    places: &mut [Place],
+    places: &mut [CopyRange],
     out: &mut [u8],
 ) -> Result<(), DecodeError> {
     if baseline.bytes().is_some() {
@@ -23,7 +23,7 @@ pub(crate) fn read_places(
     read
 }
 
-fn read_in_order(baseline: &dyn Baseline, places: &[Place], out: &mut [u8]) -> Result<(), DecodeError> {
+fn read_in_order(baseline: &dyn Baseline, places: &[CopyRange], out: &mut [u8]) -> Result<(), DecodeError> {
     let reads_max = READS_MAX.max(out.len() / BYTES_PER_READ);
     let (mut left, mut reads, mut buffer) = (places, 0_usize, Vec::<u8>::new());
     while let Some(first) = left.first() {
@@ -32,14 +32,14 @@ fn read_in_order(baseline: &dyn Baseline, places: &[Place], out: &mut [u8]) -> R
             let (value, max) = (reads as u64, reads_max as u64);
             return Err(DecodeError::Bomb { field: "delta reads", value, max });
         }
-        let (count, end) = near_each_other(first, &left[1..]);
+        let (count, end) = coalesce(first, &left[1..]);
         let (together, rest) = left.split_at(count);
         left = rest;
         if let [alone] = together {
             baseline.read(alone.base, &mut out[alone.target..alone.target_end()])?;
             continue;
         }
-        buffer.resize(TOGETHER_BYTES_MAX, 0);
+        buffer.resize(COALESCED_BYTES_MAX, 0);
         let span = &mut buffer[..(end - first.base) as usize];
         baseline.read(first.base, span)?;
         for place in together {
@@ -51,14 +51,14 @@ fn read_in_order(baseline: &dyn Baseline, places: &[Place], out: &mut [u8]) -> R
 }
 
 /// Returns how many ranges to coalesce, starting with `first`, and the end offset of that read.
-fn near_each_other(first: &Place, others: &[Place]) -> (usize, u64) {
+fn coalesce(first: &CopyRange, others: &[CopyRange]) -> (usize, u64) {
     let (mut count, mut end) = (1, first.base_end());
     if first.length >= ALONE_BYTES_MIN {
         return (count, end);
     }
     for next in others {
         let is_near = next.base.saturating_sub(end) <= GAP_BYTES_MAX
-            && next.base_end() - first.base <= TOGETHER_BYTES_MAX as u64;
+            && next.base_end() - first.base <= COALESCED_BYTES_MAX as u64;
         if !is_near || next.length >= ALONE_BYTES_MIN {
             break;
         }
@@ -72,7 +72,7 @@ const ALONE_BYTES_MIN: usize = 4 * 1024;
 
 /// Largest gap that is read to save a system call. This takes a few microseconds.
 const GAP_BYTES_MAX: u64 = 16 * 1024;
-const TOGETHER_BYTES_MAX: usize = 64 * 1024;
+const COALESCED_BYTES_MAX: usize = 64 * 1024;
 
 /// No legitimate 512 KiB block needs more reads. Senders search at most 30 MiB per block, which holds fewer than 3000
 /// ranges too far apart to coalesce, and signature-based copies are at least 256 bytes long.

@@ -40,7 +40,7 @@ impl Tables {
         }
         self.segments.clear();
         self.runs.clear();
-        let mut pass = TablePass { target, baseline, hint, credit: CREDIT_BYTES, is_better: false };
+        let mut pass = TablePass { target, baseline, hint, budget: BUDGET_BYTES, is_better: false };
         let mut before = None;
         let (mut first, mut first_run, mut run) = (0, 0, 0);
         for (at, segment) in segments.iter().enumerate() {
@@ -50,7 +50,7 @@ impl Tables {
                 different += own.length();
                 run += 1;
             }
-            if segment.length < FIRM_BYTES_MIN || different * FIRM_SHARE > segment.length {
+            if segment.length < RELIABLE_BYTES_MIN || different * RELIABLE_SHARE > segment.length {
                 continue;
             }
             let poor = (&segments[first..at], &runs[first_run..own_run]);
@@ -79,12 +79,12 @@ impl Tables {
         let end = next.map_or(pass.target.len(), |next| next.target);
         let covered: usize = segments.iter().map(|segment| segment.length).sum();
         let literals = end - start - covered;
-        if literals >= LITERALS_MIN && literals * LITERALS_SHARE >= end - start && pass.credit > 0 {
+        if literals >= LITERALS_MIN && literals * LITERALS_SHARE >= end - start && pass.budget > 0 {
             let different: usize = runs.iter().map(|run| run.length()).sum();
             let score = score(segments.len(), covered, covered - different);
-            let base = pass.belongs(before, next, end - start);
+            let base = pass.baseline_range(before, next, end - start);
             let gained = pass.search(start..end, base, &mut self.slots, &mut self.found) - score;
-            pass.credit += gained.max(0) * CREDIT_PER_BYTE - (end - start) as i64;
+            pass.budget += gained.max(0) * BUDGET_PER_BYTE - (end - start) as i64;
             if gained * GAINED_SHARE > (end - start) as i64 {
                 pass.is_better = true;
                 self.segments.extend_from_slice(&self.found);
@@ -119,20 +119,20 @@ struct TablePass<'a> {
     baseline: &'a [u8],
     hint: usize,
     /// Remaining search budget in bytes. It grows with each gain.
-    credit: i64,
+    budget: i64,
     is_better: bool,
 }
 
 impl TablePass<'_> {
     /// Estimates the baseline range that corresponds to `length` target bytes between two segments.
-    fn belongs(&self, before: Option<Segment>, next: Option<Segment>, length: usize) -> Range<usize> {
-        let reach = length + length / 4 + BESIDE;
+    fn baseline_range(&self, before: Option<Segment>, next: Option<Segment>, length: usize) -> Range<usize> {
+        let reach = length + length / 4 + MARGIN;
         let (start, end) = match (before.map(|before| before.base_end()), next.map(|next| next.base)) {
             (Some(start), Some(end)) if start <= end && end - start <= 2 * reach => (start, end),
             (None, Some(end)) => (end.saturating_sub(reach), end),
             (start, _) => (start.unwrap_or(self.hint), start.unwrap_or(self.hint) + reach),
         };
-        start.saturating_sub(BESIDE)..(end + BESIDE).min(self.baseline.len())
+        start.saturating_sub(MARGIN)..(end + MARGIN).min(self.baseline.len())
     }
 
     /// Finds segments for a target region and returns their score.
@@ -154,7 +154,7 @@ impl TablePass<'_> {
         each_shape(&self.target[stretch.clone()], |at, hash| {
             let at = stretch.start + at;
             if let Some(base) = self.better(at, slots[(hash >> (32 - bits)) as usize], found.last()) {
-                self.change_over(&stretch, at, base, found);
+                self.switch_alignment(&stretch, at, base, found);
             }
         });
         found.retain(|segment| segment.length >= SEGMENT_BYTES_MIN);
@@ -167,27 +167,29 @@ impl TablePass<'_> {
 
     /// Returns a baseline offset that matches the bytes at `at` better than the latest segment does.
     fn better(&self, at: usize, slot: Slot, latest: Option<&Segment>) -> Option<usize> {
-        let target = self.target.get(at..at + LIKE_BYTES)?;
+        let target = self.target.get(at..at + COMPARE_BYTES)?;
         let similarity = |base: usize| {
-            self.baseline.get(base..base + LIKE_BYTES).map_or(0, |base_bytes| equal_count(target, base_bytes))
+            self.baseline
+                .get(base..base + COMPARE_BYTES)
+                .map_or(0, |base_bytes| equal_count(target, base_bytes))
         };
         let own = latest.map(|latest| latest.base + at - latest.target);
         let own_similarity = own.map_or(0, similarity);
-        if own_similarity < LIKE_ENOUGH {
+        if own_similarity < EQUAL_ENOUGH {
             let rivals = slot.into_iter().filter_map(|place| (place as usize).checked_sub(1));
             let best = rivals.map(|base| (similarity(base), base)).max();
             if let Some((_, base)) =
-                best.filter(|(similarity, _)| *similarity >= LIKE_MIN.max(own_similarity + LIKE_GAIN))
+                best.filter(|(similarity, _)| *similarity >= EQUAL_MIN.max(own_similarity + EQUAL_GAIN))
             {
                 return Some(base);
             }
         }
         let has_ended = latest.is_some_and(|latest| at >= latest.target_end());
-        own.filter(|_| has_ended && own_similarity >= LIKE_MIN)
+        own.filter(|_| has_ended && own_similarity >= EQUAL_MIN)
     }
 
     /// Starts a segment around `at`, and ends the previous one at the point where the new one becomes better.
-    fn change_over(&self, stretch: &Range<usize>, at: usize, base: usize, found: &mut Vec<Segment>) {
+    fn switch_alignment(&self, stretch: &Range<usize>, at: usize, base: usize, found: &mut Vec<Segment>) {
         let floor = found.last().map_or(stretch.start, |latest| {
             if at < latest.target_end() { latest.target } else { latest.target_end() }
         });
@@ -217,34 +219,34 @@ impl TablePass<'_> {
     }
 }
 
-/// A segment is reliable if it is at least this long and at most one byte in `FIRM_SHARE` differs.
-const FIRM_BYTES_MIN: usize = 1024;
-const FIRM_SHARE: usize = 20;
+/// A segment is reliable if it is at least this long and at most one byte in `RELIABLE_SHARE` differs.
+const RELIABLE_BYTES_MIN: usize = 1024;
+const RELIABLE_SHARE: usize = 20;
 
 /// A region is searched if it has this many literal bytes, and at least one byte in `LITERALS_SHARE` is a literal.
 const LITERALS_MIN: usize = 2048;
 const LITERALS_SHARE: usize = 8;
 
 /// Initial search budget per block, and the budget added per byte gained.
-const CREDIT_BYTES: i64 = 64 * 1024;
-const CREDIT_PER_BYTE: i64 = 8;
+const BUDGET_BYTES: i64 = 64 * 1024;
+const BUDGET_PER_BYTE: i64 = 8;
 
 /// New segments replace the old ones only if they gain one byte in this many.
 const GAINED_SHARE: i64 = 16;
 
 /// Margin on both sides of the estimated baseline range.
-const BESIDE: usize = 1024;
+const MARGIN: usize = 1024;
 
 /// Baseline bytes per hash slot.
 const SLOT_BYTES: usize = 16;
 const SLOTS_LOG_MAX: u32 = 16;
 
-/// Alignments are compared over this many bytes. A new one needs `LIKE_MIN` equal bytes, and `LIKE_GAIN` more than the
-/// current one. With `LIKE_ENOUGH`, the current one is kept without a search.
-const LIKE_BYTES: usize = 128;
-const LIKE_MIN: usize = 84;
-const LIKE_GAIN: usize = 16;
-const LIKE_ENOUGH: usize = 115;
+/// Alignments are compared over this many bytes. A new one needs `EQUAL_MIN` equal bytes, and `EQUAL_GAIN` more than
+/// the current one. With `EQUAL_ENOUGH`, the current one is kept without a search.
+const COMPARE_BYTES: usize = 128;
+const EQUAL_MIN: usize = 84;
+const EQUAL_GAIN: usize = 16;
+const EQUAL_ENOUGH: usize = 115;
 
 /// Cost of a segment in bytes.
 const SEGMENT_COST: i64 = 10;
