@@ -116,7 +116,7 @@ impl AuditRecord {
 const PREFIX: &str = "dwcp_";
 const ID_BYTES: usize = 6;
 pub(crate) const RANDOM_BYTES: usize = ID_BYTES + 32;
-const KEYS_MAX: usize = 1000;
+pub(crate) const KEYS_MAX: usize = 1000;
 
 #[cfg(test)]
 mod tests {

@@ -212,7 +212,7 @@ fn obstacle(tunnel: &Tunnel, origin: TunnelOrigin, config: &Config) -> Option<St
 }
 
 /// Tunnels that operators may add.
-const ADDED_MAX: usize = 1024;
+pub(crate) const ADDED_MAX: usize = 1024;
 
 #[cfg(test)]
 mod tests {

@@ -113,9 +113,9 @@ pub(crate) enum ClusterError {
 /// Why a command got no answer.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SubmitError {
-    #[error("the member has as much to do as it may; try again")]
+    #[error("too many pending cluster commands on this node (the limit is 128); retry later")]
     Busy,
-    #[error("the command is longer than any may be")]
+    #[error("the command is too large: a key is limited to 128 bytes and a value to 8192 bytes")]
     TooLarge,
     #[error(
         "the cluster did not decide in time: more than a third of it may be away. Whether the command will be applied is open"

@@ -120,7 +120,7 @@ impl State {
         let leaves = matches!(change, Change::Remove(replica) if replica == said.author);
         if concerns_all(&command) && !leaves {
             if said.command.len() > WISH_BYTES_MAX {
-                return Outcome::Impossible("this is longer than anything that members want may be");
+                return Outcome::Impossible("the proposal exceeds the limit of 9216 bytes");
             }
             let support = self.wishes.say(said.author, said.voters, said.command);
             if !support.is_enough() {
@@ -174,7 +174,7 @@ impl State {
     fn judge_put<'a>(&self, put: &ReplicatedPut<'a>) -> Result<Change<'a>, Outcome> {
         let key = key(put.key).ok_or(Outcome::Impossible("this is no key"))?;
         if put.value.len() > REPLICATED_VALUE_BYTES_MAX {
-            return Err(Outcome::Impossible("the value is too long"));
+            return Err(Outcome::Impossible("the value exceeds the limit of 8192 bytes"));
         }
         let present = self.values.get(key);
         let version = present.map_or(0, |value| value.version);
@@ -212,7 +212,8 @@ impl State {
         let free =
             || (0..REPLICAS_MAX as u16).map(ReplicaId).find(|number| !self.members.contains_key(number));
         let replica = known.map(|member| member.replica).or_else(free);
-        let replica = replica.ok_or(Outcome::Impossible("there are as many members as may be"))?;
+        let replica =
+            replica.ok_or(Outcome::Impossible("the cluster has reached its limit of 128 members"))?;
         let member = Member { replica, keys: (node.signing, node.random), about: node.about.into() };
         if known == Some(&member) {
             return Err(Outcome::Admitted(replica));

@@ -72,7 +72,7 @@ impl Values {
     pub(super) fn has_room(&self, key: &str, length: usize, room: Room) -> Result<(), &'static str> {
         let before = self.by_key.get(key);
         if before.is_none() && self.by_key.len() >= room.values {
-            return Err("there are as many values as may be, 10000: remove some");
+            return Err("the limit of 10000 values is reached; remove some");
         }
         let bytes = self.bytes - before.map_or(0, |value| size(key, value.bytes.len())) + size(key, length);
         if bytes > room.bytes {

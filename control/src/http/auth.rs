@@ -11,6 +11,7 @@ use super::audit::changed;
 use super::body::read_json;
 use super::documents::json;
 use super::problem::Failure;
+use crate::access::KEYS_MAX;
 use crate::access::{ApiKey, RANDOM_BYTES, new_key};
 use crate::app::App;
 
@@ -37,7 +38,7 @@ pub(super) async fn create(
         return Err(Failure::invalid(format!("ttl_seconds must be from 1 to {TTL_S_MAX}")));
     }
     if app.lock().keys.is_full() {
-        return Err(Failure::refused("there are as many keys as may be: revoke some"));
+        return Err(Failure::refused(format!("the limit of {KEYS_MAX} API keys is reached; revoke some")));
     }
     let random = random().map_err(|error| Failure::refused(format!("no random bytes: {error}")))?;
     let now_ms = app.now().unix_ms;

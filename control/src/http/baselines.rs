@@ -48,7 +48,9 @@ pub(super) async fn prune(
 
 async fn answer(app: &Arc<App>, ask: AskBaselines<'_>) -> Result<Response, Failure> {
     let Some(answer) = app.ask_baselines(ask) else {
-        return Err(Failure::refused("there is no dataplane, or too many ask for this: ask again"));
+        return Err(Failure::refused(
+            "the dataplane is not attached, or the limit of 16 concurrent baseline requests is reached; retry",
+        ));
     };
     match tokio::time::timeout(PATIENCE, answer).await {
         Ok(Ok(list)) => Ok(json(StatusCode::OK, &list)),

@@ -21,7 +21,7 @@ pub(super) async fn read_json<T: DeserializeOwned>(
         return Err(Failure::new(status, Problem::INVALID_REQUEST, "Unsupported type", detail));
     }
     let body = to_bytes(body, BODY_BYTES_MAX).await.map_err(|_| {
-        let detail = format!("the body is longer than {BODY_BYTES_MAX} bytes, or broke off");
+        let detail = format!("the request body exceeds the limit of {BODY_BYTES_MAX} bytes, or was cut off");
         Failure::new(StatusCode::PAYLOAD_TOO_LARGE, Problem::INVALID_REQUEST, "Too large", detail)
     })?;
     // The fields of a structure may stand in a row as well for serde, and an empty row would be no change at all.

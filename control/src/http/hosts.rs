@@ -40,7 +40,7 @@ impl Hosts {
     /// connection is to be closed at once: one that waits would cost as much as one that is served.
     pub(super) fn enter(&self, from: Option<IpAddr>) -> Option<Share> {
         let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
-            self.tell("everybody");
+            self.tell("all clients", CONNECTIONS_MAX);
             return None;
         };
         let network = from.map(|ip| if ip.is_loopback() { THIS_HOST.to_owned() } else { network(ip) });
@@ -51,7 +51,7 @@ impl Hosts {
             let most = if is_ours { OF_THIS_HOST_MAX } else { OF_ONE_HOST_MAX };
             if *count >= most {
                 if is_ours {
-                    self.tell(network);
+                    self.tell(network, most);
                 }
                 tracing::debug!(component = "http", network, "closed: one host has no more connections");
                 return None;
@@ -62,9 +62,14 @@ impl Hosts {
     }
 
     /// Says once that places have run out: whoever takes them all would fill the log as well.
-    fn tell(&self, whose: &str) {
+    fn tell(&self, whose: &str, limit: usize) {
         if !self.is_told.swap(true, Ordering::Relaxed) {
-            tracing::warn!(component = "http", whose, "too many open connections: more are closed at once");
+            tracing::warn!(
+                component = "http",
+                whose,
+                limit,
+                "connection limit reached; closing new connections"
+            );
         }
     }
 }

@@ -23,7 +23,9 @@ pub(super) async fn ping(State(app): State<Arc<App>>, Path(name): Path<String>) 
         return Err(failure.with_nearest(near.as_deref()));
     }
     let Some(answer) = app.ping(&name) else {
-        return Err(Failure::refused("there is no dataplane, or too many pings are under way: ask again"));
+        return Err(Failure::refused(
+            "the dataplane is not attached, or the limit of 64 concurrent pings is reached; retry",
+        ));
     };
     let (rtt_ns, error) = match tokio::time::timeout(PATIENCE, answer).await {
         Ok(Ok(Ok(rtt_ns))) => (Some(rtt_ns), None),

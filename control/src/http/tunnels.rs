@@ -21,6 +21,7 @@ use super::body::read_json;
 use super::documents::json;
 use super::problem::Failure;
 use crate::app::App;
+use crate::tunnels::ADDED_MAX;
 
 /// Every tunnel of this node, and what is tunnelled with each peer.
 #[utoipa::path(get, path = paths::TUNNELS, tag = "tunnels", responses((status = 200, body = TunnelList)))]
@@ -136,7 +137,7 @@ fn judge(app: &App, tunnel: &Tunnel) -> Result<bool, Failure> {
         )));
     }
     if shared.tunnels.is_full() {
-        return Err(Failure::refused("there are as many tunnels as may be: remove some"));
+        return Err(Failure::refused(format!("the limit of {ADDED_MAX} tunnels is reached; remove some")));
     }
     Ok(true)
 }

@@ -96,7 +96,9 @@ impl Streams {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         waiting.retain(|_, connection| !has_hung_up(connection));
         if waiting.len() >= WAITING_MAX {
-            return Err(io::Error::other("too many programs wait for their transfers"));
+            return Err(io::Error::other(format!(
+                "the limit of {WAITING_MAX} streams waiting to start is reached"
+            )));
         }
         waiting.entry((hello.job, hello.way)).or_insert(connection);
         self.came.notify_all();

@@ -11,8 +11,8 @@ use super::scanner::Scanner;
 use super::walk::Item;
 use crate::baselines::{Before, LIKE_MAX};
 use dwcp_abi::wire::{
-    CONTENT_ID_BYTES, Code, ContentDigest, EntryHeader, EntryKind, Extra, Node, NodeKind, PackWriter,
-    TEXT_BYTES_MAX, TreeOptions, check_name,
+    COMPONENT_BYTES_MAX, COMPONENTS_MAX, CONTENT_ID_BYTES, Code, ContentDigest, EntryHeader, EntryKind,
+    Extra, NAME_BYTES_MAX, Node, NodeKind, PackWriter, TEXT_BYTES_MAX, TreeOptions, check_name,
 };
 use dwcp_hde::PARTS_MAX;
 use nix::dir::Type;
@@ -49,8 +49,11 @@ impl Scanner {
             }
         };
         if check_name(&self.walk.path).is_err() {
-            let text = "the path is too long or too deep to be sent";
-            return Err(Problem::new(Code::Io, &self.walk.path, text));
+            let text = format!(
+                "the path exceeds a limit: {COMPONENTS_MAX} directory levels, {NAME_BYTES_MAX} bytes, or \
+                 {COMPONENT_BYTES_MAX} bytes per name"
+            );
+            return Err(Problem::new(Code::Io, &self.walk.path, &text));
         }
         let kind = match kind {
             Some(kind) => Some(kind),
@@ -260,7 +263,8 @@ impl Scanner {
         let target =
             readlinkat(self.walk.parent(), self.walk.leaf()).map_err(|errno| self.walk.problem(errno))?;
         if target.len() > TEXT_BYTES_MAX {
-            return Err(Problem::new(Code::Io, &self.walk.path, "the link's target is too long to be sent"));
+            let text = format!("the symbolic link's target exceeds the limit of {TEXT_BYTES_MAX} bytes");
+            return Err(Problem::new(Code::Io, &self.walk.path, &text));
         }
         let header = EntryHeader { flags: self.walk.sole_flag(), ..header(EntryKind::Symlink, &stat) };
         let mut extra = ExtraList::default();
@@ -273,7 +277,9 @@ impl Scanner {
 
     fn visit_directory(&mut self, directory: OwnedFd, pack: &mut PackWriter<'_>) -> Result<Visited, Problem> {
         if self.walk.depth() >= self.limits.depth_max {
-            return Err(Problem::new(Code::Io, &self.walk.path, "too many directories inside each other"));
+            let text =
+                format!("directories are nested deeper than the limit of {} levels", self.limits.depth_max);
+            return Err(Problem::new(Code::Io, &self.walk.path, &text));
         }
         let stat = fstat(&directory).map_err(|errno| self.walk.problem(errno))?;
         if self.walk.path.is_empty() {

@@ -164,7 +164,8 @@ impl Peer {
     ) -> Result<(), String> {
         let key = self.mux.open(target.as_bytes(), around.time).map_err(|code| {
             if code == Code::Busy {
-                format!("{} has as many tunnelled connections as it may have", self.name)
+                let limit = TunnelLimits::default().connections_max;
+                format!("the limit of {limit} tunnelled connections to {} is reached", self.name)
             } else {
                 format!("{target}: too long for a target")
             }

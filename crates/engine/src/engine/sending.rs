@@ -169,8 +169,11 @@ impl Engine {
             return true;
         }
         let (outcome, text) = if paths_bytes > PATHS_BYTES_MAX {
-            let text = "the paths at the peer, and what is left out, are too long together: name fewer, or a directory";
-            (Outcome::Failed, String::from(text))
+            let text = alloc::format!(
+                "the remote paths and patterns together exceed the limit of {PATHS_BYTES_MAX} bytes; name fewer paths, or \
+                 their directory"
+            );
+            (Outcome::Failed, text)
         } else if let Err(limit) = self.admit(job) {
             (Outcome::Interrupted, limit)
         } else {

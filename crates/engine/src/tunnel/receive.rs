@@ -80,7 +80,9 @@ impl Mux {
         if !self.seen.insert(key.number) {
             self.answer_unknown(key);
         } else if self.count(Opener::Peer) >= self.limits.connections_max {
-            self.say_reset(key, Code::Busy, "the peer has as many tunnelled connections as it takes");
+            let limit = self.limits.connections_max;
+            let text = alloc::format!("the peer has reached its limit of {limit} tunnelled connections");
+            self.say_reset(key, Code::Busy, &text);
         } else {
             let mut connection = Connection::new(Opening::Asked);
             connection.out.credit = open.credit;
