@@ -28,7 +28,7 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub(super) struct SeenFiles {
     /// By device and inode: where the first name lies, and how many have not come.
-    known: HashMap<(u64, u64), (u64, u64)>,
+    known: HashMap<(u64, u64), (u64, nix::libc::nlink_t)>,
     files_max: usize,
     memory_max: usize,
     pub(super) names: Spill,
@@ -340,7 +340,7 @@ mod tests {
     use super::*;
     use crate::streams::Streams;
 
-    fn stat(inode: u64, links: u64) -> FileStat {
+    fn stat(inode: u64, links: nix::libc::nlink_t) -> FileStat {
         let mut stat = nix::sys::stat::stat(".").unwrap();
         (stat.st_ino, stat.st_nlink, stat.st_mtime) = (inode, links, 7);
         stat
