@@ -484,14 +484,14 @@ fn state_seeds() -> Vec<Vec<u8>> {
     spans.insert(Stamp(2), Stamp(5));
     let entry = |key: &[u8], value| {
         let over = vec![(NodeId(1), Stamp(1))];
-        Entry { time: Stamp(6), key: key.to_vec(), value, over }
+        Entry { time: Stamp(6), key: key.to_vec(), value, replaces: over }
     };
     let entries = vec![(Stamp(4), entry(b"k", Some(b"v".to_vec()))), (Stamp(5), entry(b"l", None))];
     let node = NodeId(3);
-    let hello = Hello { question: 1, seen: vec![Wanted { node, told: Told::ByYou, spans }] };
+    let hello = Hello { request_id: 1, seen: vec![Wanted { node, source: Told::Recipient, spans }] };
     let offers = vec![Offer { node, end: Stamp(6), sum: 8 }];
     let sections = vec![Section { node, from: Stamp(2), to: Stamp(6), entries }];
-    let answer = Answer { question: 1, more: true, offers, sections };
+    let answer = Answer { request_id: 1, more: true, offers, sections };
     let framed = |message: Message| {
         let body = message.encoded();
         let head = wire::cluster_frame_header(wire::ClusterFrameKind::State, body.len());
