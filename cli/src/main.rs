@@ -10,6 +10,7 @@ mod endpoint;
 mod exit;
 mod filters;
 mod follow;
+mod help;
 mod incoming;
 mod interrupts;
 mod keep;
@@ -22,28 +23,47 @@ mod top;
 mod tune;
 mod units;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::Parser;
 
 use crate::exit::{Code, Failure};
+use crate::help::Intent;
 
 fn main() -> ExitCode {
     let arguments = multicall::rewrite(std::env::args_os().collect());
     // Looked for by hand: it counts for arguments, too, that are not understood.
     let mut options = arguments.iter().take_while(|argument| *argument != "--");
     let is_json = options.any(|argument| argument == "--json");
-    let ended = match arguments::Cli::try_parse_from(arguments) {
-        Ok(cli) => run(cli),
-        Err(error) if is_json && error.use_stderr() => Err(error.into()),
-        // Prints help, too, and leaves with 0 or 2.
-        Err(error) => error.exit(),
-    };
+    let ended = parse(&arguments, is_json).and_then(run);
     match ended {
         Ok(code) => code.into(),
         Err(failure) => {
             failure.print(is_json);
             failure.code.into()
+        }
+    }
+}
+
+/// Exits the process after it has printed help (0) or a usage error that is not wanted as JSON (2).
+fn parse(arguments: &[OsString], is_json: bool) -> Result<arguments::Cli, Failure> {
+    let error = match arguments::Cli::try_parse_from(arguments) {
+        Ok(cli) => return Ok(cli),
+        Err(error) if is_json && error.use_stderr() => return Err(error.into()),
+        Err(error) if error.use_stderr() => error.exit(),
+        Err(help) => help,
+    };
+    match help::intent(arguments) {
+        Intent::Help => error.exit(),
+        Intent::Transfer(arguments) => parse(&arguments, is_json),
+        Intent::Unclear => {
+            if !is_json {
+                // The failure below says what matters if stdout is closed.
+                drop(error.print());
+            }
+            Err(Failure::usage("nothing was done: -h and --help print the help, and -V the version")
+                .with_hint("remove that flag to run the command"))
         }
     }
 }
