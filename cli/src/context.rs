@@ -77,6 +77,12 @@ impl Context {
         matches!(endpoint::find(&self.wanted), Ok(Endpoint::Unix(socket)) if endpoint::is_served(&socket))
     }
 
+    /// The directory of control's socket; none if the daemon was named by its address.
+    pub(crate) fn runtime_directory(&self) -> Option<PathBuf> {
+        let Ok(Endpoint::Unix(socket)) = endpoint::find(&self.wanted) else { return None };
+        socket.parent().map(Into::into)
+    }
+
     /// Whether the daemon was named by its address, and may be another host's.
     pub(crate) fn has_address(&self) -> bool {
         self.wanted.address.is_some()

@@ -1,6 +1,7 @@
 //! `dwcp`, the operator's command. Everything but `server`, `config`, `doctor` and `tune` is a conversation with control's
 //! HTTP interface; nothing here moves data or decides how it moves.
 mod arguments;
+mod bwlimit;
 mod commands;
 mod configuration;
 mod context;
@@ -22,6 +23,7 @@ mod table;
 mod top;
 mod tune;
 mod units;
+mod view;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

@@ -222,3 +222,19 @@ fn cancelling_pausing_and_resuming_ask_once() {
         assert_eq!(lines, [line]);
     }
 }
+
+#[test]
+fn help_exits_0_only_if_nothing_else_was_asked_for() {
+    for (arguments, code) in [
+        (&["send", "-h"][..], 0),
+        (&["send", "-avh"], 2),
+        (&["send", "a", "b:c", "--help"], 2),
+        (&["transfers", "cancel", "7", "-h"], 2),
+    ] {
+        let ran = run(arguments);
+        assert!(ran.code == code && ran.stdout.contains("Usage:"), "{arguments:?}: {ran:?}");
+    }
+    let ran = run(&["--socket", "/nonexistent/control.sock", "send", "-avh", "--bwlimit=100000", "a", "b:c"]);
+    assert_eq!((ran.code, ran.stdout.as_str()), (3, ""), "the transfer is attempted");
+    assert!(ran.stderr.contains("means 100000 bit/s"), "{}", ran.stderr);
+}

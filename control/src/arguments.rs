@@ -116,6 +116,7 @@ fn make_directory(directory: &Path, mode: u32) -> anyhow::Result<()> {
 }
 
 /// The dataplane's sockets in the run-time directory.
-const DATAPLANE_SOCKETS: [&str; 2] = ["dataplane.sock", dwcp_abi::link::STREAM_SOCKET];
+const DATAPLANE_SOCKETS: [&str; 3] =
+    ["dataplane.sock", dwcp_abi::link::STREAM_SOCKET, dwcp_abi::link::PATHS_SOCKET];
 /// The job store, in the state directory.
 pub(crate) const STORE_NAME: &str = "control.db";

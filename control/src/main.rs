@@ -22,6 +22,7 @@ mod monitor;
 mod paths;
 mod peers;
 mod recovery;
+mod roots;
 mod settings;
 mod stopped;
 mod store;
@@ -133,6 +134,12 @@ fn run(arguments: &Arguments, start: Start) -> anyhow::Result<()> {
     }
     app.settings().log_warnings();
     app.store_file.clone_from(&places.store);
+    let runtime = places.dataplane_socket.parent().map(Into::into).unwrap_or_default();
+    let roots = roots::Roots { state: arguments.state_dir.clone(), runtime };
+    if app.lock().jobs.is_recovered() {
+        roots.keep_only(|job| app.lock().jobs.watch(job).is_some());
+    }
+    app.roots = Some(roots);
     app.drain_mark = DrainMark::new(places.drain_mark.clone());
     if app.drain_mark.is_set() {
         tracing::warn!(component = "control", "the node goes on draining, as before control was killed");

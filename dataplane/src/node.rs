@@ -7,7 +7,9 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
-use dwcp_abi::wire::hello::{FEATURE_AHEAD, FEATURE_LASTING, FEATURE_OFFERS, FEATURE_PATCHES};
+use dwcp_abi::wire::hello::{
+    FEATURE_AHEAD, FEATURE_LASTING, FEATURE_OFFERS, FEATURE_PATCHES, FEATURE_SAFEGUARDS,
+};
 use dwcp_engine::{JobKey, Owner, PeerId, Tell};
 use dwcp_hde::VersionRules;
 use dwcp_sys::proactor::Waker;
@@ -278,6 +280,13 @@ impl Node {
     #[must_use]
     pub fn goes_on_with_streams(&self, peer: PeerId) -> bool {
         self.has(peer, FEATURE_LASTING)
+    }
+
+    /// Whether a peer was met and cannot honour `--max-delete` and `--backup-dir`.
+    #[must_use]
+    pub fn lacks_safeguards(&self, peer: PeerId) -> bool {
+        let features = self.features.lock().unwrap_or_else(PoisonError::into_inner);
+        features.get(&peer).is_some_and(|features| features & FEATURE_SAFEGUARDS == 0)
     }
 
     fn has(&self, peer: PeerId, feature: u64) -> bool {

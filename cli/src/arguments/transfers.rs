@@ -76,11 +76,21 @@ pub(crate) struct Job {
     /// Leave files alone whose content is equal at the receiver, whatever their time is. Both ends read all of them
     #[arg(long, short = 'c')]
     pub(crate) checksum: bool,
-    /// Delete what the source does not have, inside the directories that are sent, once everything else has arrived.
-    /// Nothing is deleted where anything failed (pipes and sockets that are left out do not count); what --exclude
-    /// leaves out stays. Then a file may also take the place of a directory that is not empty
+    /// Delete what the source does not have from the directories that are sent, after everything else has arrived.
+    /// Nothing is deleted if anything failed (skipped pipes and sockets do not count), and names that match --exclude
+    /// stay. A file may then also replace a directory that is not empty
     #[arg(long)]
     pub(crate) delete: bool,
+    /// Delete nothing, and fail, if --delete would delete more than N entries
+    #[arg(long, value_name = "N", requires = "delete")]
+    pub(crate) max_delete: Option<u64>,
+    /// Keep replaced and deleted entries in DIR at the receiver, under their relative paths. A relative DIR starts at the
+    /// destination directory; at a peer it must lie in the same export
+    #[arg(long, value_name = "DIR")]
+    pub(crate) backup_dir: Option<OsString>,
+    /// Make backups, as in rsync; needs --backup-dir, which implies it
+    #[arg(long, short = 'b')]
+    pub(crate) backup: bool,
     /// Change nothing, and say what would be sent, replaced and deleted; with -v the first names of it
     #[arg(long, short = 'n')]
     pub(crate) dry_run: bool,
@@ -90,8 +100,8 @@ pub(crate) struct Job {
     /// What it gets of the lanes beside other transfers with the same peer; `dwcp priority` changes it
     #[arg(long, value_name = "PRIORITY", default_value = "normal", value_parser = priority_parser())]
     pub(crate) priority: Priority,
-    /// Most bandwidth that it may take: a rate such as 10Mbps, or a timetable such as '08:00,10Mbps 18:00,off'.
-    /// `dwcp limit` changes it
+    /// Bandwidth limit: a rate such as 10Mbps, or a timetable such as '08:00,10Mbps 18:00,off'. A number without a unit
+    /// is bit/s, not KiB/s as in rsync. `dwcp limit` changes it
     #[arg(long, value_name = "RATE|TIMETABLE", default_value = "", hide_default_value = true)]
     pub(crate) bwlimit: String,
     #[command(flatten)]

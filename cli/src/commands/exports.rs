@@ -1,4 +1,6 @@
 //! `dwcp exports`: the directories that peers may use; adds and removes them.
+use std::path::Path;
+
 use dwcp_api::paths;
 use serde_json::{Value, json};
 
@@ -8,6 +10,7 @@ use crate::context::Context;
 use crate::exit::{Code, Failure};
 use crate::output::{self, plain};
 use crate::table::{Side, Table};
+use crate::view::{self, DataplaneView};
 
 pub(super) async fn run(context: &Context, command: Option<Exports>) -> Result<Code, Failure> {
     match command {
@@ -25,6 +28,9 @@ async fn add(context: &Context, export: &NewExport) -> Result<Code, Failure> {
     let peers = Some(peers).filter(|peers| !peers.is_empty());
     let entry = json!({"path": path, "access": access, "peers": peers});
     let code = config::set_entry(context, paths::EXPORT_PATTERN, name, Some(entry)).await?;
+    if let Some(why) = DataplaneView::open(context).compare_directory(Path::new(path)) {
+        context.note(&format!("dwcp: warning: {why}\n      {}", view::FIX));
+    }
     context.note("`dwcp doctor` says whether the node may use the directory");
     Ok(code)
 }

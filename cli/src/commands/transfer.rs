@@ -1,20 +1,24 @@
 //! `dwcp send` and `dwcp fetch`: understand the arguments, create the transfer, follow it.
 use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
 
 use dwcp_api::client::ClientError;
-use dwcp_api::{Direction, PathText, SOURCES_MAX, STREAM_PATH, TransferOptions, TransferRequest};
+use dwcp_api::{Direction, PathText, SOURCES_MAX, STREAM_PATH, Safeguards, TransferOptions, TransferRequest};
 
 use super::stream::{self, Source};
 use crate::arguments::{Fetch, Job, Send};
 use crate::context::Context;
 use crate::exit::{Code, Failure};
 use crate::remote::{Remote, local};
-use crate::{follow, output};
+use crate::view::DataplaneView;
+use crate::{bwlimit, follow, output};
 
 pub(super) async fn send(context: &Context, arguments: &Send) -> Result<Code, Failure> {
     let request = send_request(arguments)?;
+    let safeguards = safeguards(&request, &arguments.job)?;
+    bwlimit::warn_if_unitless(context, &arguments.job.bwlimit);
     if !request.is_stream() {
-        return start(context, &request, &arguments.job).await;
+        return start(context, request, safeguards, &arguments.job).await;
     }
     let places = arguments.places();
     let source = match arguments.program().split_first() {
@@ -26,10 +30,12 @@ pub(super) async fn send(context: &Context, arguments: &Send) -> Result<Code, Fa
 
 pub(super) async fn fetch(context: &Context, arguments: &Fetch) -> Result<Code, Failure> {
     let request = fetch_request(arguments)?;
+    let safeguards = safeguards(&request, &arguments.job)?;
+    bwlimit::warn_if_unitless(context, &arguments.job.bwlimit);
     if request.is_stream() {
         return stream::run(context, &request, &arguments.job, None).await;
     }
-    start(context, &request, &arguments.job).await
+    start(context, request, safeguards, &arguments.job).await
 }
 
 fn send_request(arguments: &Send) -> Result<TransferRequest, Failure> {
@@ -126,12 +132,33 @@ fn options(job: &Job) -> TransferOptions {
     })
 }
 
-async fn start(context: &Context, request: &TransferRequest, job: &Job) -> Result<Code, Failure> {
+fn safeguards(request: &TransferRequest, job: &Job) -> Result<Safeguards, Failure> {
+    if job.backup && job.backup_dir.is_none() {
+        return Err(Failure::usage(
+            "--backup needs --backup-dir: backups with a suffix such as ~ are not supported",
+        )
+        .with_hint("add a directory for them, such as --backup-dir=../old"));
+    }
+    let backup_dir = job.backup_dir.as_ref().map(|path| PathText::new(path.as_bytes())).transpose();
+    let mut safeguards = Safeguards::default();
+    safeguards.backup_dir = backup_dir.map_err(|error| Failure::usage(format!("--backup-dir: {error}")))?;
+    safeguards.max_delete = job.max_delete;
+    if request.is_stream() && !safeguards.is_empty() {
+        return Err(Failure::usage("--max-delete and --backup-dir do not apply to a stream: omit them"));
+    }
+    Ok(safeguards)
+}
+
+async fn start(
+    context: &Context,
+    request: TransferRequest,
+    safeguards: Safeguards,
+    job: &Job,
+) -> Result<Code, Failure> {
     let client = context.client()?;
-    let created = match &job.idempotency_key {
-        Some(key) => client.create_transfer_once(request, key).await,
-        None => client.create_transfer(request).await,
-    };
+    DataplaneView::open(context).check(&request, safeguards.backup_dir.as_ref().map(PathText::as_path))?;
+    let request = request.with_safeguards(safeguards);
+    let created = client.create_safeguarded_transfer(&request, job.idempotency_key.as_deref()).await;
     let transfer = created.map_err(uncertain)?;
     if !job.detach {
         return follow::run(context, client, transfer.id, job.following, follow::Keeper::Daemon).await;

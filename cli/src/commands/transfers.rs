@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::exit::{Code, Failure};
 use crate::output::{self, plain};
 use crate::table::{Side, Table};
-use crate::{follow, incoming, units};
+use crate::{bwlimit, follow, incoming, units};
 
 pub(super) async fn run(context: &Context, arguments: Transfers) -> Result<Code, Failure> {
     // Not left to the parser: it would refuse the global options before a subcommand too.
@@ -144,6 +144,7 @@ pub(super) async fn change(
     id: TransferId,
     change: TransferChange,
 ) -> Result<Code, Failure> {
+    bwlimit::warn_if_unitless(context, change.bandwidth_limit.as_deref().unwrap_or_default());
     let transfer = context.client()?.change_transfer(id, &change).await?;
     if context.json {
         output::json(&transfer)?;
@@ -157,7 +158,7 @@ pub(super) async fn change(
 fn share(transfer: &Transfer) -> String {
     let limit = match transfer.options.bandwidth_limit.trim() {
         "" | "off" | "0" => "no limit of its own".to_owned(),
-        limit => format!("at most {}", plain(limit)),
+        limit => format!("at most {}", plain(&bwlimit::with_units(limit))),
     };
     format!("{} priority, {limit}", transfer.options.priority.name())
 }
@@ -246,7 +247,10 @@ fn details(transfer: &Transfer) -> String {
         ("specials", options.specials),
         ("one file system", options.one_file_system),
     ];
-    let said: Vec<&str> = said.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| name).collect();
+    let mut said: Vec<String> =
+        said.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| name.to_owned()).collect();
+    said.extend(transfer.safeguards.max_delete.map(|max| format!("max delete {max}")));
+    said.extend(transfer.safeguards.backup_dir.as_ref().map(|path| format!("backup dir {path}")));
     if !said.is_empty() {
         line("Options", &said.join(", "));
     }
@@ -350,7 +354,13 @@ mod tests {
     #[test]
     fn what_is_no_limit_is_called_so() {
         let mut transfer = transfer();
-        let limits = [("", "no limit"), ("off", "no limit"), ("0", "no limit"), ("8Mbps", "at most 8Mbps")];
+        let limits = [
+            ("100000", "at most 100000 bit/s"),
+            ("", "no limit"),
+            ("off", "no limit"),
+            ("0", "no limit"),
+            ("8Mbps", "at most 8Mbps"),
+        ];
         for (limit, said) in limits {
             transfer.options.bandwidth_limit = limit.to_owned();
             assert!(share(&transfer).contains(said), "{limit}");

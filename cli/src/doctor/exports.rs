@@ -11,6 +11,7 @@ use nix::sys::statvfs::{FsFlags, statvfs};
 
 use super::host::{self, Host};
 use super::{Check, shown};
+use crate::view::{DataplaneView, FIX};
 
 /// One check for each export. Without a dataplane nobody's rights are judged.
 pub(super) fn checks(host: &Host, dataplane_pid: Option<u32>, config: &Config) -> Vec<Check> {
@@ -18,6 +19,15 @@ pub(super) fn checks(host: &Host, dataplane_pid: Option<u32>, config: &Config) -
     let root = root.filter(|root| root.metadata().is_ok()).unwrap_or_else(|| host.path(""));
     let view = View { host, root, user: dataplane_pid.and_then(|pid| User::of(host, pid)) };
     config.exports.iter().map(|export| view.check(export)).collect()
+}
+
+/// Fails the checks of exports that are another directory for the dataplane than for this command.
+pub(super) fn compared(checks: Vec<Check>, config: &Config, view: &mut DataplaneView) -> Vec<Check> {
+    let compare = |(check, export): (Check, &Export)| match view.compare_directory(&export.path) {
+        Some(why) => Check::fail(check.id, why, FIX),
+        None => check,
+    };
+    checks.into_iter().zip(&config.exports).map(compare).collect()
 }
 
 /// Directories as the dataplane sees them.

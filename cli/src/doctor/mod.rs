@@ -75,7 +75,8 @@ async fn checks(context: &Context, arguments: &Doctor) -> Result<Vec<Check>, Fai
         checks.extend(["ports", "exports", "peers"].map(unknown));
         return Ok(checks);
     };
-    checks.extend(exports::checks(&host, daemon.dataplane_pid(), wanted));
+    let exports = exports::checks(&host, daemon.dataplane_pid(), wanted);
+    checks.extend(exports::compared(exports, wanted, &mut crate::view::DataplaneView::open(context)));
     checks.extend(node::peers(wanted, daemon.is_reachable().then_some(&client)).await);
     Ok(checks)
 }

@@ -160,6 +160,11 @@ impl Follower<'_> {
         match transfer.state {
             TransferState::Failed | TransferState::Cancelled => {
                 output::error(&format!("dwcp: {}", how_it_ended(transfer)));
+                // A dry run that exceeds --max-delete shows what would be deleted.
+                let would_delete = transfer.changes.as_ref().is_some_and(|changes| changes.deleted > 0);
+                if transfer.options.dry_run && would_delete {
+                    self.context.result(&summary(transfer, self.context.verbose))?;
+                }
                 Ok(())
             }
             TransferState::Partial => {

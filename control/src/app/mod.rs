@@ -56,6 +56,8 @@ pub(crate) struct App {
     pub(crate) store_file: std::path::PathBuf,
     /// Tells the next control that the node drains.
     pub(crate) drain_mark: DrainMark,
+    /// Pins the paths of accepted jobs; none in unit tests, which have no directories.
+    pub(crate) roots: Option<crate::roots::Roots>,
     sources: Sources,
     level: crate::log::LevelHandle,
     /// One change of the configuration at a time.
@@ -137,6 +139,7 @@ impl App {
             tokens: Mutex::default(),
             store_file: std::path::PathBuf::new(),
             drain_mark: DrainMark::default(),
+            roots: None,
             sources,
             level,
             changing: Mutex::new(()),
@@ -195,11 +198,15 @@ impl App {
     }
 
     fn handle_stored(self: &Arc<Self>, id: u64, then: Then, result: Result<(), StoreError>) {
+        let is_over = matches!(then, Then::End) && result.is_ok();
         let is_changed = self.change(|shared, now| {
             let stored = result.as_ref().copied().map_err(ToString::to_string);
             shared.jobs.handle_stored(id, then, stored, now);
             shared.handle_store_result(result)
         });
+        if let Some(roots) = self.roots.as_ref().filter(|_| is_over) {
+            roots.release(id);
+        }
         if is_changed {
             crate::health::check(self, crate::health::Round::Changed);
         }

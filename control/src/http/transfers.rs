@@ -9,8 +9,8 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use dwcp_abi::wire::{FILTER_LIST_BYTES_MAX, FILTER_PATTERN_BYTES_MAX, FILTERS_MAX, filter_rules};
 use dwcp_api::{
-    Direction, Filter, PathText, Problem, SOURCES_MAX, Transfer, TransferChange, TransferId, TransferList,
-    TransferOptions, TransferQuery, TransferRequest, paths,
+    Direction, Filter, PathText, Problem, SOURCES_MAX, SafeguardedRequest, Safeguards, Transfer,
+    TransferChange, TransferId, TransferList, TransferOptions, TransferQuery, TransferRequest, paths,
 };
 use dwcp_config::Timetable;
 use dwcp_policy::{Admission, Refusal};
@@ -24,7 +24,7 @@ use crate::jobs::{JobRequest, Order, Pace, fits_the_ring, join_filters};
 use crate::store::PageQuery;
 
 /// Orders a transfer; once this answers, it is durable.
-#[utoipa::path(post, path = paths::TRANSFERS, tag = "transfers", request_body = TransferRequest,
+#[utoipa::path(post, path = paths::TRANSFERS, tag = "transfers", request_body = SafeguardedRequest,
     params(("idempotency-key" = Option<String>, Header, description = "1 to 64 letters, digits, `-`, `_`, `.`: a repeated request with the same key orders nothing and gets the first one's transfer")),
     responses((status = 201, body = Transfer), (status = 400, body = Problem), (status = 409, body = Problem),
         (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem),
@@ -35,15 +35,17 @@ pub(super) async fn create(
     body: Body,
 ) -> Result<Response, Failure> {
     let key = idempotency_key(&headers)?;
-    let request: TransferRequest = read_json(&headers, body, "a transfer request").await?;
+    let request: SafeguardedRequest = read_json(&headers, body, "a transfer request").await?;
+    let (request, safeguards) = request.into_parts();
     check_options(&request)?;
+    check_safeguards(&request, &safeguards)?;
     if request.is_stream() {
         check_stream(&request)?;
     } else {
         check_paths(&request)?;
     }
     check_peer(&app, &request.peer)?;
-    let request = JobRequest::from(request);
+    let request = Arc::new(JobRequest::from(request.with_safeguards(safeguards)));
     if !fits_the_ring(&request) {
         return Err(Failure::impossible(
             "the sources and filters are too long for one transfer (16 KiB together): order several",
@@ -64,11 +66,18 @@ pub(super) async fn create(
         }
         let admission = Admission { active_max: JOBS_ACTIVE_MAX };
         admission.admit(is_enabled, shared.jobs.is_draining(), shared.jobs.active()).map_err(refused)?;
-        Ok(shared.jobs.create(Arc::new(request), key, now))
+        Ok(shared.jobs.create(Arc::clone(&request), key, now))
     });
     let (id, durable) = admitted?;
     if durable.await != Ok(true) {
         return Err(not_stored(&app.lock()));
+    }
+    if let Some(roots) = &app.roots {
+        roots.pin(id, &request).await;
+        if app.lock().jobs.watch(id).is_none() {
+            // The job has ended before it was pinned.
+            roots.release(id);
+        }
     }
     created(&app, id).await
 }
@@ -157,6 +166,21 @@ fn check_options(request: &TransferRequest) -> Result<(), Failure> {
     check_limit(&request.options.bandwidth_limit)?;
     check_patterns(&request.options.filters)?;
     check_filters(&join_filters(&request.options.filters))
+}
+
+fn check_safeguards(request: &TransferRequest, safeguards: &Safeguards) -> Result<(), Failure> {
+    if request.is_stream() && !safeguards.is_empty() {
+        return Err(Failure::impossible("safeguards do not apply to a stream (`-`): omit them"));
+    }
+    match safeguards.max_delete {
+        Some(_) if !request.options.delete => {
+            Err(Failure::impossible("safeguards.max_delete needs options.delete"))
+        }
+        Some(u64::MAX) => {
+            Err(Failure::impossible(format!("safeguards.max_delete must be below {}", u64::MAX)))
+        }
+        Some(_) | None => Ok(()),
+    }
 }
 
 fn check_limit(text: &str) -> Result<(), Failure> {

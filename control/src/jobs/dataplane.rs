@@ -7,7 +7,7 @@ use dwcp_abi::link::{
     AskBaselines, CancelJob, Command, Event, ForgetIncoming, ForgetJob, JobFinished, JobProgress, JobState,
     Outcome, PauseJob, Ping, ShareJob, Snapshot,
 };
-use dwcp_abi::wire::{FailedEntry, JobShare};
+use dwcp_abi::wire::{FailedEntry, JobShare, ROOT_CHANGED};
 use dwcp_api::TransferState;
 
 use super::attempts::{Pause, STARTED_ANEW};
@@ -238,10 +238,11 @@ impl Jobs {
             self.pass_place_on(id, now);
             return Ok(());
         }
+        let is_root_changed = finished.text.starts_with(ROOT_CHANGED.as_bytes());
         // What took no time was refused by our own worker: it has too many jobs, or its plan is not there yet.
         let is_refused = match finished.outcome {
             Outcome::Interrupted => finished.elapsed_ns == 0,
-            outcome => outcome == Outcome::Postponed,
+            outcome => outcome == Outcome::Postponed && !is_root_changed,
         };
         live.count(&finished.counts, live.record.is_scanned);
         live.record.lanes = finished.lanes;
@@ -264,6 +265,7 @@ impl Jobs {
             Outcome::Cancelled => self.end(id, TransferState::Cancelled, error, now),
             Outcome::Interrupted if is_refused => self.interrupt(id, &text, Pause::PolicyAlone, now),
             Outcome::Interrupted => self.interrupt(id, &text, Pause::Policy, now),
+            Outcome::Postponed if is_root_changed => self.wait_for_root(id, &text, now),
             Outcome::Postponed => self.interrupt(id, &text, Pause::Peer, now),
             Outcome::NoSpace => self.wait_for_room(id, &text, now),
         }

@@ -3,7 +3,7 @@ use dwcp_abi::codec::{CodecError, Encoded, SHORT_BYTES_MAX};
 use dwcp_abi::link::{Command, FetchJob, JobOptions, SendJob};
 use dwcp_abi::shm::RECORD_BYTES_MAX;
 use dwcp_abi::wire::{self, FilterAction, JobChanges, NOTES_BYTES_MAX, TreeOptions, changed_names};
-use dwcp_api::{Change, ChangedName, Changes, Direction, Filter, PathText, TransferOptions};
+use dwcp_api::{Change, ChangedName, Changes, Direction, Filter, PathText, Safeguards, TransferOptions};
 
 use super::record::{JobRecord, JobRequest};
 
@@ -31,6 +31,17 @@ pub(crate) fn join_filters(filters: &[Filter]) -> Vec<u8> {
         list.extend_from_slice(&join_paths(std::slice::from_ref(pattern)));
     }
     list
+}
+
+/// The [`wire::Safeguards`] record for the IPC and the store; empty if there are no safeguards.
+pub(crate) fn join_safeguards(safeguards: &Safeguards) -> Vec<u8> {
+    if safeguards.is_empty() {
+        return Vec::new();
+    }
+    let backup_dir = safeguards.backup_dir.as_ref().map_or(&[][..], PathText::as_bytes);
+    let max_delete = safeguards.max_delete.unwrap_or(wire::Safeguards::NONE.max_delete);
+    // `PathText` bounds a path far below 64 KiB.
+    [&max_delete.to_le_bytes()[..], &(backup_dir.len() as u16).to_le_bytes(), backup_dir].concat()
 }
 
 /// How the tree is treated, in the form of the link and of the store.
@@ -110,8 +121,10 @@ pub(crate) fn fits_the_ring(request: &JobRequest) -> bool {
 pub(super) fn start(record: &JobRecord) -> Result<Vec<u8>, CodecError> {
     let request = &record.request;
     let (sources, filters) = (join_paths(&request.sources), join_filters(&request.options.filters));
+    let filters = [join_safeguards(&request.safeguards), filters].concat();
     let (sources, filters) = (&sources[..], &filters[..]);
     let tree = tree_options(&request.options).with(TreeOptions::STREAM, request.is_stream());
+    let tree = tree.with(TreeOptions::SAFEGUARDS, !request.safeguards.is_empty());
     let is_urgent = request.options.priority == dwcp_api::Priority::High;
     let options = JobOptions { streams: request.options.streams, is_urgent, tree };
     let (job, attempt) = (record.id, record.attempt);

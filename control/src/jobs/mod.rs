@@ -11,6 +11,7 @@
 //! when an attempt does not end well, [`room`] when its receiver's disk is full, [`places`] who is next when a job has
 //! ended, [`durable`] what has to be on disk before. What an operator stops or holds: [`orders`].
 mod attempts;
+mod changed_root;
 mod clocks;
 mod counts;
 mod dataplane;
@@ -38,7 +39,9 @@ pub(crate) use attempts::Ends;
 pub(crate) use counts::api_counts;
 pub(crate) use dataplane::{Home, clean};
 pub(crate) use durable::{Effect, Then};
-pub(crate) use encode::{fits_the_ring, join_filters, join_paths, transfer_options, tree_options};
+pub(crate) use encode::{
+    fits_the_ring, join_filters, join_paths, join_safeguards, transfer_options, tree_options,
+};
 pub(crate) use gate::{BreakerFigures, Gate};
 use live::{Live, Phase};
 pub(crate) use orders::Order;

@@ -3,8 +3,8 @@ use std::sync::Arc;
 
 use dwcp_abi::wire::FailedEntry;
 use dwcp_api::{
-    Counts, Direction, PathText, Transfer, TransferFailure, TransferId, TransferOptions, TransferRequest,
-    TransferState,
+    Counts, Direction, PathText, SafeguardedRequest, Safeguards, Transfer, TransferFailure, TransferId,
+    TransferOptions, TransferState,
 };
 
 /// One job.
@@ -45,6 +45,7 @@ pub(crate) struct JobRequest {
     pub(crate) sources: Vec<PathText>,
     pub(crate) destination: PathText,
     pub(crate) options: TransferOptions,
+    pub(crate) safeguards: Safeguards,
 }
 
 /// Figures of a running job that are computed, not kept.
@@ -53,10 +54,10 @@ pub(crate) struct Pace {
     pub(crate) rate_bytes_per_s: u64,
 }
 
-impl From<TransferRequest> for JobRequest {
-    fn from(request: TransferRequest) -> Self {
-        let TransferRequest { direction, peer, sources, destination, options } = request;
-        Self { direction, peer, sources, destination, options }
+impl From<SafeguardedRequest> for JobRequest {
+    fn from(request: SafeguardedRequest) -> Self {
+        let SafeguardedRequest { direction, peer, sources, destination, options, safeguards, .. } = request;
+        Self { direction, peer, sources, destination, options, safeguards }
     }
 }
 
@@ -149,6 +150,7 @@ impl JobRecord {
             sources: self.request.sources.clone(),
             destination: self.request.destination.clone(),
             options: self.request.options.clone(),
+            safeguards: self.request.safeguards.clone(),
             state: self.state,
             attempt: self.attempt.max(1),
             scanned: self.is_scanned,

@@ -1,13 +1,16 @@
 //! Rows of jobs: written, read, found again after a start, removed when they are old. Part of the store.
 use std::sync::Arc;
 
+use dwcp_abi::codec::Encoded;
 use dwcp_abi::link::strings;
-use dwcp_abi::wire::{FilterAction, FilterRule, TreeOptions, filter_rules};
-use dwcp_api::{Counts, Direction, Filter, PathText, Priority, TransferOptions, TransferState};
+use dwcp_abi::wire::{self, FilterAction, FilterRule, TreeOptions, filter_rules};
+use dwcp_api::{Counts, Direction, Filter, PathText, Priority, Safeguards, TransferOptions, TransferState};
 
 use super::database::{Database, Fault, Row, Value};
 use super::{PageQuery, Recovered};
-use crate::jobs::{JobRecord, JobRequest, join_filters, join_paths, transfer_options, tree_options};
+use crate::jobs::{
+    JobRecord, JobRequest, join_filters, join_paths, join_safeguards, transfer_options, tree_options,
+};
 
 /// What had not ended, and everything else that control keeps in memory.
 pub(super) fn recover(database: &mut dyn Database) -> Result<Recovered, Fault> {
@@ -34,7 +37,7 @@ pub(super) fn prune(database: &mut dyn Database, before_ms: u64) -> Result<u64, 
 
 /// Writes a new job.
 pub(super) fn insert(database: &mut dyn Database, record: &JobRecord) -> Result<(), Fault> {
-    let JobRequest { direction, peer, sources, destination, options } = &*record.request;
+    let JobRequest { direction, peer, sources, destination, options, safeguards } = &*record.request;
     let values = [
         record.id.into(),
         direction.name().into(),
@@ -46,6 +49,7 @@ pub(super) fn insert(database: &mut dyn Database, record: &JobRecord) -> Result<
         join_filters(&options.filters).into(),
         record.created_ms.into(),
         record.key.as_ref().into(),
+        join_safeguards(safeguards).into(),
     ];
     database.execute(INSERT, &values)?;
     update(database, record)
@@ -136,6 +140,7 @@ fn record(row: &Row) -> Result<JobRecord, Fault> {
         sources: split_paths(&row.bytes("sources")?)?,
         destination: path(&row.bytes("destination")?)?,
         options: TransferOptions { priority, bandwidth_limit, ..options },
+        safeguards: safeguards(&row.bytes("safeguards")?)?,
     };
     let known = TransferState::ALL.into_iter().find(|known| known.name() == state);
     Ok(JobRecord {
@@ -188,13 +193,24 @@ fn split_filters(list: &[u8]) -> Result<Vec<Filter>, Fault> {
     filter_rules(list).map(|rule| filter(rule.map_err(|error| Fault::Damaged(error.to_string()))?)).collect()
 }
 
+fn safeguards(bytes: &[u8]) -> Result<Safeguards, Fault> {
+    let mut safeguards = Safeguards::default();
+    if !bytes.is_empty() {
+        let stored = wire::Safeguards::decode(bytes).map_err(|error| Fault::Damaged(error.to_string()))?;
+        safeguards.max_delete = stored.limit();
+        safeguards.backup_dir =
+            (!stored.backup_dir.is_empty()).then(|| path(stored.backup_dir)).transpose()?;
+    }
+    Ok(safeguards)
+}
+
 fn path(bytes: &[u8]) -> Result<PathText, Fault> {
     PathText::new(bytes).map_err(|error| Fault::Damaged(error.to_string()))
 }
 
 const INSERT: &str =
     "INSERT INTO jobs (id, direction, peer, sources, destination, streams, tree, filters, created_ms,
-    key) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)";
+    key, safeguards) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)";
 const UPDATE: &str =
     "UPDATE jobs SET state = $1, attempt = $2, instance = $3, is_cancelled = $4, is_paused = $5, is_scanned = $6,
     lanes = $7, entries_done = $8, entries_total = $9, bytes_done = $10, bytes_total = $11, bytes_wire = $12,

@@ -40,7 +40,7 @@ pub(super) fn for_postgres(sql: &str) -> String {
 pub(super) const TABLES: [&str; 7] =
     ["jobs", "api_keys", "audit", "tunnels", "performance", "allocations", "incoming"];
 
-const MIGRATIONS: [&str; 16] = [
+const MIGRATIONS: [&str; 17] = [
     JOBS,
     KEYS,
     RESUMED,
@@ -57,7 +57,11 @@ const MIGRATIONS: [&str; 16] = [
     HELD,
     MOVED,
     super::incoming::TABLE,
+    SAFEGUARDS,
 ];
+
+/// The `Safeguards` record of the wire format; empty if a job has none.
+const SAFEGUARDS: &str = "ALTER TABLE jobs ADD COLUMN safeguards BLOB NOT NULL DEFAULT x''";
 
 /// Of jobs that were there before, what their last attempt has moved.
 const MOVED: &str = "ALTER TABLE jobs ADD COLUMN bytes_moved INTEGER NOT NULL DEFAULT 0;

@@ -61,6 +61,7 @@ pub mod paths;
 mod peers;
 mod ping;
 mod problem;
+mod safeguards;
 mod schema;
 mod stats;
 mod status;
@@ -106,6 +107,7 @@ pub use path_text::{PATH_BYTES_MAX, PathText, PathTextError};
 pub use peers::{PathLimit, PathMode, PeerFigures, PeerList, PeerPath, PeerState};
 pub use ping::PingAnswer;
 pub use problem::Problem;
+pub use safeguards::{SafeguardedRequest, Safeguards};
 pub use schema::{Document, SchemaName};
 pub use stats::{
     BpfClass, BpfStats, CoreStats, FlowFigures, FlowList, KernelEntry, KernelReport, Stats, TransportMode,

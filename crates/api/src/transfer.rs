@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use crate::schema::documents;
-use crate::{Direction, PathText, STREAM_PATH, SchemaName, Timestamp, TransferOptions};
+use crate::{Direction, PathText, STREAM_PATH, Safeguards, SchemaName, Timestamp, TransferOptions};
 
 documents!(Transfer = "dwcp.transfer/1", TransferList = "dwcp.transfers/1");
 
@@ -218,6 +218,9 @@ pub struct Transfer {
     pub destination: PathText,
     /// As asked for.
     pub options: TransferOptions,
+    /// As requested; absent if there are none.
+    #[serde(default, skip_serializing_if = "Safeguards::is_empty")]
+    pub safeguards: Safeguards,
     /// How far.
     pub state: TransferState,
     /// 1 at first, one more at each new try.

@@ -25,6 +25,7 @@ pub mod proactor;
 pub mod process;
 pub mod queueing;
 pub mod rdma;
+pub mod roots;
 pub mod scheduling;
 pub mod sealed;
 pub mod service;

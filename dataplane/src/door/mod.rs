@@ -36,8 +36,8 @@ use crossbeam_channel::{Sender, TrySendError, bounded};
 use dwcp_abi::bpf::TUNNEL_DSCP;
 use dwcp_abi::wire::hello::{
     FEATURE_AHEAD, FEATURE_ARCHIVES, FEATURE_DEFERRAL, FEATURE_DICTIONARIES, FEATURE_LASTING, FEATURE_OFFERS,
-    FEATURE_PAST, FEATURE_PATCHES, FEATURE_REPEATS, FEATURE_SEEK, FEATURE_TUNNEL, FEATURE_URGENT, VERSIONS,
-    VersionRange,
+    FEATURE_PAST, FEATURE_PATCHES, FEATURE_REPEATS, FEATURE_SAFEGUARDS, FEATURE_SEEK, FEATURE_TUNNEL,
+    FEATURE_URGENT, VERSIONS, VersionRange,
 };
 use dwcp_sys::rdma::QueuePair;
 use nix::sys::eventfd::{EfdFlags, EventFd};
@@ -317,6 +317,7 @@ impl DoorConfig {
                 | FEATURE_PATCHES
                 | FEATURE_LASTING
                 | FEATURE_REPEATS
+                | FEATURE_SAFEGUARDS
                 | FEATURE_ARCHIVES,
             chunk_length_max,
             limits,

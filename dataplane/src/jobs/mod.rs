@@ -2,12 +2,16 @@
 //! ([`sending`]), unpacking and committing at the receiver ([`receiving`]). Streams have threads like theirs
 //! ([`streaming`], [`joining`]). Workers send orders by descriptor and number, and get replies in their inbox; no
 //! payload of large objects comes by here.
+mod backup_dir;
 mod first_seen;
 mod here;
+mod job_files;
 mod joining;
 mod lasting;
 mod own_log;
 mod parts;
+mod path_server;
+mod pins;
 mod receiving;
 mod sending;
 mod settling;
@@ -30,6 +34,7 @@ use dwcp_sys::proactor::SharedBytes;
 pub use first_seen::FirstSeen;
 pub use joining::start_joiner;
 pub use lasting::Streamers;
+pub use path_server::serve_paths;
 pub use receiving::{Destination, ReceiveTree, nothing_unpacked, start_receiver};
 pub use sending::{SendTree, exported_sources, start_scanner};
 pub use streaming::start_streamer;

@@ -12,9 +12,11 @@ use dwcp_abi::wire::{Code, Held};
 use dwcp_engine::{FileId, Hash, JobKey, OpenedObject, Place, TaskId};
 use dwcp_hde::id_of_digest;
 
+use super::backup_dir::BackupRequest;
 use super::here::Here;
 use super::own_log::OwnLog;
-use super::{ArrivedPack, ReceiveOrder, Refusal, TreeReply, add_line};
+use super::pins::{Attempt, destination_root, release_destination};
+use super::{ArrivedPack, FAILURE_LINES_MAX, ReceiveOrder, Refusal, TreeReply, add_line};
 use crate::node::{Inbox, Node};
 use crate::tree::{
     AskedNames, BYTES_PER_FLUSH_MAX, Failure, Filters, Offered, Options, Proof, Receiver, Root, TreeError,
@@ -44,6 +46,8 @@ pub struct ReceiveTree {
     pub asked: AskedNames,
     /// What is spared where it deletes.
     pub filters: Filters,
+    /// The value of `--backup-dir`; empty = none.
+    pub backup_dir: Vec<u8>,
     /// How it is received.
     pub options: Options,
 }
@@ -94,6 +98,8 @@ pub fn start_receiver(node: &Arc<Node>, worker: u16, tree: ReceiveTree) -> std::
 fn open(node: &Node, tree: ReceiveTree) -> Result<(Receiver, bool), Refusal> {
     // A fetch must ask for owners to get file capabilities, as it must to get set-user-ID bits.
     let wants_privileged = tree.options.owner || matches!(tree.destination, Destination::Exported(_));
+    let (Destination::Exported(name) | Destination::Local(name)) = &tree.destination;
+    let name = name.clone();
     let (root, may_read, privileged) = match tree.destination {
         Destination::Exported(path) => {
             let (plan, peer) = (node.plan(), node.peer_name(tree.job.peer));
@@ -103,6 +109,9 @@ fn open(node: &Node, tree: ReceiveTree) -> Result<(Receiver, bool), Refusal> {
         // The operator has asked for what the peer sends.
         Destination::Local(destination) => (Root::Local { destination }, true, true),
     };
+    let attempt = Attempt { job: tree.job, number: tree.attempt, deletes: tree.options.delete };
+    let destination = destination_root(&name, &root)?;
+    let missing_mounts = attempt.verify_destination(node, &destination)?;
     let refused = !privileged && tree.options.needs_privilege();
     let options = if privileged { tree.options } else { tree.options.unprivileged() };
     let tag = node.job_tag(tree.job);
@@ -117,6 +126,19 @@ fn open(node: &Node, tree: ReceiveTree) -> Result<(Receiver, bool), Refusal> {
     let options = Options { placed_since, abandoned_before, write_only: !may_read, patches, ..options };
     let mut receiver =
         Receiver::open(root, tag, options).map_err(|error| (error.code(), error.to_string()))?;
+    if !tree.backup_dir.is_empty() {
+        let (replaces_file, journal) = (receiver.replaces_file(), attempt.files(node).journal());
+        let request = BackupRequest {
+            job: tree.job,
+            destination: &destination,
+            replaces_file,
+            path: &tree.backup_dir,
+            journal,
+        };
+        receiver =
+            receiver.backing_up(request.resolve(node)?).map_err(|error| (error.code(), error.to_string()))?;
+    }
+    receiver = receiver.avoiding(missing_mounts);
     if refused {
         receiver.note(UNPRIVILEGED);
     }
@@ -169,7 +191,7 @@ impl Store {
                         } else {
                             receiver.abandon();
                         }
-                        self.node.first_seen.forget(self.node.job_tag(self.job));
+                        self.forget();
                     }
                 }
             }
@@ -184,6 +206,12 @@ impl Store {
             self.node.files.remove(*file);
         }
         self.node.close_files();
+    }
+
+    /// Removes the records that only a later attempt needs.
+    fn forget(&self) {
+        self.node.first_seen.forget(self.node.job_tag(self.job));
+        release_destination(&self.node, self.job);
     }
 
     /// The next order. One may always be waiting, so some is read before each; where none is, all that is to be read.
@@ -347,10 +375,12 @@ impl Store {
                 if self.tells_changes || !totals.changes.notes.as_str().is_empty() {
                     changes = totals.changes.to_bytes();
                 }
+                // These may explain why nothing was deleted, so earlier lines make room for some of them.
+                self.lines.truncate(FAILURE_LINES_MAX - totals.failures.len().min(2));
                 for failure in totals.failures {
                     add_line(&mut self.lines, failure.line());
                 }
-                self.node.first_seen.forget(self.node.job_tag(self.job));
+                self.forget();
                 (Ok(()), failed)
             }
             Err(error) => (Err((error.code(), error.to_string())), 0),

@@ -10,6 +10,7 @@ use dwcp_abi::wire::{CHUNK_BYTES, Code, Held, Signature, TreeOptions};
 use dwcp_engine::{FileId, FinalCheck, FoundObject, Hash, JobKey, Offers};
 use dwcp_hde::{id_of_digest, parts_of};
 
+use super::pins::{Attempt, SourcePins};
 use super::{ScanOrder, TreeReply, add_line};
 use crate::baselines::{Against, Heard, Question, Worth, weigh};
 use crate::node::{Inbox, Node};
@@ -45,6 +46,15 @@ pub fn start_scanner(
     let (orders, received) = unbounded();
     let (serial, node) = (node.next_serial(), Arc::clone(node));
     thread::Builder::new().name(format!("scan-{}", job.id)).spawn(move || {
+        let pinning = Attempt { job, number: attempt, deletes: tree.has(TreeOptions::DELETE) };
+        let pins = SourcePins::take(&node, pinning, &sources, tree);
+        let pins = match pins.and_then(|pins| pins.verify(&filters).map(|()| pins)) {
+            Ok(pins) => pins,
+            Err(refusal) => {
+                let reply = TreeReply::ScannerOpened { job, result: Err(refusal) };
+                return node.post(worker, Inbox::Tree { serial, reply });
+            }
+        };
         let scanner = Scanner::new(sources, filters, Limits::default()).spilling_to(&node.streams);
         let mut thread = Scan {
             node,
@@ -60,6 +70,7 @@ pub fn start_scanner(
                 && !tree.has(TreeOptions::SKIP_UNCHANGED)
                 && !tree.has(TreeOptions::CHECKSUM),
             scanner: scanner.treating(tree).at_attempt(attempt),
+            pins,
             room: None,
         };
         thread.reply(TreeReply::ScannerOpened { job, result: Ok(()) });
@@ -74,6 +85,7 @@ struct Scan {
     job: JobKey,
     serial: u64,
     scanner: Scanner,
+    pins: SourcePins,
     /// For a pack that waits for the receiver to say what it wants.
     room: Option<Vec<u8>>,
     proof: Proof,
@@ -133,6 +145,12 @@ impl Scan {
         room.resize(CHUNK_BYTES as usize, 0);
         self.scanner.may_offer(self.node.answers_offers(self.job.peer));
         let filled = self.scanner.fill(&mut room);
+        // A file system may have been unmounted before the scan reached it. The receiver deletes only after the last pack.
+        if filled.end
+            && let Err(refusal) = self.pins.verify(self.scanner.filters())
+        {
+            return self.reply(TreeReply::ScannerOpened { job: self.job, result: Err(refusal) });
+        }
         room.truncate(filled.length);
         let Filled { entries, bytes, objects, failures, end, offers, .. } = filled;
         if offers != Offers::default() {

@@ -7,6 +7,7 @@ use dwcp_engine::JobKey;
 
 use super::here::Here;
 use super::parts::{PARTS_IN_FILE_MAX, PARTS_OPEN_MAX};
+use super::pins::{Attempt, destination_root};
 use super::settling::Settling;
 use super::{Destination, Refusal};
 use crate::baselines::FileBaseline;
@@ -31,6 +32,8 @@ impl Sink {
             Destination::Exported(path) => {
                 let (plan, peer) = (node.plan(), node.peer_name(job.peer));
                 let (root, is_privileged) = plan.destination(&peer, &path)?;
+                let pinning = Attempt { job, number: attempt, deletes: false };
+                pinning.verify_destination(node, &destination_root(&path, &root)?)?;
                 let may_read = plan.source(&peer, &path).is_ok();
                 let options = StreamOptions {
                     tag: node.job_tag(job),

@@ -108,6 +108,9 @@ pub fn serve(paths: &Paths, manager: Manager, stopped: &dyn Fn() -> bool) -> Res
     let streams = Arc::new(Streams::new(&paths.state));
     let failed = |source| ServeError::Socket { path: paths.runtime.join(STREAM_SOCKET), source };
     streams.listen(&paths.runtime).map_err(failed)?;
+    let failed =
+        |source| ServeError::Socket { path: paths.runtime.join(dwcp_abi::link::PATHS_SOCKET), source };
+    crate::jobs::serve_paths(&paths.runtime, &paths.state).map_err(failed)?;
     tracing::info!(fingerprint = %identity.fingerprint(), "dataplane ready for control");
     manager.notifier.send("READY=1");
     let mut server = Server {

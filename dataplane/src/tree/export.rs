@@ -32,6 +32,12 @@ impl ExportDirectory {
         Self { descriptor, configured: Some(configured.to_vec()) }
     }
 
+    /// A second descriptor of the same export.
+    pub(crate) fn try_clone(&self) -> Result<Self, Errno> {
+        let descriptor = self.descriptor.try_clone().map_err(|_| Errno::EMFILE)?;
+        Ok(Self { descriptor, configured: self.configured.clone() })
+    }
+
     /// Whether `directory` is the export's own directory.
     pub(super) fn is(&self, directory: &OwnedFd) -> bool {
         matches!((fstat(self), fstat(directory)), (Ok(own), Ok(other)) if is_same(&own, &other))
@@ -76,6 +82,12 @@ impl From<OwnedFd> for ExportDirectory {
 impl From<File> for ExportDirectory {
     fn from(directory: File) -> Self {
         OwnedFd::from(directory).into()
+    }
+}
+
+impl dwcp_sys::roots::Confined for ExportDirectory {
+    fn open_directory(&self, components: &[&[u8]]) -> Result<OwnedFd, Errno> {
+        Cursor::new(Some(self))?.walk(components)
     }
 }
 

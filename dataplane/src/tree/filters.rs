@@ -25,6 +25,12 @@ impl Filters {
         Ok(Self(rules))
     }
 
+    /// Whether a directory below the destination, or one of its ancestors, is excluded.
+    pub(crate) fn exclude_directory(&self, path: &[u8]) -> bool {
+        let mut ends = (1..=path.len()).filter(|end| matches!(path.get(*end), None | Some(b'/')));
+        ends.any(|end| self.exclude(&path[..end], || true))
+    }
+
     /// Whether a path below the destination is left out. What it is, is only asked for when that matters.
     pub(super) fn exclude(&self, path: &[u8], is_directory: impl FnOnce() -> bool) -> bool {
         let is_directory = LazyCell::new(is_directory);

@@ -19,6 +19,14 @@ pub(super) struct Finals {
     pub(super) dropped: u64,
 }
 
+/// A point in the traversal of [`Finals`].
+#[derive(Debug)]
+pub(super) struct Position {
+    youngest: Vec<u64>,
+    count: u64,
+    dropped: u64,
+}
+
 impl Finals {
     /// Holds at most so many bytes of records in memory.
     pub(super) fn new(memory_max: u32) -> Self {
@@ -58,6 +66,18 @@ impl Finals {
             return None;
         }
         read_record(self.shown.get(FORMER_BYTES..)?)
+    }
+
+    /// The records that are left, for [`Finals::rewind`].
+    pub(super) fn position(&self) -> Position {
+        Position { youngest: self.youngest.clone(), count: self.count, dropped: self.dropped }
+    }
+
+    /// Brings back the records that were popped since `position`, unless some could not be read back.
+    pub(super) fn rewind(&mut self, position: Position) {
+        if self.dropped == position.dropped {
+            (self.youngest, self.count) = (position.youngest, position.count);
+        }
     }
 
     /// Forgets the record that [`Finals::last`] has shown.

@@ -1,21 +1,18 @@
 //! The end of a receiver's job: the steps that must wait until everything else is in place.
 use super::directories::{Directories, Directory, Making};
 use super::failure::{Failures, Problem, TreeError};
-use super::leftovers::Leftovers;
 use super::metadata::{Policy, may_finish};
 use super::receiver::{Receiver, Totals, error, stop};
-use super::replacing::Replacing;
-use super::sweep::{Sweep, Sweeping};
-use dwcp_abi::wire::{Code, EntryHeader, FLAG_MOUNTED};
+use dwcp_abi::wire::{Code, EntryHeader};
 use nix::sys::stat::fstat;
 
 impl Receiver {
-    /// Gives directories their final metadata and makes everything durable. Objects that were not committed are
-    /// removed.
+    /// Deletes if the job asks for it, gives directories their final metadata, and makes everything durable. Objects that
+    /// were not committed are removed.
     ///
     /// # Errors
-    /// [`TreeError::Destination`] where the flush fails: nothing can be said about what is on disk. And where there was
-    /// no room for an entry, and others have arrived: another attempt need not bring them again.
+    /// [`TreeError::Destination`] if the flush fails, because the state on disk is then unknown. Also if an entry found no
+    /// free space while others have arrived, so that another attempt can keep those.
     pub fn finish(mut self) -> Result<Totals, TreeError> {
         let has_brought = self.totals.bytes > 0 || self.options.placed_since.is_some();
         if let Some(lack) = self.lack.take_if(|_| has_brought) {
@@ -32,16 +29,20 @@ impl Receiver {
         let mut failures = Failures::default();
         self.publish()?.into_iter().for_each(|failure| failures.push(failure));
         self.make_links(&mut failures);
-        self.place_waiting(&mut failures);
-        self.objects.remove_leftovers();
+        let counted = failures.count;
         self.count_last_changes();
         self.close_destination();
-        let sweeping = self.sweeping(&mut failures);
-        self.finish_directories(sweeping, &mut failures);
-        let before = failures.count;
-        self.attributes.tell(&mut failures);
+        let is_tried = self.check_deletion(&mut failures)?;
+        self.place_waiting(&mut failures);
+        self.objects.remove_leftovers();
+        self.count_deferred();
+        self.delete_extraneous(&mut failures);
+        self.finish_directories(if is_tried { Pass::AfterTrial } else { Pass::Only }, &mut failures);
+        if !is_tried {
+            self.attributes.tell(&mut failures);
+        }
+        self.totals.failed += failures.count - counted;
         self.attributes.note_refusals(&mut self.totals.changes.notes);
-        self.totals.failed += failures.count - before;
         if self.finals.dropped > 0 {
             let dropped = self.finals.dropped;
             let text = format!(
@@ -51,101 +52,74 @@ impl Receiver {
             self.totals.failed += self.finals.dropped;
         }
         self.note_refused_metadata();
-        let flushed = self.directories.volumes.flush();
-        flushed.map_err(|errno| {
-            error(stop(Problem::system(errno, "flush to disk", b"destination")), b"", None)
-        })?;
+        self.flush()?;
         let totals = std::mem::take(&mut self.totals);
         Ok(Totals { failed_at_end: failures.count, failures: failures.kept, ..totals })
     }
 
-    /// Full directories give way, now that everything else is there.
+    /// Makes everything durable that has been written so far.
+    pub(super) fn flush(&mut self) -> Result<(), TreeError> {
+        let flushed = self.directories.volumes.flush();
+        flushed
+            .map_err(|errno| error(stop(Problem::system(errno, "flush to disk", b"destination")), b"", None))
+    }
+
+    /// Directories that are not empty give way to the files that wait for their names.
     fn place_waiting(&mut self, failures: &mut Failures) {
-        let Self { place, directories, sent, filters, names, options, waiting, .. } = self;
-        let Some(to) = place.opened() else { return };
-        let before = failures.count;
-        let (root, errors) = (Some(to), self.errors + self.finals.dropped);
-        let changes = &mut self.totals.changes;
-        Replacing { root, directories, sent, filters, names, options, errors, changes, waiting }
-            .place_waiting(to, failures);
-        let failed = failures.count - before;
-        self.totals.failed += failed;
-        self.errors += failed;
+        let (before, dropped) = (failures.count, self.finals.dropped);
+        let mut replacing = self.replacing();
+        let Some(root) = replacing.root else { return };
+        replacing.errors += dropped;
+        replacing.place_waiting(root, failures);
+        self.errors += failures.count - before;
     }
 
-    /// Whether what the source does not have may go. With anything amiss it stays, as in rsync: what could not be read
-    /// or stored would look like what was removed.
-    fn sweeping(&mut self, failures: &mut Failures) -> Option<Sweeping> {
-        if !self.options.delete {
-            return None;
-        }
-        if self.errors > 0 || self.finals.dropped > 0 {
-            // Whatever failed is counted: this is no further entry.
-            self.note("nothing is deleted, because not all could be transferred: see the failures");
-            return None;
-        }
-        if !self.sent.close() {
-            failures.push(Problem::new(Code::Io, b"destination", TOO_MANY_NAMES).of(b"", None));
-            self.totals.failed += 1;
-            return None;
-        }
-        Some(if self.options.dry_run { Sweeping::Rehearse } else { Sweeping::Delete })
-    }
-
-    fn finish_directories(&mut self, sweeping: Option<Sweeping>, failures: &mut Failures) {
+    /// Applies the metadata of all directories, deepest first.
+    pub(super) fn finish_directories(&mut self, pass: Pass, failures: &mut Failures) {
         let is_made = self.place.is_made();
-        let is_among_them = is_made || self.follows_folder();
-        let Self { place, directories, options, policy, attributes, finals, sent, .. } = self;
-        let (filters, names, totals) = (&self.filters, &self.names, &mut self.totals);
+        let Self { place, directories, options, policy, attributes, finals, totals, .. } = self;
         let Some(root) = place.opened() else { return };
-        let leftovers = &Leftovers::new(options.abandoned_before);
-        // Where nothing is deleted, what a former attempt has left goes all the same.
-        let only_empty = sweeping.is_none();
-        let has_former = options.placed_since.is_some() && !options.dry_run;
-        let sweeping = sweeping.or(has_former.then_some(Sweeping::Delete));
-        let before = failures.count;
+        let start = finals.position();
         while let Some((header, path, extra)) = finals.last() {
             let finished = directories.open(root, path, Making::Refuse).and_then(|directory| {
-                if let Some(sweeping) = sweeping.filter(|_| header.flags & FLAG_MOUNTED == 0) {
-                    let changes = &mut totals.changes;
-                    Sweep { sent, filters, names, leftovers, sweeping, only_empty, changes, failures }
-                        .directory(&directory, path);
-                }
                 if options.dry_run {
                     return Ok(());
                 }
                 let shown = if path.is_empty() { b"destination" } else { path };
-                // It may be somebody else's, and everything has arrived in it all the same.
+                // It may belong to another user, and everything has arrived in it all the same.
                 if path.is_empty() && !is_made && !may_finish(&directory.descriptor) {
                     totals.changes.notes.add(KEPT);
                     return Ok(());
                 }
-                attributes.apply(&directory.descriptor, extra, shown);
-                finish_directory(directories, &directory, &header, shown, *policy)
+                if pass != Pass::AfterTrial {
+                    attributes.apply(&directory.descriptor, extra, shown);
+                }
+                finish_directory(directories, &directory, &header, shown, *policy, pass)
             });
-            // What is not there, or is no directory yet, would have been made.
-            if let Err(problem) =
-                finished.or_else(|problem| if options.dry_run { Ok(()) } else { Err(problem) })
+            // A dry run has not created the directory, and the trial has reported its failures.
+            if let Err(problem) = finished
+                && !options.dry_run
+                && !(pass == Pass::AfterTrial && failures.kept.iter().any(|failure| failure.path == path))
             {
                 failures.push(problem.of(path, None));
             }
             finals.pop();
         }
-        // A destination that is finished like them was swept with them.
-        if let Some(sweeping) = sweeping.filter(|_| only_empty || sent.root && !is_among_them) {
-            let changes = &mut totals.changes;
-            Sweep { sent, filters, names, leftovers, sweeping, only_empty, changes, failures }
-                .directory(root, b"");
-            if sweeping == Sweeping::Delete {
-                directories.volumes.mark(root);
-            }
-        }
-        totals.failed += failures.count - before;
+        finals.rewind(start);
     }
 }
 
-const TOO_MANY_NAMES: &str =
-    "nothing is deleted: the job has too many names to tell others from them; send its parts one by one";
+/// A pass over the directories of a job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pass {
+    /// Applies all metadata.
+    Only,
+    /// The same before a deletion, to find failures. Directories stay open to their owner.
+    Trial,
+    /// Sets the final modes, and the times that the deletion has changed.
+    AfterTrial,
+}
+
 const KEPT: &str = "the destination keeps its owner, mode and time: it was there before, and dwcp-dataplane may not \
     change them";
 
@@ -155,10 +129,15 @@ fn finish_directory(
     header: &EntryHeader,
     path: &[u8],
     policy: Policy,
+    pass: Pass,
 ) -> Result<(), Problem> {
     let failed = |errno| Problem::system(errno, "set the directory's mode and time", path);
     let now = fstat(&directory.descriptor).map_err(failed)?;
     directories.volumes.mark(directory);
+    if pass == Pass::Trial {
+        let header = EntryHeader { mode: header.mode | 0o700, ..*header };
+        return policy.finish_directory(&directory.descriptor, &header, &now).map(drop).map_err(failed);
+    }
     let unset = policy.finish_directory(&directory.descriptor, header, &now).map_err(failed)?;
     directories.volumes.refused.add(unset, path);
     Ok(())

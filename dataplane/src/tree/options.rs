@@ -18,6 +18,10 @@ pub struct Options {
     pub write_only: bool,
     /// What the source does not have is deleted in the directories that it has sent, once everything else is there.
     pub delete: bool,
+    /// If more entries than this would be deleted, none is.
+    pub max_delete: Option<u64>,
+    /// Replaced and deleted entries are kept; [`super::Receiver::backing_up`] sets this.
+    pub backs_up: bool,
     /// What tells that a pack or an object is what was read.
     pub proof: Proof,
     /// What the sender may send differences to is looked for.
@@ -68,6 +72,8 @@ impl Default for Options {
             dry_run: false,
             write_only: false,
             delete: false,
+            max_delete: None,
+            backs_up: false,
             proof: Proof::Blake3,
             baselines: false,
             patches: false,

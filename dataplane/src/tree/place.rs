@@ -269,6 +269,13 @@ impl Place {
         self.is_directory
     }
 
+    /// Whether the destination exists and is no directory.
+    pub(super) fn is_file(&self) -> bool {
+        let exists =
+            |(parent, leaf): (OwnedFd, &[u8])| fstatat(&parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).is_ok();
+        !self.is_directory && self.last_component().is_ok_and(exists)
+    }
+
     /// The destination, if it is or has become a directory.
     pub(super) fn opened(&self) -> Option<&Arc<Directory>> {
         self.inside.as_ref()

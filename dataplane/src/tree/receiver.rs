@@ -6,6 +6,7 @@ use super::answers::Offered;
 use super::asked::AskedNames;
 use super::assembly::SpoolDirectory;
 use super::attributes::Attributes;
+use super::backups::Backups;
 use super::changes::Changes;
 use super::directories::Directories;
 use super::elsewhere::Elsewhere;
@@ -92,6 +93,9 @@ pub struct Receiver {
     pub(super) finals: Finals,
     /// What takes the place of full directories when the job ends.
     pub(super) waiting: Waiting,
+    pub(super) backups: Backups,
+    /// Mount points below the destination whose file system an earlier attempt saw and this one does not.
+    missing_mounts: Vec<Vec<u8>>,
     /// What the destination is at the source, where contents of a folder come, and its records.
     pub(super) folder: Option<(EntryHeader, Vec<u8>)>,
     spellings: Spellings,
@@ -155,6 +159,8 @@ impl Receiver {
             objects: Objects::new(options.abandoned_before),
             finals: Finals::new(options.finals_memory_max),
             waiting: Waiting::default(),
+            backups: Backups::default(),
+            missing_mounts: Vec::new(),
             folder: None,
             spellings: Spellings::default(),
             elsewhere,
@@ -188,6 +194,13 @@ impl Receiver {
     #[must_use]
     pub fn taking(mut self, asked: AskedNames) -> Self {
         self.asked = asked;
+        self
+    }
+
+    /// Stops the job if an entry arrives for one of these mount points, which are relative to the destination.
+    #[must_use]
+    pub fn avoiding(mut self, missing_mounts: Vec<Vec<u8>>) -> Self {
+        self.missing_mounts = missing_mounts;
         self
     }
 
@@ -282,10 +295,12 @@ impl Receiver {
             return Err(TreeError::Entry(failure));
         };
         let pending = self.tally.take_object(object);
-        let Self { place, directories, sent, filters, names, options, errors, totals, waiting, .. } = self;
+        let Self {
+            place, directories, sent, filters, names, options, errors, totals, waiting, backups, ..
+        } = self;
         let (root, errors, changes) = (place.opened(), *errors, &mut totals.changes);
         let mut replacing =
-            Replacing { root, directories, sent, filters, names, options, errors, changes, waiting };
+            Replacing { root, directories, sent, filters, names, options, errors, changes, waiting, backups };
         match open.commit((self.policy, &self.attributes), &mut replacing) {
             Ok(size) => {
                 self.objects.settle(object);
@@ -319,11 +334,11 @@ impl Receiver {
         if self.options.baselines { self.objects.coming(object) } else { None }
     }
 
-    /// Removes what there is of an object; its path, where there was something.
+    /// Removes the partial file of an object that has failed, and returns its path if it had one. The job then deletes
+    /// nothing, even if the object was never opened.
     pub fn discard(&mut self, object: u64) -> Option<Vec<u8>> {
-        let path = self.leave_out(object)?;
         self.errors += 1;
-        Some(path)
+        self.leave_out(object)
     }
 
     /// The same of one that its source does not have any more: nothing is missing here, and others may be deleted.
@@ -342,9 +357,11 @@ impl Receiver {
 
     /// Borrows the parts that give a file its final name.
     pub(super) fn replacing(&mut self) -> Replacing<'_> {
-        let Self { place, directories, sent, filters, names, options, errors, totals, waiting, .. } = self;
+        let Self {
+            place, directories, sent, filters, names, options, errors, totals, waiting, backups, ..
+        } = self;
         let (root, errors, changes) = (place.opened(), *errors, &mut totals.changes);
-        Replacing { root, directories, sent, filters, names, options, errors, changes, waiting }
+        Replacing { root, directories, sent, filters, names, options, errors, changes, waiting, backups }
     }
 
     fn note_lack(&mut self, failures: &[Failure]) {
@@ -355,10 +372,12 @@ impl Receiver {
 
     /// `before`: failures that are not counted yet.
     fn publish_staged(&mut self, before: u64, failures: &mut Vec<Failure>) -> Result<(), TreeError> {
-        let Self { place, directories, sent, filters, names, options, errors, totals, waiting, .. } = self;
+        let Self {
+            place, directories, sent, filters, names, options, errors, totals, waiting, backups, ..
+        } = self;
         let (root, errors, changes) = (place.opened(), *errors + before, &mut totals.changes);
         let mut replacing =
-            Replacing { root, directories, sent, filters, names, options, errors, changes, waiting };
+            Replacing { root, directories, sent, filters, names, options, errors, changes, waiting, backups };
         let flushed = self.staged.publish(&mut replacing, failures);
         if flushed.is_ok() {
             self.count_published(failures);

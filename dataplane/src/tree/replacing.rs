@@ -2,13 +2,14 @@
 //! only where the job deletes, and then at its end, when everything else has arrived and nothing has failed. It goes
 //! whole or not at all: what the job leaves out, what is not complete and other file systems stay, and with them all
 //! that is beside them. What the job itself has brought gives way to nothing of another kind.
+use super::backups::{Backups, Existing};
 use super::changes::Changes;
 use super::directories::{Directories, Directory, Making};
 use super::failure::{Failures, Problem};
 use super::filters::Filters;
 use super::leftovers::Leftovers;
 use super::links::is_same;
-use super::metadata::open_up;
+use super::metadata::{kind_of, open_up};
 use super::name::{TemporaryNames, split};
 use super::options::Options;
 use super::sent::{Sent, SentAs};
@@ -16,9 +17,11 @@ use super::staged::remove;
 use super::sweep::{Sweep, Sweeping};
 use super::waiting::Waiting;
 use dwcp_abi::wire::Code;
+use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, renameat};
 use nix::sys::stat::{fstat, fstatat};
+use std::os::fd::AsFd;
 use std::sync::Arc;
 
 /// The parts of a receiver that this needs.
@@ -35,17 +38,21 @@ pub(super) struct Replacing<'a> {
     pub(super) changes: &'a mut Changes,
     /// What gets its name at the end.
     pub(super) waiting: &'a mut Waiting,
+    pub(super) backups: &'a mut Backups,
 }
 
 impl Replacing<'_> {
-    /// Renames a complete file, link or special file; `path` is its name below the destination. Where a full directory
-    /// is to give way, it waits.
+    /// Backs up what has the final name, and renames a complete file, link or special file to it. `path` is its name below
+    /// the destination. If a directory that is not empty must give way, the rename waits for the end of the job.
     pub(super) fn rename(
         &mut self,
         directory: &Directory,
         (temporary, leaf): (&[u8], &[u8]),
         path: &[u8],
     ) -> Result<(), Problem> {
+        self.backups
+            .before_replace(Existing { directory: directory.as_fd(), leaf, path }, Some(temporary))?;
+        self.backups.commit(path)?;
         let renamed = match rename(directory, temporary, leaf) {
             Err(Errno::EISDIR) => {
                 if !self.remove(directory, leaf, path, (Sweeping::Delete, Removable::Empty))? {
@@ -68,6 +75,47 @@ impl Replacing<'_> {
             return Ok(());
         }
         Err(self.in_the_way(path))
+    }
+
+    /// Checks that every directory can go that a waiting file is to replace; a file whose directory cannot is a failure.
+    /// Returns the number of entries in the others.
+    pub(super) fn look_at_waiting(&mut self, failures: &mut Failures) -> u64 {
+        let Some(root) = self.root else { return 0 };
+        let mut count = 0;
+        for (path, temporary) in self.waiting.take() {
+            let (parent, leaf) = split(&path);
+            let looked = self.directories.open(root, parent, Making::Refuse).and_then(|directory| {
+                let looked = self.look(&directory, (&temporary, leaf), &path);
+                looked.inspect_err(|_| remove(&directory, &temporary))
+            });
+            match looked {
+                Ok(entries) => {
+                    count += entries;
+                    self.waiting.put_back(path, temporary);
+                }
+                Err(problem) => failures.push(problem.of(&path, None)),
+            }
+        }
+        count
+    }
+
+    /// The number of entries that would be deleted so that a waiting file can get its name.
+    fn look(
+        &mut self,
+        directory: &Directory,
+        (temporary, leaf): (&[u8], &[u8]),
+        path: &[u8],
+    ) -> Result<u64, Problem> {
+        let stat = |name| fstatat(directory, name, AtFlags::AT_SYMLINK_NOFOLLOW);
+        stat(temporary)
+            .map_err(|errno| Problem::storage(errno, "put it in place", path, directory.volume))?;
+        if !stat(leaf).is_ok_and(|there| kind_of(&there) == Some(Type::Directory)) {
+            return Ok(0);
+        }
+        let before = self.changes.clone();
+        let would_go = self.remove(directory, leaf, path, (Sweeping::Look, Removable::Any));
+        let count = std::mem::replace(self.changes, before).deleted - self.changes.deleted;
+        if would_go? { Ok(count) } else { Err(self.in_the_way(path)) }
     }
 
     /// Gives what has waited its final name, now that everything else is there.
@@ -104,7 +152,6 @@ impl Replacing<'_> {
             other => return other.map_err(failed),
         }
         let is_gone = self.may_delete(path)
-            && self.remove(directory, leaf, path, (Sweeping::Look, Removable::Any))?
             && self.remove(directory, leaf, path, (Sweeping::Delete, Removable::Any))?;
         if !is_gone {
             return Err(self.in_the_way(path));
@@ -135,9 +182,7 @@ impl Replacing<'_> {
             return Err(failed(Errno::EISDIR));
         }
         let device = fstat(parent).map_err(failed)?.st_dev;
-        // A look before the deletion deletes nothing.
-        let (mut failures, mut unsaid) = (Failures::default(), self.changes.clone());
-        let is_said = sweeping == Sweeping::Delete || self.options.dry_run;
+        let mut failures = Failures::default();
         let mut sweep = Sweep {
             sent: self.sent,
             filters: self.filters,
@@ -145,7 +190,9 @@ impl Replacing<'_> {
             leftovers: &Leftovers::new(self.options.abandoned_before),
             sweeping,
             only_empty: removable == Removable::Empty,
-            changes: if is_said { &mut *self.changes } else { &mut unsaid },
+            max_delete: self.options.max_delete,
+            backups: self.backups,
+            changes: self.changes,
             failures: &mut failures,
         };
         let is_gone = sweep.remove_directory(parent, leaf, &there, device, &mut path.to_vec(), 0)?;

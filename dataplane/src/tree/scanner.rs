@@ -190,6 +190,11 @@ impl Scanner {
         self
     }
 
+    /// The rules that exclude names.
+    pub(crate) fn filters(&self) -> &Filters {
+        &self.walk.filters
+    }
+
     /// Whether the receiver answers offers. Until that is said, everything is sent at once.
     pub fn may_offer(&mut self, answers: bool) {
         self.offering.is_answered = answers;

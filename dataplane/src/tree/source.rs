@@ -149,7 +149,7 @@ impl Source {
     }
 
     /// What messages call it. A peer's path starts at an export, and is empty where it means that.
-    pub(super) fn shown(&self) -> &[u8] {
+    pub(crate) fn shown(&self) -> &[u8] {
         if self.path.is_empty() { b"the export" } else { &self.path }
     }
 }

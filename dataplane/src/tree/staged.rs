@@ -1,4 +1,5 @@
 //! Small files and links that are complete under temporary names: made durable together, then put in place.
+use super::backups::Existing;
 use super::directories::Directory;
 use super::durable::{concurrently, sync_and_close};
 use super::failure::{Failure, Problem};
@@ -7,7 +8,7 @@ use super::replacing::Replacing;
 use super::volumes::Volumes;
 use nix::errno::Errno;
 use nix::unistd::{UnlinkatFlags, close, unlinkat};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 
 /// Files that wait for one common flush.
@@ -98,6 +99,16 @@ impl Staged {
         }
         self.flush(&mut replacing.directories.volumes)?;
         let mut space = NameSpace::new();
+        if replacing.options.backs_up {
+            // One flush then covers all backups of the batch. The rename below repeats and reports a failed one.
+            for file in self.files.iter().filter(|file| file.error.is_none()) {
+                let temporary = replacing.names.inline(file.number, &mut space);
+                let leaf = &self.names[file.path.1 as usize..file.leaf_end as usize];
+                let path = &self.names[file.path.0 as usize..file.path.1 as usize];
+                let old = Existing { directory: file.directory.as_fd(), leaf, path };
+                drop(replacing.backups.before_replace(old, Some(temporary)));
+            }
+        }
         let mut result = Ok(());
         for file in &self.files {
             let temporary = replacing.names.inline(file.number, &mut space);

@@ -90,6 +90,10 @@ impl Store<'_> {
         let volume = parent.volume;
         let failed = |errno| Problem::storage(errno, "write it", entry.name, volume);
         let mut file = None;
+        if self.options.backs_up {
+            // The backup journal must see every final name, and an unnamed file gets its name without a rename.
+            self.volumes.refuse_nameless(volume);
+        }
         if self.volumes.takes_nameless(volume) {
             match self.nameless(&parent, (leaf, temporary), entry).map_err(failed)? {
                 Named::Finally => return Ok(Done::Stored(entry.header.size)),

@@ -4,6 +4,7 @@
 //! that nothing outside of it can go. Files that other jobs have not completed yet, as long as somebody may come back for
 //! them, names that the job leaves out, and whatever lies on another file system stay, and with them the directories that
 //! hold them.
+use super::backups::{Backups, Existing};
 use super::beneath::{Links, open_directory};
 use super::changes::Changes;
 use super::directories::Directory;
@@ -44,6 +45,9 @@ pub(super) struct Sweep<'a> {
     pub(super) sweeping: Sweeping,
     /// Nothing goes but what was left, and directories that have nothing else in them.
     pub(super) only_empty: bool,
+    /// A backstop for entries that appeared after the count, or that the count could not see.
+    pub(super) max_delete: Option<u64>,
+    pub(super) backups: &'a mut Backups,
     pub(super) changes: &'a mut Changes,
     pub(super) failures: &'a mut Failures,
 }
@@ -51,6 +55,9 @@ pub(super) struct Sweep<'a> {
 impl Sweep<'_> {
     /// Sweeps one directory that was sent; `path` is its name below the destination, empty for the destination itself.
     pub(super) fn directory(&mut self, directory: &Directory, path: &[u8]) {
+        if self.backups.protects(path) {
+            return;
+        }
         let swept = fstat(directory).and_then(|stat| {
             if self.sweeping == Sweeping::Delete && !path.is_empty() && stat.st_mode & 0o700 != 0o700 {
                 // It gets its final mode after this.
@@ -139,13 +146,16 @@ impl Sweep<'_> {
             }
         };
         let is_directory = stat.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFDIR.bits();
-        if self.filters.exclude(path, || is_directory) {
+        if self.filters.exclude(path, || is_directory) || self.backups.protects(path) {
             return false;
         }
         let removed = match is_directory {
             true => self.remove_directory(&parent, name, &stat, device, path, depth),
             false if is_another_spelling(&parent, name, &stat) => Err(Problem::new(Code::Io, path, FOLDED)),
-            false => self.unlink(&parent, name, path, UnlinkatFlags::NoRemoveDir).map(|()| true),
+            false => self
+                .before_delete(Existing { directory: parent.as_fd(), leaf: name, path }, &stat)
+                .and_then(|()| self.unlink(&parent, name, path, UnlinkatFlags::NoRemoveDir))
+                .map(|()| true),
         };
         match removed {
             Ok(is_gone) => {
@@ -159,6 +169,22 @@ impl Sweep<'_> {
                 false
             }
         }
+    }
+
+    /// Enforces the limit on a file, and makes the backup of a file or directory.
+    fn before_delete(&mut self, old: Existing<'_>, stat: &FileStat) -> Result<(), Problem> {
+        if self.sweeping != Sweeping::Delete || self.only_empty {
+            return Ok(());
+        }
+        let is_directory = stat.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFDIR.bits();
+        if let Some(limit) = self.max_delete.filter(|limit| !is_directory && self.changes.deleted >= *limit) {
+            return Err(Problem::new(
+                Code::Forbidden,
+                old.path,
+                &format!("not deleted: --max-delete={limit} is reached"),
+            ));
+        }
+        self.backups.before_delete(old, stat)
     }
 
     /// Removes a directory and all inside of it that does not have to stay; whether it is gone. `device` is the file system
@@ -186,6 +212,10 @@ impl Sweep<'_> {
             return Err(Problem::new(Code::Io, path, FOLDED));
         }
         let failed = |errno, path: &[u8]| Problem::system(errno, "delete it", path);
+        if self.backups.protects(path) {
+            return Ok(false);
+        }
+        self.before_delete(Existing { directory: parent.as_fd(), leaf: name, path }, stat)?;
         if self.sweeping == Sweeping::Delete {
             // What is mounted may lie on the same file system (bind mounts): rmdir(2) looks for that first.
             match unlinkat(&parent, name, UnlinkatFlags::RemoveDir) {

@@ -171,8 +171,7 @@ impl Receiver {
         self.totals.changes.note(pending.change, &pending.name, pending.file_bytes.unwrap_or(0));
     }
 
-    /// Counts the changes of the job's last steps. Called after deferred entries are placed and before directories get
-    /// their metadata.
+    /// Counts the changes of the last steps of the job. Called before directories get their metadata.
     pub(super) fn count_last_changes(&mut self) {
         if self.shared_inodes.has_overflowed && self.options.hard_links {
             self.note(&format!(
@@ -183,11 +182,6 @@ impl Receiver {
         if !self.counts_changes() {
             return;
         }
-        for Pending { change, name, file_bytes } in std::mem::take(&mut self.tally.deferred) {
-            if self.stat_of(&name).is_some_and(|stat| kind_of(&stat) != Some(Type::Directory)) {
-                self.totals.changes.note(change, &name, file_bytes.unwrap_or(0));
-            }
-        }
         self.totals.changes.add(&std::mem::take(&mut self.tally.directory_metadata));
         if self.follows_folder()
             && !self.options.write_only
@@ -196,6 +190,15 @@ impl Receiver {
             && self.directory_differs(b"", &header, &extra)
         {
             self.totals.changes.note(Change::Metadata, b".", 0);
+        }
+    }
+
+    /// Counts the files that waited for a directory to give way, if it has.
+    pub(super) fn count_deferred(&mut self) {
+        for Pending { change, name, file_bytes } in std::mem::take(&mut self.tally.deferred) {
+            if self.stat_of(&name).is_some_and(|stat| kind_of(&stat) != Some(Type::Directory)) {
+                self.totals.changes.note(change, &name, file_bytes.unwrap_or(0));
+            }
         }
     }
 

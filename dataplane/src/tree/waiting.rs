@@ -60,6 +60,11 @@ impl Waiting {
         std::mem::take(&mut self.files)
     }
 
+    /// Returns one that [`Waiting::take`] has handed out.
+    pub(super) fn put_back(&mut self, path: Vec<u8>, temporary: Vec<u8>) {
+        self.files.insert(path, temporary);
+    }
+
     /// Forgets all, and removes those that `goes` says so of by their temporary names.
     pub(super) fn discard(
         &mut self,

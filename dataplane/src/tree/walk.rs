@@ -19,7 +19,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 #[derive(Debug)]
 pub(super) struct Walk {
     sources: Sources,
-    filters: Filters,
+    pub(super) filters: Filters,
     /// There is one source, and it is not a directory's contents.
     one_name: bool,
     /// The operator named the source that is being walked, and no peer.

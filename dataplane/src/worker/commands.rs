@@ -2,8 +2,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dwcp_abi::codec::CodecError;
 use dwcp_abi::link::{AskBaselines, Command, Counts, FetchJob, Outcome, Ping, SendJob, strings};
-use dwcp_abi::wire::TreeOptions;
+use dwcp_abi::wire::{Safeguards, TreeOptions};
 use dwcp_engine::{Input, JobKey, Owner, PeerId};
 
 use super::{LocalJob, Worker};
@@ -11,6 +12,29 @@ use crate::baselines::Wish;
 use crate::door::PeerName;
 use crate::node::Inbox;
 use crate::tunnel::Message;
+
+/// The parts of a send or fetch command that outlive it.
+struct Order<'a> {
+    tree: TreeOptions,
+    sources: &'a [u8],
+    filters: &'a [u8],
+    destination: &'a [u8],
+}
+
+impl LocalJob {
+    fn new(order: Order<'_>) -> Result<Self, CodecError> {
+        let (safeguards, filters) = Safeguards::split(order.tree, order.filters)?;
+        Ok(Self {
+            sources: strings(order.sources).map(|path| path.map(<[u8]>::to_vec)).collect::<Result<_, _>>()?,
+            filters: filters.to_vec(),
+            destination: order.destination.to_vec(),
+            needs_safeguards: false,
+            max_delete: safeguards.max_delete,
+            backup_dir: safeguards.backup_dir.to_vec(),
+            stopped: false,
+        })
+    }
+}
 
 impl Worker {
     pub(super) fn command(&mut self, command: &Command<'_>) {
@@ -60,10 +84,15 @@ impl Worker {
     }
 
     fn send_job(&mut self, send: &SendJob<'_>) {
-        let lists = (send.sources, send.filters);
-        let Some(job) = self.accept_job(send.job, send.attempt, send.peer, lists, send.destination) else {
-            return;
-        };
+        let local = LocalJob::new(Order {
+            tree: send.options.tree,
+            sources: send.sources,
+            filters: send.filters,
+            destination: send.destination,
+        });
+        let needs_safeguards = send.options.tree.has(TreeOptions::SAFEGUARDS);
+        let local = local.map(|local| LocalJob { needs_safeguards, ..local });
+        let Some(job) = self.accept_job(send.job, send.attempt, send.peer, local) else { return };
         self.engine_input(Input::Priority { job, is_urgent: send.options.is_urgent });
         self.engine_input(Input::Send {
             job,
@@ -73,22 +102,29 @@ impl Worker {
             streams: send.options.streams,
             options: self.tree_options(job.peer, send.options.tree),
         });
+        if needs_safeguards && self.keeper(|keeper| keeper.lanes(&PeerName(send.peer.into())).0) > 0 {
+            self.refuse_unsupported_jobs(job.peer);
+        }
     }
 
     fn fetch_job(&mut self, fetch: &FetchJob<'_>) {
-        let lists = (fetch.sources, fetch.filters);
-        let Some(job) = self.accept_job(fetch.job, fetch.attempt, fetch.peer, lists, fetch.destination)
-        else {
-            return;
-        };
+        let local = LocalJob::new(Order {
+            tree: fetch.options.tree,
+            sources: fetch.sources,
+            filters: fetch.filters,
+            destination: fetch.destination,
+        });
+        // Safeguards concern the receiver alone, so a fetch has them with a peer of any version.
+        let filters = local.as_ref().map(|local| local.filters.clone()).unwrap_or_default();
+        let Some(job) = self.accept_job(fetch.job, fetch.attempt, fetch.peer, local) else { return };
         self.engine_input(Input::Priority { job, is_urgent: fetch.options.is_urgent });
         self.engine_input(Input::Fetch {
             job,
             attempt: fetch.attempt,
             sources: fetch.sources,
-            filters: fetch.filters,
+            filters: &filters,
             streams: fetch.options.streams,
-            options: self.tree_options(job.peer, fetch.options.tree),
+            options: self.tree_options(job.peer, fetch.options.tree.without(TreeOptions::SAFEGUARDS)),
         });
     }
 
@@ -109,8 +145,7 @@ impl Worker {
         id: u64,
         attempt: u32,
         peer: &[u8],
-        (sources, filters): (&[u8], &[u8]),
-        destination: &[u8],
+        local: Result<LocalJob, CodecError>,
     ) -> Option<JobKey> {
         if self.local_key(id).is_some() {
             return None;
@@ -120,8 +155,12 @@ impl Worker {
             worker.report.finished(id, attempt, outcome, 0, Counts::NOTHING, 0, (text, &[]));
             None
         };
-        let Ok(sources) = strings(sources).map(|path| path.map(<[u8]>::to_vec)).collect() else {
-            return refuse(self, Outcome::Failed, "the job's list of sources cannot be read");
+        let Ok(local) = local else {
+            return refuse(
+                self,
+                Outcome::Failed,
+                "the job's list of sources or its safeguards cannot be read",
+            );
         };
         let name = PeerName(peer.into());
         if self.node.plan().peer(&name).is_none() {
@@ -133,8 +172,7 @@ impl Worker {
             );
         }
         let job = JobKey { peer: self.node.peer_id(&name), owner: Owner::Local, id };
-        let (filters, destination) = (filters.to_vec(), destination.to_vec());
-        self.local.insert(job, LocalJob { sources, filters, destination, stopped: false });
+        self.local.insert(job, local);
         Some(job)
     }
 

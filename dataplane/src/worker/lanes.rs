@@ -112,6 +112,7 @@ impl Worker {
             Direction::Accepted => LaneEnd::Accepted,
         };
         self.node.greeted(peer, ready.features);
+        self.refuse_unsupported_jobs(peer);
         let accepts_urgent = ready.features & dwcp_abi::wire::hello::FEATURE_URGENT != 0;
         self.engine_input(Input::Greeted { peer, accepts_urgent });
         self.expect_lane(peer);

@@ -9,6 +9,7 @@ mod delta_decoding;
 mod delta_encoding;
 mod delta_queue;
 mod dictionaries;
+mod features;
 mod file_ops;
 mod file_table;
 mod files;
@@ -164,6 +165,11 @@ struct LocalJob {
     sources: Vec<Vec<u8>>,
     filters: Vec<u8>,
     destination: Vec<u8>,
+    /// It is a send, and its receiver must honour `Safeguards`.
+    needs_safeguards: bool,
+    /// The safeguards of a fetch, which the peer does not get.
+    max_delete: u64,
+    backup_dir: Vec<u8>,
     /// By the operator: its end is no failure.
     stopped: bool,
 }

@@ -1,10 +1,11 @@
 //! What the engine decided, carried out.
 use dwcp_abi::link::{Access, Outcome, strings};
 use dwcp_abi::shm::WorkerCounter as Counter;
-use dwcp_abi::wire::{CHUNK_BYTES, Code, TreeOptions};
+use dwcp_abi::wire::{CHUNK_BYTES, Code, Safeguards, TreeOptions};
 use dwcp_engine::{Asked, Input, JobKey, Leftovers, Offered, Output, Owner, PackId, PeerId, TaskId};
 use dwcp_sys::proactor::Span;
 
+use super::features::NO_SAFEGUARDS;
 use super::layout;
 use super::{PACKS_MAX, Worker};
 use crate::door::{DialOrder, PeerName, Purpose};
@@ -103,7 +104,7 @@ impl Worker {
             Output::OpenReceiver { job, attempt, offered, options: tree, baselines } => {
                 let baselines = baselines && self.node.plan().transport.deltas;
                 let options = Options { baselines, ..Options::of(tree) };
-                self.open_receiver((job, attempt), offered, options);
+                self.open_receiver((job, attempt), offered, tree, options);
             }
             Output::Unpack { task, job, attempt, early, buffer, length } => {
                 self.unpack(task, (job, attempt, early), layout::data(buffer, length));
@@ -122,6 +123,9 @@ impl Worker {
                 self.report.progress(job.id, attempt, state, scanned, lanes, counts);
             }
             Output::Ended { job, attempt, outcome, lanes, counts, elapsed_ns, text, changes } => {
+                // If all lanes belong to other workers, the peer's own, vaguer refusal comes first.
+                let is_unsupported = outcome == Outcome::Failed && self.is_unsupported(job);
+                let text = if is_unsupported { NO_SAFEGUARDS.to_owned() } else { text };
                 let paused = self.local.remove(&job).is_some_and(|local| local.stopped);
                 let text = self.with_failures(job, text);
                 self.count_end(outcome, paused);
@@ -230,29 +234,48 @@ impl Worker {
         }
     }
 
-    fn open_receiver(&mut self, (job, attempt): (JobKey, u32), offered: Option<Offered>, options: Options) {
+    fn open_receiver(
+        &mut self,
+        (job, attempt): (JobKey, u32),
+        offered: Option<Offered>,
+        tree: TreeOptions,
+        options: Options,
+    ) {
         if let Some(offered) = &offered {
             self.note_grant(job, Access::Write, vec![offered.destination.clone()]);
         }
         self.note_location(job, Access::Write, options.stream);
-        let wanted = match (offered, self.local.get(&job)) {
-            (Some(offered), _) => {
-                Ok((Destination::Exported(offered.destination), AskedNames::default(), offered.filters))
-            }
+        let wanted = match (&offered, self.local.get(&job)) {
+            (Some(offered), _) => Safeguards::split(tree, &offered.filters)
+                .map(|(safeguards, filters)| {
+                    (
+                        Destination::Exported(offered.destination.clone()),
+                        AskedNames::default(),
+                        safeguards,
+                        filters,
+                    )
+                })
+                .map_err(|error| (Code::Protocol, format!("the job's safeguards cannot be read: {error}"))),
             (None, Some(local)) => {
                 let destination = Destination::Local(local.destination.clone());
-                Ok((destination, AskedNames::of(&local.sources), local.filters.clone()))
+                let safeguards = Safeguards { max_delete: local.max_delete, backup_dir: &local.backup_dir };
+                Ok((destination, AskedNames::of(&local.sources), safeguards, &local.filters[..]))
             }
             (None, None) => Err((Code::NotFound, "the job's destination is gone".to_owned())),
         };
-        let started = wanted.and_then(|(destination, asked, filters)| {
+        let started = wanted.and_then(|(destination, asked, safeguards, filters)| {
+            if options.stream && safeguards != Safeguards::NONE {
+                return Err((Code::Protocol, "safeguards do not apply to a stream".to_owned()));
+            }
             if options.stream {
                 let destination = (destination, options.baselines);
                 return start_joiner(&self.node, self.index, (job, attempt), destination)
                     .map_err(|error| (Code::Busy, format!("no thread for the job: {error}")));
             }
-            let filters = Filters::parse(&filters).map_err(|text| (Code::Protocol, text))?;
-            let tree = ReceiveTree { job, attempt, destination, asked, filters, options };
+            let filters = Filters::parse(filters).map_err(|text| (Code::Protocol, text))?;
+            let options = Options { max_delete: safeguards.limit(), ..options };
+            let backup_dir = safeguards.backup_dir.to_vec();
+            let tree = ReceiveTree { job, attempt, destination, asked, filters, backup_dir, options };
             start_receiver(&self.node, self.index, tree)
                 .map_err(|error| (Code::Busy, format!("no thread for the job: {error}")))
         });

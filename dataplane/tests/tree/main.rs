@@ -18,6 +18,7 @@ mod receiving;
 mod rehearsing;
 mod resuming;
 mod round_trip;
+mod safeguards;
 mod scanning;
 mod support;
 mod symlinked_paths;

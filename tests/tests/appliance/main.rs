@@ -9,6 +9,7 @@ mod node;
 mod path;
 mod ports;
 mod programs;
+mod safeguards;
 mod slots;
 mod streams;
 #[path = "../../../dataplane/tests/pair/valve.rs"]

@@ -148,6 +148,10 @@ impl Node {
         self.get(path).is_some()
     }
 
+    pub(crate) fn supervisor(&self) -> i32 {
+        self.supervisor.id() as i32
+    }
+
     pub(crate) fn control(&self) -> i32 {
         self.until("control runs", || self.find("dwcp-control"))
     }

@@ -300,6 +300,7 @@ fn order_stream(bench: &mut Bench, direction: Direction) -> u64 {
         sources: vec![PathText::new(source).unwrap()],
         destination: PathText::new(destination).unwrap(),
         options: TransferOptions::default(),
+        safeguards: dwcp_api::Safeguards::default(),
     };
     let (id, _durable) = bench.jobs.create(Arc::new(request), None, bench.now);
     bench.settle();

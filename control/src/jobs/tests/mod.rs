@@ -70,6 +70,7 @@ impl Bench {
             sources: vec![PathText::new("/srv/a").unwrap()],
             destination: PathText::new("in/a").unwrap(),
             options: TransferOptions::default(),
+            safeguards: dwcp_api::Safeguards::default(),
         };
         let (id, _durable) = self.jobs.create(Arc::new(request), None, self.now);
         self.settle();

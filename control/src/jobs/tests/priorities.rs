@@ -5,6 +5,7 @@ use super::*;
 
 fn order(bench: &mut Bench, peer: &str, options: TransferOptions) -> u64 {
     let request = JobRequest {
+        safeguards: dwcp_api::Safeguards::default(),
         direction: Direction::Send,
         peer: peer.into(),
         sources: vec![PathText::new("/srv/a").unwrap()],

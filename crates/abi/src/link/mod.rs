@@ -7,6 +7,7 @@
 mod command;
 mod event;
 mod incoming;
+mod paths;
 mod setup;
 mod stream;
 
@@ -20,6 +21,9 @@ pub use event::{
     TunnelState,
 };
 pub use incoming::{ForgetIncoming, IncomingEnded, IncomingJob};
+pub use paths::{
+    PATH_REQUEST_BYTES_MAX, PATH_STATUS_BYTES, PATHS_SOCKET, PathRequest, PathStatus, PinPaths, StatPath,
+};
 pub use setup::{
     Access, Admission, Attach, Attached, CONGESTION_AUTO, Class, ENVELOPE_MAX, Export, Fairness, GuardMode,
     Kernel, Links, LogLevel, Peer, PlanEnd, Rdma, Selector, SelectorKind, Setup, Transport, Tunnel,

@@ -122,6 +122,9 @@ pub const FEATURE_REPEATS: u64 = 512;
 /// Feature bit: chunks may be differences between what is in archives ([`super::ArchiveHead`]).
 pub const FEATURE_ARCHIVES: u64 = 1024;
 
+/// Feature bit: as a receiver, this end honours [`super::Safeguards`].
+pub const FEATURE_SAFEGUARDS: u64 = 1 << 11;
+
 /// Feature bit: this end accepts [`super::FLAG_URGENT`].
 pub const FEATURE_URGENT: u64 = 1 << 17;
 

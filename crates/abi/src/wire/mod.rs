@@ -32,6 +32,7 @@ mod pattern;
 mod ranges;
 pub mod rdma;
 mod replicated;
+mod safeguards;
 mod stream;
 mod tunnel;
 
@@ -90,6 +91,7 @@ pub use replicated::{
     ReplicatedFact, ReplicatedNamed, ReplicatedNode, ReplicatedProtocol, ReplicatedPut, ReplicatedSeat,
     ReplicatedValue, ReplicatedWish,
 };
+pub use safeguards::{ROOT_CHANGED, Safeguards};
 pub use stream::{PART_BYTES, PARTS_MAX, STREAM_THERE, StreamPart};
 pub use tunnel::{
     TUNNEL_FLAG_BLOCKED, TUNNEL_FLAG_CODED, TUNNEL_FLAG_OPENER, TUNNEL_HEADER_BYTES, TUNNEL_PAYLOAD_MAX,

@@ -42,9 +42,11 @@ impl TreeOptions {
     pub const STREAM: Self = Self(8192);
     /// Of a file system that is mounted inside a source there is an empty directory, and nothing is sent of it.
     pub const ONE_FILE_SYSTEM: Self = Self(16384);
+    /// The job's `filters` field starts with [`super::Safeguards`].
+    pub const SAFEGUARDS: Self = Self(1 << 15);
 
     /// Every bit that has a meaning.
-    const KNOWN: u32 = 32767;
+    const KNOWN: u32 = 65535;
 
     /// Whether all of `options` are set.
     #[must_use]
@@ -56,6 +58,12 @@ impl TreeOptions {
     #[must_use]
     pub const fn with(self, options: Self, wanted: bool) -> Self {
         if wanted { Self(self.0 | options.0) } else { self }
+    }
+
+    /// These options, but none of `options`.
+    #[must_use]
+    pub const fn without(self, options: Self) -> Self {
+        Self(self.0 & !options.0)
     }
 
     /// The bits, for a store.

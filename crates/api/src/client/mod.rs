@@ -181,7 +181,23 @@ impl Client {
         self.order(request, Some(key)).await
     }
 
-    async fn order(&self, request: &TransferRequest, key: Option<&str>) -> Result<Transfer, ClientError> {
+    /// Creates a transfer with safeguards, under an idempotency key if one is given.
+    ///
+    /// # Errors
+    /// Those of [`Self::create_transfer`]. A daemon that does not know safeguards refuses a request that sets any.
+    pub async fn create_safeguarded_transfer(
+        &self,
+        request: &crate::SafeguardedRequest,
+        key: Option<&str>,
+    ) -> Result<Transfer, ClientError> {
+        self.order(request, key).await
+    }
+
+    async fn order(
+        &self,
+        request: &impl serde::Serialize,
+        key: Option<&str>,
+    ) -> Result<Transfer, ClientError> {
         let body = Some(to_json(request)?);
         let reply = self.exchange_under(key, Method::POST, paths::TRANSFERS, body).await?;
         check(reply.parse_with(&[StatusCode::CREATED])?)

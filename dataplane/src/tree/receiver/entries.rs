@@ -1,5 +1,7 @@
 //! The entries of a pack, one after the other: each goes where its kind belongs.
-use dwcp_abi::wire::{Attribute, Change, Code, Entry, EntryKind, FLAG_LEFT_OUT, FLAG_SOLE, NOTE_NAME, Pack};
+use dwcp_abi::wire::{
+    Attribute, Change, Code, Entry, EntryKind, FLAG_LEFT_OUT, FLAG_SOLE, NOTE_NAME, Pack, ROOT_CHANGED,
+};
 
 use super::{Receiver, Unpacked, error};
 use crate::tree::directories::{Directory, Making};
@@ -66,6 +68,20 @@ impl Receiver {
         Ok(())
     }
 
+    fn refuse_missing_mount(&self, path: &[u8]) -> Result<(), TreeError> {
+        let holds = |point: &&Vec<u8>| {
+            path.strip_prefix(&point[..]).is_some_and(|rest| matches!(rest, [] | [b'/', ..]))
+        };
+        let Some(point) = self.missing_mounts.iter().find(holds) else { return Ok(()) };
+        let text = format!(
+            "{ROOT_CHANGED}the file system that was mounted at {} inside the destination is gone; mount it again, or \
+             cancel the transfer and start a new one",
+            Shown(point)
+        );
+        let (path, code) = (Vec::new(), Code::Draining);
+        Err(TreeError::Destination(Failure { path, object: None, code, text, left_out: false }))
+    }
+
     /// One entry: an outer error ends the job, an inner one only this entry.
     fn entry(&mut self, entry: &Entry<'_>) -> Result<Result<Done, Problem>, TreeError> {
         if entry.header.kind == EntryKind::Failed && entry.name == NOTE_NAME {
@@ -80,6 +96,7 @@ impl Receiver {
             let text = "the peer was not asked for it";
             return Ok(Err(Problem::new(Code::Forbidden, entry.name, text)));
         }
+        self.refuse_missing_mount(entry.name)?;
         self.sent.insert(entry.name, SentAs::of(entry.header.kind));
         self.sent.root |= entry.name.is_empty() && entry.header.kind == EntryKind::Directory;
         if entry.header.kind == EntryKind::Failed {
@@ -127,9 +144,13 @@ impl Receiver {
         let mut no_other_spelling = |volumes: &Volumes, directory: &Directory| {
             if volumes.folds(directory.volume) { spellings.take(entry.name) } else { Ok(()) }
         };
-        let sent = &mut self.sent;
+        let (sent, backups) = (&mut self.sent, &mut self.backups);
         // The destination's own name is not an entry's to replace.
-        let may_go = |path: &[u8]| sole == Sole::No && !sent.may_have(path, SentAs::Other);
+        let may_go = |path: &[u8]| {
+            sole == Sole::No
+                && !sent.may_have(path, SentAs::Other)
+                && backups.before_directory(&target.root, path)
+        };
         let result = match entry.header.kind {
             EntryKind::Directory => {
                 let made = Making::Create(self.policy.directory_mode(&entry.header));
@@ -175,6 +196,7 @@ impl Receiver {
                 })
             }
         };
+        let result = result.map_err(|problem| self.backups.failed.take().unwrap_or(problem));
         if matches!(result, Ok(Done::Wanted(_))) && self.take_other_name(entry) {
             return Ok(Ok(Done::Copied));
         }

@@ -1,0 +1,83 @@
+//! Compares the command's view of a local path with the dataplane's. A service has its own mount namespace: with
+//! `PrivateTmp=` a fetch into `/tmp` would succeed and leave its file where the user never finds it.
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::Duration;
+
+use dwcp_api::{Direction, TransferRequest};
+use dwcp_sys::roots::PathClient;
+use nix::errno::Errno;
+
+use crate::context::Context;
+use crate::exit::Failure;
+use crate::output::plain;
+
+/// The file system as the dataplane of this host sees it.
+pub(crate) struct DataplaneView(Option<PathClient>);
+
+impl DataplaneView {
+    /// Nothing is compared if the daemon was named by its address, or if its dataplane does not respond.
+    pub(crate) fn open(context: &Context) -> Self {
+        Self(context.runtime_directory().and_then(|runtime| PathClient::connect(&runtime, TIMEOUT).ok()))
+    }
+
+    /// Refuses a transfer whose local paths mean something else to the dataplane.
+    pub(crate) fn check(
+        &mut self,
+        request: &TransferRequest,
+        backup_dir: Option<&Path>,
+    ) -> Result<(), Failure> {
+        let differing = match request.direction {
+            Direction::Send => {
+                let mut sources = request.sources.iter().map(|source| source.as_path());
+                sources.find(|source| self.source_differs(source)).map(explain)
+            }
+            Direction::Fetch => {
+                let destination = request.destination.as_path();
+                let backups = backup_dir.map(|backups| destination.join(backups));
+                self.compare_directory(destination).or_else(|| self.compare_directory(&backups?))
+            }
+        };
+        differing.map_or(Ok(()), |why| Err(Failure::general(why).with_hint(FIX)))
+    }
+
+    /// Explains the difference if the nearest existing directory of `path` is another one for the dataplane. The root
+    /// directory is not compared: a path that shares nothing else with this host is meant for a daemon in a container.
+    pub(crate) fn compare_directory(&mut self, path: &Path) -> Option<String> {
+        let directory = path.ancestors().find(|ancestor| ancestor.is_dir())?;
+        (directory.parent().is_some() && self.differs(directory)).then(|| explain(directory))
+    }
+
+    /// A file may have been replaced between the two looks, so it differs only if its directory does, too.
+    fn source_differs(&mut self, source: &Path) -> bool {
+        let is_directory = source.symlink_metadata().is_ok_and(|found| found.is_dir());
+        let parent = source.parent().filter(|_| !is_directory);
+        self.differs(source) && parent.is_none_or(|parent| self.differs(parent))
+    }
+
+    /// Errors other than a missing path are left to the transfer, which reports them.
+    fn differs(&mut self, path: &Path) -> bool {
+        let (Some(client), Ok(ours)) = (&mut self.0, path.metadata()) else { return false };
+        match client.stat(path) {
+            Ok(Ok(theirs)) => theirs != (ours.dev(), ours.ino()),
+            Ok(Err(errno)) => matches!(errno, Errno::ENOENT | Errno::ENOTDIR),
+            Err(_) => {
+                // A late response would be taken for that of the next request.
+                self.0 = None;
+                false
+            }
+        }
+    }
+}
+
+fn explain(path: &Path) -> String {
+    format!(
+        "the dataplane does not see the same {} as this command: it runs in another mount namespace (PrivateTmp=, \
+         ProtectHome=, or a container)",
+        plain(&path.to_string_lossy())
+    )
+}
+
+/// What to do about a difference.
+pub(crate) const FIX: &str = "use a directory that both see, such as one below /srv, or share it with BindPaths= in dwcp-dataplane.service";
+const TIMEOUT: Duration = Duration::from_secs(3);

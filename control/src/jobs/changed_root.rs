@@ -1,0 +1,33 @@
+//! Jobs whose source or destination is not the directory that they pinned, at either node. They retry until it is back.
+//! Part of the jobs' state machine.
+use std::time::Duration;
+
+use super::attempts::Pause;
+use super::durable::Then;
+use super::{Jobs, Now};
+
+impl Jobs {
+    /// An attempt has stopped before it could do harm. That counts against neither the job nor its peer. The job waits
+    /// as long as a job waits for its peer.
+    pub(super) fn wait_for_root(&mut self, id: u64, reason: &str, now: Now) {
+        if self.is_the_last(id, reason, Pause::Policy, now) {
+            return;
+        }
+        let Some(live) = self.live.get_mut(&id) else { return };
+        live.excused = live.record.attempt;
+        let waited = now.uptime.saturating_sub(*live.held_since.get_or_insert(now.uptime));
+        if waited.is_zero() {
+            tracing::warn!(
+                component = "jobs",
+                job = id,
+                reason,
+                "transfer waits for its original file system"
+            );
+        }
+        live.pause_until(now.uptime.saturating_add(waited.clamp(PAUSE_MIN, PAUSE_MAX)), reason);
+        self.store(id, Then::Forget);
+    }
+}
+
+const PAUSE_MIN: Duration = Duration::from_secs(2);
+const PAUSE_MAX: Duration = Duration::from_secs(60);

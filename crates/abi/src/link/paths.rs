@@ -1,0 +1,54 @@
+//! Requests about local paths, which the dataplane answers on the unix socket [`PATHS_SOCKET`]. Under systemd each process
+//! has its own mount namespace, so only the dataplane knows what a path means to a job.
+//!
+//! A request is a `u32` length and a [`PathRequest`]; its response is one [`PathStatus`].
+use crate::codec::{messages, records};
+
+messages! {
+    /// One request.
+    pub enum PathRequest<'a> {
+        /// Report the file that a path leads to.
+        Stat(StatPath<'a>) = 1,
+        /// Pin the local roots of a job that control has accepted.
+        Pin(PinPaths<'a>) = 2,
+    }
+}
+
+records! {
+    /// Asks for stat(2) of a path.
+    pub struct StatPath<'a> {
+        /// An absolute path.
+        pub path: &'a [u8],
+    }
+
+    /// The local roots of a job.
+    pub struct PinPaths<'a> {
+        /// Its id.
+        pub job: u64,
+        /// 1 = the paths are sources, 0 = the path is the destination.
+        pub are_sources: bool,
+        /// 1 = the job deletes, so the pins must be durable before the response.
+        pub deletes: bool,
+        /// Absolute paths, each behind a `u16` length.
+        pub paths: &'a [u8],
+    }
+
+    /// The response to a request.
+    pub struct PathStatus {
+        /// The system's error number; 0 = success.
+        pub errno: u32,
+        /// `st_dev`; 0 in the response to `Pin`.
+        pub device: u64,
+        /// `st_ino`; 0 in the response to `Pin`.
+        pub inode: u64,
+    }
+}
+
+/// Bytes of a [`PathStatus`].
+pub const PATH_STATUS_BYTES: usize = 20;
+
+/// Most bytes of a [`PathRequest`].
+pub const PATH_REQUEST_BYTES_MAX: usize = crate::codec::SHORT_BYTES_MAX + 16;
+
+/// Name of the socket in the runtime directory.
+pub const PATHS_SOCKET: &str = "paths.sock";

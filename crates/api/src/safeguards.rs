@@ -1,0 +1,84 @@
+//! Options that protect the receiver's existing data, and the transfer request that carries them. They are separate from
+//! [`TransferOptions`] because older clients reject unknown members there.
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::{Direction, PathText, TransferOptions, TransferRequest};
+
+/// Limits on what a transfer may destroy at its receiver.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct Safeguards {
+    /// If `options.delete` would delete more entries than this, the transfer deletes nothing and reports a failure.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_delete: Option<u64>,
+    /// Replaced and deleted entries are kept in this directory of the receiver, under their relative paths. A relative
+    /// path starts at the destination directory. At a peer it must lie in the export of the destination.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup_dir: Option<PathText>,
+}
+
+impl Safeguards {
+    /// Whether none is set.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// Body of `POST /api/v1/dwcp/transfers`. The response is 201 with `Location` and the `Transfer`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = TransferRequest)]
+#[non_exhaustive]
+pub struct SafeguardedRequest {
+    /// Whether this node sends or fetches.
+    pub direction: Direction,
+    /// Name of the peer.
+    pub peer: String,
+    /// 1 to 256 paths: absolute local paths to send, or paths at the peer (absolute or `export/below`) to fetch. `-` alone
+    /// sends a stream that a program on this host supplies.
+    pub sources: Vec<PathText>,
+    /// A path at the peer to send to, or an absolute local path to fetch into. `-` passes one fetched file to a program on
+    /// this host.
+    pub destination: PathText,
+    /// Options.
+    #[serde(default)]
+    pub options: TransferOptions,
+    /// Safeguards.
+    #[serde(default, skip_serializing_if = "Safeguards::is_empty")]
+    pub safeguards: Safeguards,
+}
+
+impl TransferRequest {
+    /// Adds safeguards, for [`crate::client::Client::create_safeguarded_transfer`].
+    #[must_use]
+    pub fn with_safeguards(self, safeguards: Safeguards) -> SafeguardedRequest {
+        let Self { direction, peer, sources, destination, options } = self;
+        SafeguardedRequest { direction, peer, sources, destination, options, safeguards }
+    }
+}
+
+impl SafeguardedRequest {
+    /// The request and its safeguards.
+    #[must_use]
+    pub fn into_parts(self) -> (TransferRequest, Safeguards) {
+        let Self { direction, peer, sources, destination, options, safeguards } = self;
+        (TransferRequest { direction, peer, sources, destination, options }, safeguards)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_without_safeguards_is_the_json_that_older_daemons_accept() {
+        let text = r#"{"direction":"send","peer":"berlin","sources":["/a"],"destination":"b"}"#;
+        let request: TransferRequest = serde_json::from_str(text).unwrap();
+        let plain = request.clone().with_safeguards(Safeguards::default());
+        assert_eq!(serde_json::to_value(plain).unwrap(), serde_json::to_value(request).unwrap());
+        assert!(serde_json::from_str::<Safeguards>(r#"{"max_deletes":1}"#).is_err());
+    }
+}

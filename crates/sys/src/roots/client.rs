@@ -1,0 +1,62 @@
+//! The client of the dataplane's [`PATHS_SOCKET`], for control and the command. Every call blocks.
+use std::io::{self, Read, Write};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::time::Duration;
+
+use dwcp_abi::codec::Encoded;
+use dwcp_abi::link::{
+    PATH_REQUEST_BYTES_MAX, PATH_STATUS_BYTES, PATHS_SOCKET, PathRequest, PathStatus, PinPaths, StatPath,
+};
+use nix::errno::Errno;
+
+/// A connection to the dataplane.
+#[derive(Debug)]
+pub struct PathClient(UnixStream);
+
+impl PathClient {
+    /// Connects to the socket in this runtime directory. Each request waits up to `timeout` for its response.
+    ///
+    /// # Errors
+    /// The system's error if no dataplane listens there, or if this user may not connect.
+    pub fn connect(runtime: &Path, timeout: Duration) -> io::Result<Self> {
+        let socket = UnixStream::connect(runtime.join(PATHS_SOCKET))?;
+        socket.set_read_timeout(Some(timeout))?;
+        socket.set_write_timeout(Some(timeout))?;
+        Ok(Self(socket))
+    }
+
+    /// The device and inode number that a path has for the dataplane, or the error that stat(2) gave it.
+    ///
+    /// # Errors
+    /// The system's error if the dataplane does not respond.
+    pub fn stat(&mut self, path: &Path) -> io::Result<Result<(u64, u64), Errno>> {
+        let status =
+            self.request(&PathRequest::Stat(StatPath { path: path.as_os_str().as_encoded_bytes() }))?;
+        Ok(match status.errno {
+            0 => Ok((status.device, status.inode)),
+            errno => Err(Errno::from_raw(errno.cast_signed())),
+        })
+    }
+
+    /// Has the dataplane pin the local roots of a job.
+    ///
+    /// # Errors
+    /// The system's error if the dataplane does not respond or cannot store the pins.
+    pub fn pin(&mut self, paths: PinPaths<'_>) -> io::Result<()> {
+        match self.request(&PathRequest::Pin(paths))?.errno {
+            0 => Ok(()),
+            errno => Err(io::Error::from_raw_os_error(errno.cast_signed())),
+        }
+    }
+
+    fn request(&mut self, request: &PathRequest<'_>) -> io::Result<PathStatus> {
+        let mut bytes = vec![0; 4 + PATH_REQUEST_BYTES_MAX];
+        let length = request.encode(&mut bytes[4..]).map_err(io::Error::other)?;
+        bytes[..4].copy_from_slice(&(length as u32).to_le_bytes());
+        self.0.write_all(&bytes[..4 + length])?;
+        let mut response = [0; PATH_STATUS_BYTES];
+        self.0.read_exact(&mut response)?;
+        PathStatus::decode(&response).map_err(io::Error::other)
+    }
+}

@@ -1,0 +1,140 @@
+//! The identity of one root: how it is taken, and how a later attempt compares it with what it finds.
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::time::UNIX_EPOCH;
+
+use nix::errno::Errno;
+use nix::fcntl::OFlag;
+use nix::sys::statvfs::fstatvfs;
+
+use super::mounts::{Location, MountTable};
+use super::root::{Anchor, JobRoot};
+
+/// A root as its job first found it. Of a file, or of a path that does not exist, the pin holds the nearest directory.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Pin {
+    pub(super) name: Vec<u8>,
+    pub(super) location: Location,
+    pub(super) depth: usize,
+    pub(super) directory: DirectoryId,
+    /// Mounts below the root, by relative mount point.
+    pub(super) mounts: Vec<(PathBuf, Location)>,
+}
+
+/// Distinguishes directories that have had the same path; 0 = unknown.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct DirectoryId {
+    pub(super) inode: u64,
+    pub(super) birth_ns: u64,
+}
+
+/// Why a root is not what was pinned.
+#[derive(Debug, thiserror::Error)]
+pub enum Mismatch {
+    /// A file system was unmounted, mounted or swapped, or a symbolic link has another target.
+    #[error("it leads to another file system or place than when the transfer was accepted")]
+    Location,
+    /// Another directory has the same path.
+    #[error("it is, or lies in, another directory than when the transfer was accepted")]
+    Directory,
+    /// The path cannot be examined, as on a stale NFS mount.
+    #[error("it cannot be examined: {0}")]
+    Unreadable(#[from] io::Error),
+}
+
+/// A mount below a root that is gone or holds another file system.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MissingMount {
+    /// The mount point, relative to the root.
+    pub point: PathBuf,
+    /// It lay below another mount of the same root.
+    pub is_nested: bool,
+    /// The mount point's directory was removed, too.
+    pub is_removed: bool,
+}
+
+impl Pin {
+    /// Takes the identity of a root; none if this process cannot examine it.
+    pub(super) fn take(root: &JobRoot, table: &MountTable) -> Option<Self> {
+        let anchor = root.anchor(root.follows_last()).ok().filter(|anchor| !anchor.is_obscured)?;
+        let location = locate(&anchor, table).ok()?;
+        let directory = DirectoryId::of(&anchor.directory, &location).ok()?;
+        let mut mounts = Vec::new();
+        if anchor.is_root {
+            let below = table.below(&anchor.canonical).take(MOUNTS_MAX);
+            mounts.extend(below.map(|(point, location)| (point.to_owned(), location)));
+        }
+        Some(Self { name: root.name.clone(), location, depth: anchor.depth, directory, mounts })
+    }
+
+    /// Compares the root with its pin, and returns the mounts that are missing below it. A directory that was removed
+    /// from the right file system is no mismatch: a job fails on such a source and creates such a destination.
+    ///
+    /// # Errors
+    /// [`Mismatch`].
+    pub fn verify(&self, root: &JobRoot, table: &MountTable) -> Result<Vec<MissingMount>, Mismatch> {
+        let anchor = self.find(root, table)?;
+        let components = root.components();
+        if anchor.depth >= self.depth {
+            let directory = root.open(&components[..self.depth], OFlag::empty()).map_err(io::Error::from)?;
+            if !self.directory.matches(DirectoryId::of(&directory, &self.location)?) {
+                return Err(Mismatch::Directory);
+            }
+        }
+        if self.mounts.is_empty() {
+            return Ok(Vec::new());
+        }
+        let present: Vec<_> = table.below(&anchor.canonical).collect();
+        let missing = self.mounts.iter().filter(|(point, location)| {
+            !present.iter().any(|(found_at, found)| found_at == point && found == location)
+        });
+        let describe = |(point, _): &(PathBuf, Location)| {
+            let path: Vec<_> = components.iter().copied().chain(point).collect();
+            MissingMount {
+                point: point.clone(),
+                is_nested: self.mounts.iter().any(|(outer, _)| outer != point && point.starts_with(outer)),
+                is_removed: matches!(root.open(&path, OFlag::empty()), Err(Errno::ENOENT)),
+            }
+        };
+        Ok(missing.map(describe).collect())
+    }
+
+    /// Whether the pinned directory was removed while its file system stayed.
+    pub(super) fn is_removed(&self, root: &JobRoot, table: &MountTable) -> bool {
+        self.find(root, table).is_ok_and(|anchor| anchor.depth < self.depth)
+    }
+
+    fn find(&self, root: &JobRoot, table: &MountTable) -> Result<Anchor, Mismatch> {
+        // If the root was no directory, a link under its name may be what the job itself has delivered.
+        let was_directory = self.depth == root.components().len();
+        let anchor = root.anchor(root.follows_last() && was_directory)?;
+        if locate(&anchor, table)? == self.location { Ok(anchor) } else { Err(Mismatch::Location) }
+    }
+}
+
+impl DirectoryId {
+    fn of(directory: &File, location: &Location) -> io::Result<Self> {
+        if !location.has_stable_inodes() {
+            return Ok(Self::default());
+        }
+        let metadata = directory.metadata()?;
+        let birth = metadata.created().ok().and_then(|birth| birth.duration_since(UNIX_EPOCH).ok());
+        Ok(Self { inode: metadata.ino(), birth_ns: birth.map_or(0, |birth| birth.as_nanos() as u64) })
+    }
+
+    /// A kernel upgrade may start to report birth times, so an unknown one matches any.
+    fn matches(self, other: Self) -> bool {
+        self.inode == other.inode
+            && (self.birth_ns == other.birth_ns || self.birth_ns.min(other.birth_ns) == 0)
+    }
+}
+
+fn locate(anchor: &Anchor, table: &MountTable) -> io::Result<Location> {
+    let fs_id = || fstatvfs(&anchor.directory).map_or(0, |system| system.filesystem_id());
+    Ok(table.locate(anchor.mount_id()?, &anchor.canonical, fs_id))
+}
+
+/// Most mounts that are pinned below one root.
+const MOUNTS_MAX: usize = 1024;

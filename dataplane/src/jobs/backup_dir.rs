@@ -1,0 +1,124 @@
+//! Resolves the `--backup-dir` of a receiving job. As in rsync, a relative path starts at the destination directory. The
+//! backup directory of a peer's job must lie in the same export as the destination.
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use dwcp_abi::link::Access;
+use dwcp_abi::wire::Code;
+use dwcp_engine::JobKey;
+use dwcp_sys::roots::JobRoot;
+
+use super::Refusal;
+use super::pins::destination_root;
+use crate::node::Node;
+use crate::plan::Plan;
+use crate::tree::{BackupDir, Root, Shown};
+
+/// The request of one job.
+pub(super) struct BackupRequest<'a> {
+    pub(super) job: JobKey,
+    pub(super) destination: &'a JobRoot,
+    /// The destination is an existing file, so a relative path starts at its parent.
+    pub(super) replaces_file: bool,
+    /// The value of the option.
+    pub(super) path: &'a [u8],
+    pub(super) journal: PathBuf,
+}
+
+impl BackupRequest<'_> {
+    pub(super) fn resolve(self, node: &Node) -> Result<BackupDir, Refusal> {
+        let root = match self.destination.export {
+            Some(_) => self.in_export(node)?,
+            None => Root::Local { destination: bytes(self.joined_to(&self.destination.path)) },
+        };
+        let backups = self.canonical(&destination_root(self.path, &root)?)?;
+        let destination = self.canonical(self.destination)?;
+        let base =
+            if self.replaces_file { destination.parent().unwrap_or(&destination) } else { &destination };
+        // A backup would overwrite an entry of the destination.
+        if backups == base || !self.replaces_file && base.starts_with(&backups) {
+            return Err(
+                self.refused("it is the destination or contains it; choose a directory inside or next to it")
+            );
+        }
+        // Backups would take on the access rules of the export that they land in. A symbolic link may lead into one.
+        let plan = node.plan();
+        let mut exports =
+            plan.exports.iter().flat_map(|export| self.canonical_if_nested(&plan, &export.path));
+        let is_entered = |export: &Path| export.starts_with(&backups) || backups.starts_with(export);
+        if self.destination.export.is_some()
+            && exports.any(|export| is_entered(&export) && !destination.starts_with(&export))
+        {
+            return Err(self.refused("it contains or lies in another export; choose another directory"));
+        }
+        let inside = backups.strip_prefix(&destination).ok().map(|inside| bytes(inside.to_owned()));
+        Ok(BackupDir { root, inside, journal: self.journal })
+    }
+
+    /// Unrelated exports are not examined: their storage may hang.
+    fn canonical_if_nested(&self, plan: &Plan, export: &[u8]) -> Option<PathBuf> {
+        let own = plan.export_name(&self.destination.name)?;
+        let own = plan.exports.iter().find(|export| export.name == own)?;
+        let export = as_path(export);
+        export
+            .starts_with(as_path(&own.path))
+            .then(|| export.canonicalize().unwrap_or_else(|_| export.to_owned()))
+    }
+
+    fn in_export(&self, node: &Node) -> Result<Root, Refusal> {
+        let outside = || self.refused("it lies outside the export of the destination");
+        let JobRoot { name, path: below, .. } = self.destination;
+        let path = if self.path.starts_with(b"/") {
+            self.path.to_vec()
+        } else {
+            let export = name.strip_suffix(&below[..]).ok_or_else(outside)?;
+            let below = normalized(&bytes(self.joined_to(below))).ok_or_else(outside)?;
+            [export.strip_suffix(b"/").unwrap_or(export), b"/", &below].concat()
+        };
+        let (plan, peer) = (node.plan(), node.peer_name(self.job.peer));
+        match plan.directories(&peer, &[name.clone(), path.clone()], Access::Write).as_deref() {
+            Ok([of_destination, of_backups]) if of_destination == of_backups => {
+                Ok(plan.destination(&peer, &path)?.0)
+            }
+            Ok(_) | Err(_) => Err(outside()),
+        }
+    }
+
+    fn joined_to(&self, destination: &[u8]) -> PathBuf {
+        let mut base = as_path(destination).to_owned();
+        if self.replaces_file {
+            base.pop();
+        }
+        base.join(as_path(self.path))
+    }
+
+    fn canonical(&self, root: &JobRoot) -> Result<PathBuf, Refusal> {
+        root.canonical().map_err(|error| (Code::Io, format!("--backup-dir {}: {error}", Shown(self.path))))
+    }
+
+    fn refused(&self, why: &str) -> Refusal {
+        (Code::Forbidden, format!("--backup-dir {}: {why}", Shown(self.path)))
+    }
+}
+
+/// A path below an export without `.` and `..`; none if it leaves the export.
+fn normalized(path: &[u8]) -> Option<Vec<u8>> {
+    let mut components = Vec::new();
+    for component in path.split(|byte| *byte == b'/') {
+        match component {
+            b"" | b"." => {}
+            b".." => components.truncate(components.len().checked_sub(1)?),
+            name => components.push(name),
+        }
+    }
+    Some(components.join(&b'/'))
+}
+
+fn as_path(bytes: &[u8]) -> &Path {
+    Path::new(OsStr::from_bytes(bytes))
+}
+
+fn bytes(path: PathBuf) -> Vec<u8> {
+    path.into_os_string().into_encoded_bytes()
+}

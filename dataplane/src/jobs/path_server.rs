@@ -1,0 +1,101 @@
+//! Serves [`PATHS_SOCKET`]: control has the roots of an accepted job pinned there, and the command compares its view of a
+//! path with the dataplane's. Each connection has a thread of its own, because a file system may hang.
+use std::ffi::OsStr;
+use std::fs;
+use std::io::{self, Read, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::Path;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use dwcp_abi::codec::Encoded;
+use dwcp_abi::link::{
+    PATH_REQUEST_BYTES_MAX, PATH_STATUS_BYTES, PATHS_SOCKET, PathRequest, PathStatus, PinPaths, strings,
+};
+use dwcp_sys::roots::{JobFiles, JobRoot, MountTable, Role};
+use nix::errno::Errno;
+
+/// Accepts connections on a thread that lives as long as the process.
+///
+/// # Errors
+/// The system's error if the socket or the thread cannot be created.
+pub fn serve_paths(runtime: &Path, state: &Path) -> io::Result<()> {
+    let path = runtime.join(PATHS_SOCKET);
+    match fs::remove_file(&path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        Ok(()) | Err(_) => {}
+    }
+    let listener = UnixListener::bind(&path)?;
+    // Only users who may start transfers may probe paths with the dataplane's rights.
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o600))?;
+    let state: Arc<Path> = state.into();
+    thread::Builder::new().name("paths".to_owned()).spawn(move || {
+        for connection in listener.incoming() {
+            if let Err(error) = connection.and_then(|connection| start(connection, &state)) {
+                tracing::warn!(%error, "a request about a path was not accepted");
+                // A process that is out of descriptors must not spin.
+                thread::sleep(PAUSE_AFTER_ERROR);
+            }
+        }
+    })?;
+    Ok(())
+}
+
+fn start(connection: UnixStream, state: &Arc<Path>) -> io::Result<()> {
+    // Each thread holds one reference.
+    if Arc::strong_count(state) > CONNECTIONS_MAX {
+        return Err(io::Error::other(format!(
+            "{CONNECTIONS_MAX} requests are in progress, which is the limit"
+        )));
+    }
+    let state = Arc::clone(state);
+    thread::Builder::new().name("path".to_owned()).spawn(move || {
+        if let Err(error) = serve(connection, &state)
+            && error.kind() != io::ErrorKind::UnexpectedEof
+        {
+            tracing::debug!(%error, "a request about a path was not answered");
+        }
+    })?;
+    Ok(())
+}
+
+fn serve(mut connection: UnixStream, state: &Path) -> io::Result<()> {
+    connection.set_read_timeout(Some(IDLE_TIMEOUT))?;
+    connection.set_write_timeout(Some(IDLE_TIMEOUT))?;
+    let mut buffer = vec![0; PATH_REQUEST_BYTES_MAX];
+    loop {
+        let mut length = [0; 4];
+        connection.read_exact(&mut length)?;
+        let request = buffer.get_mut(..u32::from_le_bytes(length) as usize).ok_or(Errno::EMSGSIZE)?;
+        connection.read_exact(request)?;
+        let result =
+            match PathRequest::decode(request).map_err(io::Error::other)? {
+                PathRequest::Stat(stat) => fs::metadata(OsStr::from_bytes(stat.path))
+                    .map(|found| PathStatus { device: found.dev(), inode: found.ino(), ..SUCCESS }),
+                PathRequest::Pin(paths) => pin(&paths, state).map(|()| SUCCESS),
+            };
+        let status = result.unwrap_or_else(|error| PathStatus {
+            errno: error.raw_os_error().unwrap_or(Errno::EIO as i32).cast_unsigned(),
+            ..SUCCESS
+        });
+        let mut response = [0; PATH_STATUS_BYTES];
+        status.encode(&mut response).map_err(io::Error::other)?;
+        connection.write_all(&response)?;
+    }
+}
+
+fn pin(request: &PinPaths<'_>, state: &Path) -> io::Result<()> {
+    let role = if request.are_sources { Role::Source } else { Role::Destination };
+    let roots = strings(request.paths).map(|path| path.map(|path| JobRoot::local(path, role)));
+    let roots: Vec<JobRoot> = roots.collect::<Result<_, _>>().map_err(io::Error::other)?;
+    super::pins::pin(JobFiles::local(state, request.job), &roots, &MountTable::read()?, request.deletes)?
+        .stored
+}
+
+const SUCCESS: PathStatus = PathStatus { errno: 0, device: 0, inode: 0 };
+const CONNECTIONS_MAX: usize = 256;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);

@@ -1,0 +1,187 @@
+//! Keeps an attempt away from roots that are not the ones its job pinned ([`dwcp_sys::roots`]). An unmounted source looks
+//! like an empty directory, and `--delete` would mirror that; an unmounted destination fills the wrong disk.
+//!
+//! Each node pins its own end. Control removes the files of local jobs. The files of a peer's job may be needed after the
+//! job has ended here, because the peer retries it if the last message is lost; [`super::job_files`] prunes those.
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::sync::Arc;
+
+use dwcp_abi::wire::{Code, ROOT_CHANGED, TreeOptions};
+use dwcp_engine::{JobKey, Owner};
+use dwcp_sys::roots::{JobFiles, JobRoot, MissingMount, MountTable, Pin, Pinned, Role, Storing};
+
+use super::{Refusal, job_files};
+use crate::node::Node;
+use crate::tree::{Base, ExportDirectory, Filters, Root, Shown, Source, refusal};
+
+/// One attempt of a job at this node.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Attempt {
+    pub(super) job: JobKey,
+    pub(super) number: u32,
+    pub(super) deletes: bool,
+}
+
+/// The sources of a job with their pins.
+#[derive(Debug)]
+pub(super) struct SourcePins {
+    sources: Vec<(JobRoot, Pin)>,
+    tree: TreeOptions,
+}
+
+impl Attempt {
+    pub(super) fn files(self, node: &Node) -> JobFiles {
+        let state = node.streams.state();
+        match self.job.owner {
+            Owner::Local => JobFiles::local(state, self.job.id),
+            Owner::Remote => job_files::of_peer(state, node.job_tag(self.job), self.deletes),
+        }
+    }
+
+    /// Pins and verifies the destination. Returns the mount points below it that are missing: they matter only if an entry
+    /// arrives for one of them.
+    pub(super) fn verify_destination(self, node: &Node, root: &JobRoot) -> Result<Vec<Vec<u8>>, Refusal> {
+        let (Pinned { pins, stored }, table) = self.pin(node, std::slice::from_ref(root))?;
+        if let Err(error) = stored {
+            // The state directory may share a full disk with the destination, which this job may be about to free.
+            tracing::warn!(%error, "the identity of a destination cannot be stored");
+        }
+        let Some(pin) = pins.into_iter().flatten().next() else { return Ok(Vec::new()) };
+        let missing = pin.verify(root, &table).map_err(|mismatch| changed(root, &mismatch.to_string()))?;
+        Ok(missing.into_iter().map(|mount| mount.point.into_os_string().into_encoded_bytes()).collect())
+    }
+
+    fn pin(self, node: &Node, roots: &[JobRoot]) -> Result<(Pinned, MountTable), Refusal> {
+        let files = self.files(node);
+        if self.job.owner == Owner::Remote && self.number <= 1 {
+            // A peer that has lost its state reuses job ids.
+            files.remove().unwrap_or_else(|error| tracing::debug!(%error, "files of an old job remain"));
+        }
+        let table = MountTable::read().map_err(unverifiable)?;
+        let pinned = pin(files, roots, &table, self.deletes).map_err(unverifiable)?;
+        Ok((pinned, table))
+    }
+}
+
+impl SourcePins {
+    /// Pins the sources that have no pin yet.
+    pub(super) fn take(
+        node: &Node,
+        attempt: Attempt,
+        sources: &[Source],
+        tree: TreeOptions,
+    ) -> Result<Self, Refusal> {
+        let roots: Vec<JobRoot> = sources.iter().enumerate().map(source_root).collect();
+        let (Pinned { pins, stored }, _) = attempt.pin(node, &roots)?;
+        match stored {
+            Err(error) if attempt.deletes && !tree.has(TreeOptions::DRY_RUN) => {
+                let text = format!(
+                    "--delete needs to store the identity of its sources in the sender's state directory: {error}"
+                );
+                return Err((Code::Io, text));
+            }
+            Err(error) => tracing::warn!(%error, "the identity of a source cannot be stored"),
+            Ok(()) => {}
+        }
+        let sources = roots.into_iter().zip(pins).filter_map(|(root, pin)| Some((root, pin?))).collect();
+        Ok(Self { sources, tree })
+    }
+
+    /// Fails if a source, or a mount inside it that the job would read, is not what was pinned.
+    pub(super) fn verify(&self, filters: &Filters) -> Result<(), Refusal> {
+        let table = MountTable::read().map_err(unverifiable)?;
+        for (root, pin) in &self.sources {
+            let missing =
+                pin.verify(root, &table).map_err(|mismatch| changed(root, &mismatch.to_string()))?;
+            if let Some(mount) = missing.iter().find(|mount| self.needs(root, mount, filters)) {
+                let point = Shown(mount.point.as_os_str().as_bytes());
+                return Err(changed(
+                    root,
+                    &format!("the file system that was mounted at {point} inside it is gone"),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn needs(&self, root: &JobRoot, mount: &MissingMount, filters: &Filters) -> bool {
+        // With --one-file-system a mount is not read, but it protects its counterpart at the receiver from --delete.
+        let protects = self.tree.has(TreeOptions::DELETE) && !mount.is_nested && !mount.is_removed;
+        if self.tree.has(TreeOptions::ONE_FILE_SYSTEM) && !protects {
+            return false;
+        }
+        let mut path = match root.path.rsplit(|byte| *byte == b'/').next() {
+            None | Some(b"" | b"." | b"..") => Vec::new(),
+            Some(name) => [name, b"/"].concat(),
+        };
+        path.extend_from_slice(mount.point.as_os_str().as_bytes());
+        !filters.exclude_directory(&path)
+    }
+}
+
+/// Removes the pins of a peer's job that has ended at its receiver, unless the job deletes.
+pub(super) fn release_destination(node: &Node, job: JobKey) {
+    if job.owner == Owner::Remote
+        && let Err(error) = job_files::of_peer(node.streams.state(), node.job_tag(job), false).remove_pins()
+    {
+        tracing::debug!(%error, "the pins of a finished job cannot be removed");
+    }
+}
+
+/// Loads or takes the pins of a job. A job that deletes waits until they are durable. For any other job a background
+/// thread syncs them, so that a short transfer waits for no additional disk flush.
+pub(super) fn pin(
+    files: JobFiles,
+    roots: &[JobRoot],
+    table: &MountTable,
+    deletes: bool,
+) -> io::Result<Pinned> {
+    let storing = if deletes { Storing::Synced } else { Storing::Deferred };
+    let pinned = match files.pin(roots, table, storing) {
+        // The power failed before the deferred sync.
+        Err(error) if !deletes && error.kind() == io::ErrorKind::InvalidData => {
+            files.remove_pins().and_then(|()| files.pin(roots, table, storing))
+        }
+        pinned => pinned,
+    };
+    job_files::sync_soon(files);
+    pinned
+}
+
+/// A destination as a root that the job calls `name`.
+pub(super) fn destination_root(name: &[u8], root: &Root) -> Result<JobRoot, Refusal> {
+    match root {
+        Root::Local { destination } => Ok(JobRoot::local(destination, Role::Destination)),
+        Root::Export { directory, destination } => {
+            let export = directory.try_clone().map_err(|errno| refusal(errno, "open it", name))?;
+            let (name, path) = (name.to_vec(), destination.clone());
+            Ok(JobRoot { name, export: Some(Arc::new(export)), path, role: Role::Destination })
+        }
+    }
+}
+
+fn source_root((index, source): (usize, &Source)) -> JobRoot {
+    let path = source.path.clone();
+    match &source.base {
+        Base::Local => JobRoot::local(&path, Role::Source),
+        Base::Export(export) | Base::PrivilegedExport(export) => {
+            // Two exports may have the same path below them.
+            let name = [format!("source {} (", index + 1).as_bytes(), source.shown(), b")"].concat();
+            JobRoot { name, export: Some(Arc::<ExportDirectory>::clone(export)), path, role: Role::Source }
+        }
+    }
+}
+
+/// [`Code::Draining`] makes the job's owner retry without blaming the peer, and the receiver keep its partial files.
+fn changed(root: &JobRoot, why: &str) -> Refusal {
+    let name = Shown(&root.name);
+    (
+        Code::Draining,
+        format!("{ROOT_CHANGED}{name}: {why}; restore it, or cancel the transfer and start a new one"),
+    )
+}
+
+fn unverifiable(error: io::Error) -> Refusal {
+    (Code::Again, format!("the identity of the transfer's directories cannot be verified: {error}"))
+}

@@ -1,0 +1,272 @@
+//! What keeps a transfer from destroying data or hiding it, through the command and two whole nodes: pinned roots,
+//! `--max-delete`, `--backup-dir`, and paths that the command and the dataplane see differently.
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sys::signal::Signal;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::node::{Node, address};
+
+/// Nodes `a` and `b`, which know each other. Commands go to `a`.
+struct Pair {
+    a: Node,
+    b: Node,
+    space: TempDir,
+}
+
+/// A mount that ends with the test.
+struct Mounted(PathBuf);
+
+/// A tmpfs that keeps its files while it is not attached to its mount point.
+struct Disk {
+    attached: Option<Mounted>,
+    point: PathBuf,
+    store: Mounted,
+}
+
+impl Pair {
+    fn start() -> Self {
+        let space = TempDir::new().unwrap();
+        let [a, b] = ["a", "b"].map(|name| Node::start(name, &space.path().join(name), &address()));
+        a.meet(&b, b.listen());
+        b.meet(&a, a.listen());
+        Self { a, b, space }
+    }
+
+    /// Mounts need root.
+    fn start_as_root() -> Option<Self> {
+        if !nix::unistd::geteuid().is_root() {
+            eprintln!("skipped: mounting needs root");
+            return None;
+        }
+        Some(Self::start())
+    }
+
+    /// Runs a shell script in the test's directory, in which `dwcp` speaks to `a`; its exit code and its output.
+    fn run(&self, script: &str) -> (i32, String) {
+        let script = format!("exec 2>&1; {}", script.replace("dwcp", &self.a.command_line()));
+        let output =
+            Command::new("sh").args(["-ec", &script]).current_dir(self.space.path()).output().unwrap();
+        (output.status.code().unwrap(), String::from_utf8_lossy(&output.stdout).into_owned())
+    }
+
+    #[track_caller]
+    fn must(&self, script: &str) -> String {
+        let (code, output) = self.run(script);
+        assert_eq!(code, 0, "{script}: {output}");
+        output
+    }
+
+    #[track_caller]
+    fn fails(&self, script: &str, words: &str) {
+        let (code, output) = self.run(script);
+        assert!(code != 0 && output.contains(words), "{script}: exit {code}: {output}");
+    }
+
+    /// Attaches a new disk at this path below the test's directory.
+    fn disk(&self, point: &str) -> Disk {
+        let (store, point) = (self.space.path().join("disk"), self.space.path().join(point));
+        [&store, &point].into_iter().for_each(|directory| fs::create_dir_all(directory).unwrap());
+        mount(Some("disk"), &store, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
+        let mut disk = Disk { attached: None, point, store: Mounted(store) };
+        disk.attach();
+        disk
+    }
+
+    fn until_transfer(&self, what: &str, is_so: impl Fn(&Value) -> bool) {
+        self.a.until(what, || self.a.transfer().filter(&is_so));
+    }
+
+    /// Starts a transfer that is too slow to end, and pauses it once both nodes have begun.
+    fn begin_and_pause(&self, command: &str) {
+        self.must(&format!("{command} --delete --detach --bwlimit 64kbps"));
+        self.until_transfer("it runs", |transfer| transfer["state"] == "running");
+        self.must("dwcp pause 1");
+        self.until_transfer("it is paused", |transfer| transfer["state"] == "paused");
+        self.must("dwcp limit 1 off");
+    }
+
+    fn until_it_waits(&self) {
+        self.until_transfer("it waits for its file system", |transfer| {
+            assert!(transfer["finished_at"].is_null(), "{transfer}");
+            transfer["error"].as_str().is_some_and(|error| error.contains("original file system"))
+        });
+    }
+}
+
+impl Disk {
+    fn attach(&mut self) {
+        mount(Some(&self.store.0), &self.point, None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
+        self.attached = Some(Mounted(self.point.clone()));
+    }
+
+    fn detach(&mut self) {
+        self.attached = None;
+    }
+}
+
+impl Drop for Mounted {
+    fn drop(&mut self) {
+        if let Err(errno) = umount2(&self.0, MntFlags::MNT_DETACH) {
+            eprintln!("{} stays mounted: {errno}", self.0.display());
+        }
+    }
+}
+
+/// Unmounts `point` between two attempts of a mirror of `source` at `mirror`, and kills the daemons of both nodes.
+fn unmount_between_attempts(command: &str, [source, mirror, point]: [&str; 3]) {
+    let Some(pair) = Pair::start_as_root() else { return };
+    let mut disk = pair.disk(point);
+    pair.must(&format!(
+        "mkdir -p {source}/sub {mirror}/sub; echo kept > {source}/sub/kept; cp {source}/sub/kept {mirror}/sub; \
+         echo stale > {mirror}/stale; head -c 4000000 /dev/urandom > {source}/sub/large"
+    ));
+    pair.begin_and_pause(command);
+    disk.detach();
+    for node in [&pair.a, &pair.b] {
+        let before = [node.control(), node.dataplane()];
+        before.into_iter().for_each(|pid| node.kill(pid));
+        node.until("it has restarted", || {
+            (node.control() != before[0] && node.dataplane() != before[1] && node.is_ok("/ready"))
+                .then_some(())
+        });
+    }
+    pair.must("dwcp resume 1");
+    pair.until_it_waits();
+    assert_eq!(fs::read_dir(&disk.point).unwrap().count(), 0, "nothing is written to the mount point");
+    disk.attach();
+    pair.must(&format!("test -f {mirror}/sub/kept; dwcp transfers follow 1; diff -r {source} {mirror}"));
+    let files = pair.space.path().join("a/state/jobs");
+    pair.a.until("its pins are removed", || (fs::read_dir(&files).unwrap().count() == 0).then_some(()));
+}
+
+const SEND: &str = "dwcp send from/ b:incoming/m/";
+const FETCH: &str = "dwcp fetch b:incoming/m/ to/";
+
+#[test]
+fn a_send_waits_for_its_source() {
+    unmount_between_attempts(SEND, ["from", "b/incoming/m", "from"]);
+}
+
+#[test]
+fn a_send_waits_for_a_mount_inside_its_source() {
+    unmount_between_attempts(SEND, ["from", "b/incoming/m", "from/sub"]);
+}
+
+#[test]
+fn a_send_waits_for_its_destination() {
+    unmount_between_attempts(SEND, ["from", "b/incoming/m", "b/incoming"]);
+}
+
+#[test]
+fn a_fetch_waits_for_its_source() {
+    unmount_between_attempts(FETCH, ["b/incoming/m", "to", "b/incoming/m"]);
+}
+
+#[test]
+fn a_fetch_waits_for_a_mount_inside_its_destination() {
+    unmount_between_attempts(FETCH, ["b/incoming/m", "to", "to/sub"]);
+}
+
+#[test]
+fn a_transfer_that_waits_for_its_source_can_be_cancelled() {
+    let Some(pair) = Pair::start_as_root() else { return };
+    let mut disk = pair.disk("from");
+    pair.must("head -c 4000000 /dev/urandom > from/large; mkdir b/incoming/m; echo old > b/incoming/m/old");
+    pair.begin_and_pause(SEND);
+    disk.detach();
+    pair.must("dwcp resume 1");
+    pair.until_it_waits();
+    pair.must("dwcp transfers cancel 1");
+    pair.until_transfer("it is cancelled", |transfer| transfer["state"] == "cancelled");
+    pair.must("test -f b/incoming/m/old");
+}
+
+#[test]
+fn an_excluded_mount_may_vanish() {
+    let Some(pair) = Pair::start_as_root() else { return };
+    let mut disk = pair.disk("from/cache/sub");
+    pair.must("head -c 4000000 /dev/urandom > from/large");
+    pair.begin_and_pause("dwcp send --exclude /from/cache/ from b:incoming/");
+    disk.detach();
+    pair.must("dwcp resume 1; timeout 60 dwcp transfers follow 1; cmp from/large b/incoming/from/large");
+}
+
+#[test]
+fn a_source_is_pinned_when_its_transfer_is_accepted_without_a_dataplane() {
+    let Some(pair) = Pair::start_as_root() else { return };
+    let mut disk = pair.disk("from");
+    pair.must("echo kept > from/kept; mkdir b/incoming/m; cp from/kept b/incoming/m");
+    // A stopped supervisor starts no new dataplane.
+    let dataplane = pair.a.dataplane();
+    pair.a.signal(pair.a.supervisor(), Signal::SIGSTOP);
+    pair.a.kill(dataplane);
+    let accepted = pair.run(&format!("{SEND} --delete --detach"));
+    disk.detach();
+    pair.a.signal(pair.a.supervisor(), Signal::SIGCONT);
+    assert_eq!(accepted.0, 0, "{}", accepted.1);
+    pair.until_it_waits();
+    pair.must("test -f b/incoming/m/kept");
+    disk.attach();
+    pair.must("dwcp transfers follow 1; diff -r from b/incoming/m");
+}
+
+#[test]
+fn limits_and_backups_apply_to_send_and_fetch() {
+    let pair = Pair::start();
+    for (command, source, mirror) in [(SEND, "from", "b/incoming/m"), (FETCH, "b/incoming/m", "to")] {
+        pair.must(&format!(
+            "rm -rf {source}; mkdir -p {source} {mirror}; echo new > {source}/f; \
+             for name in f g h; do echo old > {mirror}/$name; done"
+        ));
+        pair.fails(&format!("{command} -n --delete --max-delete 1"), "2 entries");
+        let command = format!("{command} -avh --delete -b --backup-dir ../old");
+        pair.fails(&format!("{command} --max-delete 1"), "--max-delete=1");
+        pair.must(&format!("test -f {mirror}/g -a -f {mirror}/h; {command} --max-delete 2"));
+        assert_eq!(pair.must(&format!("cd {mirror}; cat * ../old/*")), "new\nold\nold\nold\n");
+    }
+    pair.must(
+        "echo newer > f; dwcp send f b:incoming/m/f --backup-dir .old; grep -x new b/incoming/m/.old/f",
+    );
+    assert_eq!(pair.a.transfer().unwrap()["safeguards"]["backup_dir"], ".old");
+    pair.fails("mkdir empty; dwcp send -nv --delete --max-delete 0 empty/ b:incoming/m/", "deleted  f");
+    assert!(pair.must("dwcp transfers show 3").contains("max delete 2, backup dir ../old"));
+}
+
+#[test]
+fn a_backup_directory_stays_in_its_export_and_apart_from_the_destination() {
+    let pair = Pair::start();
+    pair.must("mkdir from outside b/incoming/m; echo new > from/f; echo old > b/incoming/m/f");
+    pair.must("ln -s \"$PWD/outside\" b/incoming/link");
+    for outside in ["../../old", "\"$PWD/outside\"", "../link/old"] {
+        pair.fails(&format!("{SEND} --backup-dir {outside}"), "export");
+    }
+    for around in [".", ".."] {
+        pair.fails(&format!("{SEND} --backup-dir {around}"), "it is the destination or contains it");
+    }
+    pair.fails(&format!("{SEND} --backup"), "--backup-dir");
+    pair.fails(&format!("{SEND} --max-delete 1"), "--delete");
+    pair.fails("dwcp send - b:incoming/m/f --backup-dir old < from/f", "stream");
+    assert_eq!(pair.must("cat b/incoming/m/f; ls outside"), "old\n");
+    pair.must(&format!("{SEND} --backup-dir \"$PWD/b/incoming/old\"; grep -x old b/incoming/old/f"));
+}
+
+#[test]
+fn a_path_that_the_dataplane_sees_differently_is_refused() {
+    let Some(pair) = Pair::start_as_root() else { return };
+    pair.must("mkdir tmp; echo theirs > tmp/f; echo x > b/incoming/f");
+    let apart = |command: &str| {
+        format!("unshare --mount sh -c 'mount -t tmpfs own tmp; mkdir tmp/sub; echo ours > tmp/f; {command}'")
+    };
+    for command in ["fetch b:incoming/f tmp/g", "fetch b:incoming/f tmp/sub/new/", "send tmp/f b:incoming/"] {
+        pair.fails(&apart(&format!("dwcp {command}")), "does not see the same");
+    }
+    assert!(pair.a.transfer().is_none() && !pair.space.path().join("tmp/g").exists());
+    assert!(pair.must(&apart("dwcp exports add tmp $PWD/tmp")).contains("does not see the same"));
+    pair.fails(&apart("dwcp doctor"), "does not see the same");
+    pair.must(&apart("dwcp fetch b:incoming/f shared"));
+}
