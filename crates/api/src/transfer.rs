@@ -150,15 +150,15 @@ pub struct TransferFailure {
 /// What a transfer has changed at its receiver, or would change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Changes {
-    /// Entries that would be new. Only a dry run counts them, as it does the next two.
+    /// New entries. A receiver of version 0.1.0 counts only `deleted` in a real run.
     pub created: u64,
-    /// Entries that would take the place of others.
+    /// Entries that replace others.
     pub replaced: u64,
-    /// Bytes of files among these.
+    /// Bytes of the created and replaced files.
     pub bytes: u64,
     /// Entries that were deleted, or would be.
     pub deleted: u64,
-    /// Entries that would stay, and get another mode, owner, group or time. Only a dry run counts them.
+    /// Entries that stay and get another mode, owner, group, time or other extended attributes.
     #[serde(default)]
     pub metadata: u64,
     /// The first names, as many as fit 8 KiB.
