@@ -101,7 +101,7 @@ impl Stalls {
             .filter_map(|thread| thread.is_blocked(now).then(|| Arc::clone(&thread.location)));
         let stalled: BTreeSet<Location> = blocked.chain(reported.values().cloned()).collect();
         for (location, since) in detected.extract_if(.., |location, _| !stalled.contains(location)) {
-            let stalled_s = (now.saturating_duration_since(since) + BLOCKED_MIN).as_secs();
+            let stalled_s = (now.saturating_duration_since(since) + DETECTION_MIN).as_secs();
             tracing::info!(%location, stalled_s, "storage responds again");
         }
         let mut text = String::new();
@@ -110,7 +110,7 @@ impl Stalls {
                 tracing::warn!(%location, "storage is stalled; transfers that use it wait");
                 now
             });
-            let seconds = (now.saturating_duration_since(*since) + BLOCKED_MIN).as_secs();
+            let seconds = (now.saturating_duration_since(*since) + DETECTION_MIN).as_secs();
             // Writing to a string cannot fail.
             let _ = writeln!(text, "{location}\t{seconds}");
         }
@@ -133,8 +133,10 @@ impl WatchedThread {
     }
 }
 
-/// A busy thread that has not run for this long is blocked. The engine detects stalled chunks after the same time.
-const BLOCKED_MIN: Duration = Duration::from_secs(3);
+/// A busy thread that has not run for this long is blocked. An ordinary flush takes less.
+const BLOCKED_MIN: Duration = Duration::from_secs(5);
+/// A stall has lasted at least this long when it is detected.
+const DETECTION_MIN: Duration = Duration::from_secs(3);
 
 #[cfg(test)]
 mod tests {

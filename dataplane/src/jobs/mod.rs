@@ -16,6 +16,7 @@ mod receiving;
 mod sending;
 mod settling;
 mod sink;
+mod sources;
 mod streaming;
 mod there;
 
@@ -36,7 +37,8 @@ pub use joining::start_joiner;
 pub use lasting::Streamers;
 pub use path_server::serve_paths;
 pub use receiving::{Destination, ReceiveTree, nothing_unpacked, start_receiver};
-pub use sending::{SendTree, exported_sources, start_scanner};
+pub use sending::{SendTree, start_scanner};
+pub use sources::SourcePaths;
 pub use streaming::start_streamer;
 
 /// An order to the thread of a sending job.

@@ -18,6 +18,7 @@ use super::own_log::OwnLog;
 use super::pins::{Attempt, destination_root, release_destination};
 use super::{ArrivedPack, FAILURE_LINES_MAX, ReceiveOrder, Refusal, TreeReply, add_line};
 use crate::node::{Inbox, Node};
+use crate::stalls::ThreadWatch;
 use crate::tree::{
     AskedNames, BYTES_PER_FLUSH_MAX, Failure, Filters, Offered, Options, Proof, Receiver, Root, TreeError,
     Unpacked, failure_line, line_of,
@@ -65,6 +66,7 @@ pub fn start_receiver(node: &Arc<Node>, worker: u16, tree: ReceiveTree) -> std::
     let thread = thread::Builder::new().name(format!("store-{}", job.id)).spawn(move || {
         // It removes files that have the same names as ours. A panic of it is in the log.
         former.map(thread::JoinHandle::join);
+        let watch = shared.stalls.watch_thread(job);
         let (Destination::Exported(path) | Destination::Local(path)) = &tree.destination;
         let log = OwnLog::new(&shared, job, path);
         let (receiver, may_read, result) = match open(&shared, tree) {
@@ -86,6 +88,7 @@ pub fn start_receiver(node: &Arc<Node>, worker: u16, tree: ReceiveTree) -> std::
             lines: Vec::new(),
             failures: 0,
             log,
+            watch,
         };
         thread.reply(worker, TreeReply::ReceiverOpened { job, result });
         thread.run(&received);
@@ -169,11 +172,12 @@ struct Store {
     lines: Vec<String>,
     failures: u64,
     log: OwnLog,
+    watch: ThreadWatch,
 }
 
 impl Store {
     fn run(&mut self, orders: &Orders<ReceiveOrder>) {
-        let mut next = orders.recv().ok();
+        let mut next = self.watch.idle(|| orders.recv().ok());
         while let Some(order) = next.take() {
             match order {
                 ReceiveOrder::Unpack { worker, task, attempt, pack } => {
@@ -224,7 +228,7 @@ impl Store {
                 Err(TryRecvError::Empty) => {}
             }
         }
-        orders.recv().ok()
+        self.watch.idle(|| orders.recv().ok())
     }
 
     fn reply(&self, worker: u16, reply: TreeReply) {

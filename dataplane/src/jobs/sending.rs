@@ -6,15 +6,16 @@ use std::thread;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use dwcp_abi::codec::Encoded as _;
-use dwcp_abi::wire::{CHUNK_BYTES, Code, Held, Signature, TreeOptions};
+use dwcp_abi::wire::{CHUNK_BYTES, Held, Signature, TreeOptions};
 use dwcp_engine::{FileId, FinalCheck, FoundObject, Hash, JobKey, Offers};
 use dwcp_hde::{id_of_digest, parts_of};
 
 use super::pins::{Attempt, SourcePins};
-use super::{ScanOrder, TreeReply, add_line};
+use super::{ScanOrder, SourcePaths, TreeReply, add_line};
 use crate::baselines::{Against, Heard, Question, Worth, weigh};
 use crate::node::{Inbox, Node};
-use crate::tree::{Filled, Filters, Limits, OpenedVersion, Proof, Scanner, Source, holes};
+use crate::stalls::ThreadWatch;
+use crate::tree::{Filled, Filters, Limits, OpenedVersion, Proof, Scanner, holes};
 
 /// A sending job's thread. Dropping it ends the thread.
 #[derive(Debug)]
@@ -40,12 +41,20 @@ pub fn start_scanner(
     node: &Arc<Node>,
     worker: u16,
     job: JobKey,
-    (sources, filters, tree): (Vec<Source>, Filters, TreeOptions),
+    (sources, filters, tree): (SourcePaths, Filters, TreeOptions),
     attempt: u32,
 ) -> std::io::Result<SendTree> {
     let (orders, received) = unbounded();
     let (serial, node) = (node.next_serial(), Arc::clone(node));
     thread::Builder::new().name(format!("scan-{}", job.id)).spawn(move || {
+        let watch = node.stalls.watch_thread(job);
+        let sources = match sources.open(&node, job) {
+            Ok(sources) => sources,
+            Err(refusal) => {
+                let reply = TreeReply::ScannerOpened { job, result: Err(refusal) };
+                return node.post(worker, Inbox::Tree { serial, reply });
+            }
+        };
         let pinning = Attempt { job, number: attempt, deletes: tree.has(TreeOptions::DELETE) };
         let pins = SourcePins::take(&node, pinning, &sources, tree);
         let pins = match pins.and_then(|pins| pins.verify(&filters).map(|()| pins)) {
@@ -74,7 +83,7 @@ pub fn start_scanner(
             room: None,
         };
         thread.reply(TreeReply::ScannerOpened { job, result: Ok(()) });
-        thread.run(&received);
+        thread.run(&received, &watch);
     })?;
     Ok(SendTree { serial, orders })
 }
@@ -106,8 +115,8 @@ struct Scan {
 const QUESTIONS_MAX: usize = 32;
 
 impl Scan {
-    fn run(&mut self, orders: &Receiver<ScanOrder>) {
-        while let Ok(order) = orders.recv() {
+    fn run(&mut self, orders: &Receiver<ScanOrder>, watch: &ThreadWatch) {
+        while let Ok(order) = watch.idle(|| orders.recv()) {
             match order {
                 ScanOrder::Fill { room, compare } => {
                     let peer = self.node.identity(self.job.peer).filter(|_| compare);
@@ -276,23 +285,6 @@ impl Scan {
         let check = source.map_or(FinalCheck::Changed, |(file, seen)| seen.check(file, self.proof, digest));
         self.reply(TreeReply::Checked { job: self.job, object, check });
     }
-}
-
-/// The sources of a peer's fetch, each below an export that the peer may read.
-///
-/// # Errors
-/// What to tell the peer.
-pub fn exported_sources(node: &Node, job: JobKey, list: &[u8]) -> Result<Vec<Source>, super::Refusal> {
-    node.plan().admit_job()?;
-    let mut sources = Vec::new();
-    for path in dwcp_abi::link::strings(list) {
-        let path = path.map_err(|error| (Code::Protocol, error.to_string()))?;
-        sources.push(node.plan().source(&node.peer_name(job.peer), path)?);
-    }
-    if sources.is_empty() {
-        return Err((Code::NotFound, "the fetch names no path".to_owned()));
-    }
-    Ok(sources)
 }
 
 #[cfg(test)]

@@ -19,71 +19,87 @@ use dwcp_engine::{FileId, FinalCheck, FoundObject, Hash, JobKey};
 use super::joining::read_at;
 use super::lasting::Attempt;
 use super::there::There;
-use super::{Refusal, ScanOrder, SendTree, TreeReply};
+use super::{Refusal, ScanOrder, SendTree, SourcePaths, TreeReply};
 use crate::baselines::{Against, Heard, Hearing, Signed};
 use crate::node::{Inbox, Node};
 use crate::streams::{Came, Intake};
 use crate::tree::{Proof, Source, StreamedVersion};
 use crate::worker::part_of;
 
-/// Starts the thread of a job that sends what a program brings, or `source` where a peer fetches it; or gives it the next
-/// attempt. It answers `ScannerOpened` first.
+/// Starts the thread of a job that sends a program's output or the file that a peer fetches, or gives a running thread
+/// its next attempt. The thread opens the file and answers `ScannerOpened` first.
 ///
 /// # Errors
-/// What to tell the one who asked.
+/// If the system gives no thread.
 pub fn start_streamer(
     node: &Arc<Node>,
     worker: u16,
     job: JobKey,
-    source: Option<Source>,
-) -> Result<SendTree, Refusal> {
+    sources: SourcePaths,
+) -> std::io::Result<SendTree> {
     let (orders, received) = unbounded();
     let serial = node.next_serial();
     let mut first = Attempt { worker, serial, orders: received };
-    if source.is_none() {
+    let mut next = None;
+    if let SourcePaths::Local(_) = sources {
         match node.streamers.go_on(job.id, first) {
             Ok(()) => return Ok(SendTree { serial, orders }),
             Err(attempt) => first = attempt,
         }
+        next = Some(node.streamers.begin(job.id));
     }
-    let (file, header, origin) = match source {
-        Some(source) => {
-            let (file, header, seen) = source.open_file()?;
-            let header = EntryHeader { flags: FLAG_SOLE, ..header };
-            let seen = StreamedVersion::new(&file, seen);
-            (Arc::new(file), header, Origin::File { seen, next: StreamPart::new(1) })
-        }
-        None => {
-            let intake = Intake::start(&node.streams, job.id, PARTS_KEPT_MAX)
-                .map_err(|error| (Code::Io, format!("no room for a stream: {error}")))?;
-            (Arc::clone(intake.spool.file()), made_now(), Origin::Program(intake))
-        }
-    };
-    let next = match &origin {
-        Origin::Program(_) => Some(node.streamers.begin(job.id)),
-        Origin::File { .. } => None,
-    };
-    let thread = Streaming {
-        node: Arc::clone(node),
-        worker,
-        job,
-        serial,
-        id: node.files.insert_source(Arc::clone(&file), Proof::Blake3),
-        file,
-        header,
-        origin,
-        has_ended: false,
-        open: BTreeSet::new(),
-        there: There::default(),
-        goes_on: false,
-        former: Former::Unknown,
-        room: None,
-    };
-    let started = thread::Builder::new()
-        .name(format!("stream-{}", job.id))
-        .spawn(move || thread.serve(&first.orders, next.as_ref()));
-    started.map_err(|error| (Code::Busy, format!("no thread for the job: {error}")))?;
+    let node = Arc::clone(node);
+    thread::Builder::new().name(format!("stream-{}", job.id)).spawn(move || {
+        let watch = node.stalls.watch_thread(job);
+        let (file, header, origin) = match open(&node, job, sources) {
+            Ok(opened) => opened,
+            Err(refusal) => {
+                let reply = TreeReply::ScannerOpened { job, result: Err(refusal) };
+                return node.post(worker, Inbox::Tree { serial, reply });
+            }
+        };
+        let id = node.files.insert_source(Arc::clone(&file), Proof::Blake3);
+        // From here on the thread also waits for its program, which is no stall.
+        drop(watch);
+        let thread = Streaming {
+            node,
+            worker,
+            job,
+            serial,
+            id,
+            file,
+            header,
+            origin,
+            has_ended: false,
+            open: BTreeSet::new(),
+            there: There::default(),
+            goes_on: false,
+            former: Former::Unknown,
+            room: None,
+        };
+        thread.serve(&first.orders, next.as_ref());
+    })?;
     Ok(SendTree { serial, orders })
+}
+
+/// Opens the file that a peer fetches, or the spool for a local program.
+fn open(
+    node: &Node,
+    job: JobKey,
+    sources: SourcePaths,
+) -> Result<(Arc<OwnedFd>, EntryHeader, Origin), Refusal> {
+    if let SourcePaths::Local(_) = sources {
+        let intake = Intake::start(&node.streams, job.id, PARTS_KEPT_MAX)
+            .map_err(|error| (Code::Io, format!("no room for a stream: {error}")))?;
+        return Ok((Arc::clone(intake.spool.file()), made_now(), Origin::Program(intake)));
+    }
+    let Ok([source]) = <[Source; 1]>::try_from(sources.open(node, job)?) else {
+        return Err((Code::Forbidden, "a stream has room for one file".to_owned()));
+    };
+    let (file, header, seen) = source.open_file()?;
+    let header = EntryHeader { flags: FLAG_SOLE, ..header };
+    let seen = StreamedVersion::new(&file, seen);
+    Ok((Arc::new(file), header, Origin::File { seen, next: StreamPart::new(1) }))
 }
 
 /// Where the bytes are from.

@@ -10,11 +10,11 @@ use super::layout;
 use super::{PACKS_MAX, Worker};
 use crate::door::{DialOrder, PeerName, Purpose};
 use crate::jobs::{
-    ArrivedPack, Destination, ReceiveOrder, ReceiveTree, ScanOrder, Taken, TreeReply, exported_sources,
+    ArrivedPack, Destination, ReceiveOrder, ReceiveTree, ScanOrder, SourcePaths, Taken, TreeReply,
     nothing_unpacked, start_joiner, start_receiver, start_scanner, start_streamer,
 };
 use crate::node::Inbox;
-use crate::tree::{AskedNames, Base, Filters, Options, Source};
+use crate::tree::{AskedNames, Filters, Options};
 
 impl Worker {
     /// Carries out at most so many outputs, and codes no more than a chunk or two: what is coded shall leave before the
@@ -182,28 +182,18 @@ impl Worker {
         }
         self.note_location(job, Access::Read, tree.has(TreeOptions::STREAM));
         let wanted = match (asked, self.local.get(&job)) {
-            (Some(asked), _) => {
-                exported_sources(&self.node, job, &asked.sources).map(|sources| (sources, asked.filters))
-            }
-            (None, Some(local)) => {
-                let sources =
-                    local.sources.iter().map(|path| Source { base: Base::Local, path: path.clone() });
-                Ok((sources.collect(), local.filters.clone()))
-            }
+            (Some(asked), _) => Ok((SourcePaths::Exported(asked.sources), asked.filters)),
+            (None, Some(local)) => Ok((SourcePaths::Local(local.sources.clone()), local.filters.clone())),
             (None, None) => Err((Code::NotFound, "the job's sources are gone".to_owned())),
         };
-        let started = wanted.and_then(|(mut sources, filters)| {
-            if tree.has(TreeOptions::STREAM) {
-                // A peer wants a file; what is sent from here is a program's.
-                let source = if job.owner == Owner::Remote { sources.pop() } else { None };
-                if job.owner == Owner::Remote && !sources.is_empty() {
-                    return Err((Code::Forbidden, "a stream has room for one file".to_owned()));
-                }
-                return start_streamer(&self.node, self.index, job, source);
-            }
-            let filters = Filters::parse(&filters).map_err(|text| (Code::Protocol, text))?;
-            start_scanner(&self.node, self.index, job, (sources, filters, tree), attempt)
-                .map_err(|error| (Code::Busy, format!("no thread for the job: {error}")))
+        let started = wanted.and_then(|(sources, filters)| {
+            let started = if tree.has(TreeOptions::STREAM) {
+                start_streamer(&self.node, self.index, job, sources)
+            } else {
+                let filters = Filters::parse(&filters).map_err(|text| (Code::Protocol, text))?;
+                start_scanner(&self.node, self.index, job, (sources, filters, tree), attempt)
+            };
+            started.map_err(|error| (Code::Busy, format!("no thread for the job: {error}")))
         });
         match started {
             Ok(tree) => drop(self.send_trees.insert(job, tree)),

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-use dwcp_abi::link::TunnelState;
+use dwcp_abi::link::{Outcome, TunnelState};
+use dwcp_abi::wire::TreeOptions;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
 use tempfile::TempDir;
@@ -228,4 +229,28 @@ fn a_source_whose_server_hangs_holds_up_only_its_transfer_with_io_uring() {
 #[test]
 fn a_source_whose_server_hangs_holds_up_only_its_transfer_with_epoll() {
     stall_the_source(EPOLL);
+}
+
+#[test]
+fn a_fetch_from_an_export_that_cannot_be_opened_holds_up_nothing_else() {
+    let Some(mut scene) = Scene::new(CLEAR) else { return };
+    scene.near.transport.connect_timeout_ms = 600_000;
+    scene.set_rate(0);
+    scene.far.transport.connect_timeout_ms = 600_000;
+    scene.far.know(&[scene.near.named("peer", "")]);
+    let mount = Mount::fuse(&scene.path("backing"), scene.far.export());
+    fs::write(scene.path("backing/file"), b"content").unwrap();
+    mount.freeze();
+    let (file, program) = (scene.path("file"), scene.path("unused"));
+    scene.near.fetch(1, &["data/file"], &file);
+    // The thread of a stream opens the file itself, not only the export's directory.
+    scene.near.tree = TreeOptions::STREAM;
+    scene.near.fetch(2, &["data/missing"], &program);
+    await_stall(&mut scene.far, "export data");
+    scene.far.renew_figures();
+    scene.assert_tunnel_works();
+    mount.thaw();
+    scene.assert_recovers(1);
+    assert_eq!(fs::read(file).unwrap(), b"content");
+    assert_eq!(scene.near.end_of(2).outcome, Outcome::Failed);
 }

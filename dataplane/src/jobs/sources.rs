@@ -1,0 +1,41 @@
+//! The sources of a sending job before they are opened. A worker passes them to the job's thread, because opening an
+//! export's directory can wait for storage.
+use dwcp_abi::link::strings;
+use dwcp_abi::wire::Code;
+use dwcp_engine::JobKey;
+
+use super::Refusal;
+use crate::node::Node;
+use crate::tree::{Base, Source};
+
+/// The paths that a job sends.
+#[derive(Debug)]
+pub enum SourcePaths {
+    /// The local operator chose them.
+    Local(Vec<Vec<u8>>),
+    /// A peer fetches them from exports; the list is encoded as in its request.
+    Exported(Vec<u8>),
+}
+
+impl SourcePaths {
+    /// Checks a peer's permission and opens the directories of its exports.
+    pub(super) fn open(self, node: &Node, job: JobKey) -> Result<Vec<Source>, Refusal> {
+        let list = match self {
+            Self::Local(paths) => {
+                return Ok(paths.into_iter().map(|path| Source { base: Base::Local, path }).collect());
+            }
+            Self::Exported(list) => list,
+        };
+        let (plan, peer) = (node.plan(), node.peer_name(job.peer));
+        plan.admit_job()?;
+        let mut sources = Vec::new();
+        for path in strings(&list) {
+            let path = path.map_err(|error| (Code::Protocol, error.to_string()))?;
+            sources.push(plan.source(&peer, path)?);
+        }
+        if sources.is_empty() {
+            return Err((Code::NotFound, "the fetch names no path".to_owned()));
+        }
+        Ok(sources)
+    }
+}
