@@ -1,19 +1,19 @@
-//! Who may use the node from other hosts, as an operator writes it: ways to say who one is, names in certificates with
-//! the role that they stand for, cipher suites.
+//! Access settings for remote clients: authentication mechanisms, rules that map certificate names to roles, and cipher
+//! suites.
 use std::fmt;
 
 use crate::list::List;
 use crate::value::{Value, choices, shorten};
 
 choices! {
-    /// How somebody from another host says who it is.
+    /// How a remote client authenticates.
     pub enum Mechanism {
         MutualTls = "mutual_tls",
         Jwt = "jwt",
         ApiKey = "api_key",
     }
 
-    /// What somebody may do: the holder of a certificate, another user of the host.
+    /// The role of a certificate holder or of another local user.
     pub enum SubjectRole {
         Read = "read",
         Operate = "operate",
@@ -27,7 +27,7 @@ choices! {
         ChaCha20Poly1305 = "TLS_CHACHA20_POLY1305_SHA256",
     }
 
-    /// Oldest version of TLS that is spoken.
+    /// Minimum TLS version.
     pub enum TlsVersion {
         Tls13 = "1.3",
     }
@@ -40,28 +40,28 @@ pub type Subjects = List<SubjectRule>;
 /// `security.tls.cipher_suites`, the preferred one first.
 pub type CipherSuites = List<CipherSuite>;
 
-/// One pattern for names in certificates, and the role of whoever shows such a certificate.
+/// A pattern for certificate names, and the role of clients that present a matching certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SubjectRule {
-    /// What they may do; `read` where nothing is said.
+    /// The granted role; `read` by default.
     pub role: SubjectRole,
-    /// Where the name stands.
+    /// The certificate field to match.
     pub field: SubjectField,
-    /// `*` stands for any characters but a dot.
+    /// `*` matches any characters except a dot.
     pub pattern: String,
 }
 
-/// Where in a certificate a name stands.
+/// The certificate field that a rule matches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SubjectField {
-    /// The subject's common name; where the certificate names DNS names too, one of them has to fit as well.
+    /// The subject's common name. If the certificate has DNS names, one of them must also match.
     CommonName,
-    /// One of the DNS names alone.
+    /// Any DNS name; the common name is ignored.
     Dns,
 }
 
 impl SubjectRule {
-    /// Whether a certificate with these names falls under the rule. Case does not matter.
+    /// Whether a certificate with these names matches the rule, ignoring case.
     #[must_use]
     pub fn matches(&self, common_name: Option<&str>, dns_names: &[String]) -> bool {
         let fits = |name: &str| glob(self.pattern.as_bytes(), name.as_bytes());
@@ -73,7 +73,7 @@ impl SubjectRule {
     }
 }
 
-/// The strongest role among the rules that a certificate falls under.
+/// The highest role among the rules that a certificate matches.
 #[must_use]
 pub fn subject_role(
     rules: &Subjects,
@@ -84,8 +84,8 @@ pub fn subject_role(
     fitting.map(|rule| rule.role).max_by_key(|role| *role as u8)
 }
 
-/// Whether a name fits a pattern; `*` takes no dot, as in certificates of servers (RFC 9525, section 6.3). One
-/// backtracking point is enough, so that no pattern makes this slow.
+/// Whether a name matches a pattern. As in server certificates (RFC 9525, section 6.3), `*` does not match a dot. Only
+/// one backtracking point is kept, so no pattern can make this slow.
 fn glob(pattern: &[u8], name: &[u8]) -> bool {
     let (mut at, mut read) = (0, 0);
     let mut last_star = None;
@@ -151,7 +151,7 @@ impl Value for SubjectRule {
     }
 }
 
-/// A DNS name has at most as many (RFC 1035, section 2.3.4).
+/// Maximum length of a DNS name (RFC 1035, section 2.3.4).
 const PATTERN_BYTES_MAX: usize = 253;
 
 #[cfg(test)]
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_common_name_alone_does_not_outdo_the_dns_names() {
+    fn common_name_rule_also_requires_a_matching_dns_name() {
         let dns = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
         let node = rule("CN=node-*.example");
         assert!(node.matches(Some("node-1.example"), &[]));
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn the_strongest_role_counts_and_strangers_have_none() {
+    fn highest_matching_role_wins() {
         let rules = Subjects::parse("CN=node-*,operate:CN=node-1,admin:CN=ops").unwrap();
         let role = |name: &str| subject_role(&rules, Some(name), &[]);
         assert_eq!(role("node-1"), Some(SubjectRole::Operate));
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_rule_is_refused() {
+    fn invalid_rules_are_refused() {
         for text in ["", "node", "CN=", "O=example", "king:CN=a", "CN=a b", "CN=\u{e9}", ":CN=a"] {
             assert!(SubjectRule::parse(text).is_err(), "{text}");
         }

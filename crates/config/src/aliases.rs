@@ -1,10 +1,10 @@
-//! Names that other dialects of the configuration use for our keys. Called by the loader, which warns of each, and by
-//! whatever takes a key from an operator.
+//! Key names of other configuration dialects. Used by the loader, which warns about each, and by commands that take a
+//! key name.
 
-/// The canonical name of an alias; `None` where the name is none.
+/// The canonical name of an alias, or `None` if `name` is not an alias.
 #[must_use]
 pub fn canonical(name: &str) -> Option<String> {
-    if let Some((_, canonical)) = WHOLE.iter().find(|(alias, _)| *alias == name) {
+    if let Some((_, canonical)) = SINGLE_KEYS.iter().find(|(alias, _)| *alias == name) {
         return Some((*canonical).to_owned());
     }
     let (section, rest) = name.split_once('.')?;
@@ -12,7 +12,7 @@ pub fn canonical(name: &str) -> Option<String> {
     Some(format!("{canonical}.{rest}"))
 }
 
-/// Sections under another name.
+/// Aliases of sections.
 pub(crate) const SECTIONS: [(&str, &str); 4] = [
     ("hde", "compression"),
     ("amst", "transport"),
@@ -20,8 +20,8 @@ pub(crate) const SECTIONS: [(&str, &str); 4] = [
     ("authentication", "security.authentication"),
 ];
 
-/// Single keys under another name.
-const WHOLE: [(&str, &str); 6] = [
+/// Aliases of single keys.
+const SINGLE_KEYS: [(&str, &str); 6] = [
     ("transport.pacing_enabled", "transport.enable_pacing"),
     ("transport.streams", "transport.max_streams"),
     ("tls.enabled", "security.enable_tls"),
@@ -35,8 +35,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_alias_means_a_key_and_hides_none() {
-        for (alias, name) in WHOLE {
+    fn aliases_resolve_to_keys_and_shadow_none() {
+        for (alias, name) in SINGLE_KEYS {
             assert!(crate::KEYS.iter().any(|key| key.name == name), "{name}");
             assert!(crate::KEYS.iter().all(|key| key.name != alias), "{alias}");
         }

@@ -1,4 +1,4 @@
-//! Rules between keys. Called by the loader when all layers are read; it knows nothing of files.
+//! Validates rules that involve several keys. The loader calls it after reading all layers and adds the file positions.
 use std::collections::HashMap;
 use std::net::SocketAddr;
 
@@ -7,78 +7,80 @@ use crate::nearest::nearest;
 use crate::postgres::PostgresUrl;
 use crate::value::{Value, WORKERS_RUNNING_MAX, shorten};
 
-/// Every broken rule, as key and message.
+/// Returns every violation as a key and a message.
 pub(crate) fn check(config: &Config) -> Vec<(String, String)> {
-    let mut broken = Vec::new();
-    streams(config, &mut broken);
+    let mut violations = Vec::new();
+    streams(config, &mut violations);
     let names: Vec<&str> = config.peers.iter().map(|peer| peer.name.as_str()).collect();
-    duplicates("peers", names.iter().copied(), &mut broken);
-    duplicates("exports", config.exports.iter().map(|export| export.name.as_str()), &mut broken);
-    identities(&config.peers, &mut broken);
+    duplicates("peers", names.iter().copied(), &mut violations);
+    duplicates("exports", config.exports.iter().map(|export| export.name.as_str()), &mut violations);
+    identities(&config.peers, &mut violations);
     for (number, peer) in config.peers.iter().enumerate() {
-        one_peer(number, peer, &mut broken);
+        one_peer(number, peer, &mut violations);
     }
     for (number, export) in config.exports.iter().enumerate() {
-        one_export(number, export, &names, &mut broken);
+        one_export(number, export, &names, &mut violations);
     }
-    tunnels(config, &names, &mut broken);
-    selectors(config, &mut broken);
+    tunnels(config, &names, &mut violations);
+    selectors(config, &mut violations);
     for (key, is_empty) in [
         ("security.tls.cipher_suites", config.security.cipher_suites.0.is_empty()),
         ("security.authentication.mechanism", config.security.mechanisms.0.is_empty()),
     ] {
         if is_empty {
-            broken.push((key.into(), "needs at least one".into()));
+            violations.push((key.into(), "needs at least one value".into()));
         }
     }
     if config.sync.max_staleness < 3 * config.sync.sync_interval {
-        broken.push(("sync.max_staleness".into(), "must be at least three times sync.sync_interval".into()));
+        violations
+            .push(("sync.max_staleness".into(), "must be at least three times sync.sync_interval".into()));
     }
     if config.recovery.backoff.is_empty() || config.recovery.backoff.len() > 16 {
-        broken.push(("recovery.backoff".into(), "needs 1 to 16 pauses".into()));
+        violations.push(("recovery.backoff".into(), "needs 1 to 16 delays".into()));
     }
-    postgres(&config.state, &mut broken);
-    startup(config, &mut broken);
+    postgres(&config.state, &mut violations);
+    startup(config, &mut violations);
     let path = &config.monitoring.metrics_path;
     if !path.starts_with('/') || !path.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c)) {
         let message = "must begin with `/` and have only letters, digits, `.`, `_`, `-` and `/`";
-        broken.push(("monitoring.metrics_path".into(), message.into()));
+        violations.push(("monitoring.metrics_path".into(), message.into()));
     }
-    broken
+    violations
 }
 
-type Broken = Vec<(String, String)>;
+type Violations = Vec<(String, String)>;
 
-fn postgres(state: &State, broken: &mut Broken) {
+fn postgres(state: &State, violations: &mut Violations) {
     if state.backend != StateBackend::Postgres {
         return;
     }
     if state.postgres_url.is_empty() {
-        broken.push((PostgresUrl::KEY.into(), "must name the server: postgres://USER@HOST/DATABASE".into()));
+        violations
+            .push((PostgresUrl::KEY.into(), "must name the server: postgres://USER@HOST/DATABASE".into()));
     } else if let Err(message) = PostgresUrl::parse(&state.postgres_url).and_then(|url| url.tls(state)) {
-        broken.push((PostgresUrl::KEY.into(), message));
+        violations.push((PostgresUrl::KEY.into(), message));
     }
 }
 
 /// Values with which control or the dataplane could not start on any host.
-fn startup(config: &Config, broken: &mut Broken) {
+fn startup(config: &Config, violations: &mut Violations) {
     let length = config.api.socket.as_os_str().len();
     if length > SOCKET_PATH_MAX {
         let message =
             format!("has {length} bytes, but the path of a unix socket has at most {SOCKET_PATH_MAX}");
-        broken.push(("api.socket".into(), message));
+        violations.push(("api.socket".into(), message));
     }
     if let (Workers::Auto, Cores::List(cores)) = (config.dataplane.workers, &config.dataplane.cores)
         && cores.len() > usize::from(WORKERS_RUNNING_MAX)
     {
         let message = format!("lists {} cores, but the limit is {WORKERS_RUNNING_MAX} workers", cores.len());
-        broken.push(("dataplane.cores".into(), message));
+        violations.push(("dataplane.cores".into(), message));
     }
     if overlap(config.peer_listen, config.api.listen) {
         let is_default = config.peer_listen == Config::default().peer_listen;
         let (key, other) =
             if is_default { ("api.listen", "peer.listen") } else { ("peer.listen", "api.listen") };
-        broken.push((key.into(), format!("has the same port as `{other}`; change one of them")));
+        violations.push((key.into(), format!("has the same port as `{other}`; change one of them")));
     }
 }
 
@@ -88,27 +90,27 @@ pub(crate) fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
     a.port() != 0 && a.port() == b.port() && (a.ip() == b.ip() || covers(a, b) || covers(b, a))
 }
 
-fn streams(config: &Config, broken: &mut Broken) {
+fn streams(config: &Config, violations: &mut Violations) {
     let transport = &config.transport;
     let (low, first, high) = (transport.min_streams, transport.initial_streams, transport.max_streams);
     if low > high {
-        broken.push((
+        violations.push((
             "transport.min_streams".into(),
             format!("is {low}, above transport.max_streams ({high})"),
         ));
     }
     if low <= high && !(low..=high).contains(&first) {
         let message = format!("is {first}, not between min_streams ({low}) and max_streams ({high})");
-        broken.push(("transport.initial_streams".into(), message));
+        violations.push(("transport.initial_streams".into(), message));
     }
 }
 
-fn duplicates<'a>(list: &str, names: impl Iterator<Item = &'a str>, broken: &mut Broken) {
+fn duplicates<'a>(list: &str, names: impl Iterator<Item = &'a str>, violations: &mut Violations) {
     let mut seen = HashMap::new();
     for (number, name) in names.enumerate() {
         let key = format!("{list}[{number}].name");
         if let Some(first) = seen.insert(name, number) {
-            broken.push((key, format!("`{name}` is also the name of {list}[{first}]")));
+            violations.push((key, format!("`{name}` is also the name of {list}[{first}]")));
             continue;
         }
         let usable = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
@@ -116,13 +118,15 @@ fn duplicates<'a>(list: &str, names: impl Iterator<Item = &'a str>, broken: &mut
         if !name.is_empty()
             && (name.len() > NAME_MAX || !name.chars().all(usable) || name.starts_with(['.', '-']))
         {
-            let what = format!("letters, digits, `.`, `_`, `-`, not first a dot or dash, at most {NAME_MAX}");
-            broken.push((key, format!("`{}` is no name: {what}", shorten(name))));
+            let what = format!(
+                "letters, digits, `.`, `_`, `-`, no leading dot or dash, at most {NAME_MAX} characters"
+            );
+            violations.push((key, format!("`{}` is not a valid name: use {what}", shorten(name))));
         }
     }
 }
 
-fn identities(peers: &[Peer], broken: &mut Broken) {
+fn identities(peers: &[Peer], violations: &mut Violations) {
     let mut seen = HashMap::new();
     for (number, peer) in peers.iter().enumerate() {
         if peer.identity == Identity::default() {
@@ -130,18 +134,18 @@ fn identities(peers: &[Peer], broken: &mut Broken) {
         }
         if let Some(first) = seen.insert(peer.identity, number) {
             let message = format!("is also the identity of peers[{first}] `{}`", peers[first].name);
-            broken.push((format!("peers[{number}].identity"), message));
+            violations.push((format!("peers[{number}].identity"), message));
         }
     }
 }
 
-/// What belongs to two classes would belong to the one that was written last.
-fn selectors(config: &Config, broken: &mut Broken) {
+/// A selector may belong to only one class; otherwise the class written last would silently win.
+fn selectors(config: &Config, violations: &mut Violations) {
     let mut seen = HashMap::new();
     for (class, rules) in config.classes.named() {
         for selector in &rules.selectors.0 {
             if let Some(first) = seen.insert(selector, class) {
-                broken.push((
+                violations.push((
                     format!("classes.{class}.match"),
                     format!("`{selector}` is also in classes.{first}.match"),
                 ));
@@ -150,11 +154,11 @@ fn selectors(config: &Config, broken: &mut Broken) {
     }
 }
 
-fn one_peer(number: usize, peer: &Peer, broken: &mut Broken) {
+fn one_peer(number: usize, peer: &Peer, violations: &mut Violations) {
     if peer.address.is_empty() {
         if peer.stay_connected {
             let message = "needs the peer's `address`: this node dials it";
-            broken.push((format!("peers[{number}].stay_connected"), message.into()));
+            violations.push((format!("peers[{number}].stay_connected"), message.into()));
         }
         return;
     }
@@ -165,7 +169,7 @@ fn one_peer(number: usize, peer: &Peer, broken: &mut Broken) {
         let message = format!(
             "expected host:port such as paris.example.net:9000 or [2001:db8::1]:9000, found `{found}`"
         );
-        broken.push((format!("peers[{number}].address"), message));
+        violations.push((format!("peers[{number}].address"), message));
     }
 }
 
@@ -179,10 +183,10 @@ fn host_is_usable(host: &str) -> bool {
         && host.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c))
 }
 
-fn one_export(number: usize, export: &Export, names: &[&str], broken: &mut Broken) {
+fn one_export(number: usize, export: &Export, names: &[&str], violations: &mut Violations) {
     if !export.path.as_os_str().is_empty() && !export.path.is_absolute() {
         let message = format!("must be absolute, found `{}`", export.path.show());
-        broken.push((format!("exports[{number}].path"), message));
+        violations.push((format!("exports[{number}].path"), message));
     }
     let ExportPeers::Only(wanted) = &export.peers else { return };
     let bytes: usize = wanted.iter().map(|name| 2 + name.len()).sum();
@@ -190,43 +194,43 @@ fn one_export(number: usize, export: &Export, names: &[&str], broken: &mut Broke
         let message = format!(
             "takes {bytes} bytes, but the limit is {PEER_LIST_BYTES_MAX}; use shorter names or `all`"
         );
-        broken.push((format!("exports[{number}].peers"), message));
+        violations.push((format!("exports[{number}].peers"), message));
     }
     for name in wanted.iter().filter(|name| !names.contains(&name.as_str())) {
-        broken.push((format!("exports[{number}].peers"), no_peer(name, names)));
+        violations.push((format!("exports[{number}].peers"), no_peer(name, names)));
     }
 }
 
-/// Whoever judges a file without its node does not know what was added there by command: the command is named.
+/// The message mentions `dwcp peers add` because offline validation cannot see peers that were added with it.
 fn no_peer(name: &str, names: &[&str]) -> String {
-    let way_out = match nearest(name, names.iter().copied()) {
+    let hint = match nearest(name, names.iter().copied()) {
         Some(near) => format!(", did you mean `{near}`?"),
-        None => "; list it there, or add it by `dwcp peers add`".to_owned(),
+        None => "; list it there, or add it with `dwcp peers add`".to_owned(),
     };
-    format!("`{}` is not in `peers:`{way_out}", shorten(name))
+    format!("`{}` is not in `peers:`{hint}", shorten(name))
 }
 
-fn tunnels(config: &Config, names: &[&str], broken: &mut Broken) {
+fn tunnels(config: &Config, names: &[&str], violations: &mut Violations) {
     let mut seen = HashMap::new();
     let mut peers = Vec::new();
     for tunnel in &config.tunnels.listen {
         let key = || "tunnels.listen".to_owned();
         if seen.insert(tunnel.listen, ()).is_some() {
-            broken.push((key(), format!("two tunnels listen at {}", tunnel.listen)));
+            violations.push((key(), format!("two tunnels listen at {}", tunnel.listen)));
         }
         if !tunnel.listen.ip().is_loopback() && !config.tunnels.listen_beyond_loopback {
             let message = format!(
-                "{} is reached by other hosts: that needs tunnels.listen_beyond_loopback: true",
+                "{} is reachable from other hosts, which requires tunnels.listen_beyond_loopback: true",
                 tunnel.listen
             );
-            broken.push((key(), message));
+            violations.push((key(), message));
         }
         peers.push((key(), tunnel.peer.as_str()));
     }
     let allowed = config.tunnels.allow.iter().filter_map(|allow| allow.peer.as_deref());
     peers.extend(allowed.map(|peer| ("tunnels.allow".to_owned(), peer)));
     for (key, peer) in peers.into_iter().filter(|(_, peer)| !names.contains(peer)) {
-        broken.push((key, no_peer(peer, names)));
+        violations.push((key, no_peer(peer, names)));
     }
 }
 

@@ -1,4 +1,4 @@
-//! What holds where a configuration says nothing.
+//! Default values of all keys.
 use std::net::{Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -125,19 +125,19 @@ impl Default for Transport {
             min_streams: 16,
             max_streams: 256,
             initial_streams: 32,
-            // As many as a path can use: a fixed number is too few for the longest, or too many for the thinnest.
+            // Automatic, because any fixed number is too low for the longest paths or too high for the slowest.
             tcp_streams: 0,
             stream_scaling_factor: 1.5,
             congestion_algorithm: LaneCongestion::Auto,
             fairness: Fairness::Fair,
-            // A fixed size switches the kernel's autotuning off and pins megabytes for each of 256 lanes.
+            // A fixed size disables kernel autotuning and pins megabytes for each of 256 lanes.
             send_buffer_size: ByteSize(0),
             recv_buffer_size: ByteSize(0),
             connect_timeout: Duration::from_secs(30),
             read_timeout: Duration::from_secs(60),
             write_timeout: Duration::from_secs(60),
             enable_pacing: true,
-            // A fixed ceiling would hold every faster link back; long paths are paced by what they carry.
+            // A fixed limit would throttle faster links. Long paths are paced at their measured capacity.
             pacing_rate: Rate { bits_per_s: 0 },
             bandwidth_limit: Timetable::default(),
             enable_rdma: false,

@@ -1,18 +1,18 @@
-//! What is wrong with a configuration, and where it stands. Made by all that reads one; people see it as shown here.
+//! Configuration errors and warnings with their source positions, and the format in which operators see them.
 use std::fmt;
 
 use crate::yaml::Position;
 
-/// One mistake.
+/// One error or warning.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
     /// The file, or `environment`, `defaults`, `unset`.
     pub file: String,
-    /// Where in it.
+    /// The position in the file.
     pub at: Option<Position>,
-    /// The key, `peers[0].name` for lists; empty where it concerns the whole file.
+    /// The key, such as `peers[0].name` for a list entry. Empty if the message is about the whole file.
     pub key: String,
-    /// What is wrong and what would be right.
+    /// The problem and how to fix it.
     pub message: String,
 }
 
@@ -29,7 +29,7 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Every mistake of a configuration, in the order of the files.
+/// All errors of a configuration, in file order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Findings(pub Vec<Finding>);
 

@@ -1,22 +1,22 @@
-//! The one table of keys: name, type, range, meaning and what a change needs. The loader reads by it, the reference
-//! and the API print by it; a key that is not here does not exist.
+//! The table of all keys: name, type, range, description and when a change takes effect. The loader, the reference page
+//! and the API are all driven by it.
 use crate::model::{Config, Export, Peer};
 use crate::value::{Value, shorten};
-use crate::yaml::{Complaint, Content, Node};
+use crate::yaml::{Content, Node, ParseError};
 
-/// When a changed value is used.
+/// When a change takes effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Applies {
     /// At the next reload (SIGHUP).
     Reload,
-    /// After control was started again.
+    /// After control restarts.
     Restart,
-    /// After the dataplane was started again.
+    /// After the dataplane restarts.
     DataplaneRestart,
 }
 
 impl Applies {
-    /// For the reference.
+    /// The text of the reference's *restart* column.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -31,15 +31,15 @@ impl Applies {
 pub struct Key<T: 'static> {
     /// Canonical name, with dots.
     pub name: &'static str,
-    /// What it does.
+    /// The description for operators.
     pub meaning: &'static str,
-    /// When a change is used.
+    /// When a change takes effect.
     pub applies: Applies,
     pub(crate) range: Range,
     pub(crate) kind: fn(&T) -> String,
     pub(crate) show: fn(&T) -> String,
     pub(crate) json: fn(&T) -> serde_json::Value,
-    pub(crate) read: fn(&mut T, &Node, Range) -> Result<(), Complaint>,
+    pub(crate) read: fn(&mut T, &Node, Range) -> Result<(), ParseError>,
 }
 
 impl<T> Key<T> {
@@ -77,146 +77,146 @@ macro_rules! keys {
     };
 }
 
-/// Keys of the file, but `peers` and `exports`.
+/// All keys except `peers` and `exports`.
 pub const KEYS: &[Key<Config>] = keys! { Config;
-    "enabled" => enabled, Any, Reload, "Off: the node stays up and moves nothing.";
+    "enabled" => enabled, Any, Reload, "If false, the node keeps running but transfers no data.";
     "version" => version, Any, Reload, "Version of this configuration, echoed by `/health`.";
-    "environment" => environment, Any, Restart, "What the node is used for; decides the default of `monitoring.health_check_interval`.";
-    "mode" => mode, Any, Reload, "What the links are like: on `internet` all lanes to a peer are paced together, on `datacenter` each is left to the kernel; `hybrid` decides for each peer by its round trip.";
-    "node.name" => node_name, Any, Restart, "Name of this node in answers and logs. Empty: the host's name.";
-    "transport.min_streams" => transport.min_streams, Within(1, 256), Reload, "Fewest lanes that carry something on a long path, unless it is too thin for so many.";
-    "transport.max_streams" => transport.max_streams, Within(1, 1024), Reload, "Most lanes of a session.";
-    "transport.initial_streams" => transport.initial_streams, Within(1, 1024), Reload, "Lanes that a session begins with; on a long path as many as it can use. From `transport.min_streams` to `transport.max_streams`, and the default keeps to that by itself.";
-    "transport.tcp_streams" => transport.tcp_streams, ZeroOr(1, 1024), Reload, "A fixed number of lanes that carry something on a long path, unless it is too thin for so many; at most `transport.max_streams`. 0: as many as the path can use.";
-    "transport.stream_scaling_factor" => transport.stream_scaling_factor, Within(1, 4), Reload, "Where the lanes of a long path are its limit, so many times as many are tried, and kept if more arrives. 1: none are.";
-    "transport.congestion_algorithm" => transport.congestion_algorithm, Any, Reload, "Congestion control of lanes; `auto`: bbr, and cubic while nothing gets lost; `host` leaves the host's default.";
-    "transport.fairness" => transport.fairness, Any, Reload, "What long paths leave to others at the same bottleneck. `background`: nearly all that they want; it gives way to any queue, also one that others make. `fair`: a share. `aggressive`: little; for links that are yours alone.";
-    "transport.send_buffer_size" => transport.send_buffer_size, ZeroOr(64 << 10, 256 << 20), Reload, "SO_SNDBUF of a lane. 0: the kernel's autotuning, which a fixed size switches off; 16 MiB on each of 256 lanes would pin 4 GiB.";
-    "transport.recv_buffer_size" => transport.recv_buffer_size, ZeroOr(64 << 10, 256 << 20), Reload, "SO_RCVBUF of a lane. 0: the kernel's autotuning.";
-    "transport.connect_timeout" => transport.connect_timeout, Within(100, 600_000), Reload, "Until a lane and its handshake must stand.";
-    "transport.read_timeout" => transport.read_timeout, Within(100, 600_000), Reload, "A lane that owes bytes and brings none for so long is closed.";
+    "environment" => environment, Any, Restart, "Deployment environment. It selects the default of `monitoring.health_check_interval`.";
+    "mode" => mode, Any, Reload, "Type of network. `internet`: all lanes to a peer are paced together. `datacenter`: each lane is left to the kernel's congestion control. `hybrid`: chosen for each peer by its RTT.";
+    "node.name" => node_name, Any, Restart, "Name of this node in API responses and logs. Empty: the host name.";
+    "transport.min_streams" => transport.min_streams, Within(1, 256), Reload, "Minimum number of active lanes on a long path, unless its bandwidth is too low for that many.";
+    "transport.max_streams" => transport.max_streams, Within(1, 1024), Reload, "Maximum number of lanes in a session.";
+    "transport.initial_streams" => transport.initial_streams, Within(1, 1024), Reload, "Number of lanes that a session starts with; a long path starts with as many as it can use. Must be between `transport.min_streams` and `transport.max_streams`. The default is clamped to that range.";
+    "transport.tcp_streams" => transport.tcp_streams, ZeroOr(1, 1024), Reload, "Fixed number of active lanes on a long path, unless its bandwidth is too low for that many. Capped at `transport.max_streams`. 0: as many as the path can use.";
+    "transport.stream_scaling_factor" => transport.stream_scaling_factor, Within(1, 4), Reload, "If the number of lanes limits throughput on a long path, it is multiplied by this factor. The added lanes are kept if throughput rises. 1: no scaling.";
+    "transport.congestion_algorithm" => transport.congestion_algorithm, Any, Reload, "TCP congestion control of lanes. `auto`: BBR, or CUBIC while there is no packet loss. `host`: the host's default.";
+    "transport.fairness" => transport.fairness, Any, Reload, "How long paths share a bottleneck with other traffic. `background`: yields to any queueing, including queues that other traffic causes. `fair`: takes a share. `aggressive`: yields little; use it on dedicated links.";
+    "transport.send_buffer_size" => transport.send_buffer_size, ZeroOr(64 << 10, 256 << 20), Reload, "SO_SNDBUF of a lane. 0: kernel autotuning. A fixed size disables autotuning; 16 MiB on each of 256 lanes would pin 4 GiB.";
+    "transport.recv_buffer_size" => transport.recv_buffer_size, ZeroOr(64 << 10, 256 << 20), Reload, "SO_RCVBUF of a lane. 0: kernel autotuning.";
+    "transport.connect_timeout" => transport.connect_timeout, Within(100, 600_000), Reload, "Time limit for connecting a lane and completing its handshake.";
+    "transport.read_timeout" => transport.read_timeout, Within(100, 600_000), Reload, "A lane is closed if data is expected on it and none arrives for this long.";
     "transport.write_timeout" => transport.write_timeout, Within(100, 600_000), Reload, "A lane whose peer reads nothing for this long is closed. A lane whose packets are not acknowledged at all is closed after 25 s at the latest.";
-    "transport.enable_pacing" => transport.enable_pacing, Any, Reload, "Off: `transport.pacing_rate` and the limits of bandwidth are ignored.";
-    "transport.pacing_rate" => transport.pacing_rate, ZeroOr(64_000, 10_000_000_000_000), Reload, "Ceiling of all lanes together, in bits/s. 0: none but what is measured: lanes of a long path are paced together just under what it carries.";
-    "transport.bandwidth_limit" => transport.bandwidth_limit, Any, Reload, "Ceiling of all lanes together by the node's local time: a rate, `off`, or entries such as `08:00,10Mbps 18:00,off` or `mon-fri@08:00,10Mbps sat@00:00,off`, each in force until the next. The lower of it and `transport.pacing_rate` counts.";
-    "transport.enable_rdma" => transport.enable_rdma, Any, Reload, "Carry lanes over RDMA queue pairs where both ends say so and have an active port, and over TCP elsewhere or when a queue pair breaks. Queue pairs keep `transport.pacing_rate`, limits of bandwidth and `classes.bulk.flow_rate`; the rest of `classes` is for packets that the kernel sees.";
+    "transport.enable_pacing" => transport.enable_pacing, Any, Reload, "If false, `transport.pacing_rate` and all `bandwidth_limit` keys are ignored.";
+    "transport.pacing_rate" => transport.pacing_rate, ZeroOr(64_000, 10_000_000_000_000), Reload, "Rate limit for all lanes together, in bits/s. 0: no fixed limit; the lanes of a long path are still paced just below its measured capacity.";
+    "transport.bandwidth_limit" => transport.bandwidth_limit, Any, Reload, "Rate limit for all lanes together, by the node's local time: a rate, `off`, or a schedule such as `08:00,10Mbps 18:00,off` or `mon-fri@08:00,10Mbps sat@00:00,off`. Each entry applies until the next one starts. The lower of this limit and `transport.pacing_rate` applies.";
+    "transport.enable_rdma" => transport.enable_rdma, Any, Reload, "Run lanes over RDMA queue pairs if both nodes enable it and have an active port. Otherwise, or if a queue pair fails, lanes use TCP. Queue pairs obey `transport.pacing_rate`, the `bandwidth_limit` keys and `classes.bulk.flow_rate`; the other `classes` keys apply only to packets that pass through the kernel.";
     "transport.rdma_device" => transport.rdma_device, Any, Reload, "Name of the RDMA device, as `rdma link` shows it. With `mode: datacenter` it turns on `transport.enable_rdma` if that key is absent. Empty: for each peer, the active port that has the local address of the TCP connection, or else one on the workers' NUMA node.";
-    "transport.rdma_port" => transport.rdma_port, Within(0, 255), Reload, "Its port. 0: one that is active.";
+    "transport.rdma_port" => transport.rdma_port, Within(0, 255), Reload, "Port of the RDMA device. 0: any active port.";
     "transport.rdma_traffic_class" => transport.rdma_traffic_class, Within(0, 255), Reload, "Traffic class of new queue pairs. On RoCE v2 it is four times the DSCP, plus the ECN bits: 106 for DSCP 26 with ECN.";
     "transport.rdma_service_level" => transport.rdma_service_level, Within(0, 15), Reload, "InfiniBand service level of new queue pairs.";
     "transport.rdma_pkey_index" => transport.rdma_pkey_index, Within(0, 65_535), Reload, "Index of the partition key of new queue pairs in the port's table (`/sys/class/infiniband/*/ports/*/pkeys`). Both sides must select the same partition.";
-    "compression.enabled" => compression.enabled, Any, Reload, "Off: everything travels as it is.";
-    "compression.algorithm" => compression.algorithm, Any, Reload, "Codec. `none`: nothing is compressed, but differences may be sent. `zstd-max`: zstd at level 19 at least. `zstd` with `enable_adaptive` stands for all of them.";
-    "compression.level" => compression.level, Any, Reload, "Level of zstd where `enable_adaptive` is off, and of `zstd-max`; `fast` = 1, `balanced` = 3, `high` = 9, `max` = 19.";
-    "compression.enable_adaptive" => compression.enable_adaptive, Any, Reload, "What a chunk is coded with follows what the path carries, what the data promise and what a core can do; on fast paths nothing is. Off: always `algorithm` at `level`.";
-    "compression.min_compression_ratio" => compression.min_compression_ratio, Within(1, 65), Reload, "Blocks that gain less travel as they are.";
-    "compression.enable_delta_encoding" => compression.enable_delta_encoding, Any, Reload, "Send only what differs from a file that the receiver has, on paths where that is faster: the one that is replaced, or one like it. As a receiver, tell peers of such files: of those that they may read, and of those that they have sent and nobody has changed.";
-    "compression.delta_algorithm" => compression.delta_algorithm, Any, Reload, "`anchors`: each chunk is compared with the former version as it is. `auto`: also with what is new in the chunks before it; and archives in gzip and zip are compared by what is in them, where the path carries less than 120 Mbit/s.";
-    "compression.baseline_store_size" => compression.baseline_store_size, Any, Reload, "Most bytes of files that were sent and are kept in the state directory, so that the next version is sent as its differences: at most 65536 versions, no file that is larger than half of this, and none that would leave less than 1 GiB free there. 0: none.";
-    "compression.baseline_interval" => compression.baseline_interval, Within(0, 31_536_000_000), Reload, "Versions of a file that came sooner after the one before are the first to go when that is full; the newest stays.";
-    "compression.max_delta_chain" => compression.max_delta_chain, Within(0, 1000), Reload, "When it is full, former versions are kept as their differences to newer ones: at most so many after each other, because all of them are read when an old one is of use again. 0: versions are kept whole or not at all. What is sent is always made from one version.";
-    "compression.enable_dictionary" => compression.enable_dictionary, Any, Reload, "Learn from small files (documents, logs) that a peer is sent over a slow path, one after the other, and compress the next ones like them after a dictionary that it is given once. Only where `compression.algorithm` is `zstd`.";
-    "compression.dictionary_update_interval" => compression.dictionary_update_interval, Within(60_000, 31_536_000_000), Reload, "After so long a better dictionary is looked for in what was sent since.";
+    "compression.enabled" => compression.enabled, Any, Reload, "If false, all data is sent as is.";
+    "compression.algorithm" => compression.algorithm, Any, Reload, "Codec. `none`: no compression, but deltas may still be sent. `zstd-max`: zstd at level 19 or higher. `zstd` with `enable_adaptive`: any codec may be selected.";
+    "compression.level" => compression.level, Any, Reload, "zstd level if `enable_adaptive` is false, and for `zstd-max`. `fast` = 1, `balanced` = 3, `high` = 9, `max` = 19.";
+    "compression.enable_adaptive" => compression.enable_adaptive, Any, Reload, "Select the codec for each chunk from the path's bandwidth, the data's compressibility and the available CPU. Data on fast paths is not compressed. If false, `algorithm` and `level` are always used.";
+    "compression.min_compression_ratio" => compression.min_compression_ratio, Within(1, 65), Reload, "Blocks with a lower compression ratio are sent uncompressed.";
+    "compression.enable_delta_encoding" => compression.enable_delta_encoding, Any, Reload, "If it is faster on the path, send a delta against a file that the receiver already has: the file being replaced, or a similar one. As a receiver, offer peers such files as baselines: files that they may read, and unmodified files that they sent.";
+    "compression.delta_algorithm" => compression.delta_algorithm, Any, Reload, "`anchors`: each chunk is compared with the previous version only. `auto`: it is also compared with new data in earlier chunks, and on paths below 120 Mbit/s gzip and zip archives are compared by their uncompressed content.";
+    "compression.baseline_store_size" => compression.baseline_store_size, Any, Reload, "Maximum size of the copies of sent files that are stored in the state directory as baselines for their next versions. The store holds at most 65536 versions. It skips files larger than half this size and files that would leave less than 1 GiB of free space. 0: no copies are stored.";
+    "compression.baseline_interval" => compression.baseline_interval, Within(0, 31_536_000_000), Reload, "When the baseline store is full, versions that followed the previous version within this interval are evicted first. The newest version is kept.";
+    "compression.max_delta_chain" => compression.max_delta_chain, Within(0, 1000), Reload, "When the baseline store is full, old versions are stored as deltas against newer ones. This key limits the length of such a chain, because restoring an old version reads all of it. 0: versions are stored in full or not at all. A delta sent to a peer is always computed against one version.";
+    "compression.enable_dictionary" => compression.enable_dictionary, Any, Reload, "Train a dictionary on small files (documents, logs) that are sent one by one to a peer over a slow path, and use it to compress similar files. The peer receives the dictionary once. Requires `compression.algorithm: zstd`.";
+    "compression.dictionary_update_interval" => compression.dictionary_update_interval, Within(60_000, 31_536_000_000), Reload, "Interval after which the node tries to train a better dictionary from the files sent in the meantime.";
     "monitoring.prometheus_enabled" => monitoring.prometheus_enabled, Any, Restart, "Serve `/metrics`.";
-    "monitoring.metrics_port" => monitoring.metrics_port, Within(0, 65_535), Restart, "Second listener, for metrics only, on the address of `api.listen`. 0: none. A taken port is a warning.";
-    "monitoring.metrics_path" => monitoring.metrics_path, Any, Restart, "Path of the metrics on the second listener.";
-    "monitoring.log_level" => monitoring.log_level, Any, Reload, "Least severe line that is logged.";
-    "monitoring.health_check_interval" => monitoring.health_check_interval, Within(1000, 600_000), Reload, "How often what was given up is tried again, and the store is written to; failures are noticed at once. 10s in production, 30s in staging, 1m in development.";
-    "security.enable_tls" => security.enable_tls, Any, Reload, "Encrypt what crosses the lanes (TLS 1.3). Turn it off only on trusted links: then only the handshake is authenticated, and anyone on the path can read and alter the data and send requests as the peer. Received data is then checked by CRC-32C, and by BLAKE3 only where differences may be sent to it later. On from the first day, unlike in the original table of defaults.";
-    "security.trust_loopback" => security.trust_loopback, Any, Reload, "Requests from this host are taken at `api.listen`: those of root and of the node's own user may do everything, those of others what `security.loopback_role` says. Off: only the unix socket serves this host.";
-    "security.loopback_role" => security.loopback_role, Any, Reload, "What other users of this host may do at `api.listen`: look, also order transfers (which read and write what the node may), or everything.";
-    "security.rate_limit" => security.rate_limit, Within(0, 1_000_000), Reload, "Requests that each client of another host may make in a minute; probes and metrics are not counted. 0: no limit.";
-    "security.tls.cert_file" => security.certificate_file, Any, Restart, "Certificate chain of the HTTPS interface, PEM. It is read again when it changes; without the file there is no HTTPS.";
-    "security.tls.key_file" => security.key_file, Any, Restart, "Its private key, PEM.";
-    "security.tls.ca_file" => security.ca_file, Any, Restart, "Certificates of those whose signature makes a client's certificate count, PEM; read again when it changes. Used with `security.enable_mtls`.";
-    "security.tls.min_version" => security.tls_min_version, Any, Restart, "Oldest version of TLS that the HTTPS interface speaks; there is only one.";
+    "monitoring.metrics_port" => monitoring.metrics_port, Within(0, 65_535), Restart, "Port of a second, metrics-only listener on the address of `api.listen`. 0: disabled. If the port is in use, a warning is logged.";
+    "monitoring.metrics_path" => monitoring.metrics_path, Any, Restart, "URL path of the metrics on the second listener.";
+    "monitoring.log_level" => monitoring.log_level, Any, Reload, "Minimum severity of logged messages.";
+    "monitoring.health_check_interval" => monitoring.health_check_interval, Within(1000, 600_000), Reload, "Interval at which components that have exhausted their retries are retried and the state store is tested with a write. Failures are detected immediately. Default: 10s in production, 30s in staging, 1m in development.";
+    "security.enable_tls" => security.enable_tls, Any, Reload, "Encrypt lanes with TLS 1.3. Turn it off only on trusted links: then only the handshake is authenticated, and anyone on the path can read and alter the data and send requests as the peer. Received data is then checked by CRC-32C, and by BLAKE3 only if it may later serve as a baseline.";
+    "security.trust_loopback" => security.trust_loopback, Any, Reload, "Accept requests from this host at `api.listen`. Root and the node's own user get the `admin` role; other users get `security.loopback_role`. If false, local clients must use the unix socket.";
+    "security.loopback_role" => security.loopback_role, Any, Reload, "Role of other local users at `api.listen`. `read`: view only. `operate`: also submit transfers, which read and write files with the node's permissions. `admin`: everything.";
+    "security.rate_limit" => security.rate_limit, Within(0, 1_000_000), Reload, "Requests per minute allowed for each remote client. Health probes and metrics are not counted. 0: no limit.";
+    "security.tls.cert_file" => security.certificate_file, Any, Restart, "PEM certificate chain of the HTTPS interface. It is reloaded when it changes. If the file does not exist, HTTPS is not served.";
+    "security.tls.key_file" => security.key_file, Any, Restart, "PEM private key of that certificate.";
+    "security.tls.ca_file" => security.ca_file, Any, Restart, "PEM file with the certificate authorities that sign client certificates. It is reloaded when it changes. Used with `security.enable_mtls`.";
+    "security.tls.min_version" => security.tls_min_version, Any, Restart, "Minimum TLS version of the HTTPS interface. Only 1.3 is supported.";
     "security.tls.cipher_suites" => security.cipher_suites, Any, Restart, "Cipher suites of the HTTPS interface.";
     "security.enable_mtls" => security.enable_mtls, Any, Restart, "Ask clients of the HTTPS interface for a certificate signed by `security.tls.ca_file`. If this key is absent, it is turned on by `mutual_tls` as the only mechanism, and by `mutual_tls` or `client_cert_required: true` in a top-level `authentication:` section.";
-    "security.authentication.client_cert_required" => security.client_cert_required, Any, Restart, "With `security.enable_mtls`: no connection without such a certificate. Off: API keys and tokens do without.";
-    "security.authentication.mechanism" => security.mechanisms, Any, Reload, "How clients of the HTTPS interface may say who they are: by certificate (`security.enable_mtls`), by token (`dwcp auth token`), by API key (`dwcp auth key create`).";
-    "security.authentication.allowed_subjects" => security.allowed_subjects, Any, Reload, "Whose certificates stand for which role: `CN=node-*.example` may look, `operate:CN=…` and `admin:CN=…` may more; `*` takes no dot. A certificate with DNS names needs one that fits too; `DNS=…` looks at those alone. Empty: no certificate stands for a role.";
-    "security.jwt_ttl" => security.jwt_ttl, Within(60_000, 86_400_000), Reload, "Until a token expires, at most.";
-    "circuit_breaker.failure_threshold" => circuit_breaker.failure_threshold, Within(1, 1000), Reload, "Failures in a row that open a breaker: of the dataplane for the node's, of attempts for a peer's, where 5 are the most.";
-    "circuit_breaker.timeout" => circuit_breaker.timeout, Within(1000, 3_600_000), Reload, "Until an open breaker lets one attempt through as a probe.";
-    "circuit_breaker.success_threshold" => circuit_breaker.success_threshold, Within(1, 1000), Reload, "Probes in a row that have to work before it closes again; a transfer that arrives closes a peer's at once.";
-    "recovery.max_retries" => recovery.max_retries, Within(0, 100), Reload, "Attempts to get a failed component back before it counts as unhealthy; each health check tries once more after that. `dwcp server` starts a half that died as often before it waits for the health check.";
-    "recovery.backoff" => recovery.backoff, Any, Reload, "Pauses before those attempts, 1 to 16 of them; the last one repeats.";
-    "state.backend" => state.backend, Any, Restart, "Where transfers, API keys, the audit log and tunnels are kept: a file in the state directory, or a PostgreSQL server. While it cannot be used, from the start or later, transfers that run go on, new ones are refused, and health says why.";
+    "security.authentication.client_cert_required" => security.client_cert_required, Any, Restart, "With `security.enable_mtls`, refuse connections without a valid client certificate. If false, clients with an API key or a token need no certificate.";
+    "security.authentication.mechanism" => security.mechanisms, Any, Reload, "How clients of the HTTPS interface may authenticate: by certificate (`security.enable_mtls`), token (`dwcp auth token`) or API key (`dwcp auth key create`).";
+    "security.authentication.allowed_subjects" => security.allowed_subjects, Any, Reload, "Maps client certificates to roles. `CN=node-*.example` grants `read`; `operate:CN=…` and `admin:CN=…` grant those roles. `*` does not match a dot. If a certificate has DNS names, one of them must also match; `DNS=…` matches only DNS names. Empty: no certificate has a role.";
+    "security.jwt_ttl" => security.jwt_ttl, Within(60_000, 86_400_000), Reload, "Maximum lifetime of a token.";
+    "circuit_breaker.failure_threshold" => circuit_breaker.failure_threshold, Within(1, 1000), Reload, "Consecutive failures that open a circuit breaker. The node's breaker counts dataplane failures. A peer's breaker counts failed attempts, and its threshold is capped at 5.";
+    "circuit_breaker.timeout" => circuit_breaker.timeout, Within(1000, 3_600_000), Reload, "Time after which an open breaker allows one attempt as a probe.";
+    "circuit_breaker.success_threshold" => circuit_breaker.success_threshold, Within(1, 1000), Reload, "Consecutive successful probes that close a breaker. A completed transfer closes a peer's breaker immediately.";
+    "recovery.max_retries" => recovery.max_retries, Within(0, 100), Reload, "Attempts to recover a failed component before it is reported as unhealthy. After that, each health check retries once. `dwcp server` restarts a failed daemon this many times before it waits for the health check.";
+    "recovery.backoff" => recovery.backoff, Any, Reload, "Delays before those attempts: 1 to 16 values, of which the last repeats.";
+    "state.backend" => state.backend, Any, Restart, "Where transfers, API keys, the audit log and tunnels are stored: in a file in the state directory, or on a PostgreSQL server. While the store is unavailable, at startup or later, running transfers continue, new ones are refused, and the health report gives the reason.";
     "state.postgres_url" => state.postgres_url, Any, Restart, "A libpq connection string without a password: `postgres://USER@HOST:PORT/DATABASE` or `host=HOST user=USER dbname=DATABASE`. `sslmode` (default `prefer`), `sslrootcert`, `sslcert`, `sslkey` and `channel_binding` work as in libpq. The database belongs to this node alone. A connection pooler must be in session mode.";
-    "state.postgres_password_file" => state.postgres_password_file, Any, Restart, "File with the password, read at every connection. Empty: none.";
+    "state.postgres_password_file" => state.postgres_password_file, Any, Restart, "File that contains the password. It is read for every connection. Empty: no password.";
     "state.postgres_ca_file" => state.postgres_ca_file, Any, Restart, "PEM file with the certificate authorities that sign the server's certificate. If set, the connection uses `sslmode=verify-full`, or `verify-ca` if the URL asks for it. Empty: the URL decides.";
-    "state.keep_transfers" => state.keep_transfers, Within(60_000, 315_360_000_000), Reload, "For how long transfers that have ended are remembered; of more than 100000 the oldest are forgotten sooner.";
-    "state.keep_performance" => state.keep_performance, Within(60_000, 31_622_400_000), Reload, "For how long throughput, latency, errors, ratio and lanes are remembered (`dwcp history`): by the minute for two days, then by the hour.";
-    "state.keep_allocations" => state.keep_allocations, Within(60_000, 31_622_400_000), Reload, "For how long it is remembered which rates and lanes the dataplane was given for the node, its peers and classes (`dwcp history allocations`); of more than 100000 changes the oldest are forgotten sooner.";
-    "api.listen" => api.listen, Any, Restart, "Address of the HTTP interface. To other hosts it serves health and metrics only; for everything else there is `api.tls_listen`.";
+    "state.keep_transfers" => state.keep_transfers, Within(60_000, 315_360_000_000), Reload, "Retention period of finished transfers. Beyond 100000 records, the oldest are deleted earlier.";
+    "state.keep_performance" => state.keep_performance, Within(60_000, 31_622_400_000), Reload, "Retention period of throughput, latency, error, compression ratio and lane history (`dwcp history`). The resolution is one minute for two days, then one hour.";
+    "state.keep_allocations" => state.keep_allocations, Within(60_000, 31_622_400_000), Reload, "Retention period of the history of rates and lanes allocated to the node, its peers and its classes (`dwcp history allocations`). Beyond 100000 changes, the oldest are deleted earlier.";
+    "api.listen" => api.listen, Any, Restart, "Address of the HTTP interface. It serves only health and metrics to other hosts, which must use `api.tls_listen` for everything else.";
     "api.tls_listen" => api.tls_listen, Any, Restart, "Address of the HTTPS interface: TLS 1.3, API keys (`dwcp auth key create`).";
-    "api.socket" => api.socket, Any, Restart, "Unix socket of the HTTP interface. Empty: `control.sock` in the run-time directory.";
+    "api.socket" => api.socket, Any, Restart, "Unix socket of the HTTP interface. Empty: `control.sock` in the runtime directory.";
     "peer.listen" => peer_listen, Any, DataplaneRestart, "Address that peers connect to. In this key, `api.listen`, `api.tls_listen` and `consensus.listen`, `[::]` means IPv6 and IPv4 (IPv4 alone if IPv6 is unavailable), and `0.0.0.0` means IPv4 only.";
-    "tunnels.listen" => tunnels.listen, Any, Reload, "Addresses that programs connect to, each with the peer that carries the connection and the target there; `dwcp tunnel add` makes more of them.";
-    "tunnels.allow" => tunnels.allow, Any, Reload, "Where this node connects tunnels of its peers to; `*` stands for every peer, host or port. Empty: nowhere. Connections to what is taken out end.";
-    "tunnels.listen_beyond_loopback" => tunnels.listen_beyond_loopback, Any, Reload, "Whether tunnels may listen at addresses that other hosts reach. Whoever reaches a listener reaches its target.";
-    "consensus.listen" => consensus.listen, Any, Restart, "Address that the other members of a cluster connect to. It is listened on only while this node is a member.";
-    "consensus.address" => consensus.address, Any, Restart, "`host:port` under which the others reach it. Empty: `consensus.listen`. Where that is every address of this host, its only one, if that is public or in the network of all others that it knows.";
-    "consensus.algorithm" => consensus.algorithm, Any, Reload, "How the members agree, where this node begins a cluster or takes part in choosing (`consensus.adaptive_mode`). `pbft`: few nodes, short delays; `bullshark`: much to order; `tpbft`: many nodes, of whom the most trusted decide; `probft`: 25 nodes and more, all of whom vote before samples of the others; `raft`: nodes that stop and never lie, as in one datacenter.";
-    "consensus.adaptive_mode" => consensus.adaptive_mode, Any, Reload, "Let members change the protocol by size and load of the cluster, at most every few minutes.";
-    "consensus.committee_size" => consensus.committee_size, Within(4, 100), Reload, "Seats of a `tpbft` committee; it bears a third of them being faulty, less one.";
-    "consensus.epoch_positions" => consensus.epoch_positions, Within(100, 1_000_000), Reload, "Positions of the order after which a `tpbft` committee is chosen anew.";
-    "sync.enabled" => sync.enabled, Any, Reload, "Tell the other members of the cluster how this node does, and learn it of them (`dwcp cluster state`). Turn it on where all members run a version that knows it.";
-    "sync.sync_interval" => sync.sync_interval, Within(100, 60_000), Reload, "From one exchange to the next.";
-    "sync.max_staleness" => sync.max_staleness, Within(300, 600_000), Reload, "Older news of a member count as stale. At least three intervals: one may get lost, one may go a way round.";
-    "sync.convergence_timeout" => sync.convergence_timeout, Within(1000, 3_600_000), Reload, "For how long a member that is reached, or all of them, may be stale before this node's health says so.";
-    "sync.conflict_resolution" => sync.conflict_resolution, Any, Reload, "Which of two values counts that were written at the same time: `lww`, the last one.";
-    "dataplane.workers" => dataplane.workers, Any, DataplaneRestart, "Worker threads.";
-    "dataplane.cores" => dataplane.cores, Any, DataplaneRestart, "Cores of the workers, one each.";
-    "dataplane.backend" => dataplane.backend, Any, DataplaneRestart, "How the workers talk to the kernel; `auto` takes epoll where io_uring is forbidden.";
+    "tunnels.listen" => tunnels.listen, Any, Reload, "Tunnels that start at this node: the local address that applications connect to, the peer that forwards the connection, and the target as seen from that peer. `dwcp tunnel add` adds more.";
+    "tunnels.allow" => tunnels.allow, Any, Reload, "Targets that peers' tunnels may reach through this node. `*` matches any peer, host or port. Empty: none. Removing a target closes its connections.";
+    "tunnels.listen_beyond_loopback" => tunnels.listen_beyond_loopback, Any, Reload, "Allow tunnels to listen on non-loopback addresses. Any client that can reach a listener can reach its target.";
+    "consensus.listen" => consensus.listen, Any, Restart, "Address that other cluster members connect to. The node listens on it only while it is a member.";
+    "consensus.address" => consensus.address, Any, Restart, "`host:port` that this node advertises to other members. Empty: `consensus.listen`. If that is a wildcard address, the host's only address is used, provided that it is public or in the same network as all known members.";
+    "consensus.algorithm" => consensus.algorithm, Any, Reload, "Consensus protocol, used when this node creates a cluster or takes part in selecting one (`consensus.adaptive_mode`). `pbft`: few nodes, low latency. `bullshark`: high throughput. `tpbft`: many nodes, of which the most trusted form a committee. `probft`: 25 or more nodes, each of which sends its votes to a sample of the others. `raft`: tolerates crashes but not Byzantine faults; suits a single datacenter.";
+    "consensus.adaptive_mode" => consensus.adaptive_mode, Any, Reload, "Let members switch the protocol according to the cluster's size and load, at most once every few minutes.";
+    "consensus.committee_size" => consensus.committee_size, Within(4, 100), Reload, "Size of a `tpbft` committee. A committee of n members tolerates (n - 1) / 3 faulty ones.";
+    "consensus.epoch_positions" => consensus.epoch_positions, Within(100, 1_000_000), Reload, "Number of log positions after which a new `tpbft` committee is selected.";
+    "sync.enabled" => sync.enabled, Any, Reload, "Exchange node status with the other cluster members by gossip (`dwcp cluster state`). Enable it only if all members run a version that supports it.";
+    "sync.sync_interval" => sync.sync_interval, Within(100, 60_000), Reload, "Interval between gossip rounds.";
+    "sync.max_staleness" => sync.max_staleness, Within(300, 600_000), Reload, "Age at which a member's status is considered stale. Must be at least three times `sync.sync_interval`, to allow for one lost and one relayed message.";
+    "sync.convergence_timeout" => sync.convergence_timeout, Within(1000, 3_600_000), Reload, "How long a reachable member, or all members, may be stale before this node's health reports it.";
+    "sync.conflict_resolution" => sync.conflict_resolution, Any, Reload, "How concurrent writes are resolved. `lww`: the last writer wins.";
+    "dataplane.workers" => dataplane.workers, Any, DataplaneRestart, "Number of worker threads.";
+    "dataplane.cores" => dataplane.cores, Any, DataplaneRestart, "CPU cores that the workers are pinned to, one per worker.";
+    "dataplane.backend" => dataplane.backend, Any, DataplaneRestart, "I/O interface of the workers. `auto`: io_uring, or epoll if io_uring is not permitted.";
     "dataplane.buffer_memory" => dataplane.buffer_memory, Within(4 << 20, 64 << 30), DataplaneRestart, "Payload buffers of all workers together. Each worker uses at least 8 MiB and at most 516 MiB; the dataplane logs a warning if the value is above that. Lanes have separate buffers: about 100 MiB of address space, which take memory as lanes are opened.";
-    "dataplane.hugepages" => dataplane.hugepages, Any, DataplaneRestart, "Whether the buffers may lie on hugepages.";
-    "ebpf.enabled" => ebpf.enabled, Any, Reload, "Use programs in the kernel where rights and kernel allow: counters per class, `dwcp flows`, `classes` and `guard`. Off: nothing is loaded, and what was pinned goes.";
-    "ebpf.cgroup" => ebpf.cgroup, Any, Reload, "Control group whose connections are followed and paced, by its path below the mount point of cgroup2. Empty: the slice or group that the node runs in.";
-    "classes.bulk.match" => classes.bulk.selectors, Any, Reload, "What belongs to the class bulk, beside the lanes themselves: `tcp/5001`, `udp/4789`, one connection `tcp/10.0.0.1:5000-10.0.0.2:80`, `mark/0x10`, `cgroup/system.slice/x.service`, `dscp/46`. The most particular one decides, in the order connection, mark, cgroup, port, dscp. `flow_rate` and `congestion` need what a socket says of itself: its mark and DSCP count, a mark of the firewall and a control group do not.";
-    "classes.bulk.flow_rate" => classes.bulk.flow_rate, ZeroOr(64_000, 34_000_000_000), Reload, "Ceiling of each TCP connection of the class in the node's control group, in bits/s; followed by connections that stand, within a quarter of a second. The lanes keep to it themselves, with and without kernel programs. 0: none.";
-    "classes.bulk.peer_rate" => classes.bulk.peer_rate, ZeroOr(64_000, 10_000_000_000_000), Reload, "Ceiling of all packets of the class to one address together, in bits/s on the wire; where the interface has `fq` (`dwcp tune`). 0: none.";
-    "classes.bulk.congestion" => classes.bulk.congestion, Any, Reload, "Congestion control of the TCP connections of the class, also of those that stand; `host` leaves them as they are.";
-    "classes.bulk.priority" => classes.bulk.priority, Within(0, 15), Reload, "Priority of its packets for queueing disciplines (`skb->priority`). 0: as they are.";
-    "classes.tunnel.match" => classes.tunnel.selectors, Any, Reload, "What belongs to the class tunnel, beside the lanes for tunnels: `tcp/5001`, `udp/4789`, one connection `tcp/10.0.0.1:5000-10.0.0.2:80`, `mark/0x10`, `cgroup/system.slice/x.service`, `dscp/46`. The most particular one decides, in the order connection, mark, cgroup, port, dscp. `flow_rate` and `congestion` need what a socket says of itself: its mark and DSCP count, a mark of the firewall and a control group do not.";
-    "classes.tunnel.flow_rate" => classes.tunnel.flow_rate, ZeroOr(64_000, 34_000_000_000), Reload, "Ceiling of each TCP connection of the class in the node's control group, in bits/s; followed by connections that stand, within a quarter of a second. 0: none.";
-    "classes.tunnel.peer_rate" => classes.tunnel.peer_rate, ZeroOr(64_000, 10_000_000_000_000), Reload, "Ceiling of all packets of the class to one address together, in bits/s on the wire; where the interface has `fq` (`dwcp tune`). 0: none.";
-    "classes.tunnel.congestion" => classes.tunnel.congestion, Any, Reload, "Congestion control of the TCP connections of the class, also of those that stand; `host` leaves them as they are.";
-    "classes.tunnel.priority" => classes.tunnel.priority, Within(0, 15), Reload, "Priority of its packets for queueing disciplines (`skb->priority`). 0: as they are.";
-    "classes.control.match" => classes.control.selectors, Any, Reload, "What belongs to the class control, beside the port of `api.tls_listen`: `tcp/5001`, `udp/4789`, one connection `tcp/10.0.0.1:5000-10.0.0.2:80`, `mark/0x10`, `cgroup/system.slice/x.service`, `dscp/46`. The most particular one decides, in the order connection, mark, cgroup, port, dscp. `flow_rate` and `congestion` need what a socket says of itself: its mark and DSCP count, a mark of the firewall and a control group do not.";
-    "classes.control.flow_rate" => classes.control.flow_rate, ZeroOr(64_000, 34_000_000_000), Reload, "Ceiling of each TCP connection of the class in the node's control group, in bits/s; followed by connections that stand, within a quarter of a second. 0: none.";
-    "classes.control.peer_rate" => classes.control.peer_rate, ZeroOr(64_000, 10_000_000_000_000), Reload, "Ceiling of all packets of the class to one address together, in bits/s on the wire; where the interface has `fq` (`dwcp tune`). 0: none.";
-    "classes.control.congestion" => classes.control.congestion, Any, Reload, "Congestion control of the TCP connections of the class, also of those that stand; `host` leaves them as they are.";
-    "classes.control.priority" => classes.control.priority, Within(0, 15), Reload, "Priority of its packets for queueing disciplines (`skb->priority`). 0: as they are.";
-    "classes.consensus.match" => classes.consensus.selectors, Any, Reload, "What belongs to the class consensus, beside the port of `consensus.listen`: `tcp/5001`, `udp/4789`, one connection `tcp/10.0.0.1:5000-10.0.0.2:80`, `mark/0x10`, `cgroup/system.slice/x.service`, `dscp/46`. The most particular one decides, in the order connection, mark, cgroup, port, dscp. `flow_rate` and `congestion` need what a socket says of itself: its mark and DSCP count, a mark of the firewall and a control group do not.";
-    "classes.consensus.flow_rate" => classes.consensus.flow_rate, ZeroOr(64_000, 34_000_000_000), Reload, "Ceiling of each TCP connection of the class in the node's control group, in bits/s; followed by connections that stand, within a quarter of a second. 0: none.";
-    "classes.consensus.peer_rate" => classes.consensus.peer_rate, ZeroOr(64_000, 10_000_000_000_000), Reload, "Ceiling of all packets of the class to one address together, in bits/s on the wire; where the interface has `fq` (`dwcp tune`). 0: none.";
-    "classes.consensus.congestion" => classes.consensus.congestion, Any, Reload, "Congestion control of the TCP connections of the class, also of those that stand; `host` leaves them as they are.";
-    "classes.consensus.priority" => classes.consensus.priority, Within(0, 15), Reload, "Priority of its packets for queueing disciplines (`skb->priority`). 0: as they are.";
-    "guard.mode" => guard.mode, Any, Reload, "Hold back what unknown addresses send to the port of `peer.listen` above the rates below, before it costs the node anything. `on` does not attach where another process answers at that port, nor at 22; `force` does.";
-    "guard.source_rate" => guard.source_rate, Within(1, 1_000_000), Reload, "Packets per second that one unknown address may send there. An address is known once a lane to it stands, or where a peer is configured by it.";
-    "guard.total_rate" => guard.total_rate, Within(1, 100_000_000), Reload, "Packets per second of all unknown addresses together.";
+    "dataplane.hugepages" => dataplane.hugepages, Any, DataplaneRestart, "Whether buffers may use hugepages.";
+    "ebpf.enabled" => ebpf.enabled, Any, Reload, "Load eBPF programs if the kernel and the node's privileges allow it. They provide per-class counters, `dwcp flows`, `classes` and `guard`. If false, nothing is loaded and pinned objects are removed.";
+    "ebpf.cgroup" => ebpf.cgroup, Any, Reload, "The cgroup whose connections are tracked and paced, as a path relative to the cgroup2 mount point. Empty: the slice or cgroup that the node runs in.";
+    "classes.bulk.match" => classes.bulk.selectors, Any, Reload, "Traffic that belongs to the bulk class, in addition to the lanes. Selectors: `tcp/5001`, `udp/4789`, one connection `tcp/10.0.0.1:5000-10.0.0.2:80`, `mark/0x10`, `cgroup/system.slice/x.service`, `dscp/46`. The most specific match wins, in the order connection, mark, cgroup, port, DSCP. For `flow_rate` and `congestion`, a socket's own mark and DSCP are matched, but firewall marks and cgroups are not.";
+    "classes.bulk.flow_rate" => classes.bulk.flow_rate, ZeroOr(64_000, 34_000_000_000), Reload, "Rate limit for each TCP connection of this class in the node's cgroup, in bits/s. Established connections follow a change within 250 ms. Lanes enforce it themselves, with or without eBPF. 0: no limit.";
+    "classes.bulk.peer_rate" => classes.bulk.peer_rate, ZeroOr(64_000, 10_000_000_000_000), Reload, "Rate limit for all packets of this class to one address, in bits/s on the wire. Requires the `fq` qdisc on the interface (`dwcp tune`). 0: no limit.";
+    "classes.bulk.congestion" => classes.bulk.congestion, Any, Reload, "Congestion control of this class's TCP connections, including established ones. `host`: unchanged.";
+    "classes.bulk.priority" => classes.bulk.priority, Within(0, 15), Reload, "Priority of this class's packets for qdiscs (`skb->priority`). 0: unchanged.";
+    "classes.tunnel.match" => classes.tunnel.selectors, Any, Reload, "Traffic that belongs to the tunnel class, in addition to tunnel lanes. Selectors: `tcp/5001`, `udp/4789`, one connection `tcp/10.0.0.1:5000-10.0.0.2:80`, `mark/0x10`, `cgroup/system.slice/x.service`, `dscp/46`. The most specific match wins, in the order connection, mark, cgroup, port, DSCP. For `flow_rate` and `congestion`, a socket's own mark and DSCP are matched, but firewall marks and cgroups are not.";
+    "classes.tunnel.flow_rate" => classes.tunnel.flow_rate, ZeroOr(64_000, 34_000_000_000), Reload, "Rate limit for each TCP connection of this class in the node's cgroup, in bits/s. Established connections follow a change within 250 ms. 0: no limit.";
+    "classes.tunnel.peer_rate" => classes.tunnel.peer_rate, ZeroOr(64_000, 10_000_000_000_000), Reload, "Rate limit for all packets of this class to one address, in bits/s on the wire. Requires the `fq` qdisc on the interface (`dwcp tune`). 0: no limit.";
+    "classes.tunnel.congestion" => classes.tunnel.congestion, Any, Reload, "Congestion control of this class's TCP connections, including established ones. `host`: unchanged.";
+    "classes.tunnel.priority" => classes.tunnel.priority, Within(0, 15), Reload, "Priority of this class's packets for qdiscs (`skb->priority`). 0: unchanged.";
+    "classes.control.match" => classes.control.selectors, Any, Reload, "Traffic that belongs to the control class, in addition to the port of `api.tls_listen`. Selectors: `tcp/5001`, `udp/4789`, one connection `tcp/10.0.0.1:5000-10.0.0.2:80`, `mark/0x10`, `cgroup/system.slice/x.service`, `dscp/46`. The most specific match wins, in the order connection, mark, cgroup, port, DSCP. For `flow_rate` and `congestion`, a socket's own mark and DSCP are matched, but firewall marks and cgroups are not.";
+    "classes.control.flow_rate" => classes.control.flow_rate, ZeroOr(64_000, 34_000_000_000), Reload, "Rate limit for each TCP connection of this class in the node's cgroup, in bits/s. Established connections follow a change within 250 ms. 0: no limit.";
+    "classes.control.peer_rate" => classes.control.peer_rate, ZeroOr(64_000, 10_000_000_000_000), Reload, "Rate limit for all packets of this class to one address, in bits/s on the wire. Requires the `fq` qdisc on the interface (`dwcp tune`). 0: no limit.";
+    "classes.control.congestion" => classes.control.congestion, Any, Reload, "Congestion control of this class's TCP connections, including established ones. `host`: unchanged.";
+    "classes.control.priority" => classes.control.priority, Within(0, 15), Reload, "Priority of this class's packets for qdiscs (`skb->priority`). 0: unchanged.";
+    "classes.consensus.match" => classes.consensus.selectors, Any, Reload, "Traffic that belongs to the consensus class, in addition to the port of `consensus.listen`. Selectors: `tcp/5001`, `udp/4789`, one connection `tcp/10.0.0.1:5000-10.0.0.2:80`, `mark/0x10`, `cgroup/system.slice/x.service`, `dscp/46`. The most specific match wins, in the order connection, mark, cgroup, port, DSCP. For `flow_rate` and `congestion`, a socket's own mark and DSCP are matched, but firewall marks and cgroups are not.";
+    "classes.consensus.flow_rate" => classes.consensus.flow_rate, ZeroOr(64_000, 34_000_000_000), Reload, "Rate limit for each TCP connection of this class in the node's cgroup, in bits/s. Established connections follow a change within 250 ms. 0: no limit.";
+    "classes.consensus.peer_rate" => classes.consensus.peer_rate, ZeroOr(64_000, 10_000_000_000_000), Reload, "Rate limit for all packets of this class to one address, in bits/s on the wire. Requires the `fq` qdisc on the interface (`dwcp tune`). 0: no limit.";
+    "classes.consensus.congestion" => classes.consensus.congestion, Any, Reload, "Congestion control of this class's TCP connections, including established ones. `host`: unchanged.";
+    "classes.consensus.priority" => classes.consensus.priority, Within(0, 15), Reload, "Priority of this class's packets for qdiscs (`skb->priority`). 0: unchanged.";
+    "guard.mode" => guard.mode, Any, Reload, "Drop packets from unknown addresses to the port of `peer.listen` that exceed the rates below, before they reach the node. `on` does not attach if another process listens on that port or if the port is 22; `force` always attaches.";
+    "guard.source_rate" => guard.source_rate, Within(1, 1_000_000), Reload, "Packets per second allowed from one unknown address. An address is known if a lane to it has been established or if it is the configured address of a peer.";
+    "guard.total_rate" => guard.total_rate, Within(1, 100_000_000), Reload, "Packets per second allowed from all unknown addresses together.";
 };
 
-/// Keys of one of `peers:`.
+/// Keys of an entry in `peers:`.
 pub const PEER_KEYS: &[Key<Peer>] = keys! { Peer;
     "name" => name, Any, Reload, "Unique name: letters, digits, `.`, `_`, `-`. Used as `NAME:PATH`.";
-    "address" => address, Any, Reload, "`host:port` to dial. Absent: the peer only dials us, and what begins here waits until it does (`stay_connected`).";
+    "address" => address, Any, Reload, "`host:port` to dial. If absent, only the peer can connect, and transfers that start here wait until it does (see `stay_connected`).";
     "identity" => identity, Any, Reload, "SHA-256 of the peer's certificate.";
-    "bandwidth_limit" => bandwidth_limit, Any, Reload, "Ceiling of all lanes to the peer together, as in `transport.bandwidth_limit`.";
-    "stay_connected" => stay_connected, Any, Reload, "Always keep lanes to the peer, so that it can begin transfers and tunnels although it has no address for this node, which may be behind NAT. Needs `address`.";
+    "bandwidth_limit" => bandwidth_limit, Any, Reload, "Rate limit for all lanes to this peer, in the format of `transport.bandwidth_limit`.";
+    "stay_connected" => stay_connected, Any, Reload, "Keep lanes to the peer open at all times, so that it can start transfers and tunnels without an address for this node, for example if this node is behind NAT. Requires `address`.";
 };
 
-/// Keys of one of `exports:`.
+/// Keys of an entry in `exports:`.
 pub const EXPORT_KEYS: &[Key<Export>] = keys! { Export;
     "name" => name, Any, Reload, "Unique name, first part of a path at this node.";
-    "path" => path, Any, Reload, "Absolute path of the directory. Inside another export that peers may write to, no part of it may be a link.";
-    "access" => access, Any, Reload, "What peers may do: fetch, send, both. Who may only send sends differences to what it has sent itself, and hears of no other former versions. It may replace what is there, and with `--delete` remove what others have put into the directories that it sends: it is told how many names went, but not which. `--skip-unchanged` and `--checksum` have no effect for it, and `--dry-run` tells it nothing of what is there.";
-    "peers" => peers, Any, Reload, "Which peers may.";
+    "path" => path, Any, Reload, "Absolute path of the directory. If it is inside another export that peers may write to, no component of it may be a symlink.";
+    "access" => access, Any, Reload, "Whether peers may fetch (`read`), send (`write`) or both. A write-only peer can send deltas only against files that it sent itself, and is offered no other baselines. It may replace existing files. With `--delete` it may remove other peers' files from the directories that it sends; it learns how many entries were removed, but not their names. `--skip-unchanged` and `--checksum` have no effect for it, and `--dry-run` reveals nothing about existing files.";
+    "peers" => peers, Any, Reload, "Peers allowed to access this export.";
     "privileged" => privileged, Any, Reload, "Whether peers may also set owners, set-user-ID bits, device nodes and file capabilities here, and read and set `trusted.*` attributes.";
 };
 
-/// The lists of sections, beside [`KEYS`].
+/// The top-level lists, which are not in [`KEYS`].
 pub(crate) const LISTS: [&str; 2] = ["peers", "exports"];
 
 fn kind_of<V: Value>(_: &V, range: Range) -> String {
@@ -236,13 +236,13 @@ fn bounds<V: Value>(range: Range) -> Option<String> {
     Some(format!("{hint}from {} to {}", V::show_bound(low), V::show_bound(high)))
 }
 
-fn read_within<V: Value>(node: &Node, range: Range) -> Result<V, Complaint> {
-    // What has a range is written as one word: a list or a section is refused as without one.
+fn read_within<V: Value>(node: &Node, range: Range) -> Result<V, ParseError> {
+    // Values with a range are scalars. `V::read` reports the error for a list or a section.
     let (Some(bounds), Content::Scalar(text)) = (bounds::<V>(range), &node.value) else {
         return V::read(node);
     };
     let value = V::parse(text).map_err(|message| {
-        Complaint::new(node.at, format!("{message}, {bounds}, found `{}`", shorten(text)))
+        ParseError::new(node.at, format!("{message}, {bounds}, found `{}`", shorten(text)))
     })?;
     let magnitude = value.magnitude().unwrap_or(0);
     let is_within = match range {
@@ -253,5 +253,5 @@ fn read_within<V: Value>(node: &Node, range: Range) -> Result<V, Complaint> {
     if is_within {
         return Ok(value);
     }
-    Err(Complaint::new(node.at, format!("must be {bounds}, found {}", value.show())))
+    Err(ParseError::new(node.at, format!("must be {bounds}, found {}", value.show())))
 }

@@ -1,7 +1,7 @@
-//! YAML into the canonical configuration of a node, with every mistake named by file, line and column.
+//! Loads a node's configuration from YAML and reports every error with its file, line and column.
 //!
-//! Used by control, by the dataplane's command line and by `dwcp config`. It reads files and the environment that
-//! it is given; it sends nothing, resolves no name and changes nothing.
+//! Used by control, the dataplane's command line and `dwcp config`. It reads files and the environment that it is
+//! given. It sends nothing, resolves no names and writes nothing.
 mod access;
 mod aliases;
 mod check;

@@ -1,6 +1,6 @@
-//! Lists of values: written as lists, or in one scalar with commas. An empty one is written `[]`.
+//! List values, written as a YAML sequence or as one comma-separated scalar. An empty list is written `[]`.
 use crate::value::{LIST_MAX, Value, read_joined};
-use crate::yaml::{Complaint, Content, Node};
+use crate::yaml::{Content, Node, ParseError};
 
 /// Several values of one type, in the order in which they were written.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,7 +24,7 @@ impl<T: Value> Value for List<T> {
         self.0.iter().map(T::show).collect::<Vec<_>>().join(",")
     }
 
-    fn read(node: &Node) -> Result<Self, Complaint> {
+    fn read(node: &Node) -> Result<Self, ParseError> {
         if matches!(&node.value, Content::List(items) if items.is_empty()) {
             return Ok(Self(Vec::new()));
         }

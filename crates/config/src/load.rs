@@ -1,5 +1,5 @@
-//! Finds and layers the files, then what an operator set, then the environment. Called by the binaries; all findings are
-//! collected, a syntax error ends only its own file.
+//! Finds the configuration files and applies the layers: files, overrides, then the environment. All errors are
+//! collected; a syntax error stops only the file that contains it.
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::Read;
@@ -17,11 +17,11 @@ use crate::yaml::Position;
 pub struct Loaded {
     /// The values.
     pub config: Config,
-    /// The files, base first; empty where only defaults and the environment count.
+    /// The files that were read, base first. Empty if only defaults and the environment apply.
     pub files: Vec<PathBuf>,
-    /// What is odd but accepted.
+    /// Problems that do not prevent loading.
     pub warnings: Vec<Finding>,
-    /// Where each key that is not at its default was given.
+    /// The source of each key that was set explicitly.
     pub origins: BTreeMap<String, Origin>,
     /// Whether every key has its canonical name; [`crate::migrate()`] rewrites the others.
     pub is_canonical: bool,
@@ -32,7 +32,7 @@ pub struct Loaded {
 pub struct Origin {
     /// The file, or `environment`.
     pub file: String,
-    /// Where in it.
+    /// The position in the file.
     pub at: Option<Position>,
 }
 
@@ -43,39 +43,43 @@ impl fmt::Display for Origin {
     }
 }
 
-/// The file to load: `explicit`, else `$DWCP_CONFIG`, else the first of the usual places that exists.
+/// The file to load: `explicit`, otherwise `$DWCP_CONFIG`, otherwise the first default location that exists.
 #[must_use]
 pub fn locate(explicit: Option<&Path>, environment: Option<PathBuf>) -> Option<PathBuf> {
     if let Some(path) = explicit {
         return Some(path.to_owned());
     }
-    environment.filter(|path| !path.as_os_str().is_empty()).or_else(|| usual(Path::new("/etc/dwcp")))
+    environment
+        .filter(|path| !path.as_os_str().is_empty())
+        .or_else(|| default_location(Path::new("/etc/dwcp")))
 }
 
-/// The first of the usual places that exists. Where this user may not look into the folder, the one that an
-/// installation makes: opening it says so.
-fn usual(folder: &Path) -> Option<PathBuf> {
-    let mut places = ["v3/config.yaml", INSTALLED, "dwcp.yaml"].iter().map(|name| folder.join(name));
-    places.find(|path| path.exists()).or_else(|| Some(folder.join(INSTALLED)).filter(|path| may_exist(path)))
+/// The first default location that exists. If the directory cannot be searched, returns the installed path, so that
+/// opening it reports the error.
+fn default_location(directory: &Path) -> Option<PathBuf> {
+    let mut places = ["v3/config.yaml", INSTALLED, "dwcp.yaml"].iter().map(|name| directory.join(name));
+    places
+        .find(|path| path.exists())
+        .or_else(|| Some(directory.join(INSTALLED)).filter(|path| may_exist(path)))
 }
 
-/// Whether it exists, or cannot be looked for.
+/// Whether the path exists or its existence cannot be determined.
 fn may_exist(path: &Path) -> bool {
     path.try_exists().unwrap_or(true)
 }
 
-/// Whether this user may not read `path`, or a file that belongs to it.
+/// Whether this user lacks permission to read `path` or one of its companion files.
 #[must_use]
 pub fn is_closed(path: &Path) -> bool {
     let is_denied = |error: std::io::Error| error.kind() == std::io::ErrorKind::PermissionDenied;
     layers(path).iter().any(|file| std::fs::File::open(file).is_err_and(is_denied))
 }
 
-/// Loads `path` with the files that belong to it, then the variables of `environment` that mean a key. Without a
-/// path, defaults and environment.
+/// Loads `path` and its companion files, then the variables of `environment` that set a key. Without a path, only
+/// defaults and the environment apply.
 ///
 /// # Errors
-/// Every mistake found.
+/// All errors in the configuration.
 pub fn load(
     path: Option<&Path>,
     environment: impl IntoIterator<Item = (String, String)>,
@@ -83,19 +87,19 @@ pub fn load(
     load_with(path, &[], environment)
 }
 
-/// Values that lie above the files.
+/// Values that override the files.
 #[derive(Debug, Clone, Copy)]
 pub struct Layer<'a> {
     /// The values.
     pub values: &'a Overrides,
-    /// Where they come from, for findings and origins.
+    /// The name of their source, for diagnostics and origins.
     pub name: &'a str,
 }
 
-/// Reads what an operator set from its file; one that is not there sets nothing.
+/// Reads the overrides file. A missing file means no overrides.
 ///
 /// # Errors
-/// What is wrong with the file; values are judged by the loader.
+/// The file is unreadable or malformed. The loader validates the values.
 pub fn read_overrides(path: &Path) -> Result<Overrides, Findings> {
     if !may_exist(path) {
         return Ok(Overrides::default());
@@ -107,11 +111,11 @@ pub fn read_overrides(path: &Path) -> Result<Overrides, Findings> {
     }
 }
 
-/// As [`load`], with layers between the files and the environment, the last on top: what an operator set, what a
-/// cluster agreed on. What is switched off below stays off: `enabled: true` counts only where the files say so too.
+/// Like [`load`], with extra layers between the files and the environment, such as local and cluster overrides. Later
+/// layers win, except that a layer cannot set `enabled: true` if the layers below it disable the node.
 ///
 /// # Errors
-/// Every mistake found.
+/// All errors in the configuration.
 pub fn load_with(
     path: Option<&Path>,
     above: &[Layer<'_>],
@@ -126,7 +130,7 @@ pub fn load_with(
         loader.file = file.display().to_string();
         match read_bounded(file) {
             Ok(text) => loader.text(&text),
-            Err(message) => loader.complain(None, "", message),
+            Err(message) => loader.report_error(None, "", message),
         }
     }
     if let Some(path) = path {
@@ -138,7 +142,7 @@ pub fn load_with(
     loader.loaded(files)
 }
 
-/// As [`load`] without an environment; keys and values that this version does not know are left out, and told.
+/// Like [`load`] without an environment, but skips unknown keys and values and returns them separately.
 pub(crate) fn load_lenient(path: &Path) -> Result<(Loaded, Vec<Finding>), Findings> {
     let files = layers(path);
     let mut loader = Loader::new();
@@ -154,18 +158,18 @@ pub(crate) fn load_lenient(path: &Path) -> Result<(Loaded, Vec<Finding>), Findin
     Ok((loader.loaded(files)?, dropped))
 }
 
-/// Reads one text as the whole configuration; `name` stands in the findings.
+/// Parses one text as the whole configuration. `name` is the file name in diagnostics.
 ///
 /// # Errors
-/// Every mistake found.
+/// All errors in the configuration.
 pub fn parse(text: &str, name: &str) -> Result<Config, Findings> {
     parse_with_warnings(text, name).map(|loaded| loaded.config)
 }
 
-/// As [`parse`], with the warnings and origins.
+/// Like [`parse`], but also returns warnings and origins.
 ///
 /// # Errors
-/// Every mistake found.
+/// All errors in the configuration.
 pub fn parse_with_warnings(text: &str, name: &str) -> Result<Loaded, Findings> {
     let mut loader = Loader::new();
     loader.file = name.to_owned();
@@ -173,11 +177,11 @@ pub fn parse_with_warnings(text: &str, name: &str) -> Result<Loaded, Findings> {
     loader.loaded(Vec::new())
 }
 
-/// As [`parse`], of a text that a newer version may have written: what this one does not know is left out, and told.
-/// So is every export that has any of it: it may have been open to fewer.
+/// Like [`parse`], for a text that a newer version may have written. Unknown keys and values are skipped and returned
+/// separately. An export that contains any is dropped, because they may have restricted access to it.
 ///
 /// # Errors
-/// What cannot be read at all, and rules between keys that are broken.
+/// The text cannot be parsed, or it violates a rule between keys.
 pub fn parse_known(text: &str, name: &str) -> Result<(Config, Vec<Finding>), Findings> {
     let mut loader = Loader::new();
     loader.file = name.to_owned();
@@ -192,7 +196,7 @@ pub fn parse_known(text: &str, name: &str) -> Result<(Config, Vec<Finding>), Fin
     loader.loaded(Vec::new()).map(|loaded| (loaded.config, unknown))
 }
 
-/// The base file of an overlay, the siblings of a directory of files, or the file alone.
+/// The files to read for `path`, in order: an overlay's base file, `path`, and the siblings of `v3/config.yaml`.
 fn layers(path: &Path) -> Vec<PathBuf> {
     let parent = path.parent().unwrap_or(Path::new(""));
     let mut files = Vec::new();
@@ -213,7 +217,7 @@ fn environment_of_name(path: &Path) -> Option<Environment> {
 }
 
 fn read_bounded(path: &Path) -> Result<String, String> {
-    let file = std::fs::File::open(path).map_err(|error| why_closed(&error))?;
+    let file = std::fs::File::open(path).map_err(|error| open_error(&error))?;
     let mut text = String::new();
     let read = file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text);
     read.map_err(|error| format!("cannot be read: {error}"))?;
@@ -223,18 +227,18 @@ fn read_bounded(path: &Path) -> Result<String, String> {
     Ok(text)
 }
 
-fn why_closed(error: &std::io::Error) -> String {
-    let way_out = match error.kind() {
+fn open_error(error: &std::io::Error) -> String {
+    let hint = match error.kind() {
         std::io::ErrorKind::PermissionDenied => {
-            "; put sudo in front, join the group that may read it, or name a file of your own with --config"
+            "; use sudo, join the group that can read it, or select another file with --config"
         }
         _ => "",
     };
-    format!("cannot be opened: {error}{way_out}")
+    format!("cannot be opened: {error}{hint}")
 }
 
 const INSTALLED: &str = "config.yaml";
-/// A larger file is not read.
+/// Maximum size of a configuration file.
 pub const FILE_BYTES_MAX: u64 = 1 << 20;
 
 #[cfg(test)]
@@ -242,15 +246,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_cannot_be_looked_for_is_not_taken_for_none() {
+    fn unsearchable_directory_is_not_treated_as_empty() {
         let directory = tempfile::tempdir().unwrap();
-        assert_eq!(usual(directory.path()), None);
+        assert_eq!(default_location(directory.path()), None);
         let installed = directory.path().join("config.yaml");
         std::fs::write(&installed, "").unwrap();
-        assert_eq!(usual(directory.path()), Some(installed.clone()));
-        // Nobody can look into a file, not even root.
-        assert_eq!(usual(&installed), Some(installed.join("config.yaml")));
-        let denied = why_closed(&std::io::ErrorKind::PermissionDenied.into());
+        assert_eq!(default_location(directory.path()), Some(installed.clone()));
+        // A regular file cannot be searched as a directory, even by root.
+        assert_eq!(default_location(&installed), Some(installed.join("config.yaml")));
+        let denied = open_error(&std::io::ErrorKind::PermissionDenied.into());
         assert!(denied.starts_with("cannot be opened: ") && denied.contains("sudo"), "{denied}");
     }
 }

@@ -1,5 +1,5 @@
-//! Reads text, overrides and variables into the configuration, one above the other, and collects every mistake. Called by
-//! `load`, `load_with` and `parse`, which know where they come from.
+//! Applies YAML text, overrides and environment variables to a configuration, layer by layer, and collects all errors.
+//! Called by `load`, `load_with` and `parse`, which supply the layers.
 mod entries;
 mod host;
 mod implied;
@@ -18,21 +18,21 @@ use crate::nearest::nearest;
 use crate::overrides::Overrides;
 use crate::value::shorten;
 use crate::without_effect;
-use crate::yaml::{self, Complaint, Content, Entry, Node, Position, START};
+use crate::yaml::{self, Content, Entry, Node, ParseError, Position, START};
 
 pub use entries::entry_of;
 
-/// Where each given key stands.
-type Places = HashMap<String, (String, Option<Position>)>;
+/// The file and position of each key that was set.
+type Locations = HashMap<String, (String, Option<Position>)>;
 
-/// A configuration as far as it has been read, and everything that was found on the way.
+/// A partly loaded configuration and its diagnostics so far.
 pub(crate) struct Loader {
     pub(crate) config: Config,
     pub(crate) findings: Vec<Finding>,
     warnings: Vec<Finding>,
-    /// What is being read, for findings and origins.
+    /// The name of the current layer, for diagnostics and origins.
     pub(crate) file: String,
-    places: Places,
+    locations: Locations,
     is_canonical: bool,
     /// Keys whose last value in a file was written in another dialect's section.
     in_other_dialect: HashSet<&'static str>,
@@ -49,7 +49,7 @@ impl Loader {
             findings: Vec::new(),
             warnings: Vec::new(),
             file: String::new(),
-            places: Places::new(),
+            locations: Locations::new(),
             is_canonical: true,
             in_other_dialect: HashSet::new(),
             is_reading_other_dialect: false,
@@ -57,7 +57,7 @@ impl Loader {
         }
     }
 
-    pub(crate) fn complain(&mut self, at: Option<Position>, key: &str, message: impl Into<String>) {
+    pub(crate) fn report_error(&mut self, at: Option<Position>, key: &str, message: impl Into<String>) {
         if self.findings.len() < FINDINGS_MAX {
             let message = message.into();
             self.findings.push(Finding { file: self.file.clone(), at, key: key.to_owned(), message });
@@ -73,7 +73,7 @@ impl Loader {
 
     /// Warns at the location of a key that has been read.
     fn warn_about(&mut self, key: &str, message: impl Into<String>) {
-        let (file, at) = place(&self.places, key);
+        let (file, at) = location(&self.locations, key);
         let key = entries::by_name(&self.config, key).unwrap_or_else(|| key.to_owned());
         if self.warnings.len() < FINDINGS_MAX {
             let file = file.unwrap_or_else(|| "defaults".into());
@@ -82,19 +82,19 @@ impl Loader {
     }
 
     fn is_given(&self, key: &str) -> bool {
-        self.places.contains_key(key)
+        self.locations.contains_key(key)
     }
 
-    /// Takes a name of another dialect for the canonical one.
+    /// Warns that `name` is an alias of `canonical`.
     fn warn_of_alias(&mut self, at: Position, name: &str, canonical: &str) {
         self.is_canonical = false;
-        self.warn(Some(at), name, format!("is another dialect's name of `{canonical}`"));
+        self.warn(Some(at), name, format!("is an alias of `{canonical}`"));
     }
 
     pub(crate) fn text(&mut self, text: &str) {
         match yaml::parse(text) {
             Ok(root) => self.root(root),
-            Err(complaint) => self.complain(Some(complaint.at), "", complaint.message),
+            Err(complaint) => self.report_error(Some(complaint.at), "", complaint.message),
         }
     }
 
@@ -103,7 +103,7 @@ impl Loader {
             Content::Map(entries) => unwrapped(entries),
             Content::Nothing => Vec::new(),
             Content::Scalar(_) | Content::List(_) => {
-                return self.complain(Some(root.at), "", "expected `key: value` lines");
+                return self.report_error(Some(root.at), "", "expected `key: value` lines");
             }
         };
         self.section("", &entries);
@@ -136,7 +136,7 @@ impl Loader {
                 self.warn(Some(entry.at), &name, format!("has no effect here: {instead}"));
                 self.warn_of_replaced_keys(&name, &entry.value, instead);
             } else {
-                self.complain(Some(entry.at), &shorten(&name), unknown(prefix, &entry.key));
+                self.report_error(Some(entry.at), &shorten(&name), unknown(prefix, &entry.key));
             }
         }
     }
@@ -158,7 +158,11 @@ impl Loader {
             Content::Map(entries) => self.section(&format!("{name}."), entries),
             Content::Nothing => {}
             Content::Scalar(_) | Content::List(_) => {
-                self.complain(Some(entry.value.at), name, "is a section: its keys stand below it, indented");
+                self.report_error(
+                    Some(entry.value.at),
+                    name,
+                    "is a section: write its keys below it, indented",
+                );
             }
         }
     }
@@ -167,7 +171,7 @@ impl Loader {
         let before = key.text(&self.config);
         match (key.read)(&mut self.config, node, key.range) {
             Ok(()) => {
-                let earlier = self.places.insert(key.name.to_owned(), (self.file.clone(), Some(at)));
+                let earlier = self.locations.insert(key.name.to_owned(), (self.file.clone(), Some(at)));
                 // A file can set one key twice under different names.
                 if let Some((file, Some(first))) = earlier
                     && file == self.file
@@ -185,7 +189,7 @@ impl Loader {
                     self.in_other_dialect.remove(key.name);
                 }
             }
-            Err(complaint) => self.complain(Some(complaint.at), key.name, complaint.message),
+            Err(complaint) => self.report_error(Some(complaint.at), key.name, complaint.message),
         }
     }
 
@@ -194,16 +198,20 @@ impl Loader {
             Content::List(items) => items,
             Content::Nothing => &[],
             Content::Scalar(_) | Content::Map(_) => {
-                return self.complain(Some(entry.value.at), name, "expected a list: one `- name: …` each");
+                return self.report_error(
+                    Some(entry.value.at),
+                    name,
+                    "expected a list: one `- name: …` each",
+                );
             }
         };
         if items.len() > ITEMS_MAX {
-            return self.complain(Some(entry.at), name, format!("more than {ITEMS_MAX} entries"));
+            return self.report_error(Some(entry.at), name, format!("more than {ITEMS_MAX} entries"));
         }
-        // Those of a file below this one are gone.
+        // This list replaces the entries of earlier files.
         let entries = format!("{name}[");
-        self.places.retain(|place, _| !place.starts_with(&entries));
-        self.places.insert(name.to_owned(), (self.file.clone(), Some(entry.at)));
+        self.locations.retain(|location, _| !location.starts_with(&entries));
+        self.locations.insert(name.to_owned(), (self.file.clone(), Some(entry.at)));
         match name {
             "peers" => self.config.peers = self.items(name, items, PEER_KEYS, &["name", "identity"]),
             _ => self.config.exports = self.items(name, items, EXPORT_KEYS, &["name", "path"]),
@@ -221,14 +229,14 @@ impl Loader {
         for (number, item) in items.iter().enumerate() {
             let path = format!("{list}[{number}]");
             let Content::Map(entries) = &item.value else {
-                self.complain(Some(item.at), &path, "expected `name: …` and more keys");
+                self.report_error(Some(item.at), &path, "expected `name: …` and more keys");
                 continue;
             };
             values.push(self.item(&path, entries, keys));
-            self.places.insert(path.clone(), (self.file.clone(), Some(item.at)));
+            self.locations.insert(path.clone(), (self.file.clone(), Some(item.at)));
             for name in required {
                 if !entries.iter().any(|entry| entry.key == *name) {
-                    self.complain(Some(item.at), &format!("{path}.{name}"), "is missing");
+                    self.report_error(Some(item.at), &format!("{path}.{name}"), "is missing");
                 }
             }
         }
@@ -241,14 +249,14 @@ impl Loader {
             let full = format!("{path}.{}", shorten(&entry.key));
             let Some(key) = keys.iter().find(|key| key.name == entry.key) else {
                 let message = unknown_among(&entry.key, keys.iter().map(|key| key.name));
-                self.complain(Some(entry.at), &full, message);
+                self.report_error(Some(entry.at), &full, message);
                 continue;
             };
             match (key.read)(&mut value, &entry.value, key.range) {
                 Ok(()) => {
-                    self.places.insert(full, (self.file.clone(), Some(entry.value.at)));
+                    self.locations.insert(full, (self.file.clone(), Some(entry.value.at)));
                 }
-                Err(complaint) => self.complain(Some(complaint.at), &full, complaint.message),
+                Err(complaint) => self.report_error(Some(complaint.at), &full, complaint.message),
             }
         }
         value
@@ -266,19 +274,23 @@ impl Loader {
             match KEYS.iter().find(|key| key.name == name) {
                 Some(key) => match (key.read)(&mut self.config, &node, key.range) {
                     Ok(()) => {
-                        self.places.insert(name.to_owned(), (self.file.clone(), None));
+                        self.locations.insert(name.to_owned(), (self.file.clone(), None));
                     }
-                    Err(complaint) => self.complain(None, name, complaint.message),
+                    Err(complaint) => self.report_error(None, name, complaint.message),
                 },
                 None => match without_effect::instead(name) {
                     Some(instead) => self.warn(None, name, format!("has no effect here: {instead}")),
-                    None => self.complain(None, &shorten(name), unknown("", name)),
+                    None => self.report_error(None, &shorten(name), unknown("", name)),
                 },
             }
         }
         if self.config.enabled && !is_enabled {
             self.config.enabled = false;
-            self.warn(None, "enabled", "stays false: what the file switches off is switched on only there");
+            self.warn(
+                None,
+                "enabled",
+                "stays false: the file disables the node, so it can be enabled only there",
+            );
         }
     }
 
@@ -303,13 +315,13 @@ impl Loader {
             let node = Node { at: START, value: Content::Scalar(text) };
             let result = match KEYS.iter().find(|key| key.name == name) {
                 Some(key) => (key.read)(&mut self.config, &node, key.range),
-                None => Err(Complaint::new(START, unknown("", &name))),
+                None => Err(ParseError::new(START, unknown("", &name))),
             };
             match result {
                 Ok(()) => {
-                    self.places.insert(name, (self.file.clone(), None));
+                    self.locations.insert(name, (self.file.clone(), None));
                 }
-                Err(complaint) => self.complain(None, &variable, complaint.message),
+                Err(complaint) => self.report_error(None, &variable, complaint.message),
             }
         }
         for variable in others {
@@ -317,14 +329,14 @@ impl Loader {
                 self.warn(None, &variable, format!("has no effect here: {instead}"));
             }
         }
-        // What is wrong from here on with a key that nobody gave.
+        // Later errors without a recorded location are about default values.
         self.file = "defaults".into();
     }
 
-    /// What is wrong with single keys so far, which does not count any more.
+    /// Removes and returns the errors about single keys, so that they do not fail the load.
     ///
     /// # Errors
-    /// What concerns a whole file.
+    /// The errors that concern a whole file.
     pub(crate) fn take_unknown(&mut self) -> Result<Vec<Finding>, Findings> {
         let (unknown, wrong): (Vec<_>, Vec<_>) =
             self.findings.drain(..).partition(|finding| !finding.key.is_empty());
@@ -335,7 +347,7 @@ impl Loader {
     pub(crate) fn loaded(mut self, files: Vec<PathBuf>) -> Result<Loaded, Findings> {
         self.apply_implied();
         for (key, message) in check(&self.config) {
-            let (file, at) = place(&self.places, &key);
+            let (file, at) = location(&self.locations, &key);
             let added = if at.is_none() { entries::by_name(&self.config, &key) } else { None };
             let key = added.unwrap_or(key);
             if self.findings.len() < FINDINGS_MAX {
@@ -360,21 +372,22 @@ impl Loader {
             let is_entry = name.ends_with(']');
             if is_entry { entries::by_name(&self.config, &name) } else { Some(name).filter(is_key) }
         };
-        let places = self.places.into_iter().filter_map(|(name, place)| Some((known(name)?, place)));
-        let origins = places.map(|(name, (file, at))| (name, Origin { file, at })).collect();
+        let locations =
+            self.locations.into_iter().filter_map(|(name, location)| Some((known(name)?, location)));
+        let origins = locations.map(|(name, (file, at))| (name, Origin { file, at })).collect();
         let (config, warnings, is_canonical) = (self.config, self.warnings, self.is_canonical);
         Ok(Loaded { config, files, warnings, origins, is_canonical })
     }
 }
 
-/// Where a key, or else the list entry that it belongs to, was given.
-fn place(places: &Places, key: &str) -> (Option<String>, Option<Position>) {
+/// The location of a key, or otherwise of the list entry that contains it.
+fn location(locations: &Locations, key: &str) -> (Option<String>, Option<Position>) {
     let entry = key.split_once(']').map(|(head, _)| format!("{head}]"));
-    let found = places.get(key).or_else(|| places.get(&entry?));
+    let found = locations.get(key).or_else(|| locations.get(&entry?));
     found.map_or((None, None), |(file, at)| (Some(file.clone()), *at))
 }
 
-/// Overlays of the first version wrap everything in `dwcp:`.
+/// Removes the optional top-level `dwcp:` key.
 fn unwrapped(entries: Vec<Entry>) -> Vec<Entry> {
     match <[Entry; 1]>::try_from(entries) {
         Ok([Entry { key, value: Node { value: Content::Map(inner), .. }, .. }]) if key == "dwcp" => inner,
@@ -387,10 +400,11 @@ fn is_below(key: &str, section: &str) -> bool {
     key.strip_prefix(section).is_some_and(|rest| rest.starts_with('.'))
 }
 
-/// Looks among the keys of the same section first, then for the same last word anywhere, then for a similar whole.
+/// The message for an unknown key. Suggests a similar key in the same section, otherwise a key with the same last
+/// component, otherwise a similar full name.
 pub(crate) fn unknown(prefix: &str, word: &str) -> String {
     if prefix.is_empty() && LISTS.contains(&word) {
-        return format!("is a list: the configuration file holds it, and `dwcp {word} add` adds to it");
+        return format!("is a list: edit the configuration file or use `dwcp {word} add`");
     }
     let here = KEYS.iter().filter_map(|key| key.name.strip_prefix(prefix));
     let heads = here.map(|rest| rest.split('.').next().unwrap_or(rest));

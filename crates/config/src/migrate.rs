@@ -1,5 +1,5 @@
-//! Configurations as text. A file of another dialect, or of an older version, is rewritten with canonical names: what
-//! this version has no key for is left out and named, so that somebody decides. Nothing is written anywhere.
+//! Renders a configuration as YAML, and converts a file of another dialect or an older version to canonical names.
+//! Unknown keys are omitted and reported for the operator to review. This module writes no files.
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
@@ -9,7 +9,7 @@ use crate::keys::{EXPORT_KEYS, KEYS, Key, PEER_KEYS};
 use crate::load::load_lenient;
 use crate::model::Config;
 
-/// Under this name control keeps the whole configuration that it used last, in the state directory.
+/// The file in the state directory in which control saves the last configuration that it used.
 pub const LAST_GOOD_NAME: &str = "last-good.yaml";
 
 /// A rewritten file.
@@ -17,16 +17,16 @@ pub const LAST_GOOD_NAME: &str = "last-good.yaml";
 pub struct Migrated {
     /// The file's text: the keys that were given, under their canonical names.
     pub text: String,
-    /// What has another name now.
+    /// Keys that were renamed.
     pub renamed: Vec<Finding>,
-    /// What was left out, and why.
+    /// Keys that were omitted, with the reason.
     pub dropped: Vec<Finding>,
 }
 
-/// Rewrites `path` and the files that belong to it as one.
+/// Converts `path` and its companion files into one file.
 ///
 /// # Errors
-/// What cannot be read at all, and rules between keys that the file breaks.
+/// A file cannot be parsed, or it violates a rule between keys.
 pub fn migrate(path: &Path) -> Result<Migrated, Findings> {
     let (loaded, dropped) = load_lenient(path)?;
     let given = KEYS.iter().filter(|key| loaded.origins.contains_key(key.name));
@@ -34,7 +34,7 @@ pub fn migrate(path: &Path) -> Result<Migrated, Findings> {
     Ok(Migrated { text, renamed: loaded.warnings, dropped })
 }
 
-/// The whole configuration as one file, defaults included: read back with [`crate::parse`], it is equal.
+/// The whole configuration as one file, including defaults. It round-trips through [`crate::parse`].
 #[must_use]
 pub fn text(config: &Config) -> String {
     write(config, KEYS.iter())
@@ -51,7 +51,7 @@ fn write(config: &Config, keys: impl Iterator<Item = &'static Key<Config>>) -> S
     text
 }
 
-/// Keys below their sections.
+/// A tree of keys, grouped by section.
 #[derive(Debug, Default)]
 struct Section {
     values: BTreeMap<String, String>,
@@ -91,11 +91,12 @@ fn items<T: Default>(name: &str, keys: &[Key<T>], items: &[T], text: &mut String
         return;
     }
     let default = T::default();
-    // Nothing means something where it is not the default: no peer may use an export, instead of every one.
-    let says = |key: &Key<T>, value: &str| !value.is_empty() || !key.text(&default).is_empty();
+    // An empty value must be written if the default is not empty: `peers: []` allows no peer, the default allows all.
+    let is_needed = |key: &Key<T>, value: &str| !value.is_empty() || !key.text(&default).is_empty();
     writeln!(text, "{name}:").expect("writing to a String cannot fail");
     for item in items {
-        let values = keys.iter().map(|key| (key, key.text(item))).filter(|(key, value)| says(key, value));
+        let values =
+            keys.iter().map(|key| (key, key.text(item))).filter(|(key, value)| is_needed(key, value));
         for (number, (key, value)) in values.enumerate() {
             let dash = if number == 0 { '-' } else { ' ' };
             let value = if value.is_empty() { "[]".into() } else { scalar(&value) };
@@ -104,7 +105,7 @@ fn items<T: Default>(name: &str, keys: &[Key<T>], items: &[T], text: &mut String
     }
 }
 
-/// Plain where every reader of YAML takes it for the same thing, else in quotes.
+/// Quotes a scalar unless every YAML parser reads its plain form the same way.
 fn scalar(text: &str) -> String {
     let is_number = text.parse::<u64>().is_ok() && !text.starts_with('0');
     let is_word = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/')
@@ -118,8 +119,8 @@ mod tests {
     use super::*;
 
     fn migrated(text: &str) -> Migrated {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("old.yaml");
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("old.yaml");
         std::fs::write(&file, text).unwrap();
         migrate(&file).unwrap()
     }
@@ -142,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_canonical_file_stays_what_it_is() {
+    fn canonical_file_is_unchanged() {
         let identity = format!("sha256:{}", "ab".repeat(32));
         let text = format!(
             "mode: internet\nnode:\n  name: \"yes\"\npeers:\n  - name: paris\n    address: \"paris:9000\"\n    identity: \
@@ -179,17 +180,17 @@ mod tests {
     }
 
     #[test]
-    fn values_that_mean_nothing_here_are_named() {
+    fn unknown_values_are_reported() {
         let migrated = migrated("consensus: {algorithm: paxos}\nmode: hybrid\n");
         assert_eq!(migrated.text, "mode: hybrid\n");
         assert_eq!(migrated.dropped[0].key, "consensus.algorithm");
     }
 
     #[test]
-    fn a_file_that_is_none_is_an_error() {
-        let folder = tempfile::tempdir().unwrap();
-        assert!(migrate(&folder.path().join("absent.yaml")).is_err());
-        std::fs::write(folder.path().join("list.yaml"), "- a\n").unwrap();
-        assert!(migrate(&folder.path().join("list.yaml")).is_err());
+    fn missing_or_malformed_file_is_an_error() {
+        let directory = tempfile::tempdir().unwrap();
+        assert!(migrate(&directory.path().join("absent.yaml")).is_err());
+        std::fs::write(directory.path().join("list.yaml"), "- a\n").unwrap();
+        assert!(migrate(&directory.path().join("list.yaml")).is_err());
     }
 }

@@ -1,5 +1,5 @@
-//! The configuration as types. Read by control (which turns it into a plan), by the dataplane's command line and by the
-//! command's `config` family. Where a value came from is the loader's business.
+//! The configuration types. Used by control (which derives the dataplane's runtime configuration), the dataplane's
+//! command line and `dwcp config`. The loader tracks the origin of each value separately.
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,52 +11,52 @@ use crate::tunnels::Tunnels;
 use crate::units::{ByteSize, Rate};
 use crate::value::choices;
 
-/// Everything that one node can be told.
+/// The complete configuration of a node.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Config {
-    /// Off = the node stays up and moves nothing.
+    /// If false, the node keeps running but transfers no data.
     pub enabled: bool,
     /// Version of the configuration, echoed by `/health`.
     pub version: String,
-    /// What the node is used for; decides a few defaults.
+    /// The deployment environment, which selects some defaults.
     pub environment: Environment,
-    /// What the links are like.
+    /// The type of network.
     pub mode: Mode,
-    /// `node.name`; empty = the host's name.
+    /// `node.name`; empty means the host name.
     pub node_name: String,
     /// Lanes.
     pub transport: Transport,
     /// Compression.
     pub compression: Compression,
-    /// Figures and logs.
+    /// Metrics and logs.
     pub monitoring: Monitoring,
-    /// Trust.
+    /// TLS, authentication and roles.
     pub security: Security,
-    /// When to stop trying.
+    /// Circuit breaker thresholds.
     pub circuit_breaker: CircuitBreaker,
-    /// How to try again.
+    /// Retries of failed components.
     pub recovery: Recovery,
-    /// What is kept, where, and for how long.
+    /// The state store and its retention periods.
     pub state: State,
     /// HTTP.
     pub api: Api,
     /// Address of the peer port.
     pub peer_listen: SocketAddr,
-    /// Agreement with other nodes.
+    /// Cluster consensus.
     pub consensus: Consensus,
-    /// What members of a cluster tell each other of themselves.
+    /// Status gossip between cluster members.
     pub sync: Sync,
     /// Threads and memory of the dataplane.
     pub dataplane: Dataplane,
-    /// Connections of programs, carried by peers.
+    /// TCP tunnels through peers.
     pub tunnels: Tunnels,
-    /// Programs in the kernel.
+    /// eBPF programs.
     pub ebpf: Ebpf,
-    /// What the kernel does with each class of traffic.
+    /// Traffic classes.
     pub classes: Classes,
-    /// What holds strangers back from the peer port.
+    /// Rate limits for unknown addresses at the peer port.
     pub guard: Guard,
-    /// Nodes that may connect and be connected to.
+    /// The nodes that this node accepts connections from and connects to.
     pub peers: Vec<Peer>,
     /// Directories that peers may use.
     pub exports: Vec<Export>,
@@ -127,19 +127,19 @@ pub struct Security {
     pub loopback_role: SubjectRole,
     /// Requests a minute for each client; 0 = no limit.
     pub rate_limit: u32,
-    /// Of the HTTPS interface.
+    /// The certificate of the HTTPS interface.
     pub certificate_file: PathBuf,
     pub key_file: PathBuf,
     pub tls_min_version: TlsVersion,
     pub cipher_suites: CipherSuites,
     /// Ask clients of the HTTPS interface for certificates.
     pub enable_mtls: bool,
-    /// Whose certificates count.
+    /// The certificate authorities for client certificates.
     pub ca_file: PathBuf,
     pub client_cert_required: bool,
     pub mechanisms: Mechanisms,
     pub allowed_subjects: Subjects,
-    /// Of tokens.
+    /// Maximum lifetime of a token.
     pub jwt_ttl: Duration,
 }
 
@@ -181,7 +181,7 @@ pub struct State {
 pub struct Api {
     pub listen: SocketAddr,
     pub tls_listen: SocketAddr,
-    /// Empty = `control.sock` in the run-time directory.
+    /// Empty = `control.sock` in the runtime directory.
     pub socket: PathBuf,
 }
 
@@ -190,7 +190,7 @@ pub struct Api {
 #[expect(missing_docs, reason = "the key table documents every field where operators read it")]
 pub struct Consensus {
     pub listen: SocketAddr,
-    /// Empty = the address of `listen`, where that is one.
+    /// Empty = the address of `listen`, unless that is a wildcard.
     pub address: String,
     pub algorithm: ConsensusAlgorithm,
     pub adaptive_mode: bool,
@@ -225,7 +225,7 @@ pub struct Dataplane {
 #[expect(missing_docs, reason = "the key table documents every field where operators read it")]
 pub struct Ebpf {
     pub enabled: bool,
-    /// Empty = the node's own.
+    /// Empty = the node's own cgroup.
     pub cgroup: PathBuf,
 }
 
@@ -240,7 +240,7 @@ pub struct Classes {
 }
 
 impl Classes {
-    /// All of them with their names.
+    /// All classes with their names.
     #[must_use]
     pub fn named(&self) -> [(&'static str, &Class); 4] {
         [
@@ -277,13 +277,13 @@ pub struct Guard {
 pub struct Peer {
     /// Unique name, used as `NAME:PATH`.
     pub name: String,
-    /// `host:port` to dial; empty = it only dials us.
+    /// `host:port` to dial; empty if only the peer can connect.
     pub address: String,
     /// SHA-256 of its certificate.
     pub identity: Identity,
-    /// What may be sent to it.
+    /// The rate limit for sending to this peer.
     pub bandwidth_limit: Timetable,
-    /// Lanes to it always stand.
+    /// Whether lanes to this peer are kept open at all times.
     pub stay_connected: bool,
 }
 
@@ -296,18 +296,18 @@ pub struct Export {
     pub path: PathBuf,
     /// What peers may do.
     pub access: Access,
-    /// Which peers may.
+    /// The peers allowed to access this export.
     pub peers: ExportPeers,
     /// Whether peers may also set owners, set-user-ID bits, devices and privileged extended attributes.
     pub privileged: bool,
 }
 
-/// Who may use an export.
+/// The peers allowed to access an export.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ExportPeers {
     /// Every configured peer.
     All,
-    /// Those with these names.
+    /// Only the named peers.
     Only(Vec<String>),
 }
 
@@ -322,9 +322,9 @@ pub struct Level(pub u8);
 /// `dataplane.workers`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Workers {
-    /// One per core that is left to the dataplane.
+    /// One per core available to the dataplane.
     Auto,
-    /// So many.
+    /// A fixed number.
     Count(u16),
 }
 
@@ -333,38 +333,38 @@ pub enum Workers {
 pub enum Cores {
     /// Chosen from the topology.
     Auto,
-    /// These, one worker each.
+    /// The listed cores, with one worker each.
     List(Vec<u16>),
 }
 
 choices! {
-    /// What the node is used for.
+    /// The deployment environment.
     pub enum Environment { Production = "production", Staging = "staging", Development = "development", }
-    /// What the links are like.
+    /// The type of network.
     pub enum Mode { Hybrid = "hybrid", Datacenter = "datacenter", Internet = "internet", }
-    /// How the members of a cluster agree.
+    /// The consensus protocol of a cluster.
     pub enum ConsensusAlgorithm { Pbft = "pbft", Bullshark = "bullshark", TPbft = "tpbft", ProBft = "probft", Raft = "raft", }
-    /// Which of two values counts that were written at the same time.
+    /// How concurrent writes are resolved.
     pub enum ConflictResolution { Lww = "lww", }
     /// Congestion control of the lanes.
     pub enum LaneCongestion { Auto = "auto", Bbr = "bbr", Cubic = "cubic", Reno = "reno", Host = "host", }
-    /// How much of a bottleneck is left to others.
+    /// How a bottleneck is shared with other traffic.
     pub enum Fairness { Background = "background", Fair = "fair", Aggressive = "aggressive", }
     /// Congestion control of a class's connections.
     pub enum Congestion { Bbr = "bbr", Cubic = "cubic", Reno = "reno", Host = "host", }
     /// Codec.
     pub enum Algorithm { None = "none", Lz4 = "lz4", Snappy = "snappy", Zstd = "zstd", ZstdMax = "zstd-max", }
-    /// How differences are found.
+    /// The delta encoding algorithm.
     pub enum DeltaAlgorithm { Auto = "auto", Anchors = "anchors", }
-    /// Least severe line that is logged.
+    /// Minimum severity of logged messages.
     pub enum LogLevel { Trace = "trace", Debug = "debug", Info = "info", Warn = "warn", Error = "error", }
     /// What peers may do below an export.
     pub enum Access { Read = "read", Write = "write", ReadWrite = "read-write", }
-    /// How the dataplane talks to the kernel.
+    /// The dataplane's I/O interface.
     pub enum Backend { Auto = "auto", IoUring = "io_uring", Epoll = "epoll", }
     /// Where state is kept.
     pub enum StateBackend { Embedded = "embedded", Postgres = "postgres", }
-    /// Whether the buffer pool may lie on hugepages.
+    /// Whether the buffer pool may use hugepages.
     pub enum Hugepages { Auto = "auto", Never = "never", }
     /// Whether the peer port is guarded.
     pub enum GuardMode { Off = "off", On = "on", Force = "force", }

@@ -1,7 +1,6 @@
-//! "Did you mean": the nearest of a few known words. Called for unknown keys here and for unknown peers by control.
-//! It is meant for short lists; it keeps no index.
+//! "Did you mean" suggestions for unknown keys and peer names. The search is linear, so it suits only short lists.
 
-/// The candidate that is closest to `word`, or none where nothing is close enough to be meant.
+/// The candidate closest to `word`, or `None` if no candidate is close enough to suggest a typo.
 pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let limit = (word.chars().count() / 3).clamp(1, DISTANCE_MAX);
     candidates
@@ -12,26 +11,11 @@ pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
         .map(|(_, candidate)| candidate)
 }
 
-/// Edits (insert, delete, replace, swap neighbours) between two words, as optimal string alignment. Words are cut at
-/// [`WORD_MAX`] characters: longer ones are no typing errors.
+/// The optimal string alignment distance, ignoring case. Words are truncated to [`WORD_MAX`] characters to bound the
+/// cost.
 fn distance(a: &str, b: &str) -> usize {
-    let a: Vec<char> = a.chars().take(WORD_MAX).flat_map(char::to_lowercase).collect();
-    let b: Vec<char> = b.chars().take(WORD_MAX).flat_map(char::to_lowercase).collect();
-    let width = b.len() + 1;
-    let mut before = vec![0; width];
-    let mut above: Vec<usize> = (0..width).collect();
-    for (i, &x) in a.iter().enumerate() {
-        let mut row = vec![i + 1; width];
-        for (j, &y) in b.iter().enumerate() {
-            let mut cost = (row[j] + 1).min(above[j + 1] + 1).min(above[j] + usize::from(x != y));
-            if i > 0 && j > 0 && x == b[j - 1] && a[i - 1] == y {
-                cost = cost.min(before[j - 1] + 1);
-            }
-            row[j + 1] = cost;
-        }
-        before = std::mem::replace(&mut above, row);
-    }
-    above[b.len()]
+    let normalize = |word: &str| word.chars().take(WORD_MAX).flat_map(char::to_lowercase).collect::<String>();
+    strsim::osa_distance(&normalize(a), &normalize(b))
 }
 
 const WORD_MAX: usize = 96;

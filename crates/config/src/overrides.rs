@@ -1,6 +1,5 @@
-//! The layer that `dwcp config set` writes: one line `key: value` for each key, above the files and below the
-//! environment; and one for each entry that was added to a list. Control owns the file; this is its form, and nothing
-//! here touches a disk.
+//! The layer that `dwcp config set` writes, between the files and the environment. It has one `key: value` line for
+//! each key and for each entry added to a list. This module defines the format; control owns the file.
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
@@ -16,14 +15,14 @@ pub const OVERRIDES_NAME: &str = "overrides.yaml";
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Overrides(BTreeMap<String, String>);
 
-/// What is to become of some keys: `None` takes the override away.
+/// Changes to overrides. `None` unsets the key.
 pub type Changes = BTreeMap<String, Option<String>>;
 
 impl Overrides {
-    /// Reads the file's text.
+    /// Parses the overrides file.
     ///
     /// # Errors
-    /// What is wrong with it; values are judged by the loader.
+    /// The text is malformed. The loader validates the values.
     pub fn parse(text: &str, file: &str) -> Result<Self, Findings> {
         let finding = |at, key: &str, message: String| {
             Findings(vec![Finding { file: file.to_owned(), at, key: key.to_owned(), message }])
@@ -47,7 +46,7 @@ impl Overrides {
         Ok(Self(values))
     }
 
-    /// With some keys changed. Names are made canonical; that a key exists is judged by the loader.
+    /// Returns a copy with the changes applied and aliases resolved. The loader checks that the keys exist.
     #[must_use]
     pub fn with(&self, changes: &Changes) -> Self {
         let mut values = self.0.clone();
@@ -61,11 +60,11 @@ impl Overrides {
         Self(values)
     }
 
-    /// Whether every name that is to be unset is a key, or was set by a version that knew it. An entry of a list may be
-    /// gone already.
+    /// Checks that every name to be unset is a known key, a list entry (present or not), or an existing override that
+    /// another version wrote.
     ///
     /// # Errors
-    /// Those that mean nothing.
+    /// The unknown names.
     pub fn expect_known(&self, changes: &Changes) -> Result<(), Findings> {
         let mut findings = Vec::new();
         for (name, _) in changes.iter().filter(|(_, value)| value.is_none()) {
@@ -79,7 +78,7 @@ impl Overrides {
         if findings.is_empty() { Ok(()) } else { Err(Findings(findings)) }
     }
 
-    /// The file's text: read back, it is equal.
+    /// The text of the file. It round-trips through [`Self::parse`].
     #[must_use]
     pub fn text(&self) -> String {
         let mut text = String::from(HEAD);
@@ -115,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_back() {
+    fn overrides_round_trip() {
         let values =
             ["7", "a: b # c", "\"quoted\" and \\ back", "", "ä\u{1f600}", "null", "- x", "\n\u{7f}\u{ffff}"];
         let changes: Changes = KEYS
@@ -131,13 +130,13 @@ mod tests {
     }
 
     #[test]
-    fn aliases_are_stored_under_their_own_names() {
+    fn aliases_are_stored_under_canonical_names() {
         let overrides = Overrides::default().with(&Changes::from([("hde.level".into(), Some("5".into()))]));
         assert_eq!(overrides.iter().collect::<Vec<_>>(), [("compression.level", "5")]);
     }
 
     #[test]
-    fn only_what_means_something_can_be_unset() {
+    fn only_known_names_can_be_unset() {
         let unset = |name: &str| Changes::from([(name.to_owned(), None)]);
         let set = Overrides::parse("former.key: 1\n", "o.yaml").unwrap();
         for name in ["mode", "hde.level", "former.key", "peers.gone"] {
@@ -148,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_is_named() {
+    fn malformed_file_is_reported() {
         for (text, expected) in [
             ("a: [1]\n", "o.yaml:1:1 a: expected one value"),
             ("- a\n", "o.yaml:1:1: expected `key: value` lines"),

@@ -1,22 +1,22 @@
-//! Sets of keys for common purposes; `dwcp config preset` sets them like any others, so that `unset` takes them back.
+//! Groups of settings for common workloads. `dwcp config preset` stores them as ordinary overrides, so `unset` reverts
+//! them.
 
-/// One set.
+/// A named group of settings.
 #[derive(Debug)]
 pub struct Preset {
     /// Its name.
     pub name: &'static str,
-    /// What it is for.
+    /// The workload that it suits.
     pub purpose: &'static str,
     /// Keys and values.
     pub keys: &'static [(&'static str, &'static str)],
 }
 
-/// Every set. None fixes sizes of socket buffers: that would switch off the kernel's autotuning, which follows the
-/// path.
+/// All presets. None sets socket buffer sizes, because that would disable the kernel's autotuning.
 pub const PRESETS: &[Preset] = &[
     Preset {
         name: "high-throughput",
-        purpose: "large files on fast links, where memory is there to be used",
+        purpose: "large files on fast links, with ample memory",
         keys: &[
             ("transport.max_streams", "512"),
             ("transport.initial_streams", "64"),
@@ -26,7 +26,7 @@ pub const PRESETS: &[Preset] = &[
     },
     Preset {
         name: "low-latency",
-        purpose: "programs' connections and small files beside bulk",
+        purpose: "tunnels and small files alongside bulk transfers",
         keys: &[
             ("transport.max_streams", "64"),
             ("transport.initial_streams", "16"),
@@ -36,7 +36,7 @@ pub const PRESETS: &[Preset] = &[
     },
     Preset {
         name: "constrained",
-        purpose: "small machines and thin links",
+        purpose: "small machines and slow links",
         keys: &[
             ("transport.max_streams", "16"),
             ("transport.initial_streams", "4"),

@@ -1,12 +1,12 @@
-//! The key table as a page for operators and as JSON for the API. Called by the test that keeps
-//! docs/configuration.md true, and by control.
+//! Renders the key table as the reference page and as JSON for the API. Called by control and by the test that checks
+//! docs/configuration.md.
 use std::fmt::Write;
 
 use crate::keys::{EXPORT_KEYS, KEYS, Key, PEER_KEYS, Range};
 use crate::model::{Config, Export, Peer};
 use crate::yaml::{Content, Node, START};
 
-/// docs/configuration.md, whole.
+/// The text of docs/configuration.md.
 #[must_use]
 pub fn reference() -> String {
     let mut page = String::from(HEAD);
@@ -22,7 +22,7 @@ pub fn reference() -> String {
     page
 }
 
-/// The values in use, one member for each key of the file.
+/// The effective values as a JSON object with one member per key.
 #[must_use]
 pub fn effective(config: &Config) -> serde_json::Value {
     let mut members: serde_json::Map<String, serde_json::Value> =
@@ -33,7 +33,7 @@ pub fn effective(config: &Config) -> serde_json::Value {
     serde_json::Value::Object(members)
 }
 
-/// The canonical text of a value of [`effective`]: `64MiB`, where that has bytes for programs.
+/// The canonical text of a value from [`effective`], such as `64MiB` for a number of bytes.
 #[must_use]
 pub fn text_of(name: &str, value: &serde_json::Value) -> String {
     let text = match value {
@@ -49,12 +49,12 @@ pub fn text_of(name: &str, value: &serde_json::Value) -> String {
     }
 }
 
-/// Keys of the file that have different values in the two.
+/// The keys whose values differ between `a` and `b`.
 pub fn changed<'a>(a: &'a Config, b: &'a Config) -> impl Iterator<Item = &'static Key<Config>> + 'a {
     KEYS.iter().filter(move |key| (key.show)(a) != (key.show)(b))
 }
 
-/// One key for people: what it does, its type, its default, what a change needs. `None` where there is no such key.
+/// Describes one key for `dwcp config explain`. Returns `None` if the key does not exist.
 #[must_use]
 pub fn explain(name: &str) -> Option<Explained> {
     let name = crate::aliases::canonical(name).unwrap_or_else(|| name.to_owned());
@@ -63,24 +63,24 @@ pub fn explain(name: &str) -> Option<Explained> {
     let (kind, default) = ((key.kind)(&defaults).replace("\\|", "|"), (key.show)(&defaults));
     let default = if default.is_empty() { "empty".to_owned() } else { default };
     let change = match key.applies.as_str() {
-        "no" => "at once".to_owned(),
-        half => format!("with the next start of {half}"),
+        "no" => "immediately".to_owned(),
+        daemon => format!("after a restart of {daemon}"),
     };
     Some(Explained { key: name, meaning: key.meaning, kind, default, changes: change })
 }
 
-/// What there is to say of a key.
+/// The documentation of one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Explained {
     /// Its name in the canonical schema.
     pub key: String,
-    /// What it does.
+    /// The description.
     pub meaning: &'static str,
-    /// What it takes.
+    /// The type and range.
     pub kind: String,
-    /// What counts without it; `empty` where that is nothing.
+    /// The default value, or `empty`.
     pub default: String,
-    /// When a change of it counts.
+    /// When a change takes effect.
     pub changes: String,
 }
 
@@ -111,37 +111,51 @@ fn table<T>(page: &mut String, keys: &[Key<T>], defaults: &T) {
 const HEAD: &str = "\
 # Configuration
 
-<!-- Generated from crates/config/src/keys.rs: `DWCP_BLESS=1 cargo test -p dwcp-config reference` writes it anew. -->
+<!-- Generated from crates/config/src/keys.rs by `DWCP_BLESS=1 cargo test -p dwcp-config reference`. Do not edit. -->
 
-One YAML file. Found by `--config FILE`, else `$DWCP_CONFIG`, else the first that exists of `/etc/dwcp/v3/config.yaml`,
-`/etc/dwcp/config.yaml`, `/etc/dwcp/dwcp.yaml`; without any, the defaults below count. Everything may stand below one
-`dwcp:` key. `resources.yaml` and `security.yaml` beside `v3/config.yaml` are laid over it.
+## Files and precedence
 
-An overlay counts only where it is named: `--config dwcp.production.yaml` (or `dwcp.staging.yaml`,
-`dwcp.development.yaml`) reads the `dwcp.yaml` beside it first. `DWCP_ENV` sets `environment` and chooses no file.
+A node reads one YAML file: `--config FILE`, otherwise `$DWCP_CONFIG`, otherwise the first that exists of
+`/etc/dwcp/v3/config.yaml`, `/etc/dwcp/config.yaml` and `/etc/dwcp/dwcp.yaml`. Without a file, the defaults below apply.
+The whole file may be nested under a `dwcp:` key.
 
-Later layers win; lists are replaced whole. Above the files counts what `dwcp config set` set at the node, above that
-what the members of its cluster agreed on (`dwcp config set --cluster`), and above all the environment: `DWCP_MODE`,
-`DWCP_ENV`, `DWCP_LOG_LEVEL`, and any key as `DWCP__SECTION__KEY`. `dwcp peers add` and `dwcp exports add` add entries to
-the files' `peers` and `exports`; where a file has one of the same name, the file counts.
+Two kinds of file name cause more files to be read:
 
-Unknown keys are errors, and every mistake is named as `file:line:column key: message`. Check a file with
-`dwcp config validate FILE` or `dwcp-control --config FILE --validate`. YAML tags other than those of the core schema
-(`!!str`, `!!int` and so on) are errors, and `${VARIABLE}` is not expanded.
+- `v3/config.yaml` is followed by `resources.yaml` and `security.yaml` from the same directory.
+- An overlay named `dwcp.production.yaml`, `dwcp.staging.yaml` or `dwcp.development.yaml` is preceded by `dwcp.yaml` from
+  the same directory. Select the overlay with `--config`; `DWCP_ENV` only sets `environment` and does not select a file.
+
+Each of these layers overrides the ones before it. Lists are replaced, not merged.
+
+1. The files, in the order in which they are read.
+2. Values set on this node with `dwcp config set`.
+3. Values set for the cluster with `dwcp config set --cluster`.
+4. The environment: `DWCP_MODE`, `DWCP_ENV`, `DWCP_LOG_LEVEL`, and any key as `DWCP__SECTION__KEY`.
+
+`dwcp peers add` and `dwcp exports add` add entries to the files' `peers` and `exports`. If a file has an entry with the
+same name, the file takes precedence.
+
+## Validation
+
+Check a file with `dwcp config validate FILE` or `dwcp-control --config FILE --validate`. Every error is reported as
+`file:line:column key: message`. Unknown keys are errors, as are YAML tags outside the core schema (`!!str`, `!!int` and
+so on). `${VARIABLE}` is not expanded.
 
 Both commands, `dwcp doctor` and control's log also warn about settings without effect: a key that another key disables,
 a configuration file at a usual location that is not read, a misspelled or unsupported environment variable. They also
 warn if no client could authenticate over HTTPS. Warnings do not change the exit code; `--json` lists them as `warnings`.
 
-Sizes are bytes, `16MiB` (2^20) or `16MB` (10^6). Rates are **bits** per second, `10Gbps` or `125MB/s`. Durations are
-`150ms`, `30s`, `5m`, `1h30m`, `30d`. A range stands behind the type. *restart* says which process must be started again;
-`no` = `SIGHUP` is enough.
+## Keys
+
+Sizes are in bytes: `16MiB` (2^20) or `16MB` (10^6). Rates are in **bits** per second: `10Gbps` or `125MB/s`. Durations
+are written as `150ms`, `30s`, `5m`, `1h30m` or `30d`. The *type* column includes the valid range. The *restart* column
+names the daemon that must be restarted after a change; `no` means that `SIGHUP` is enough.
 
 ";
 const PEERS: &str = "
 ## peers
 
-A list: nodes that may connect and be connected to, at most 256. `dwcp peers add` adds to it.
+The nodes that this node accepts connections from and connects to, at most 256. `dwcp peers add` adds an entry.
 
 ```yaml
 peers:
@@ -154,8 +168,8 @@ peers:
 const EXPORTS: &str = "
 ## exports
 
-A list: directories that peers may use, at most 256. Nothing else on the node can be reached. A transfer that a change
-does not allow any more ends with it. `dwcp exports add` adds to it, at the node itself.
+The directories that peers may access, at most 256. Peers cannot reach any other path. If a change revokes access, the
+affected transfers are stopped. `dwcp exports add` adds an entry; it must be run on the node itself.
 
 ```yaml
 exports:
@@ -169,8 +183,9 @@ exports:
 const WITHOUT_EFFECT: &str = "
 ## Keys without effect
 
-Files of former versions and other dialects may have these keys. Nothing reads them, and `dwcp config validate` says so.
+Files written for earlier versions or in other dialects may contain these keys. They are ignored, and
+`dwcp config validate` warns about each.
 
-| key | what happens instead |
+| key | replacement or reason |
 |---|---|
 ";

@@ -1,24 +1,24 @@
-//! What belongs to a class of traffic, as an operator writes it: `tcp/5001`, `udp/4789`, `dscp/46`, `mark/0x10`,
+//! Selectors that assign traffic to a class: `tcp/5001`, `udp/4789`, `dscp/46`, `mark/0x10`,
 //! `cgroup/system.slice/backup.service`, `tcp/10.0.0.1:5000-10.0.0.2:80`.
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use crate::value::{Value, read_joined, shorten};
-use crate::yaml::{Complaint, Content, Node};
+use crate::yaml::{Content, Node, ParseError};
 
-/// One thing that packets are told by.
+/// One criterion for matching packets.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Selector {
-    /// A port at either end.
+    /// A source or destination port.
     Port(Protocol, u16),
-    /// One connection: this host's end and the other's.
+    /// One connection, by its local and remote address.
     Connection(Protocol, SocketAddr, SocketAddr),
     /// A differentiated services code point, 0 to 63.
     Dscp(u8),
-    /// A mark of the firewall.
+    /// A firewall mark.
     Mark(u32),
-    /// A control group, by its path below the mount point of cgroup2.
+    /// A cgroup, by its path relative to the cgroup2 mount point.
     Cgroup(PathBuf),
 }
 
@@ -110,7 +110,8 @@ impl Value for Selectors {
         let one = |word: &&str| {
             selector(word).ok_or_else(|| {
                 format!(
-                    "`{}` is no selector: expected tcp/PORT, udp/PORT, tcp/ADDRESS:PORT-ADDRESS:PORT, dscp/0 to dscp/63, mark/NUMBER or cgroup/PATH",
+                    "`{}` is not a selector: expected tcp/PORT, udp/PORT, tcp/ADDRESS:PORT-ADDRESS:PORT, dscp/0 \
+                     to dscp/63, mark/NUMBER or cgroup/PATH",
                     shorten(word)
                 )
             })
@@ -120,7 +121,7 @@ impl Value for Selectors {
     fn show(&self) -> String {
         self.0.iter().map(Selector::to_string).collect::<Vec<_>>().join(",")
     }
-    fn read(node: &Node) -> Result<Self, Complaint> {
+    fn read(node: &Node) -> Result<Self, ParseError> {
         match &node.value {
             Content::Nothing => Ok(Self::default()),
             Content::List(items) if items.is_empty() => Ok(Self::default()),
@@ -130,7 +131,7 @@ impl Value for Selectors {
 }
 
 const DSCP_MAX: u8 = 63;
-/// Of one class; the kernel's tables hold 256 of each kind.
+/// Per class. The eBPF maps hold 256 selectors of each kind.
 const SELECTORS_MAX: usize = 64;
 /// `PATH_MAX`. A selector must fit into one message to the dataplane.
 const CGROUP_BYTES_MAX: usize = 4096;
@@ -140,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_comes_back_as_it_was_written() {
+    fn selectors_round_trip() {
         let text = "tcp/5001,udp/4789,dscp/46,mark/0x10,cgroup/system.slice/backup.service,\
                     tcp/10.0.0.1:5000-10.0.0.2:80,udp/[2001:db8::1]:1-[2001:db8::2]:2";
         assert_eq!(Selectors::parse(text).unwrap().show(), text);
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_none_is_named() {
+    fn invalid_selectors_are_refused() {
         for text in [
             "5001",
             "tcp/0",
@@ -165,7 +166,7 @@ mod tests {
             "tcp/1,,",
         ] {
             let message = Selectors::parse(text).unwrap_err();
-            assert!(message.contains("is no selector"), "{text}: {message}");
+            assert!(message.contains("is not a selector"), "{text}: {message}");
         }
         assert!(Selectors::parse(&"tcp/1,".repeat(70)).unwrap_err().contains("at most"));
     }

@@ -1,13 +1,13 @@
-//! Limits of bandwidth that follow the time of the week. Read by the key table; control asks which one is in force.
+//! Weekly schedules of bandwidth limits. The key table parses them, and control looks up the current limit.
 use crate::units::{Rate, parse_rate};
 use crate::value::Value;
 
-/// What may be sent at which time of the week; a limit holds until the next one begins, across midnight and Sunday. Empty:
-/// never any limit.
+/// A weekly schedule of rate limits. Each limit applies until the next one starts, wrapping around at midnight and at
+/// the end of the week. An empty schedule means no limit.
 ///
 /// ```text
-/// timetable = limit | entry { " " entry }          limit = rate | "off"
-/// entry     = [ days "@" ] HH:MM "," limit         days  = day [ "-" day ] { "," day [ "-" day ] }
+/// schedule = limit | entry { " " entry }          limit = rate | "off"
+/// entry    = [ days "@" ] HH:MM "," limit         days  = day [ "-" day ] { "," day [ "-" day ] }
 /// ```
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Timetable {
@@ -22,7 +22,7 @@ struct Entry {
     limit: Option<Rate>,
 }
 
-/// A minute of the week on some clock.
+/// A minute of the week, without a time zone.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct WeekTime {
     /// 0 = Monday; below 7.
@@ -32,8 +32,8 @@ pub struct WeekTime {
 }
 
 impl Timetable {
-    /// The limit at that time; none = as fast as it goes. What began last counts, so that it does not matter whether the
-    /// clock went there or was put there.
+    /// The limit at `now`, or `None` for no limit. The most recently started entry applies, so clock jumps need no
+    /// special handling.
     #[must_use]
     pub fn limit_at(&self, now: WeekTime) -> Option<Rate> {
         let now = minute_of_week(now.day, now.minute_of_day);
@@ -70,7 +70,7 @@ impl Entry {
 
 impl Value for Timetable {
     fn kind() -> String {
-        "rate or timetable".into()
+        "rate or schedule".into()
     }
 
     fn parse(text: &str) -> Result<Self, String> {
@@ -118,7 +118,7 @@ fn parse_days(text: &str) -> Option<u8> {
     text.split(',').try_fold(0, |days, part| {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
         let (first, last) = (day_of(first)?, day_of(last)?);
-        // `sat-mon` goes across the end of the week.
+        // A range such as `sat-mon` wraps around the end of the week.
         let length = (last + 7 - first) % 7;
         Some((0..=length).fold(days, |days, after| days | 1 << ((first + after) % 7)))
     })
@@ -167,10 +167,10 @@ const EVERY_DAY: u8 = 0b111_1111;
 const DAY_MINUTES: u16 = 24 * 60;
 const WEEK_MINUTES: u16 = 7 * DAY_MINUTES;
 const ENTRIES_MAX: usize = 64;
-/// Bits per second, as of the other rates.
+/// In bits per second, the same bounds as for other rates.
 const RATE_MIN: u64 = 64_000;
 const RATE_MAX: u64 = 10_000_000_000_000;
-const EXPECTED: &str = "expected a rate of at least 64kbps such as 10Mbps, `off`, or a timetable such as \
+const EXPECTED: &str = "expected a rate of at least 64kbps such as 10Mbps, `off`, or a schedule such as \
     `08:00,10Mbps 18:00,off` or `mon-fri@08:00,10Mbps mon-fri@18:00,off`";
 
 #[cfg(test)]
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn what_began_last_is_in_force() {
+    fn most_recent_entry_applies() {
         let office = "08:00,10Mbps 18:00,off";
         assert_eq!([at(office, 2, 7, 59), at(office, 2, 8, 0), at(office, 2, 17, 59)], [0, 10, 10]);
         assert_eq!([at(office, 2, 18, 0), at(office, 0, 0, 0)], [0, 0]);
@@ -197,7 +197,7 @@ mod tests {
         );
     }
 
-    /// A clock that is put forward or back, or a night that has an hour twice or not at all, leads to the limit of the hour.
+    /// After a clock jump, such as a daylight saving change, the limit for the new time applies.
     #[test]
     fn a_clock_that_jumps_leads_to_the_limit_of_the_hour() {
         let timetable = Timetable::parse("02:30,10Mbps 03:30,20Mbps").unwrap();
@@ -206,9 +206,9 @@ mod tests {
         assert_eq!([rate(119), rate(180), rate(60)], [20_000_000, 10_000_000, 20_000_000]);
     }
 
-    /// Every minute of the week against a walk through it.
+    /// Compares every minute of the week with a simple reference model.
     #[test]
-    fn every_minute_of_the_week_has_the_limit_of_the_last_begin() {
+    fn every_minute_matches_the_reference_model() {
         let timetable = Timetable::parse("00:00,1Mbps tue,thu@12:15,2Mbps sun@23:59,off").unwrap();
         let mut current = None;
         for turn in 0..2 {
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shown_reads_as_the_same() {
+    fn schedules_round_trip() {
         for text in ["", "10Mbps", "08:00,10Mbps 18:00,off", "mon,tue,sun@08:05,1Gbps fri@00:00,off"] {
             let timetable = Timetable::parse(text).unwrap();
             assert_eq!(timetable.show(), text);
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_none_is_refused() {
+    fn invalid_schedules_are_refused() {
         for text in [
             "fast",
             "1kbps",

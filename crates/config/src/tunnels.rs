@@ -1,19 +1,19 @@
-//! Tunnels as they are written: `LISTEN PEER:HOST:PORT` for one that begins here, `PEER:HOST:PORT` for targets that peers
-//! may be connected to here. The same words stand in files, in `dwcp tunnel add` and in the API.
+//! Tunnel syntax: `LISTEN PEER:HOST:PORT` for a tunnel that starts at this node, and `PEER:HOST:PORT` for targets that
+//! peers may reach through it. Files, `dwcp tunnel add` and the API share this syntax.
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use crate::value::{LIST_MAX, Value, shorten};
-use crate::yaml::{Complaint, Content, Node};
+use crate::yaml::{Content, Node, ParseError};
 
-/// A listener here, and where its connections go.
+/// A local listener and the destination of its connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tunnel {
-    /// Where programs connect.
+    /// The address that applications connect to.
     pub listen: SocketAddr,
-    /// Name of the peer that connects the target.
+    /// Name of the peer that connects to the target.
     pub peer: String,
     /// `host:port`, as seen from the peer.
     pub target: String,
@@ -22,11 +22,11 @@ pub struct Tunnel {
 /// Targets that peers' tunnels may be connected to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TunnelAllow {
-    /// Which peer; none = every peer.
+    /// The allowed peer; `None` means any.
     pub peer: Option<String>,
-    /// The host as tunnels have to name it, without brackets; none = every host.
+    /// The host exactly as tunnels must specify it, without brackets; `None` means any.
     pub host: Option<String>,
-    /// Which ports.
+    /// The allowed ports.
     pub ports: RangeInclusive<u16>,
 }
 
@@ -40,10 +40,10 @@ pub struct Tunnels {
 }
 
 impl Tunnel {
-    /// Reads the two words of a tunnel. A port alone listens at loopback.
+    /// Parses the two arguments of a tunnel. A bare port listens on loopback.
     ///
     /// # Errors
-    /// What is wrong, and what would be right.
+    /// A message that describes the expected format.
     pub fn new(listen: &str, destination: &str) -> Result<Self, String> {
         let (peer, target) = destination.split_once(':').ok_or_else(|| wrong_destination(destination))?;
         let (host, port) = split(target).ok_or_else(|| wrong_destination(destination))?;
@@ -77,7 +77,7 @@ impl FromStr for TunnelAllow {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let wrong = || {
-            "expected PEER:HOST:PORT such as `paris:127.0.0.1:5432`; `*` stands for all, 8000-8099 for a range of ports"
+            "expected PEER:HOST:PORT such as `paris:127.0.0.1:5432`; `*` matches anything, and 8000-8099 is a port range"
                 .to_owned()
         };
         let (peer, target) = text.split_once(':').ok_or_else(wrong)?;
@@ -129,8 +129,8 @@ fn split(target: &str) -> Option<(&str, &str)> {
 
 fn parse_listen(text: &str) -> Result<SocketAddr, String> {
     let address = parse_address(text)?;
-    // It would be another one after each start, and nobody would know which.
-    if address.port() == 0 { Err("port 0 is none to connect to: name one".into()) } else { Ok(address) }
+    // An ephemeral port would change at every start, so clients could not find it.
+    if address.port() == 0 { Err("port 0 is not allowed: specify a fixed port".into()) } else { Ok(address) }
 }
 
 fn parse_address(text: &str) -> Result<SocketAddr, String> {
@@ -165,7 +165,7 @@ impl Value for Vec<Tunnel> {
     fn show(&self) -> String {
         show_list(self)
     }
-    fn read(node: &Node) -> Result<Self, Complaint> {
+    fn read(node: &Node) -> Result<Self, ParseError> {
         read_list(node, &<Self as Value>::kind())
     }
     fn json(&self) -> serde_json::Value {
@@ -183,7 +183,7 @@ impl Value for Vec<TunnelAllow> {
     fn show(&self) -> String {
         show_list(self)
     }
-    fn read(node: &Node) -> Result<Self, Complaint> {
+    fn read(node: &Node) -> Result<Self, ParseError> {
         read_list(node, &<Self as Value>::kind())
     }
     fn json(&self) -> serde_json::Value {
@@ -191,7 +191,7 @@ impl Value for Vec<TunnelAllow> {
     }
 }
 
-/// Items between commas; none in an empty text.
+/// Parses comma-separated items. An empty text is an empty list.
 fn parse_list<T: FromStr<Err = String>>(text: &str) -> Result<Vec<T>, String> {
     let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
     let items: Vec<T> = items.map(str::parse).collect::<Result<_, _>>()?;
@@ -202,23 +202,24 @@ fn show_list<T: ToString>(items: &[T]) -> String {
     items.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
-fn read_list<T: FromStr<Err = String>>(node: &Node, kind: &str) -> Result<Vec<T>, Complaint> {
-    let complain =
-        |at, message: String, text: &str| Complaint::new(at, format!("{message}, found `{}`", shorten(text)));
+fn read_list<T: FromStr<Err = String>>(node: &Node, kind: &str) -> Result<Vec<T>, ParseError> {
+    let complain = |at, message: String, text: &str| {
+        ParseError::new(at, format!("{message}, found `{}`", shorten(text)))
+    };
     match &node.value {
         Content::Nothing => Ok(Vec::new()),
         Content::Scalar(text) => parse_list(text).map_err(|message| complain(node.at, message, text)),
         Content::List(items) if items.len() <= LIST_MAX => {
             let one = |item: &Node| {
                 let Content::Scalar(text) = &item.value else {
-                    return Err(Complaint::new(item.at, format!("expected {kind}")));
+                    return Err(ParseError::new(item.at, format!("expected {kind}")));
                 };
                 text.parse().map_err(|message| complain(item.at, message, text))
             };
             items.iter().map(one).collect()
         }
-        Content::List(_) => Err(Complaint::new(node.at, format!("more than {LIST_MAX} items"))),
-        Content::Map(_) => Err(Complaint::new(node.at, format!("expected {kind}"))),
+        Content::List(_) => Err(ParseError::new(node.at, format!("more than {LIST_MAX} items"))),
+        Content::Map(_) => Err(ParseError::new(node.at, format!("expected {kind}"))),
     }
 }
 
@@ -230,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tunnels_are_written_as_they_are_read() {
+    fn tunnels_round_trip() {
         for (text, shown) in [
             ("15432 paris:127.0.0.1:5432", "127.0.0.1:15432 paris:127.0.0.1:5432"),
             (":80 p:db.example:5432", "127.0.0.1:80 p:db.example:5432"),
@@ -261,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn allowances_are_written_as_they_are_read() {
+    fn allow_rules_round_trip() {
         for text in ["paris:127.0.0.1:5432", "*:*:*", "p:db:8000-8099", "p:[::1]:80", "p:*:22"] {
             let allow: TunnelAllow = text.parse().unwrap();
             assert_eq!(allow.to_string(), text);

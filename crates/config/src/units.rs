@@ -1,7 +1,7 @@
-//! Sizes, rates and durations as people write them. Called by the key table; the newtypes are used by control.
+//! Parses and formats sizes, rates and durations for the key table and for control.
 //!
 //! Sizes are integer bytes, `32GB` (10⁹) or `16MiB` (2²⁰). Rates are integer **bits** per second, `10Gbps` or
-//! `125MB/s`. Durations are Go's, and days: `150ms`, `1h30m`, `30d`.
+//! `125MB/s`. Durations use Go's syntax plus days: `150ms`, `1h30m`, `30d`.
 use std::fmt;
 use std::time::Duration;
 
@@ -63,10 +63,10 @@ pub fn show_duration(duration: Duration) -> String {
     text
 }
 
-/// Reads a size.
+/// Parses a size.
 ///
 /// # Errors
-/// What was expected, for a person.
+/// A message that describes the expected format.
 pub fn parse_size(text: &str) -> Result<ByteSize, String> {
     let units =
         [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("TB", 1_000_000_000_000)];
@@ -76,10 +76,10 @@ pub fn parse_size(text: &str) -> Result<ByteSize, String> {
         .ok_or_else(|| "expected a size in bytes such as 65536, 32GB or 16MiB".into())
 }
 
-/// Reads a rate.
+/// Parses a rate.
 ///
 /// # Errors
-/// What was expected, for a person.
+/// A message that describes the expected format.
 pub fn parse_rate(text: &str) -> Result<Rate, String> {
     let bits = [("Gbit/s", 1_000_000_000), ("Mbit/s", 1_000_000), ("kbit/s", 1000), ("Gbps", 1_000_000_000)];
     let more = [("Mbps", 1_000_000), ("Kbps", 1000), ("kbps", 1000), ("bps", 1)];
@@ -90,10 +90,10 @@ pub fn parse_rate(text: &str) -> Result<Rate, String> {
         .ok_or_else(|| "expected a rate in bits/s such as 1000000000, 10Gbps or 125MB/s".into())
 }
 
-/// Reads a duration.
+/// Parses a duration.
 ///
 /// # Errors
-/// What was expected, for a person.
+/// A message that describes the expected format.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let wrong = || "expected a duration such as 150ms, 30s, 5m or 1h30m".to_owned();
     let mut rest = text.trim();
@@ -129,7 +129,7 @@ fn scaled<'a>(text: &str, mut units: impl Iterator<Item = &'a (&'a str, u64)>) -
     multiply(&number.replace('_', ""), factor)
 }
 
-/// `number` (digits, perhaps with a fraction) times `factor`, rounded down; none when it is no number or too large.
+/// Multiplies the decimal `number` by `factor`, rounding down. Returns `None` if it is malformed or overflows.
 fn multiply(number: &str, factor: u64) -> Option<u64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let whole = if whole.is_empty() && !fraction.is_empty() { 0 } else { whole.parse::<u64>().ok()? };

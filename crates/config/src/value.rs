@@ -1,5 +1,5 @@
-//! How a node of YAML becomes a value of a type, and back. Used by the key table only; ranges and cross-field rules
-//! are checked elsewhere.
+//! Conversions between YAML nodes and typed values, used by the key table. Ranges and rules between keys are checked
+//! elsewhere.
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::model::{Cores, ExportPeers, Identity, Level, Workers};
 use crate::nearest::nearest;
 use crate::units::{ByteSize, DAY_MS, Rate, parse_duration, parse_rate, parse_size, show_duration};
-use crate::yaml::{Complaint, Content, Node};
+use crate::yaml::{Content, Node, ParseError};
 
 /// A type that a key can have.
 pub(crate) trait Value: Sized {
@@ -19,29 +19,29 @@ pub(crate) trait Value: Sized {
     fn show(&self) -> String;
 
     /// Reads a node; only lists need more than [`Value::parse`].
-    fn read(node: &Node) -> Result<Self, Complaint> {
+    fn read(node: &Node) -> Result<Self, ParseError> {
         let text = match &node.value {
             Content::Scalar(text) => text,
             Content::Nothing => {
-                return Err(Complaint::new(node.at, format!("has no value, expected {}", Self::kind())));
+                return Err(ParseError::new(node.at, format!("has no value, expected {}", Self::kind())));
             }
             Content::List(_) | Content::Map(_) => {
-                return Err(Complaint::new(
+                return Err(ParseError::new(
                     node.at,
                     format!("expected {}, not a list or a section", Self::kind()),
                 ));
             }
         };
         Self::parse(text)
-            .map_err(|message| Complaint::new(node.at, format!("{message}, found `{}`", shorten(text))))
+            .map_err(|message| ParseError::new(node.at, format!("{message}, found `{}`", shorten(text))))
     }
 
-    /// The value in the unit of its range, where it has one.
+    /// The value in the unit of its range, if the type supports ranges.
     fn magnitude(&self) -> Option<u64> {
         None
     }
 
-    /// A bound of its range, as people write it.
+    /// Formats a bound of the range with its unit.
     fn show_bound(magnitude: u64) -> String {
         magnitude.to_string()
     }
@@ -71,7 +71,7 @@ macro_rules! choices {
         }
 
         impl $name {
-            /// The word for it.
+            /// The name used in the configuration.
             #[must_use]
             pub fn as_str(self) -> &'static str {
                 match self { $(Self::$variant => $word,)* }
@@ -153,8 +153,8 @@ impl Value for f64 {
         self.to_string()
     }
     fn magnitude(&self) -> Option<u64> {
-        // Ranges of fractions are checked on whole numbers: what is below one counts as zero, and what is a little
-        // above a bound as one more.
+        // Ranges are integers. Values below one become zero and others are rounded up, so that a value just outside a
+        // bound is rejected.
         Some(if *self >= 1.0 { self.ceil() as u64 } else { 0 })
     }
     fn json(&self) -> serde_json::Value {
@@ -219,7 +219,7 @@ impl Value for Vec<Duration> {
     fn show(&self) -> String {
         self.iter().map(|item| show_duration(*item)).collect::<Vec<_>>().join(",")
     }
-    fn read(node: &Node) -> Result<Self, Complaint> {
+    fn read(node: &Node) -> Result<Self, ParseError> {
         read_joined(node)
     }
 }
@@ -349,7 +349,7 @@ impl Value for Cores {
         let count = cores.len();
         cores.sort_unstable();
         cores.dedup();
-        if cores.len() == count { Ok(Self::List(cores)) } else { Err("names a core twice".into()) }
+        if cores.len() == count { Ok(Self::List(cores)) } else { Err("lists a core twice".into()) }
     }
     fn show(&self) -> String {
         match self {
@@ -357,7 +357,7 @@ impl Value for Cores {
             Self::List(cores) => cores.iter().map(u16::to_string).collect::<Vec<_>>().join(","),
         }
     }
-    fn read(node: &Node) -> Result<Self, Complaint> {
+    fn read(node: &Node) -> Result<Self, ParseError> {
         read_joined(node)
     }
 }
@@ -417,7 +417,7 @@ impl Value for ExportPeers {
             Self::Only(names) => names.join(","),
         }
     }
-    fn read(node: &Node) -> Result<Self, Complaint> {
+    fn read(node: &Node) -> Result<Self, ParseError> {
         if matches!(&node.value, Content::List(items) if items.is_empty()) {
             return Ok(Self::Only(Vec::new()));
         }
@@ -425,21 +425,21 @@ impl Value for ExportPeers {
     }
 }
 
-/// Reads a list of scalars as if its items stood in one scalar with commas.
-pub(crate) fn read_joined<V: Value>(node: &Node) -> Result<V, Complaint> {
+/// Reads a list of scalars as if it were one comma-separated scalar.
+pub(crate) fn read_joined<V: Value>(node: &Node) -> Result<V, ParseError> {
     let mut words = Vec::new();
     match &node.value {
         Content::Scalar(text) => words.push(text.as_str()),
         Content::List(items) if !items.is_empty() && items.len() <= LIST_MAX => {
             for item in items {
                 let Content::Scalar(text) = &item.value else {
-                    return Err(Complaint::new(item.at, format!("expected {}", V::kind())));
+                    return Err(ParseError::new(item.at, format!("expected {}", V::kind())));
                 };
                 words.push(text);
             }
         }
         _ => {
-            return Err(Complaint::new(
+            return Err(ParseError::new(
                 node.at,
                 format!("expected {} with 1 to {LIST_MAX} items", V::kind()),
             ));
@@ -447,7 +447,7 @@ pub(crate) fn read_joined<V: Value>(node: &Node) -> Result<V, Complaint> {
     }
     let text = words.join(",");
     V::parse(&text)
-        .map_err(|message| Complaint::new(node.at, format!("{message}, found `{}`", shorten(&text))))
+        .map_err(|message| ParseError::new(node.at, format!("{message}, found `{}`", shorten(&text))))
 }
 
 const TEXT_MAX: usize = 1024;

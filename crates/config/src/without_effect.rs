@@ -1,9 +1,8 @@
-//! Keys of other dialects and of former versions that nothing here reads: a file that has them still works, and whoever
-//! has them learns what decides instead. Called by the loader, which warns of each.
+//! Keys of other dialects and earlier versions that are accepted but ignored. The loader warns about each and names its
+//! replacement.
 use crate::aliases::canonical;
 
-/// What decides instead of the key `name`, or of the one that another dialect calls so; `None` where the key is simply
-/// unknown.
+/// The replacement for the ignored key `name`, which may be an alias. Returns `None` if it is not such a key.
 #[must_use]
 pub fn instead(name: &str) -> Option<&'static str> {
     let canonical = canonical(name);
@@ -13,35 +12,38 @@ pub fn instead(name: &str) -> Option<&'static str> {
     TABLE.iter().find(|(known, _)| is_named(known)).map(|(_, instead)| *instead)
 }
 
-/// Keys, and sections as a whole.
+/// Ignored keys and whole sections, with the advice for each.
 pub(crate) const TABLE: &[(&str, &str)] = &[
-    ("resources.cpu", "`dataplane.workers` and the limits of the systemd units decide"),
-    ("resources.memory", "`dataplane.buffer_memory` and the limits of the systemd units decide"),
-    ("resources.network.bandwidth_limit", "`transport.bandwidth_limit` decides"),
-    ("resources", "the limits of the systemd units decide"),
-    ("transport.enable_ecn", "the host decides (`net.ipv4.tcp_ecn`)"),
-    ("compression.adaptive_threshold", "`compression.enable_adaptive` compares what each codec would gain"),
-    ("compression.enable_baseline_sync", "versions are kept where files are sent and received"),
-    ("compression.baseline_sync_interval", "versions are kept where files are sent and received"),
-    ("compression.enable_pruning", "`compression.baseline_store_size` bounds what is kept"),
-    ("compression.pruning_interval", "`compression.baseline_store_size` bounds what is kept"),
-    ("compression.ml_enabled", "`compression.enable_adaptive` compares what each codec would gain"),
-    ("prediction", "what a path carries is measured while it is used, not predicted"),
-    ("monitoring.enable_tracing", "chunks are timed always: `dwcp debug latency`"),
-    ("monitoring.tracing_sample_rate", "chunks are timed always: `dwcp debug latency`"),
-    ("monitoring.compat_metrics", "metrics have all their names always"),
-    ("monitoring.metrics_interval", "figures are read every second"),
-    ("consensus.enabled", "`dwcp cluster init` and `dwcp cluster join` decide"),
-    ("consensus.quorum_size", "it follows from the members and the protocol"),
-    ("consensus.replica_count", "it follows from the members"),
-    ("consensus.raft_port", "`consensus.listen` decides"),
-    ("consensus.pbft_port", "`consensus.listen` decides"),
+    ("resources.cpu", "use `dataplane.workers` and the limits of the systemd units"),
+    ("resources.memory", "use `dataplane.buffer_memory` and the limits of the systemd units"),
+    ("resources.network.bandwidth_limit", "use `transport.bandwidth_limit`"),
+    ("resources", "use the limits of the systemd units"),
+    ("transport.enable_ecn", "use the sysctl `net.ipv4.tcp_ecn`"),
+    (
+        "compression.adaptive_threshold",
+        "`compression.enable_adaptive` selects the codec by its estimated gain",
+    ),
+    ("compression.enable_baseline_sync", "each node stores baselines as it sends and receives files"),
+    ("compression.baseline_sync_interval", "each node stores baselines as it sends and receives files"),
+    ("compression.enable_pruning", "`compression.baseline_store_size` limits the baseline store"),
+    ("compression.pruning_interval", "`compression.baseline_store_size` limits the baseline store"),
+    ("compression.ml_enabled", "`compression.enable_adaptive` selects the codec by its estimated gain"),
+    ("prediction", "bandwidth is measured during transfers, not predicted"),
+    ("monitoring.enable_tracing", "chunk latency is always measured; see `dwcp debug latency`"),
+    ("monitoring.tracing_sample_rate", "chunk latency is always measured; see `dwcp debug latency`"),
+    ("monitoring.compat_metrics", "all metric names are always exported"),
+    ("monitoring.metrics_interval", "metrics are sampled every second"),
+    ("consensus.enabled", "use `dwcp cluster init` or `dwcp cluster join`"),
+    ("consensus.quorum_size", "it is derived from the membership and the protocol"),
+    ("consensus.replica_count", "it is derived from the membership"),
+    ("consensus.raft_port", "use `consensus.listen`"),
+    ("consensus.pbft_port", "use `consensus.listen`"),
     ("consensus.election_timeout", "timeouts are the same for every member of a cluster"),
     ("consensus.heartbeat_interval", "timeouts are the same for every member of a cluster"),
-    ("sync.mechanism", "what needs an order is decided by the cluster, the rest is exchanged without one"),
-    ("sync.enable_versioning", "every value has its version"),
-    ("sync.timeout", "`sync.sync_interval` decides"),
-    ("cache", "there is no cache beside the node's own"),
+    ("sync.mechanism", "ordered state uses consensus, and other state uses gossip"),
+    ("sync.enable_versioning", "values are always versioned"),
+    ("sync.timeout", "use `sync.sync_interval`"),
+    ("cache", "the node uses no external cache"),
 ];
 
 #[cfg(test)]
@@ -49,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_that_has_an_effect_is_said_to_have_none() {
+    fn real_keys_are_not_listed_and_replacements_exist() {
         for key in crate::KEYS {
             assert_eq!(instead(key.name), None, "{}", key.name);
         }
@@ -60,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn sections_are_meant_with_all_that_is_in_them() {
+    fn section_entries_cover_their_keys() {
         assert_eq!(instead("resources.cpu.limit"), instead("resources.cpu"));
         assert!(instead("resources.disk").is_some() && instead("resourceful").is_none());
         assert!(instead("transport.enable_ec").is_none());

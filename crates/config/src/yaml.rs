@@ -1,12 +1,12 @@
-//! YAML text as a tree of nodes that know where they stand. Called by the loader; it gives no meaning to any key.
-//! Whoever writes YAML takes its quotes from here.
+//! Parses YAML into a tree of nodes with source positions, and quotes scalars for output. The loader interprets the
+//! keys.
 //!
-//! Aliases are refused, so the tree is never larger than the file; depth and number of nodes are bounded.
+//! Aliases are refused, so the tree is never larger than the file. Depth and node count are bounded.
 use std::collections::HashMap;
 
 use granit_parser::{Event, Options, Parser, ScanError, Span};
 
-/// A place in a file, both counted from one.
+/// A line and column in a file, both starting at 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
     /// Line.
@@ -15,14 +15,14 @@ pub struct Position {
     pub column: u32,
 }
 
-/// A message about one place.
+/// An error message with its position.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Complaint {
+pub(crate) struct ParseError {
     pub(crate) at: Position,
     pub(crate) message: String,
 }
 
-impl Complaint {
+impl ParseError {
     pub(crate) fn new(at: Position, message: impl Into<String>) -> Self {
         Self { at, message: message.into() }
     }
@@ -35,7 +35,7 @@ pub(crate) struct Node {
     pub(crate) value: Content,
 }
 
-/// What a node holds. Scalars are their text: types are the business of the key.
+/// The content of a node. Scalars stay text, because each key determines its own type.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Content {
     /// A plain scalar without text, `~` or `null`.
@@ -54,7 +54,7 @@ pub(crate) struct Entry {
 }
 
 /// Reads one document.
-pub(crate) fn parse(text: &str) -> Result<Node, Complaint> {
+pub(crate) fn parse(text: &str) -> Result<Node, ParseError> {
     let mut options = Options::default();
     options.emit_comments = false;
     let mut builder =
@@ -72,7 +72,7 @@ pub(crate) fn parse(text: &str) -> Result<Node, Complaint> {
     }
 }
 
-/// A scalar in double quotes, as JSON has it. What JSON lets stand there and YAML does not is escaped, too.
+/// Double-quotes a scalar as JSON does, and also escapes the characters that JSON allows but YAML does not.
 pub(crate) fn quoted(text: &str) -> String {
     let mut quoted = String::new();
     for character in serde_json::Value::from(text).to_string().chars() {
@@ -92,42 +92,42 @@ struct Builder<I> {
 }
 
 impl<'a, I: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> Builder<I> {
-    fn next(&mut self) -> Result<(Event<'a>, Position), Complaint> {
+    fn next(&mut self) -> Result<(Event<'a>, Position), ParseError> {
         let Some(event) = self.events.next() else {
-            return Err(Complaint::new(self.last, "the file ends in the middle of a value"));
+            return Err(ParseError::new(self.last, "the file ends in the middle of a value"));
         };
         let (event, span) = event.map_err(|error| {
             let at = position(error.marker().line(), error.marker().col());
-            Complaint::new(at, format!("not valid YAML: {}", error.info()))
+            ParseError::new(at, format!("not valid YAML: {}", error.info()))
         })?;
         self.last = position(span.start.line(), span.start.col());
         Ok((event, self.last))
     }
 
-    fn end(&mut self) -> Result<(), Complaint> {
+    fn end(&mut self) -> Result<(), ParseError> {
         loop {
             match self.next()? {
                 (Event::StreamEnd, _) => return Ok(()),
                 (Event::DocumentStart(..), at) => {
-                    return Err(Complaint::new(at, "only one YAML document may stand in the file"));
+                    return Err(ParseError::new(at, "the file must contain only one YAML document"));
                 }
                 _ => {}
             }
         }
     }
 
-    fn node(&mut self, event: Event<'a>, at: Position, depth: usize) -> Result<Node, Complaint> {
+    fn node(&mut self, event: Event<'a>, at: Position, depth: usize) -> Result<Node, ParseError> {
         self.nodes += 1;
         if self.nodes > NODES_MAX {
-            return Err(Complaint::new(at, format!("more than {NODES_MAX} values")));
+            return Err(ParseError::new(at, format!("more than {NODES_MAX} values")));
         }
         if depth > DEPTH_MAX {
-            return Err(Complaint::new(at, format!("nested deeper than {DEPTH_MAX} levels")));
+            return Err(ParseError::new(at, format!("nested deeper than {DEPTH_MAX} levels")));
         }
         if let Some(tag) = event.tag().filter(|tag| !tag.is_yaml_core_schema() && tag.original() != "!") {
             let tag = crate::value::shorten(&tag.original());
             let advice = "write the value itself, or set it with an environment variable DWCP__SECTION__KEY";
-            return Err(Complaint::new(at, format!("unknown tag {tag}: {advice}")));
+            return Err(ParseError::new(at, format!("unknown tag {tag}: {advice}")));
         }
         let is_string = event.tag().is_some_and(|tag| tag.is_yaml_core_schema_tag("str"));
         let value = match event {
@@ -135,12 +135,12 @@ impl<'a, I: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> Builder<I> {
             Event::Scalar(text, style, ..) => scalar(text.into_owned(), style),
             Event::SequenceStart(..) => self.list(depth)?,
             Event::MappingStart(..) => self.map(depth)?,
-            _ => return Err(Complaint::new(at, "anchors and aliases are not supported here")),
+            _ => return Err(ParseError::new(at, "anchors and aliases are not supported here")),
         };
         Ok(Node { at, value })
     }
 
-    fn list(&mut self, depth: usize) -> Result<Content, Complaint> {
+    fn list(&mut self, depth: usize) -> Result<Content, ParseError> {
         let mut items = Vec::new();
         loop {
             let (event, at) = self.next()?;
@@ -151,7 +151,7 @@ impl<'a, I: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> Builder<I> {
         }
     }
 
-    fn map(&mut self, depth: usize) -> Result<Content, Complaint> {
+    fn map(&mut self, depth: usize) -> Result<Content, ParseError> {
         let mut entries = Vec::new();
         let mut lines = HashMap::new();
         loop {
@@ -160,12 +160,12 @@ impl<'a, I: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> Builder<I> {
                 return Ok(Content::Map(entries));
             }
             let Content::Scalar(key) = self.node(event, at, depth + 1)?.value else {
-                return Err(Complaint::new(at, "a key must be a word"));
+                return Err(ParseError::new(at, "a key must be a word"));
             };
             if let Some(line) = lines.insert(key.clone(), at.line) {
-                return Err(Complaint::new(
+                return Err(ParseError::new(
                     at,
-                    format!("`{key}` stands twice in this section, first in line {line}"),
+                    format!("`{key}` appears twice in this section, first on line {line}"),
                 ));
             }
             let (event, value_at) = self.next()?;
@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn knows_where_everything_stands() {
+    fn nodes_have_positions() {
         let root = parse("a: 1\nb:\n  - x\n  - {c: \"2.0\"}\n").unwrap();
         let Content::Map(entries) = root.value else { panic!("a map") };
         assert_eq!(entries[0].value.value, Content::Scalar("1".into()));
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_could_grow_or_confuse() {
+    fn refuses_aliases_duplicates_and_deep_nesting() {
         for text in ["a: &x 1\nb: *x\n", "a: 1\na: 2\n", "a: 1\n---\nb: 1\n", "a: [1\n", "? [a]\n: 1\n"] {
             assert!(parse(text).is_err(), "{text:?}");
         }

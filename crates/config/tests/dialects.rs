@@ -1,18 +1,19 @@
-//! A whole file of each dialect, with every key that operators have in theirs: it loads, means what it meant, and each
-//! key that nothing here reads is named with what decides instead.
+//! Loads a complete file of each dialect. Its keys must keep their meaning, and each ignored key must produce a
+//! warning.
 use dwcp_config::{Algorithm, ConsensusAlgorithm, Loaded, Mode, load};
 
-/// `name` decides which files are read with it.
+/// `name` determines which companion files are read.
 fn loaded(name: &str, text: &str) -> Loaded {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join(name);
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join(name);
     std::fs::write(&file, text).unwrap();
     load(Some(&file), []).unwrap_or_else(|findings| panic!("{findings}"))
 }
 
 fn without_effect(loaded: &Loaded) -> Vec<&str> {
-    let idle = loaded.warnings.iter().filter(|warning| warning.message.starts_with("has no effect here: "));
-    idle.map(|warning| warning.key.as_str()).collect()
+    let ignored =
+        loaded.warnings.iter().filter(|warning| warning.message.starts_with("has no effect here: "));
+    ignored.map(|warning| warning.key.as_str()).collect()
 }
 
 #[test]
@@ -73,11 +74,11 @@ fn the_second_dialect() {
     assert_eq!(config.version, "2.0");
     assert_eq!((config.transport.send_buffer_size.0, config.compression.level.0), (16 << 20, 3));
     assert_eq!(config.consensus.algorithm, ConsensusAlgorithm::Raft);
-    let idle = without_effect(&loaded);
+    let ignored = without_effect(&loaded);
     for name in ["prediction", "transport.enable_ecn", "consensus.quorum_size", "sync.enable_versioning"] {
-        assert!(idle.contains(&name), "{name}: {idle:?}");
+        assert!(ignored.contains(&name), "{name}: {ignored:?}");
     }
-    assert_eq!(idle.len(), loaded.warnings.len(), "{:?}", loaded.warnings);
+    assert_eq!(ignored.len(), loaded.warnings.len(), "{:?}", loaded.warnings);
 }
 
 const SECOND: &str = "\
@@ -148,11 +149,11 @@ fn the_third_dialect() {
     assert_eq!((config.compression.algorithm, config.compression.level.0), (Algorithm::Lz4, 1));
     assert_eq!(config.consensus.algorithm, ConsensusAlgorithm::Pbft);
     assert!(config.security.enable_tls);
-    let idle = without_effect(&loaded);
+    let ignored = without_effect(&loaded);
     for name in
         ["prediction", "compression.ml_enabled", "sync.mechanism", "consensus.replica_count", "resources"]
     {
-        assert!(idle.contains(&name), "{name}: {idle:?}");
+        assert!(ignored.contains(&name), "{name}: {ignored:?}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! What the loader says about wrong files, word for word, and that the shipped texts are true.
+//! Checks the exact diagnostics for invalid files, and that the shipped sample and reference page are current.
 use std::path::{Path, PathBuf};
 
 use dwcp_config::{
@@ -15,7 +15,7 @@ fn findings(text: &str) -> Vec<String> {
 const IDENTITY: &str = "sha256:00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";
 
 #[test]
-fn all_findings_are_reported_with_place_and_way_out() {
+fn all_errors_are_reported_with_position_and_hint() {
     let text = "\
 enabled: yes
 transprot:
@@ -36,13 +36,13 @@ compression: fast
         "f.yaml:7:25 transport.congestion_algorithm: expected one of auto, bbr, cubic, reno, host (did you mean `cubic`?), found `cubik`",
         "f.yaml:8:16 transport.max_streams: must be from 1 to 1024, found 4000",
         "f.yaml:9:1 min_streams: unknown key, did you mean `transport.min_streams`?",
-        "f.yaml:10:14 compression: is a section: its keys stand below it, indented",
+        "f.yaml:10:14 compression: is a section: write its keys below it, indented",
     ];
     assert_eq!(findings(text), expected);
 }
 
 #[test]
-fn bounds_are_said_as_people_write_them() {
+fn bounds_are_shown_with_units() {
     let text = "\
 compression: {dictionary_update_interval: 1s, min_compression_ratio: 65.5}
 transport: {send_buffer_size: 1000, pacing_rate: 1kbps}
@@ -80,16 +80,18 @@ tunnels:
     );
     let expected = [
         "f.yaml:3:3 tunnels.listen: two tunnels listen at 127.0.0.1:5432",
-        "f.yaml:3:3 tunnels.listen: 0.0.0.0:80 is reached by other hosts: that needs tunnels.listen_beyond_loopback: true",
+        "f.yaml:3:3 tunnels.listen: 0.0.0.0:80 is reachable from other hosts, which requires \
+         tunnels.listen_beyond_loopback: true",
         "f.yaml:3:3 tunnels.listen: `pari` is not in `peers:`, did you mean `paris`?",
-        "f.yaml:7:3 tunnels.allow: `rome` is not in `peers:`; list it there, or add it by `dwcp peers add`",
+        "f.yaml:7:3 tunnels.allow: `rome` is not in `peers:`; list it there, or add it with `dwcp peers add`",
     ];
     assert_eq!(findings(&text), expected);
     assert_eq!(
         findings("tunnels: {listen: ['80'], allow: [a b]}"),
         [
             "f.yaml:1:20 tunnels.listen: expected LISTEN PEER:HOST:PORT such as `127.0.0.1:15432 paris:127.0.0.1:5432`, found `80`",
-            "f.yaml:1:35 tunnels.allow: expected PEER:HOST:PORT such as `paris:127.0.0.1:5432`; `*` stands for all, 8000-8099 for a range of ports, found `a b`",
+            "f.yaml:1:35 tunnels.allow: expected PEER:HOST:PORT such as `paris:127.0.0.1:5432`; `*` matches \
+             anything, and 8000-8099 is a port range, found `a b`",
         ]
     );
 }
@@ -118,7 +120,8 @@ exports:
         "f.yaml:1:30 transport.initial_streams: is 32, not between min_streams (64) and max_streams (256)",
         "f.yaml:4:12 peers[1].name: `paris` is also the name of peers[0]",
         "f.yaml:9:12 exports[1].name: `in` is also the name of exports[0]",
-        "f.yaml:10:12 exports[2].name: `a/b` is no name: letters, digits, `.`, `_`, `-`, not first a dot or dash, at most 64",
+        "f.yaml:10:12 exports[2].name: `a/b` is not a valid name: use letters, digits, `.`, `_`, `-`, no leading \
+         dot or dash, at most 64 characters",
         "f.yaml:4:29 peers[1].identity: is also the identity of peers[0] `paris`",
         "f.yaml:3:113 peers[0].address: expected host:port such as paris.example.net:9000 or [2001:db8::1]:9000, found `paris`",
         "f.yaml:8:22 exports[0].path: must be absolute, found `relative`",
@@ -128,7 +131,7 @@ exports:
 }
 
 #[test]
-fn the_lanes_to_begin_with_follow_the_others_until_somebody_sets_them() {
+fn default_initial_streams_is_clamped() {
     let first = |text| parse(text, "f.yaml").unwrap().transport.initial_streams;
     assert_eq!(first("transport: {max_streams: 16}"), 16);
     assert_eq!(first("transport: {min_streams: 64}"), 64);
@@ -136,7 +139,7 @@ fn the_lanes_to_begin_with_follow_the_others_until_somebody_sets_them() {
 }
 
 #[test]
-fn whoever_stays_connected_needs_an_address_to_dial() {
+fn stay_connected_requires_an_address() {
     let found = |more| {
         findings(&format!("peers: [{{name: paris, identity: '{IDENTITY}', stay_connected: true{more}}}]"))
     };
@@ -146,7 +149,7 @@ fn whoever_stays_connected_needs_an_address_to_dial() {
 }
 
 #[test]
-fn syntax_errors_name_their_place() {
+fn syntax_errors_have_a_position() {
     let found = findings("a: [1, 2\nb: }\n");
     assert_eq!(found.len(), 1, "{found:?}");
     assert!(found[0].starts_with("f.yaml:2:"), "{found:?}");
@@ -187,7 +190,7 @@ dwcp:
 }
 
 #[test]
-fn overlays_lie_over_their_base_and_the_environment_over_both() {
+fn overlay_overrides_base_and_environment_overrides_both() {
     let directory = tempfile::tempdir().unwrap();
     let at = |name: &str| directory.path().join(name);
     std::fs::write(at("dwcp.yaml"), "mode: datacenter\ntransport: {max_streams: 512}\n").unwrap();
@@ -212,14 +215,14 @@ fn overlays_lie_over_their_base_and_the_environment_over_both() {
     let list = load(None, [("DWCP__EXPORTS".to_owned(), "x".to_owned())]).unwrap_err();
     assert_eq!(
         list.to_string(),
-        "environment DWCP__EXPORTS: is a list: the configuration file holds it, and `dwcp exports add` adds to it"
+        "environment DWCP__EXPORTS: is a list: edit the configuration file or use `dwcp exports add`"
     );
     let missing = load(Some(Path::new("/nowhere/x.yaml")), []).unwrap_err();
     assert!(missing.to_string().starts_with("/nowhere/x.yaml: cannot be opened"), "{missing}");
 }
 
 #[test]
-fn a_list_of_the_file_is_no_default() {
+fn lists_from_the_file_have_an_origin() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("config.yaml");
     std::fs::write(&file, "mode: internet\nexports:\n  - name: in\n    path: /srv/in\n").unwrap();
@@ -230,7 +233,7 @@ fn a_list_of_the_file_is_no_default() {
 }
 
 #[test]
-fn what_was_added_stands_behind_the_entries_of_the_file_and_never_in_their_place() {
+fn added_entries_follow_and_never_replace_file_entries() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("config.yaml");
     std::fs::write(&file, format!("peers:\n  - {{name: paris, identity: '{IDENTITY}'}}\n")).unwrap();
@@ -249,14 +252,17 @@ fn what_was_added_stands_behind_the_entries_of_the_file_and_never_in_their_place
     let origins = ["peers.paris", "peers.rome"].map(|key| loaded.origins[key].to_string());
     assert_eq!(origins, [place.as_str(), "o.yaml"]);
     let warnings: Vec<String> = loaded.warnings.iter().map(ToString::to_string).collect();
-    assert_eq!(warnings, [format!("o.yaml peers.paris: does not count: {place} has one of that name")]);
+    assert_eq!(
+        warnings,
+        [format!("o.yaml peers.paris: is ignored: {place} has an entry with the same name")]
+    );
 
     let same = format!("{{identity: '{IDENTITY}'}}");
     for (key, value, finding) in [
         ("peers.rome", "{}", "peers.rome.identity: is missing"),
         ("peers.rome", "rome:9000", "peers.rome: expected the keys of an entry"),
         ("peers.rome", &same, "peers.rome.identity: is also the identity of peers[0] `paris`"),
-        ("peers.a/b", &other, "peers.a/b.name: `a/b` is no name"),
+        ("peers.a/b", &other, "peers.a/b.name: `a/b` is not a valid name"),
         ("peers.", &other, "peers.: unknown key, did you mean `peers`?"),
         ("exports.in", "{path: srv}", "exports.in.path: must be absolute"),
         ("exports.in", "{path: /srv, acess: read}", "exports.in.acess: unknown key, did you mean `access`?"),
@@ -268,7 +274,7 @@ fn what_was_added_stands_behind_the_entries_of_the_file_and_never_in_their_place
 }
 
 #[test]
-fn what_an_operator_set_lies_between_files_and_environment() {
+fn overrides_rank_between_files_and_environment() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("config.yaml");
     std::fs::write(&file, "enabled: false\ntransport: {max_streams: 300, min_streams: 4}\n").unwrap();
@@ -291,7 +297,7 @@ fn what_an_operator_set_lies_between_files_and_environment() {
         Overrides::default().with(&Changes::from([("transport.max_streams".into(), Some("2".into()))]));
     let findings = load_with(Some(&file), &layer(&wrong), []).unwrap_err().to_string();
     assert!(findings.contains("transport.min_streams: is 4, above transport.max_streams (2)"), "{findings}");
-    // The variables have no part in it.
+    // The error is attributed to the defaults, not to the environment.
     let findings = load_with(None, &layer(&wrong), []).unwrap_err().to_string();
     assert!(findings.contains("defaults transport.min_streams: is 16, above"), "{findings}");
 }
@@ -307,14 +313,11 @@ fn other_dialects_are_read_with_a_warning() {
     assert_eq!(loaded.config.compression.algorithm.as_str(), "lz4");
     let warnings: Vec<String> = loaded.warnings.iter().map(ToString::to_string).collect();
     assert_eq!(warnings.len(), 3, "{warnings:?}");
-    assert!(
-        warnings[0].ends_with("config.yaml:1:1 hde: is another dialect's name of `compression`"),
-        "{warnings:?}"
-    );
+    assert!(warnings[0].ends_with("config.yaml:1:1 hde: is an alias of `compression`"), "{warnings:?}");
 }
 
-/// Seeded mutations of real configurations: whatever a broken editor or disk makes of a file, the loader says so or
-/// takes it, within its bounds. `DWCP_FUZZ_ROUNDS` makes it long.
+/// Seeded mutations of real configurations. The loader must accept each or report bounded errors. `DWCP_FUZZ_ROUNDS`
+/// sets the number of rounds.
 #[test]
 fn mutated_files_are_refused_or_read_but_never_break_the_loader() {
     let sample = std::fs::read_to_string(repository().join("configs/dwcp.yaml")).unwrap();
@@ -336,7 +339,7 @@ fn mutated_files_are_refused_or_read_but_never_break_the_loader() {
                 assert!(longest < 2000, "seed {seed}: a message of {longest} bytes");
             }
         }
-        // The same text as overrides: read back as it is written, or refused.
+        // Parsed as overrides, the same text must round-trip or be refused.
         if let Ok(overrides) = Overrides::parse(&text, "o.yaml") {
             assert_eq!(Overrides::parse(&overrides.text(), "o.yaml"), Ok(overrides), "seed {seed}");
         }
@@ -347,7 +350,7 @@ fn mutated_files_are_refused_or_read_but_never_break_the_loader() {
     );
 }
 
-/// A few edits: bytes flipped, runs removed, doubled, swapped in from elsewhere, and words that YAML has rules for.
+/// Applies a few edits: flips bits, deletes or duplicates runs, inserts YAML syntax, or truncates.
 fn mutate(source: &[u8], seed: u64) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15);
     let mut next = |bound: usize| {
@@ -413,7 +416,7 @@ fn every_key_can_be_explained() {
 }
 
 #[test]
-fn values_for_programs_have_a_text_for_people() {
+fn json_values_convert_to_canonical_text() {
     let changes = [("transport.pacing_rate", "200Mbps"), ("transport.stream_scaling_factor", "2")];
     let changes = changes.map(|(key, value)| (key.to_owned(), Some(value.to_owned())));
     let overrides = Overrides::default().with(&Changes::from(changes));
@@ -434,7 +437,7 @@ fn the_command_line_wins_over_the_variable() {
 }
 
 #[test]
-fn the_shipped_sample_says_the_defaults() {
+fn the_shipped_sample_matches_the_defaults() {
     let sample = repository().join("configs/dwcp.yaml");
     let loaded = load(Some(&sample), []).unwrap_or_else(|findings| panic!("{findings}"));
     assert_eq!(loaded.config, Config::default());
@@ -448,7 +451,7 @@ fn the_shipped_sample_says_the_defaults() {
 #[test]
 fn the_examples_of_the_shipped_sample_only_need_their_comment_signs_removed() {
     let sample = std::fs::read_to_string(repository().join("configs/dwcp.yaml")).unwrap();
-    // Behind the sign stands YAML, or a sentence after one space.
+    // A comment is either commented-out YAML or, after exactly one space, prose.
     let is_yaml = |text: &&str| !text.starts_with(' ') || text.starts_with("  ");
     let lines = sample.lines().map(|line| line.strip_prefix('#').filter(is_yaml).unwrap_or(line));
     let lines = lines.map(|line| match line.split_once("sha256:<") {
@@ -457,12 +460,12 @@ fn the_examples_of_the_shipped_sample_only_need_their_comment_signs_removed() {
     });
     let config = parse(&lines.collect::<String>(), "f.yaml").unwrap();
     assert_eq!((config.peers.len(), config.exports.len()), (1, 1));
-    // What a node says of its configuration can be read as one.
+    // The effective configuration that a node reports is itself a valid configuration.
     assert_eq!(parse(&dwcp_config::effective(&config).to_string(), "node").unwrap(), config);
 }
 
 #[test]
-fn the_reference_page_is_true() {
+fn the_reference_page_is_current() {
     let page = repository().join("docs/configuration.md");
     if std::env::var_os("DWCP_BLESS").is_some() {
         std::fs::write(&page, reference()).unwrap();
@@ -470,7 +473,7 @@ fn the_reference_page_is_true() {
     let found = std::fs::read_to_string(page).unwrap();
     assert!(
         found == reference(),
-        "docs/configuration.md is old: DWCP_BLESS=1 cargo test -p dwcp-config reference"
+        "docs/configuration.md is out of date: DWCP_BLESS=1 cargo test -p dwcp-config reference"
     );
 }
 

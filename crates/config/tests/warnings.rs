@@ -72,7 +72,7 @@ fn settings_that_do_not_take_effect_are_named() {
         ("security.authentication.allowed_subjects: CN=a", "because `security.enable_mtls` is false"),
         (
             "resources: {network: {bandwidth_limit: 1Gbps}}",
-            "network.bandwidth_limit: has no effect here: `transport.",
+            "network.bandwidth_limit: has no effect here: use `transport.",
         ),
         ("security.tls.ca_file: /ca.crt", "ca_file: has no effect"),
         (
@@ -203,7 +203,7 @@ fn values_with_which_a_node_cannot_start_are_errors() {
         ("dataplane.cores: 0-64".into(), "the limit is 64 workers"),
         ("peer.listen: 127.0.0.1:8080".into(), "1:1 peer.listen: has the same port as `api.listen`"),
         ("api.listen: '[::]:9000'".into(), "1:1 api.listen: has the same port as `peer.listen`"),
-        (format!("classes.bulk.match: cgroup/{}", "c".repeat(40_000)), "is no selector"),
+        (format!("classes.bulk.match: cgroup/{}", "c".repeat(40_000)), "is not a selector"),
         (export_to(&names), "the limit is 16384"),
     ] {
         let error = parse(&text, "f.yaml").unwrap_err().to_string();

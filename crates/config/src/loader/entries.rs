@@ -1,5 +1,5 @@
-//! Entries that an operator added to `peers:` and `exports:` (`dwcp peers add`). Each is one override: its key is such
-//! as `peers.paris`, its value what would stand behind the dash in a file, but for the name.
+//! Entries added to `peers:` and `exports:` by command (`dwcp peers add`). Each is one override with a key such as
+//! `peers.paris`. Its value is the entry's YAML mapping without `name`.
 use super::{ITEMS_MAX, Loader};
 use crate::keys::{EXPORT_KEYS, LISTS, PEER_KEYS};
 use crate::load::Origin;
@@ -7,13 +7,13 @@ use crate::model::{Config, Export, Peer};
 use crate::value::shorten;
 use crate::yaml::{self, Content, Node};
 
-/// List and name of an entry's key; `None` for every other key.
+/// The list and entry name of an entry's key, or `None` for any other key.
 #[must_use]
 pub fn entry_of(key: &str) -> Option<(&str, &str)> {
     key.split_once('.').filter(|(list, name)| LISTS.contains(list) && !name.is_empty())
 }
 
-/// Such as `peers.paris.identity` for `peers[3].identity`: who added an entry never saw its number.
+/// Converts `peers[3].identity` to `peers.paris.identity`, because an entry added by command has no visible index.
 pub(super) fn by_name(config: &Config, key: &str) -> Option<String> {
     let (list, rest) = key.split_once('[')?;
     let (number, field) = rest.split_once(']')?;
@@ -26,7 +26,7 @@ pub(super) fn by_name(config: &Config, key: &str) -> Option<String> {
 }
 
 impl Loader {
-    /// Adds one to its list. Where a file has one of that name, the file counts.
+    /// Appends an entry to its list, unless a file already defines one with that name.
     pub(super) fn entry(&mut self, list: &str, name: &str, text: &str) {
         let key = format!("{list}.{}", shorten(name));
         let names: Vec<&str> = match list {
@@ -34,15 +34,19 @@ impl Loader {
             _ => self.config.exports.iter().map(|export| export.name.as_str()).collect(),
         };
         let (count, known) = (names.len(), names.iter().position(|known| *known == name));
-        if let Some((file, at)) = known.and_then(|number| self.places.get(&format!("{list}[{number}]"))) {
+        if let Some((file, at)) = known.and_then(|number| self.locations.get(&format!("{list}[{number}]"))) {
             let place = Origin { file: file.clone(), at: *at };
-            return self.warn(None, &key, format!("does not count: {place} has one of that name"));
+            return self.warn(None, &key, format!("is ignored: {place} has an entry with the same name"));
         }
         if count >= ITEMS_MAX {
-            return self.complain(None, &key, format!("there are {ITEMS_MAX} of them already"));
+            return self.report_error(
+                None,
+                &key,
+                format!("the list already has the maximum of {ITEMS_MAX} entries"),
+            );
         }
         let Ok(Node { value: Content::Map(entries), .. }) = yaml::parse(text) else {
-            return self.complain(None, &key, "expected the keys of an entry, such as {path: /srv/in}");
+            return self.report_error(None, &key, "expected the keys of an entry, such as {path: /srv/in}");
         };
         let found = self.findings.len();
         // The first key is the name.
@@ -56,10 +60,10 @@ impl Loader {
             "path"
         };
         if !entries.iter().any(|entry| entry.key == required) {
-            self.complain(None, &format!("{key}.{required}"), "is missing");
+            self.report_error(None, &format!("{key}.{required}"), "is missing");
         }
-        // A place in the value is none in the file.
+        // Positions within the value are not positions in the overrides file.
         self.findings[found..].iter_mut().for_each(|finding| finding.at = None);
-        self.places.insert(format!("{list}[{count}]"), (self.file.clone(), None));
+        self.locations.insert(format!("{list}[{count}]"), (self.file.clone(), None));
     }
 }

@@ -67,14 +67,14 @@ impl Loader {
         if let Err(message) = PostgresUrl::parse(&state.postgres_url) {
             self.warn_about(PostgresUrl::KEY, format!("is ignored: {message}"));
             self.config.state.postgres_url.clear();
-            self.places.remove(PostgresUrl::KEY);
+            self.locations.remove(PostgresUrl::KEY);
         }
     }
 
     /// Records an implied key as given, so that `config migrate` writes it and `config show --origin` explains it.
     fn inherit_origin(&mut self, key: &str, cause: &str) {
-        if let Some(place) = self.places.get(cause).cloned() {
-            self.places.insert(key.to_owned(), place);
+        if let Some(place) = self.locations.get(cause).cloned() {
+            self.locations.insert(key.to_owned(), place);
         }
     }
 }

@@ -39,7 +39,7 @@ impl Loader {
 
     /// A file that lists a setting next to its disabled switch, as the sample configuration does, is not a mistake.
     fn warn_unless_switched_off_beside(&mut self, key: &str, switch: &str) {
-        let file = |key: &str| self.places.get(key).map(|(file, _)| file);
+        let file = |key: &str| self.locations.get(key).map(|(file, _)| file);
         if self.is_given(key) && (file(key) != file(switch) || self.in_other_dialect.contains(key)) {
             self.warn_about(key, format!("has no effect because `{switch}` is false"));
         }
