@@ -1,24 +1,24 @@
-//! CRC-32C of much data: vectors fold one part of it while the processor's own instruction works through three others, for
-//! they use different units. About twice as fast as either alone where vectors have 256 bits; elsewhere this is
-//! [`dwcp_abi::wire::checksum`].
+//! CRC-32C for large inputs. SIMD carry-less multiplication folds one part of each block while the CPU's CRC32
+//! instruction processes three other parts on different execution units. With 256-bit vectors this is about twice as
+//! fast as either method alone. Other CPUs use [`dwcp_abi::wire::checksum`].
 //!
-//! The fold is that of Gopal et al., "Fast CRC Computation for Generic Polynomials Using PCLMULQDQ Instruction" (Intel,
-//! 2009); that both units may work at once is shown by Peter Cawley's `fast-crc32`.
+//! The folding follows Gopal et al., "Fast CRC Computation for Generic Polynomials Using PCLMULQDQ Instruction" (Intel,
+//! 2009). Running both units in parallel follows Peter Cawley's `fast-crc32`.
 use dwcp_abi::wire::checksum;
 
 /// CRC-32C (Castagnoli).
 #[must_use]
 pub fn crc32c(bytes: &[u8]) -> u32 {
-    // Without optimisation each instruction is a call, and the libraries are faster: they are always optimised.
+    // In debug builds every intrinsic is a function call, so the library version, which is always optimised, is faster.
     #[cfg(target_arch = "x86_64")]
-    if !cfg!(debug_assertions) && bytes.len() >= vectors::BLOCK_BYTES && vectors::are_there() {
+    if !cfg!(debug_assertions) && bytes.len() >= vectors::BLOCK_BYTES && vectors::are_supported() {
         return vectors::crc32c(bytes);
     }
     checksum(bytes)
 }
 
 #[cfg(target_arch = "x86_64")]
-#[expect(unsafe_code, reason = "instructions that not every processor has, and loads of vectors")]
+#[expect(unsafe_code, reason = "instructions that not every CPU has, and loads of vectors")]
 mod vectors {
     use std::arch::x86_64::{
         __m256i, _mm_clmulepi64_si128, _mm_crc32_u64, _mm_cvtsi64_si128, _mm_cvtsi128_si64,
@@ -28,14 +28,15 @@ mod vectors {
 
     use dwcp_abi::wire::{checksum, joined_checksum};
 
-    /// Rounds of a block. In each the vectors take 128 bytes and each of the three others 32.
+    /// Rounds per block. Each round folds 128 bytes and feeds 32 bytes to each of the three CRC32 streams.
     const ROUNDS: usize = 256;
     const FOLDED_BYTES: usize = ROUNDS * 128;
     const STREAM_BYTES: usize = ROUNDS * 32;
     pub(super) const BLOCK_BYTES: usize = FOLDED_BYTES + 3 * STREAM_BYTES;
 
-    /// Whether the processor has the instructions. Where it has vectors of 512 bits, the plain checksum uses them.
-    pub(super) fn are_there() -> bool {
+    /// Whether to use this implementation. With AVX-512 the plain checksum is preferred, because it uses 512-bit
+    /// vectors.
+    pub(super) fn are_supported() -> bool {
         is_x86_feature_detected!("vpclmulqdq")
             && is_x86_feature_detected!("avx2")
             && is_x86_feature_detected!("pclmulqdq")
@@ -47,13 +48,13 @@ mod vectors {
         let (blocks, rest) = bytes.as_chunks::<BLOCK_BYTES>();
         let mut state = u32::MAX;
         for block in blocks {
-            // SAFETY: `are_there` was asked by the only caller.
+            // SAFETY: the only caller has checked `are_supported`.
             state = unsafe { add_block(state, block) };
         }
         joined_checksum(!state, checksum(rest), rest.len() as u64)
     }
 
-    /// The state of the checksum behind a block, from that before it.
+    /// Advances the CRC state over one block.
     #[target_feature(enable = "avx2,vpclmulqdq,pclmulqdq,sse4.2")]
     fn add_block(state: u32, block: &[u8; BLOCK_BYTES]) -> u32 {
         let (folded, streams) = block.split_at(FOLDED_BYTES);
@@ -75,14 +76,14 @@ mod vectors {
         }
         let mut sum = 0;
         for lane in lanes {
-            // What was folded is a message that leaves the same remainder.
+            // The folded lanes form a message with the same remainder as the original.
             for word in words_of(lane) {
                 sum = _mm_crc32_u64(sum, word);
             }
         }
-        sum ^= moved(u64::from(state), FOLDED);
+        sum ^= shifted(u64::from(state), FOLDED);
         for next in sums {
-            sum = moved(sum, STREAM) ^ next;
+            sum = shifted(sum, STREAM) ^ next;
         }
         sum as u32
     }
@@ -92,7 +93,7 @@ mod vectors {
         u64::from_le_bytes(piece.as_chunks().0[index])
     }
 
-    /// Moves four lanes' worth of data ahead by the 128 bytes of a round, and adds what is there.
+    /// Folds `lane` forward by the 128 bytes of one round and adds `data`.
     #[inline]
     #[target_feature(enable = "avx2,vpclmulqdq")]
     fn fold(lane: __m256i, data: __m256i) -> __m256i {
@@ -105,35 +106,36 @@ mod vectors {
     #[inline]
     #[target_feature(enable = "avx2")]
     fn load(data: &[u8; 32]) -> __m256i {
-        // SAFETY: these are the 32 bytes that are read, and the instruction takes any alignment.
+        // SAFETY: `data` has the 32 bytes that are read, and the load may be unaligned.
         unsafe { _mm256_loadu_si256(data.as_ptr().cast()) }
     }
 
     #[target_feature(enable = "avx2")]
     fn words_of(lane: __m256i) -> [u64; 4] {
         let mut words = [0; 4];
-        // SAFETY: the array has the 32 bytes that are written, and the instruction takes any alignment.
+        // SAFETY: `words` has the 32 bytes that are written, and the store may be unaligned.
         unsafe { _mm256_storeu_si256(words.as_mut_ptr().cast(), lane) };
         words
     }
 
-    /// The remainder behind as many zeros as `power` stands for.
+    /// Shifts a remainder over the number of zero bytes that `power` represents.
     #[target_feature(enable = "pclmulqdq,sse4.2")]
-    fn moved(sum: u64, power: i64) -> u64 {
+    fn shifted(sum: u64, power: i64) -> u64 {
         let product = _mm_clmulepi64_si128::<0>(_mm_cvtsi64_si128(sum as i64), _mm_cvtsi64_si128(power));
         _mm_crc32_u64(0, _mm_cvtsi128_si64(product) as u64)
     }
 
-    /// x to the power of `8 * bytes + 7`, modulo the polynomial, its highest power in the lowest bit.
+    /// x^(8 * bytes + 7) modulo the polynomial, in bit-reflected form.
     const fn power(bytes: u64) -> i64 {
         joined_checksum(1 << 24, 0, bytes) as i64
     }
 
-    // A product of two such numbers is short of one power of x, and one in 32 bits of a word stands for x^32 times itself:
-    // so the low half, which 64 bits follow, moves by 1024 bits with x^1055, and the high half with x^991.
+    // A bit-reflected product lacks one factor of x, and a 32-bit constant in a 64-bit word carries a factor of x^32.
+    // Folding by 1024 bits therefore needs x^1055 for the low half, which 64 more bits follow, and x^991 for the high
+    // half.
     const LOW: i64 = power(131);
     const HIGH: i64 = power(123);
-    // The instruction multiplies by x^32 itself.
+    // The CRC32 instruction contributes a factor of x^32.
     const STREAM: i64 = power(STREAM_BYTES as u64 - 5);
     const FOLDED: i64 = power(FOLDED_BYTES as u64 - 5);
 }
@@ -145,7 +147,7 @@ mod tests {
     #[test]
     #[cfg(target_arch = "x86_64")]
     fn equals_the_plain_checksum_for_any_length() {
-        if !vectors::are_there() {
+        if !vectors::are_supported() {
             return;
         }
         let mut state = 1u32;

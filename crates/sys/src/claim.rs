@@ -1,29 +1,30 @@
-//! One process at a time in a directory. A second one would take the first one's sockets away and leave it deaf.
+//! An exclusive lock on a directory. Without it, a second process would replace the first one's sockets and make it
+//! unreachable.
 use std::fs::{File, TryLockError};
 use std::io;
 use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// A directory that is this process's until this is dropped, or until the process ends in whatever way (flock(2)).
+/// A directory lock, held until it is dropped or the process exits (flock(2)).
 #[derive(Debug)]
 pub struct Claim {
     _directory: File,
 }
 
 impl Claim {
-    /// Waits for so long at most while another one has it: a process that was killed needs a moment to be gone. None
-    /// where it stays.
+    /// Locks `directory`, waiting up to `timeout` because a killed holder needs a moment to exit. Returns `None` if the
+    /// directory stays locked.
     ///
     /// # Errors
-    /// The system's; some network file systems lock no directories.
-    pub fn take(directory: &Path, patience: Duration) -> io::Result<Option<Self>> {
+    /// The system's error. Some network file systems cannot lock directories.
+    pub fn take(directory: &Path, timeout: Duration) -> io::Result<Option<Self>> {
         let opened = File::open(directory)?;
-        let until = Instant::now() + patience;
+        let until = Instant::now() + timeout;
         loop {
             match opened.try_lock() {
                 Ok(()) => return Ok(Some(Self { _directory: opened })),
-                Err(TryLockError::WouldBlock) if Instant::now() < until => sleep(LOOK_INTERVAL),
+                Err(TryLockError::WouldBlock) if Instant::now() < until => sleep(POLL_INTERVAL),
                 Err(TryLockError::WouldBlock) => return Ok(None),
                 Err(TryLockError::Error(error)) => return Err(error),
             }
@@ -31,14 +32,14 @@ impl Claim {
     }
 }
 
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_has_one_owner_until_it_is_gone() {
+    fn lock_is_exclusive_until_dropped() {
         let directory = tempfile::TempDir::new().unwrap();
         let take = || Claim::take(directory.path(), Duration::ZERO).unwrap();
         let first = take();

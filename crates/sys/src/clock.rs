@@ -1,11 +1,11 @@
-//! The host's clocks: local time, where people give times of the day, and the one that the processes compare.
+//! Local time for bandwidth schedules, and the monotonic clock that the daemons share.
 #![expect(unsafe_code, reason = "the C library knows the host's time zone")]
 
-/// The clock that heartbeats are written and read by, whatever process does so: it never leaps.
+/// `CLOCK_MONOTONIC` in nanoseconds. All processes use it for heartbeats, because it never jumps.
 #[must_use]
 pub fn monotonic_ns() -> u64 {
     let time = nix::time::clock_gettime(nix::time::ClockId::CLOCK_MONOTONIC);
-    // It exists on every Linux; without it every heartbeat would count as fresh.
+    // Every Linux kernel has this clock. Without it, every heartbeat would look fresh.
     time.map_or(0, |time| time.tv_sec() as u64 * 1_000_000_000 + time.tv_nsec() as u64)
 }
 
@@ -18,24 +18,24 @@ pub struct LocalMinute {
     pub minute_of_day: u16,
 }
 
-/// When that is, in seconds since 1970, for the host: daylight saving counts, and another zone that was set since
-/// (tzset(3), localtime(3)). `None` for a year that no clock shows.
+/// Converts Unix time to the host's local time, following daylight saving and later changes of the time zone (tzset(3),
+/// localtime(3)). Returns `None` if the year is out of range.
 #[must_use]
 pub fn local_minute(unix_seconds: u64) -> Option<LocalMinute> {
     let time = libc::time_t::try_from(unix_seconds).ok()?;
     let mut parts = std::mem::MaybeUninit::<libc::tm>::zeroed();
-    // SAFETY: it reads TZ and /etc/localtime; nothing here changes the environment after the start, and the library
-    // guards what it keeps with a lock.
+    // SAFETY: `tzset` reads TZ and /etc/localtime. This program does not modify the environment after startup, and the
+    // C library locks its own state.
     unsafe { tzset() };
     // SAFETY: both point to values that live through the call, which keeps neither.
-    let made = unsafe { libc::localtime_r(&raw const time, parts.as_mut_ptr()) };
-    if made.is_null() {
+    let result = unsafe { libc::localtime_r(&raw const time, parts.as_mut_ptr()) };
+    if result.is_null() {
         return None;
     }
     // SAFETY: all zeros is a valid `tm`, and the call has filled it.
     let parts = unsafe { parts.assume_init() };
     Some(LocalMinute {
-        // The library's week begins with Sunday.
+        // `tm_wday` counts from Sunday.
         day: u8::try_from((parts.tm_wday + 6) % 7).ok()?,
         minute_of_day: u16::try_from(parts.tm_hour * 60 + parts.tm_min).ok()?,
     })
@@ -50,15 +50,15 @@ unsafe extern "C" {
 mod tests {
     use super::*;
 
-    /// Whatever the zone is, a day later is the next day at the same time, but for an hour at most.
+    /// In any time zone, adding 24 hours gives the same time on the next day, apart from daylight saving shifts.
     #[test]
-    fn time_goes_on() {
+    fn local_time_advances_by_one_day() {
         let begin = 1_767_225_600;
         for day in 0..400 {
             let (now, next) = (local_minute(begin + day * 86_400), local_minute(begin + (day + 1) * 86_400));
             let at = |minute: LocalMinute| i32::from(minute.day) * 1440 + i32::from(minute.minute_of_day);
-            let gone = (at(next.unwrap()) - at(now.unwrap())).rem_euclid(7 * 1440);
-            assert!((1440 - 180..=1440 + 180).contains(&gone), "day {day}: {gone} minutes");
+            let elapsed = (at(next.unwrap()) - at(now.unwrap())).rem_euclid(7 * 1440);
+            assert!((1440 - 180..=1440 + 180).contains(&elapsed), "day {day}: {elapsed} minutes");
         }
         assert_eq!(local_minute(u64::MAX), None);
     }

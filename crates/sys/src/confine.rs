@@ -1,5 +1,5 @@
-//! Opening files below a directory that the path cannot leave: `openat2` (openat2(2), Linux 5.6). For every path that
-//! comes from a peer or a request. Rights of the caller apply as always; which directories exist is not known here.
+//! Opens files beneath a directory so that the path cannot escape it, using openat2(2) (Linux 5.6). Used for every path
+//! that comes from a peer or a request. Normal file permissions still apply, and the caller chooses the directory.
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
@@ -7,12 +7,12 @@ use nix::errno::Errno;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use nix::sys::stat::Mode;
 
-/// What a symbolic link inside the path means.
+/// How symbolic links in the path are treated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Links {
-    /// Followed as long as it stays below the directory.
+    /// Follow links that stay beneath the directory.
     FollowBeneath,
-    /// An error, in whatever component.
+    /// Refuse a link in any component.
     Refuse,
 }
 
@@ -25,15 +25,15 @@ pub enum ConfineError {
     /// The path goes through a link that may not be followed (or through too many).
     #[error("path goes through a symbolic link")]
     Link,
-    /// The kernel or a filter around this process knows no `openat2`. Nothing weaker is tried.
+    /// The kernel or a seccomp filter does not support `openat2`. There is no weaker fallback.
     #[error("this kernel has no openat2 (Linux 5.6 has it): paths of peers cannot be confined")]
     Unsupported,
-    /// The kernel says something else.
+    /// Any other error from the kernel.
     #[error("{0}")]
     System(Errno),
 }
 
-/// Opens `path` relative to `directory`, close-on-exec. `mode` counts where `flags` create a file.
+/// Opens `path` relative to `directory`, close-on-exec. `mode` applies if `flags` create a file.
 ///
 /// # Errors
 /// Any [`ConfineError`].
@@ -67,7 +67,7 @@ pub fn open_beneath(
 
 const BENEATH: ResolveFlag = ResolveFlag::RESOLVE_BENEATH.union(ResolveFlag::RESOLVE_NO_MAGICLINKS);
 
-/// A peer that keeps renaming directories gets an error instead of our time.
+/// Bounds the retries, so that a peer that keeps renaming directories cannot stall the caller.
 const TRIES_MAX: usize = 16;
 
 #[cfg(test)]
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn links_are_refused_where_asked_and_loops_always() {
+    fn links_are_refused_on_request_and_loops_always() {
         let export = export();
         for path in ["inner/beneath", "directory/file"] {
             assert_eq!(open(&export.directory, path, Links::Refuse), Err(ConfineError::Link), "{path}");

@@ -1,5 +1,5 @@
-//! Doorbells: eventfds that wake the other side of a ring while it sleeps. A worker's io_uring or control's event
-//! loop polls the descriptor; [`dwcp_abi::shm::Producer::push`] says when to ring.
+//! Doorbells: eventfds that wake the sleeping consumer of a ring. A worker's io_uring or control's event loop polls the
+//! descriptor. [`dwcp_abi::shm::Producer::push`] returns whether to ring.
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
 use nix::errno::Errno;
@@ -11,7 +11,7 @@ pub struct Doorbell {
     descriptor: OwnedFd,
 }
 
-/// Why there is no doorbell.
+/// A doorbell could not be created or used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DoorbellError {
     /// A system call failed.
@@ -22,8 +22,8 @@ pub enum DoorbellError {
         /// Its error.
         errno: Errno,
     },
-    /// The descriptor that was received is something else.
-    #[error("doorbell: the descriptor is no eventfd")]
+    /// The received descriptor is not an eventfd.
+    #[error("doorbell: the descriptor is not an eventfd")]
     NotEventfd,
 }
 
@@ -38,10 +38,11 @@ impl Doorbell {
         Ok(Self { descriptor: eventfd.into() })
     }
 
-    /// Takes a descriptor that another process sent.
+    /// Wraps a descriptor received from another process.
     ///
     /// # Errors
-    /// [`DoorbellError::NotEventfd`]: writing to it could do anything; [`DoorbellError::System`] without `/proc`.
+    /// [`DoorbellError::NotEventfd`], because writing to another kind of descriptor could have any effect;
+    /// [`DoorbellError::System`] if `/proc` is unavailable.
     pub fn open(descriptor: OwnedFd) -> Result<Self, DoorbellError> {
         let link = format!("/proc/self/fd/{}", descriptor.as_raw_fd());
         let target = nix::fcntl::readlink(link.as_str())
@@ -52,19 +53,19 @@ impl Doorbell {
         Ok(Self { descriptor })
     }
 
-    /// Rings. One that rings already goes on doing so.
+    /// Rings the doorbell. Ringing it again before it is reset has no further effect.
     ///
     /// # Errors
     /// [`DoorbellError::System`].
     pub fn ring(&self) -> Result<(), DoorbellError> {
         match nix::unistd::write(&self.descriptor, &1_u64.to_ne_bytes()) {
-            // EAGAIN: the counter is full, so it rings.
+            // EAGAIN means that the counter is full, so the descriptor is already readable.
             Ok(_) | Err(Errno::EAGAIN) => Ok(()),
             Err(errno) => Err(DoorbellError::System { call: "write", errno }),
         }
     }
 
-    /// Stops the ringing; true = it had rung.
+    /// Resets the doorbell and returns whether it had rung.
     ///
     /// # Errors
     /// [`DoorbellError::System`].

@@ -1,15 +1,12 @@
-//! Descriptors over unix stream sockets (`SCM_RIGHTS`, unix(7)), and who is at the other end. Used by the attachment
-//! of control to the dataplane ([`crate::link`]).
-#![expect(
-    unsafe_code,
-    reason = "nix drops received descriptors on the floor when the control data is truncated"
-)]
+//! Passes descriptors over unix sockets (`SCM_RIGHTS`, unix(7)) and reads peer credentials. Used when control attaches
+//! to the dataplane ([`crate::link`]).
+#![expect(unsafe_code, reason = "nix leaks received descriptors if the control data is truncated")]
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 
 use nix::sys::socket::{ControlMessage, MsgFlags, UnixCredentials, getsockopt, sendmsg, sockopt};
 
-/// Most descriptors of one message (SCM_MAX_FD, include/net/scm.h).
+/// Maximum number of descriptors in one message (SCM_MAX_FD, include/net/scm.h).
 pub const DESCRIPTORS_MAX: usize = 253;
 
 /// Why descriptors were not sent or received.
@@ -18,23 +15,24 @@ pub enum FdsError {
     /// A system call failed.
     #[error("descriptors: {0}")]
     System(#[from] io::Error),
-    /// More than one message holds, or than the receiver expects. All that came are closed.
-    #[error("{count} descriptors where at most {max} are allowed")]
+    /// More descriptors than a message can hold or the receiver expects. All received ones are closed.
+    #[error("{count} descriptors exceed the limit of {max}")]
     TooMany {
-        /// How many there are.
+        /// The number of descriptors.
         count: usize,
-        /// How many may be.
+        /// The limit.
         max: usize,
     },
-    /// The kernel could not hand over all descriptors, for example because of RLIMIT_NOFILE. All that came are closed.
-    #[error("descriptors were lost on the way: too many open files")]
+    /// The kernel could not deliver all descriptors, for example because of RLIMIT_NOFILE. All received ones are
+    /// closed.
+    #[error("not all descriptors were received: too many open files")]
     Truncated,
-    /// Descriptors cannot travel without a byte.
-    #[error("no bytes to send beside the descriptors")]
+    /// Descriptors must be sent with at least one byte of data.
+    #[error("descriptors cannot be sent without data")]
     Empty,
 }
 
-/// Sends `bytes` with `descriptors` beside the first of them; says how many bytes went.
+/// Sends `bytes` with `descriptors` attached to the first byte. Returns the number of bytes sent.
 ///
 /// # Errors
 /// Any [`FdsError`]; nothing was sent.
@@ -54,10 +52,10 @@ pub fn send(socket: BorrowedFd<'_>, bytes: &[u8], descriptors: &[BorrowedFd<'_>]
     Ok(sent)
 }
 
-/// Receives bytes, and the descriptors beside them, close-on-exec. Zero bytes = the other side closed.
+/// Receives bytes and any attached descriptors, close-on-exec. Zero bytes means that the peer closed the socket.
 ///
 /// # Errors
-/// Any [`FdsError`]; where there are more than `descriptors_max`, all of them are closed.
+/// Any [`FdsError`]. If there are more than `descriptors_max` descriptors, all of them are closed.
 pub fn receive(
     socket: BorrowedFd<'_>,
     bytes: &mut [u8],
@@ -75,7 +73,7 @@ pub fn receive(
     Ok((received, descriptors))
 }
 
-/// Process, user and group of the other end when it connected.
+/// The peer's process, user and group at the time it connected.
 ///
 /// # Errors
 /// The system's error.
@@ -104,15 +102,16 @@ fn receive_raw(
     message.msg_iovlen = 1;
     message.msg_control = control.words.as_mut_ptr().cast();
     message.msg_controllen = size_of_val(&control.words) as _;
-    // SAFETY: `message` names `bytes` and `control`, both borrowed mutably for the call, with their true lengths.
+    // SAFETY: `message` points to `bytes` and `control` with their true lengths, and both are mutably borrowed for the
+    // call.
     let received = unsafe { libc::recvmsg(socket.as_raw_fd(), &raw mut message, libc::MSG_CMSG_CLOEXEC) };
     let received = usize::try_from(received).map_err(|_| io::Error::last_os_error())?;
     control.length_bytes = (message.msg_controllen as usize).min(size_of_val(&control.words));
     Ok((received, message.msg_flags))
 }
 
-/// Room for the control data of one message. Always large enough for all descriptors that one can carry, so that
-/// none is lost for want of room.
+/// A buffer for the control data of one message. It fits the maximum number of descriptors, so none is lost to
+/// truncation.
 struct Control {
     words: [u64; CONTROL_WORDS],
     length_bytes: usize,
@@ -123,8 +122,8 @@ impl Control {
         Self { words: [0; CONTROL_WORDS], length_bytes: 0 }
     }
 
-    /// Owns every descriptor that the kernel installed. The layout is cmsg(3)'s: a header of length, level and type,
-    /// the data, padding to a word.
+    /// Takes ownership of every descriptor that the kernel installed. The layout follows cmsg(3): a header with length,
+    /// level and type, then the data, padded to a word.
     fn take_descriptors(self) -> Vec<OwnedFd> {
         let bytes: Vec<u8> = self.words.iter().flat_map(|word| word.to_ne_bytes()).collect();
         let mut rest = &bytes[..self.length_bytes];
@@ -133,7 +132,7 @@ impl Control {
             let data = rest.get(HEADER_BYTES..length).unwrap_or_default();
             if level == libc::SOL_SOCKET && kind == libc::SCM_RIGHTS {
                 for raw in data.as_chunks().0 {
-                    // SAFETY: the kernel has just installed this descriptor for us and nobody else knows it.
+                    // SAFETY: the kernel has just installed this descriptor, so it has no other owner.
                     descriptors.push(unsafe { OwnedFd::from_raw_fd(RawFd::from_ne_bytes(*raw)) });
                 }
             }
@@ -185,9 +184,9 @@ mod tests {
     }
 
     #[test]
-    fn descriptors_that_nobody_expects_are_closed() {
+    fn unexpected_descriptors_are_closed() {
         let (left, right) = UnixStream::pair().unwrap();
-        // The end of a pipe tells whether all copies of its writer are gone.
+        // The reader sees EOF only when all copies of the writer are closed.
         let (reader, writer) = nix::unistd::pipe().unwrap();
         send(left.as_fd(), b"x", &[writer.as_fd(), writer.as_fd()]).unwrap();
         drop(writer);
@@ -215,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn the_other_end_is_known() {
+    fn peer_credentials_are_read() {
         let (left, _right) = UnixStream::pair().unwrap();
         let peer = peer_credentials(left.as_fd()).unwrap();
         assert_eq!(peer.pid(), i32::try_from(std::process::id()).unwrap());

@@ -1,4 +1,4 @@
-//! The topology as libhwloc sees it, for [`crate::topology`] where the feature `hwloc` is on.
+//! Reads the CPU topology through libhwloc. [`crate::topology`] uses it if the `hwloc` feature is enabled.
 use std::collections::BTreeSet;
 
 use hwlocality::Topology;

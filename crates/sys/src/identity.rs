@@ -1,9 +1,9 @@
-//! Who this node is: an Ed25519 key and a self-signed certificate, made at the first start and kept in the state
-//! directory. Peers know the node by the certificate's [`Fingerprint`].
+//! The node's identity: an Ed25519 key and a self-signed certificate, created at first start and stored in the state
+//! directory. Peers identify the node by the certificate's [`Fingerprint`].
 //!
-//! Both halves load it: the dataplane shows it on lanes, control between the members of a cluster. Names and dates in
-//! the certificate mean nothing to anybody; there is no authority and no revocation but taking the fingerprint out of
-//! the peers' configuration.
+//! The dataplane presents it on lanes, and control on cluster connections. Names and dates in the certificate are
+//! ignored. There is no certificate authority; an identity is revoked by removing its fingerprint from the peers'
+//! configuration.
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
@@ -22,7 +22,7 @@ use rustls::sign::CertifiedKey;
 
 use crate::directory::{STATE_MODE, make};
 
-/// The state directory, unless a flag names another one: here lies what outlives both processes.
+/// The default state directory, which holds the persistent data of both daemons.
 pub const STATE_DIRECTORY: &str = "/var/lib/dwcp/state";
 
 /// SHA-256 of a node's certificate in DER. Its text form is `sha256:` and 64 hexadecimal digits.
@@ -36,22 +36,22 @@ pub struct Identity {
     fingerprint: Fingerprint,
 }
 
-/// Why a node has no identity.
+/// The identity could not be loaded or created.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// A file or directory would not do what was asked.
+    /// A file operation failed.
     #[error("cannot {action} {}: {source}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation.
         action: &'static str,
-        /// With which file.
+        /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The system's error.
         source: io::Error,
     },
-    /// Others may read the key.
+    /// Other users can access the key.
     #[error(
-        "{} has mode {mode:04o}: others may read the node's key. `chmod 0600` it; if somebody may have read it, \
+        "{} has mode {mode:04o}: others may read the node's key. `chmod 0600` it; if it may have been read, \
          delete it, restart, and give the new fingerprint to every peer",
         path.display()
     )]
@@ -61,7 +61,7 @@ pub enum IdentityError {
         /// Its permission bits.
         mode: u32,
     },
-    /// Somebody else could replace the key.
+    /// Another user owns the key file and could replace it.
     #[error("{} belongs to user {owner}, not to the user of this process or root", path.display())]
     Owner {
         /// The key file.
@@ -69,9 +69,9 @@ pub enum IdentityError {
         /// Its owner's user id.
         owner: u32,
     },
-    /// The file holds no Ed25519 key with its certificate.
+    /// The file does not contain an Ed25519 key with a matching certificate.
     #[error(
-        "{} holds no identity ({reason}): restore it from a backup, or delete it, restart, and give the new \
+        "{} does not contain a valid identity ({reason}): restore it from a backup, or delete it, restart, and give the new \
          fingerprint to every peer",
         path.display()
     )]
@@ -81,38 +81,38 @@ pub enum IdentityError {
         /// What is wrong with it.
         reason: String,
     },
-    /// No key or certificate could be made.
-    #[error("cannot make a key and certificate: {0}")]
+    /// The key or certificate could not be generated.
+    #[error("cannot generate a key and certificate: {0}")]
     Generate(String),
 }
 
-/// Text that is no fingerprint.
+/// The text is not a valid fingerprint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a fingerprint is `sha256:` and 64 hexadecimal digits")]
 pub struct FingerprintError;
 
 impl Identity {
-    /// Loads the identity from `directory`, or makes one there if there is none yet. The directory is made where
-    /// it is missing (mode 0700).
+    /// Loads the identity from `directory`, or creates one if none exists. A missing directory is created with mode
+    /// 0700.
     ///
     /// # Errors
-    /// Any [`IdentityError`]; an existing file is never replaced.
+    /// Any [`IdentityError`]. An existing file is never replaced.
     pub fn load_or_create(directory: &Path) -> Result<Self, IdentityError> {
         let path = directory.join(FILE_NAME);
         match Self::load(&path) {
             Err(IdentityError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {}
             loaded => return loaded,
         }
-        let made = make(directory, STATE_MODE).map_err(failed("make the directory", directory))?;
-        if let Some(trouble) = made {
-            tracing::warn!(directory = %directory.display(), "{trouble}");
+        let warning = make(directory, STATE_MODE).map_err(failed("create the directory", directory))?;
+        if let Some(warning) = warning {
+            tracing::warn!(directory = %directory.display(), "{warning}");
         }
         let (_, pem) = generate()?;
         store(directory, &path, pem.as_bytes())?;
         Self::load(&path)
     }
 
-    /// Makes an identity that lives in memory only.
+    /// Generates an identity without storing it.
     ///
     /// # Errors
     /// [`IdentityError::Generate`].
@@ -120,7 +120,7 @@ impl Identity {
         generate().map(|(identity, _)| identity)
     }
 
-    /// SHA-256 of the certificate: what peers list.
+    /// SHA-256 of the certificate, as listed in the peers' configuration.
     #[must_use]
     pub fn fingerprint(&self) -> Fingerprint {
         self.fingerprint
@@ -138,8 +138,8 @@ impl Identity {
         &self.certified
     }
 
-    /// This node's signature of a message; `None` where the key makes none. The message begins with what it is for, so
-    /// that it is nothing that a handshake signs.
+    /// Signs a message; `None` if signing fails. The message must start with a domain separator, so that it cannot be
+    /// mistaken for handshake data.
     #[must_use]
     pub fn sign(&self, message: &[u8]) -> Option<[u8; 64]> {
         let signer = self.certified.key.choose_scheme(&[SignatureScheme::ED25519])?;
@@ -167,8 +167,7 @@ impl Identity {
     }
 }
 
-/// Whether the node of a certificate in DER signed a message. Whose certificate it is, the caller knows by its
-/// fingerprint.
+/// Verifies a signature with the key of a DER certificate. The caller must check the certificate's fingerprint.
 #[must_use]
 pub fn has_signed(certificate: &[u8], message: &[u8], signature: &[u8; 64]) -> bool {
     let found = certificate.windows(KEY_HEAD.len()).position(|bytes| bytes == KEY_HEAD);
@@ -187,7 +186,7 @@ impl Fingerprint {
 }
 
 impl Fingerprint {
-    /// Its first eight bytes in hexadecimal: enough to tell the nodes of one machine apart.
+    /// The first eight bytes in hexadecimal, enough to distinguish the nodes on one host.
     #[must_use]
     pub fn short(&self) -> String {
         self.0.iter().take(8).map(|byte| format!("{byte:02x}")).collect()
@@ -240,8 +239,8 @@ fn generate() -> Result<(Identity, String), IdentityError> {
     Ok((identity, pem))
 }
 
-/// Reads the key file, and refuses it where others could have read or written it. The checks are made on the open
-/// file, so that nobody can change it in between.
+/// Reads the key file, and refuses it if other users could have read or written it. The checks use the open descriptor,
+/// so the file cannot be swapped in between.
 fn read_guarded(path: &Path) -> Result<Vec<u8>, IdentityError> {
     let flags = (OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK).bits();
     let opened = OpenOptions::new().read(true).custom_flags(flags).open(path);
@@ -264,8 +263,8 @@ fn read_guarded(path: &Path) -> Result<Vec<u8>, IdentityError> {
     Ok(pem)
 }
 
-/// Key and certificate are one file, so that no crash can part them. Where another process was faster, its file
-/// stays and this one's is dropped.
+/// Stores key and certificate in one file, so that a crash cannot separate them. If another process created the file
+/// first, that file wins.
 fn store(directory: &Path, path: &Path, pem: &[u8]) -> Result<(), IdentityError> {
     let temporary = directory.join(format!("{FILE_NAME}.{}.new", std::process::id()));
     match fs::remove_file(&temporary) {
@@ -277,14 +276,14 @@ fn store(directory: &Path, path: &Path, pem: &[u8]) -> Result<(), IdentityError>
     let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary);
     let mut file = created.map_err(failed("create", &temporary))?;
     file.write_all(pem).map_err(failed("write", &temporary))?;
-    file.sync_all().map_err(failed("make durable", &temporary))?;
+    file.sync_all().map_err(failed("sync", &temporary))?;
     match renameat2(AT_FDCWD, &temporary, AT_FDCWD, path, RenameFlags::RENAME_NOREPLACE) {
         Ok(()) => {}
         Err(nix::Error::EEXIST) => fs::remove_file(&temporary).map_err(failed("remove", &temporary))?,
         Err(error) => return Err(failed("create", path)(error.into())),
     }
     let opened = File::open(directory).and_then(|directory| directory.sync_all());
-    opened.map_err(failed("make durable", directory))
+    opened.map_err(failed("sync", directory))
 }
 
 fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> IdentityError {
@@ -292,7 +291,7 @@ fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Identi
     move |source| IdentityError::Io { action, path, source }
 }
 
-/// What stands in front of an Ed25519 key in a certificate (RFC 8410, section 4).
+/// The DER prefix of an Ed25519 public key in a certificate (RFC 8410, section 4).
 const KEY_HEAD: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 const FILE_NAME: &str = "identity.pem";
 const FILE_LENGTH_MAX: u64 = 64 * 1024;
@@ -320,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_signed_is_known_by_its_certificate() {
+    fn signatures_verify_against_the_certificate() {
         let [one, other] = [1, 2].map(|_| Identity::generate().expect("made"));
         let signature = one.sign(b"message").expect("signed");
         assert!(has_signed(one.certificate_der(), b"message", &signature));
@@ -374,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn fingerprints_come_back_from_text() {
+    fn fingerprints_round_trip() {
         let fingerprint = Fingerprint::of_certificate(b"certificate");
         let text = fingerprint.to_string();
         assert_eq!(text.len(), 7 + 64);

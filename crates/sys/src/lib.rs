@@ -1,8 +1,8 @@
-//! Safe wrappers of the kernel: what the two processes need of it and the standard library does not have.
+//! Safe wrappers for the kernel interfaces that the daemons need and the standard library lacks.
 //!
-//! The only crate beside the kernel programs and `abi::bpf` that may contain `unsafe`. It decides nothing. The node's
-//! identity stands here too, and how others' are checked ([`pinned`]): both processes show it, and its file is guarded
-//! by what the kernel says of it.
+//! Apart from the eBPF programs and `abi::bpf`, this is the only crate that may contain `unsafe`. It provides
+//! mechanisms, not policy. The node's identity and certificate pinning ([`pinned`]) are also here, because both daemons
+//! use them and the key file is protected by file permissions.
 
 pub mod attributes;
 pub mod buffers;

@@ -1,7 +1,6 @@
-//! The link between control and dataplane, below its messages: regions with their doorbells, how they are handed
-//! over, and envelopes on the set-up socket. The dataplane [creates](Link::create) a link at start and
-//! [offers](Link::offer) the same one to every control that attaches; control [requests](Link::request) it.
-//! Decides nothing: what the messages mean is [`dwcp_abi::link`]'s and its callers' business.
+//! The IPC transport between control and dataplane: shared memory regions, their doorbells, and length-prefixed
+//! messages on the setup socket. The dataplane [creates](Link::create) the regions at startup and [offers](Link::offer)
+//! the same ones to every control process that [requests](Link::request) them. [`dwcp_abi::link`] defines the messages.
 use std::io::{Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -36,13 +35,13 @@ pub struct Link {
 pub struct WorkerLink {
     /// Rings and statistics.
     pub region: WorkerRegion,
-    /// Control rings it after a command, when `push` says so; the worker polls it.
+    /// Control rings it after a command if `push` asks for that; the worker polls it.
     pub command_doorbell: Doorbell,
-    /// The worker rings it after an event, when `push` says so; control polls it.
+    /// The worker rings it after an event if `push` asks for that; control polls it.
     pub event_doorbell: Doorbell,
 }
 
-/// Why there is no link.
+/// The IPC channel could not be set up or used.
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
     /// The socket failed.
@@ -57,16 +56,16 @@ pub enum LinkError {
     /// Descriptors were not sent or received.
     #[error("link: {0}")]
     Descriptors(#[from] FdsError),
-    /// Shared memory cannot be had or trusted.
+    /// Shared memory could not be created or failed validation.
     #[error("link: {0}")]
     Memory(#[from] ShmError),
     /// A region's header is wrong.
     #[error("link: {0}")]
     Region(#[from] RegionError),
-    /// A doorbell cannot be had or trusted.
+    /// A doorbell could not be created or failed validation.
     #[error("link: {0}")]
     Doorbell(#[from] DoorbellError),
-    /// The dataplane speaks another version.
+    /// The dataplane uses a different IPC version.
     #[error("link: dataplane speaks version {theirs}, control version {ours}: restart the older one")]
     Version {
         /// Version of control.
@@ -77,10 +76,10 @@ pub enum LinkError {
     /// The dataplane cannot start.
     #[error("the dataplane cannot start: {0}")]
     Unable(String),
-    /// The number of workers or of descriptors is impossible.
+    /// The number of workers or descriptors is invalid.
     #[error("link: {descriptors} descriptors do not fit {workers} workers")]
     Count {
-        /// Workers announced or wanted.
+        /// Workers announced or requested.
         workers: u16,
         /// Descriptors received.
         descriptors: usize,
@@ -88,10 +87,10 @@ pub enum LinkError {
 }
 
 impl Link {
-    /// Creates regions and doorbells for `workers` workers. `instance` is random, new at every start.
+    /// Creates regions and doorbells for `workers` workers. `instance` is a random number chosen at each start.
     ///
     /// # Errors
-    /// [`LinkError::Count`] for none or more than [`WORKERS_MAX`]; what the system says.
+    /// [`LinkError::Count`] for zero or more than [`WORKERS_MAX`] workers; otherwise the system's error.
     pub fn create(workers: u16, instance: u64) -> Result<Self, LinkError> {
         if workers == 0 || workers > WORKERS_MAX {
             return Err(LinkError::Count { workers, descriptors: 0 });
@@ -106,13 +105,13 @@ impl Link {
         Ok(Self { node, workers })
     }
 
-    /// Dataplane: answers an `Attach` with `attached` and all descriptors. The message is far smaller than a
-    /// socket's buffer.
+    /// Dataplane side: answers an `Attach` with `attached` and all descriptors. The message is much smaller than a
+    /// socket buffer.
     ///
     /// # Errors
-    /// Any of the socket, the message or the descriptors.
+    /// Encoding or sending failed.
     pub fn offer(&self, socket: &UnixStream, attached: &Attached) -> Result<(), LinkError> {
-        let mut buffer = [0; ANSWER_BYTES_MAX];
+        let mut buffer = [0; RESPONSE_BYTES_MAX];
         let length = fill_envelope(&mut buffer, attached)?;
         let sent = fds::send(socket.as_fd(), &buffer[..length], &self.descriptors())?;
         let mut socket = socket;
@@ -120,7 +119,7 @@ impl Link {
         Ok(())
     }
 
-    /// Dataplane: says why it cannot start, in the place of [`Link::offer`].
+    /// Dataplane side: reports why it cannot start, instead of calling [`Link::offer`].
     ///
     /// # Errors
     /// [`LinkError::Socket`].
@@ -129,14 +128,14 @@ impl Link {
         send_message(socket, &Unable { version: 0, text })
     }
 
-    /// Control: says `attach`, receives the answer and takes what it names. Blocks; the caller sets the socket's
+    /// Control side: sends `attach`, receives the response and maps the regions. Blocks; the caller sets the socket's
     /// timeouts.
     ///
     /// # Errors
-    /// Any [`LinkError`]; all descriptors are closed then.
+    /// Any [`LinkError`]. All received descriptors are closed.
     pub fn request(socket: &UnixStream, attach: Attach<'_>) -> Result<(Attached, Self), LinkError> {
         send_message(socket, &Setup::Attach(attach))?;
-        let mut buffer = [0; ANSWER_BYTES_MAX];
+        let mut buffer = [0; RESPONSE_BYTES_MAX];
         let (mut length, descriptors) = fds::receive(socket.as_fd(), &mut buffer, fds::DESCRIPTORS_MAX)?;
         let mut wanted = 4;
         loop {
@@ -146,14 +145,14 @@ impl Link {
             if length >= wanted {
                 break;
             }
-            let room = buffer.get_mut(length..wanted).ok_or(CodecError::NoRoom)?;
-            length += read_some(socket, room)?;
+            let unfilled = buffer.get_mut(length..wanted).ok_or(CodecError::NoRoom)?;
+            length += read_some(socket, unfilled)?;
         }
-        let answer = &buffer[4..length];
-        if let Ok(Unable { version: 0, text }) = Unable::decode(answer) {
+        let response = &buffer[4..length];
+        if let Ok(Unable { version: 0, text }) = Unable::decode(response) {
             return Err(LinkError::Unable(String::from_utf8_lossy(text).into_owned()));
         }
-        let attached = Attached::decode(answer)?;
+        let attached = Attached::decode(response)?;
         if attached.version != LINK_VERSION {
             return Err(LinkError::Version { ours: LINK_VERSION, theirs: attached.version });
         }
@@ -192,8 +191,8 @@ impl Link {
     }
 }
 
-/// A worker's region. Each of the four ring ends has one owner at a time; taking one again continues where the
-/// former owner stopped.
+/// A worker's region. Each of the four ring ends has one owner at a time. A new owner resumes at the previous owner's
+/// position.
 #[derive(Debug, Clone)]
 pub struct WorkerRegion {
     memory: Arc<SharedMemory>,
@@ -236,7 +235,7 @@ impl WorkerRegion {
         consumer(|| self.part(&EVENT_RING))
     }
 
-    /// The worker's end of its statistics.
+    /// The writer for the worker's statistics.
     #[must_use]
     pub fn stats_writer(&self) -> WorkerStatsWriter<Part> {
         WorkerStatsWriter::attach(self.part(&WORKER_STATS))
@@ -245,21 +244,21 @@ impl WorkerRegion {
     /// A consistent copy of the worker's statistics.
     ///
     /// # Errors
-    /// [`PageError::Torn`] where the worker died while writing or misbehaves.
+    /// [`PageError::Torn`] if the worker died while writing or misbehaves.
     pub fn stats(&self) -> Result<WorkerSnapshot, PageError> {
         WorkerSnapshot::read(self.part(&WORKER_STATS))
     }
 
-    /// The worker's end of the chunks that it timed.
+    /// The writer for the worker's chunk latency traces.
     #[must_use]
     pub fn traces_writer(&self) -> TracesWriter<Part> {
         TracesWriter::attach(self.part(&WORKER_TRACES))
     }
 
-    /// A consistent copy of the chunks that the worker timed.
+    /// A consistent copy of the worker's chunk latency traces.
     ///
     /// # Errors
-    /// [`PageError::Torn`] where the worker died while writing or misbehaves.
+    /// [`PageError::Torn`] if the worker died while writing or misbehaves.
     pub fn traces(&self) -> Result<Traces, PageError> {
         Traces::read(self.part(&WORKER_TRACES))
     }
@@ -272,31 +271,31 @@ pub struct NodeRegion {
 }
 
 impl NodeRegion {
-    /// The dataplane's end of the node's statistics.
+    /// The writer for the node's statistics.
     #[must_use]
     pub fn stats_writer(&self) -> NodeStatsWriter<Part> {
         NodeStatsWriter::attach(Part::new(&self.memory, &NODE_STATS))
     }
 
-    /// The dataplane's end of the feature texts.
+    /// The writer for the feature report.
     #[must_use]
     pub fn features_writer(&self) -> FeaturesWriter<Part> {
         FeaturesWriter::attach(Part::new(&self.memory, &NODE_FEATURES))
     }
 
-    /// The dataplane's end of the texts about the kernel.
+    /// The writer for the eBPF status report.
     #[must_use]
     pub fn kernel_writer(&self) -> FeaturesWriter<Part> {
         FeaturesWriter::attach(Part::new(&self.memory, &NODE_KERNEL))
     }
 
-    /// The dataplane's end of the busiest flows.
+    /// The writer for the list of busiest flows.
     #[must_use]
     pub fn flows_writer(&self) -> FlowsWriter<Part> {
         FlowsWriter::attach(Part::new(&self.memory, &NODE_FLOWS))
     }
 
-    /// The dataplane's end of the list of stalled storage.
+    /// The writer for the list of stalled storage.
     #[must_use]
     pub fn stalls_writer(&self) -> FeaturesWriter<Part> {
         FeaturesWriter::attach(Part::new(&self.memory, &NODE_STALLS))
@@ -310,7 +309,7 @@ impl NodeRegion {
         Features::read(Part::new(&self.memory, &NODE_STALLS))
     }
 
-    /// A consistent copy of the texts about the kernel.
+    /// A consistent copy of the eBPF status report.
     ///
     /// # Errors
     /// Any [`PageError`].
@@ -329,12 +328,12 @@ impl NodeRegion {
     /// A consistent copy of the node's statistics.
     ///
     /// # Errors
-    /// [`PageError::Torn`] where the dataplane died while writing or misbehaves.
+    /// [`PageError::Torn`] if the dataplane died while writing or misbehaves.
     pub fn figures(&self) -> Result<NodeFigures, PageError> {
         NodeFigures::read(Part::new(&self.memory, &NODE_STATS))
     }
 
-    /// A consistent copy of the feature texts.
+    /// A consistent copy of the feature report.
     ///
     /// # Errors
     /// Any [`PageError`].
@@ -343,10 +342,10 @@ impl NodeRegion {
     }
 }
 
-/// Writes one message in its envelope.
+/// Writes one length-prefixed message.
 ///
 /// # Errors
-/// [`LinkError::Message`] where it exceeds [`ENVELOPE_MAX`]; [`LinkError::Socket`].
+/// [`LinkError::Message`] if it exceeds [`ENVELOPE_MAX`]; [`LinkError::Socket`].
 pub fn send_message<'a>(mut socket: &UnixStream, message: &impl Encoded<'a>) -> Result<(), LinkError> {
     let mut buffer = vec![0; 4 + ENVELOPE_MAX];
     let length = fill_envelope(&mut buffer, message)?;
@@ -354,10 +353,10 @@ pub fn send_message<'a>(mut socket: &UnixStream, message: &impl Encoded<'a>) -> 
     Ok(())
 }
 
-/// Reads one envelope into `buffer` and gives its body; `None` = the other side closed between two messages.
+/// Reads one message into `buffer` and returns its body, or `None` if the other side closed between messages.
 ///
 /// # Errors
-/// [`LinkError::Closed`] inside a message, [`LinkError::Message`] for an impossible length, [`LinkError::Socket`].
+/// [`LinkError::Closed`] within a message, [`LinkError::Message`] for an invalid length, [`LinkError::Socket`].
 pub fn receive_message<'b>(
     mut socket: &UnixStream,
     buffer: &'b mut Vec<u8>,
@@ -430,5 +429,5 @@ fn consumer(part: impl Fn() -> Part) -> Result<Consumer<Part>, RingError> {
     }
 }
 
-/// More than any [`Attached`] or [`Unable`] of this version takes.
-const ANSWER_BYTES_MAX: usize = 1024;
+/// Larger than any response to `Attach` in this version.
+const RESPONSE_BYTES_MAX: usize = 1024;

@@ -1,41 +1,40 @@
-//! Who is at the other end of a TCP connection inside this host, asked over sock_diag(7). Control wants to know whose a
-//! request over loopback is.
+//! Looks up the owner of a local TCP socket through sock_diag(7). Control uses it to identify the user behind a
+//! loopback request.
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd;
 
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket};
 
-use crate::netlink::{HEADER_BYTES, begin, half, word};
+use crate::netlink::{HEADER_BYTES, read_u16, read_u32, write_header};
 
-/// What the kernel says of the other end; nothing by default.
+/// The owner of a socket. The default value means unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Owner {
-    /// User of the process that has the socket, as this process's user namespace numbers it; `None` where no process
-    /// has it any more.
+    /// The owning user's ID in this process's user namespace, or `None` if the socket has been closed.
     pub user: Option<u32>,
-    /// Differentiated services code point of what the socket sends.
+    /// The DSCP of the socket's outgoing packets.
     pub dscp: u8,
 }
 
-/// Who has the socket from `client` to `server`.
+/// Looks up the socket that connects `client` to `server`.
 ///
 /// # Errors
-/// What the system says: sock_diag(7) is not there, or may not be used.
+/// The system's error if sock_diag(7) is unavailable or not permitted.
 pub fn owner(client: SocketAddr, server: SocketAddr) -> io::Result<Owner> {
     let protocol = SockProtocol::NetlinkSockDiag;
     let socket = socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol)?;
-    send(socket.as_raw_fd(), &question(client, server), MsgFlags::empty())?;
-    let mut answer = [0; ANSWER_BYTES_MAX];
-    // The kernel has answered when `send` returns.
-    let length = recv(socket.as_raw_fd(), &mut answer, MsgFlags::MSG_DONTWAIT)?;
-    Ok(read(&answer[..length]).unwrap_or_default())
+    send(socket.as_raw_fd(), &request(client, server), MsgFlags::empty())?;
+    let mut response = [0; RESPONSE_BYTES_MAX];
+    // The kernel queues the response before `send` returns.
+    let length = recv(socket.as_raw_fd(), &mut response, MsgFlags::MSG_DONTWAIT)?;
+    Ok(read(&response[..length]).unwrap_or_default())
 }
 
 /// `struct inet_diag_req_v2` of include/uapi/linux/inet_diag.h.
-fn question(client: SocketAddr, server: SocketAddr) -> [u8; HEADER_BYTES + 56] {
+fn request(client: SocketAddr, server: SocketAddr) -> [u8; HEADER_BYTES + 56] {
     let mut bytes = [0; HEADER_BYTES + 56];
-    begin(&mut bytes, SOCK_DIAG_BY_FAMILY, 0);
+    write_header(&mut bytes, SOCK_DIAG_BY_FAMILY, 0);
     let body = &mut bytes[HEADER_BYTES..];
     let client_ip = client.ip().to_canonical();
     let family = if client_ip.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 };
@@ -56,22 +55,23 @@ fn question(client: SocketAddr, server: SocketAddr) -> [u8; HEADER_BYTES + 56] {
     bytes
 }
 
-/// `struct inet_diag_msg`. A socket that its process has closed belongs to user 0 by what the kernel says, and has no
-/// inode: whoever asks and closes at once must not be taken for root. The kernel reads the user first.
-fn read(answer: &[u8]) -> Option<Owner> {
-    if half(answer, 4)? != SOCK_DIAG_BY_FAMILY {
+/// Parses `struct inet_diag_msg`. The kernel reports a closed socket with UID 0 and no inode, so a client that closes
+/// right after its request must not be mistaken for root. The inode check is reliable because the kernel reads the UID
+/// first.
+fn read(response: &[u8]) -> Option<Owner> {
+    if read_u16(response, 4)? != SOCK_DIAG_BY_FAMILY {
         return None;
     }
-    let body = answer.get(HEADER_BYTES..)?;
-    let (user, inode) = (word(body, 64)?, word(body, 68)?);
-    let dscp = service(body.get(72..)?).unwrap_or_default() >> 2;
+    let body = response.get(HEADER_BYTES..)?;
+    let (user, inode) = (read_u32(body, 64)?, read_u32(body, 68)?);
+    let dscp = tos(body.get(72..)?).unwrap_or_default() >> 2;
     Some(Owner { user: (inode != 0).then_some(user), dscp })
 }
 
-/// `IP_TOS` of a socket, which also one of IPv6 has, among its attributes (`struct nlattr`).
-fn service(mut attributes: &[u8]) -> Option<u8> {
-    while half(attributes, 2)? != INET_DIAG_TOS {
-        let length = usize::from(half(attributes, 0)?);
+/// Finds `IP_TOS`, which IPv6 sockets also have, among the netlink attributes (`struct nlattr`).
+fn tos(mut attributes: &[u8]) -> Option<u8> {
+    while read_u16(attributes, 2)? != INET_DIAG_TOS {
+        let length = usize::from(read_u16(attributes, 0)?);
         attributes = attributes.get(length.max(4).next_multiple_of(4)..)?;
     }
     attributes.get(4).copied()
@@ -81,7 +81,7 @@ fn service(mut attributes: &[u8]) -> Option<u8> {
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 /// include/uapi/linux/inet_diag.h
 const INET_DIAG_TOS: u16 = 5;
-const ANSWER_BYTES_MAX: usize = 4096;
+const RESPONSE_BYTES_MAX: usize = 4096;
 
 #[cfg(test)]
 mod tests {
@@ -91,7 +91,7 @@ mod tests {
     use nix::sys::socket::{setsockopt, sockopt};
 
     #[test]
-    fn a_connection_is_its_users_until_it_is_closed() {
+    fn socket_has_an_owner_until_closed() {
         for address in ["127.0.0.1:0", "[::1]:0"] {
             let Ok(listener) = TcpListener::bind(address) else { continue };
             let stream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
@@ -106,12 +106,16 @@ mod tests {
             setsockopt(&stream, sockopt::Ipv4Tos, &(43 << 2)).unwrap();
             assert_eq!(owner(client, server).unwrap(), Owner { user, dscp: 43 });
             drop(stream);
-            assert_eq!(owner(client, server).unwrap().user, None, "a closed one is nobody's, and not root's");
+            assert_eq!(
+                owner(client, server).unwrap().user,
+                None,
+                "a closed socket must not appear as root's"
+            );
         }
     }
 
     #[test]
-    fn what_is_no_answer_names_nobody() {
+    fn malformed_response_has_no_owner() {
         assert_eq!(read(&[]), None);
         assert_eq!(read(&[255; HEADER_BYTES + 72]), None);
     }

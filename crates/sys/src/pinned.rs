@@ -1,8 +1,7 @@
-//! Certificates that are known by fingerprint, or not at all: what the dataplane's lanes and the cluster's connections have
-//! in common.
+//! Certificate pinning by fingerprint, shared by the dataplane's lanes and the cluster's connections.
 //!
-//! Nothing in a certificate is believed but its key. That the other end holds that key is what the handshake's signature
-//! proves, and it is verified here for every connection.
+//! Only the certificate's key is trusted. The handshake signature proves that the peer holds that key, and it is
+//! verified for every connection.
 use std::fmt;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -13,13 +12,13 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 
 use crate::identity::Fingerprint;
 
-/// Whose certificates are accepted.
+/// Decides which certificates are accepted.
 pub trait Accept: fmt::Debug + Send + Sync + 'static {
-    /// Whether a certificate with this fingerprint is.
+    /// Whether the certificate with this fingerprint is accepted.
     fn accepts(&self, shown: &Fingerprint) -> bool;
 }
 
-/// Verifies the other end of connections, in either role. Ed25519 and TLS 1.3 only.
+/// Verifies the peer of a connection, as client or server. Supports only Ed25519 and TLS 1.3.
 #[derive(Debug)]
 pub struct PinnedVerifier<A> {
     known: A,
@@ -27,13 +26,13 @@ pub struct PinnedVerifier<A> {
 }
 
 impl<A: Accept> PinnedVerifier<A> {
-    /// Accepts who is known.
+    /// Creates a verifier that accepts the fingerprints that `known` accepts.
     #[must_use]
     pub const fn new(known: A, algorithms: WebPkiSupportedAlgorithms) -> Self {
         Self { known, algorithms }
     }
 
-    /// Who decides.
+    /// The set of accepted fingerprints.
     #[must_use]
     pub const fn known(&self) -> &A {
         &self.known
@@ -131,7 +130,7 @@ impl<A: Accept> ClientCertVerifier for PinnedVerifier<A> {
     }
 }
 
-/// Only TLS 1.3 is configured, so that rustls never asks.
+/// Only TLS 1.3 is configured, so rustls never calls the TLS 1.2 methods.
 fn tls12() -> Error {
-    Error::General("TLS 1.2 is not spoken".to_owned())
+    Error::General("TLS 1.2 is not supported".to_owned())
 }

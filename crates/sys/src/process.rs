@@ -1,27 +1,27 @@
-//! What a process asks the kernel about itself. Used by the supervisor's children, by the node's statistics and by the
-//! link emulator.
-#![expect(unsafe_code, reason = "a scheduling class and an allocator that nix does not know")]
+//! Process-level settings and memory statistics. Used by the supervisor's children, the node's statistics and the link
+//! emulator.
+#![expect(unsafe_code, reason = "a scheduling class and an allocator that nix does not wrap")]
 use std::io;
 
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
 use nix::unistd::{Pid, SysconfVar, getppid, sysconf};
 
-/// Makes the kernel send `signal` to this process when its parent dies (PR_SET_PDEATHSIG(2const): more exactly, when
-/// the thread that started it does). `parent` is the process that should be the parent, as it told its child.
+/// Makes the kernel send `signal` to this process when the thread that started it exits (PR_SET_PDEATHSIG(2const)).
+/// `parent` is the expected parent, which passed its PID to this process.
 ///
 /// # Errors
-/// The system's error; `ESRCH` where the parent has died already, or was never `parent`.
+/// The system's error; `ESRCH` if `parent` has already exited or is not the parent.
 pub fn die_with_parent(parent: Pid, signal: Signal) -> io::Result<()> {
     nix::sys::prctl::set_pdeathsig(signal)?;
-    // A parent that died before the line above sends nothing any more, and we have another one now.
+    // If the parent died before the call above, no signal will come and this process has been reparented.
     if getppid() == parent { Ok(()) } else { Err(Errno::ESRCH.into()) }
 }
 
-/// Resident memory of this process in bytes, as `/proc/self/statm` says.
+/// Resident memory of this process in bytes, from `/proc/self/statm`.
 ///
 /// # Errors
-/// The system's error; `InvalidData` where the file reads differently.
+/// The system's error; `InvalidData` if the file has an unexpected format.
 pub fn resident_bytes() -> io::Result<u64> {
     let page_bytes = sysconf(SysconfVar::PAGE_SIZE)?.and_then(|bytes| u64::try_from(bytes).ok());
     let statm = std::fs::read_to_string("/proc/self/statm")?;
@@ -31,8 +31,8 @@ pub fn resident_bytes() -> io::Result<u64> {
         .ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 
-/// Lets the calling thread run before every ordinary one (SCHED_FIFO, sched(7)). For a thread that sleeps most of the
-/// time and must not be late: one that never sleeps keeps everybody else off its core.
+/// Gives the calling thread real-time priority (SCHED_FIFO, sched(7)). Use it only for a latency-sensitive thread that
+/// mostly sleeps, because a busy one starves other threads on its core.
 ///
 /// # Errors
 /// The system's error; `PermissionDenied` without CAP_SYS_NICE.
@@ -43,13 +43,13 @@ pub fn run_before_others() -> io::Result<()> {
     Ok(Errno::result(set).map(drop)?)
 }
 
-/// Gives allocations from `bytes` on back to the system as soon as they are freed. By itself glibc keeps them for the
-/// next one once it has seen some, up to 32 MiB for each arena and size: mallopt(3), M_MMAP_THRESHOLD. Smaller ones are
-/// kept. Before any other thread exists.
+/// Makes the allocator return allocations of at least `bytes` to the system when they are freed. By default glibc
+/// raises that threshold dynamically, up to 32 MiB, and caches freed memory in each arena (M_MMAP_THRESHOLD in
+/// mallopt(3)). Call it before starting any thread.
 pub fn return_allocations_from(bytes: usize) {
     #[cfg(target_env = "gnu")]
     for (name, value) in [(libc::M_MMAP_THRESHOLD, bytes), (libc::M_TRIM_THRESHOLD, 4 * bytes)] {
-        // SAFETY: it sets a number that the allocator looks at; nothing that was allocated changes.
+        // SAFETY: the call only sets an allocator parameter and affects no existing allocation.
         let set = unsafe { libc::mallopt(name, bytes_as_int(value)) };
         tracing::debug!(name, value, set, "allocator");
     }
@@ -57,12 +57,12 @@ pub fn return_allocations_from(bytes: usize) {
     let _ = bytes;
 }
 
-/// Bytes that the allocator has given out and not got back; 0 where it does not say (mallinfo(3)).
+/// Bytes currently allocated on the heap, or 0 if the allocator does not report them (mallinfo(3)).
 #[must_use]
 pub fn allocated_bytes() -> u64 {
     #[cfg(target_env = "gnu")]
     {
-        // SAFETY: it adds up what the allocator knows, under the allocator's own locks.
+        // SAFETY: the call only reads allocator statistics, under the allocator's own locks.
         let info = unsafe { libc::mallinfo2() };
         info.uordblks as u64 + info.hblkhd as u64
     }
@@ -91,7 +91,8 @@ mod tests {
         assert_eq!(resident_pages("1 -5 3"), None);
     }
 
-    /// Whether 64 MiB more are seen. Another test of this process may give back as many at that moment, but not always.
+    /// Whether `bytes` reflects a 64 MiB allocation. It retries because a concurrent test may free as much at the same
+    /// moment.
     fn sees_memory(bytes: fn() -> u64) -> bool {
         (0..50).any(|_| {
             let before = bytes();

@@ -1,5 +1,5 @@
-//! Queueing disciplines of this network namespace, asked over rtnetlink (rtnetlink(7), RTM_GETQDISC). The dataplane
-//! wants to know which interfaces keep departure times.
+//! Lists the qdiscs of this network namespace through rtnetlink(7) (RTM_GETQDISC). The dataplane uses it to find the
+//! interfaces that honour earliest departure times.
 pub mod filters;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,7 +8,7 @@ use std::os::fd::AsRawFd;
 
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket};
 
-use crate::netlink::{HEADER_BYTES, NLMSG_ERROR, begin, half, word};
+use crate::netlink::{HEADER_BYTES, NLMSG_ERROR, read_u16, read_u32, write_header};
 
 /// One queueing discipline.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,10 +23,10 @@ pub struct Discipline {
     pub kind: String,
 }
 
-/// Every discipline that the kernel tells of; interfaces without queue (`noqueue`) have none or one of that kind.
+/// Lists all qdiscs. An interface without a queue has none, or one of the kind `noqueue`.
 ///
 /// # Errors
-/// What the system says; [`io::ErrorKind::InvalidData`] for an answer that contradicts itself.
+/// The system's error; [`io::ErrorKind::InvalidData`] for a malformed response.
 pub fn disciplines() -> io::Result<Vec<Discipline>> {
     dump(&request(), RTM_NEWQDISC, discipline)
 }
@@ -47,7 +47,7 @@ fn dump<T>(request: &[u8], wanted: u16, parse: fn(&[u8]) -> Option<T>) -> io::Re
     Ok(found)
 }
 
-/// Interfaces whose every packet goes through `fq`: as their own discipline, or as each queue's below `mq`.
+/// The interfaces on which every packet passes through `fq`, either as the root qdisc or on every queue under `mq`.
 #[must_use]
 pub fn with_fq(disciplines: &[Discipline]) -> BTreeSet<u32> {
     let mut leaves: BTreeMap<u32, bool> = BTreeMap::new();
@@ -60,11 +60,11 @@ pub fn with_fq(disciplines: &[Discipline]) -> BTreeSet<u32> {
 
 fn request() -> [u8; HEADER_BYTES + TCMSG_BYTES] {
     let mut bytes = [0; HEADER_BYTES + TCMSG_BYTES];
-    begin(&mut bytes, RTM_GETQDISC, NLM_F_DUMP);
+    write_header(&mut bytes, RTM_GETQDISC, NLM_F_DUMP);
     bytes
 }
 
-/// Takes the messages of one answer; whether it was the last.
+/// Parses the messages of one datagram and returns whether the dump is complete.
 fn take<T>(
     mut bytes: &[u8],
     wanted: u16,
@@ -72,8 +72,8 @@ fn take<T>(
     found: &mut Vec<T>,
 ) -> io::Result<bool> {
     while !bytes.is_empty() {
-        let length = word(bytes, 0).ok_or_else(short)? as usize;
-        let kind = half(bytes, 4).ok_or_else(short)?;
+        let length = read_u32(bytes, 0).ok_or_else(short)? as usize;
+        let kind = read_u16(bytes, 4).ok_or_else(short)?;
         if length < HEADER_BYTES || length > bytes.len() {
             return Err(short());
         }
@@ -81,7 +81,7 @@ fn take<T>(
         match kind {
             NLMSG_DONE => return Ok(true),
             NLMSG_ERROR => {
-                let code = word(body, 0).ok_or_else(short)? as i32;
+                let code = read_u32(body, 0).ok_or_else(short)? as i32;
                 return if code == 0 {
                     Ok(true)
                 } else {
@@ -97,7 +97,7 @@ fn take<T>(
 }
 
 fn discipline(body: &[u8]) -> Option<Discipline> {
-    let (interface, handle, parent) = (word(body, 4)?, word(body, 8)?, word(body, 12)?);
+    let (interface, handle, parent) = (read_u32(body, 4)?, read_u32(body, 8)?, read_u32(body, 12)?);
     Some(Discipline { interface, handle, parent, kind: text(attribute(body, TCA_KIND)?) })
 }
 
@@ -110,7 +110,7 @@ fn text(value: &[u8]) -> String {
 fn attribute(body: &[u8], wanted: u16) -> Option<&[u8]> {
     let mut attributes = body.get(TCMSG_BYTES..)?;
     while attributes.len() >= ATTRIBUTE_BYTES {
-        let (length, kind) = (usize::from(half(attributes, 0)?), half(attributes, 2)?);
+        let (length, kind) = (usize::from(read_u16(attributes, 0)?), read_u16(attributes, 2)?);
         let value = attributes.get(ATTRIBUTE_BYTES..length)?;
         if kind == wanted {
             return Some(value);
@@ -121,7 +121,7 @@ fn attribute(body: &[u8], wanted: u16) -> Option<&[u8]> {
 }
 
 fn short() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "rtnetlink answered with a message that is cut short")
+    io::Error::new(io::ErrorKind::InvalidData, "truncated rtnetlink message")
 }
 
 /// Parent of an interface's own discipline (TC_H_ROOT, include/uapi/linux/pkt_sched.h).
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn every_queue_has_to_keep_departure_times() {
+    fn every_queue_must_use_fq() {
         let found = [
             one(1, ROOT, "noqueue"),
             one(2, ROOT, "fq"),
@@ -178,7 +178,7 @@ mod tests {
         let length = message.len() as u32;
         message[..4].copy_from_slice(&length.to_ne_bytes());
         message[4..6].copy_from_slice(&RTM_NEWQDISC.to_ne_bytes());
-        // An attribute that claims more than there is.
+        // An attribute whose length exceeds the message.
         message[HEADER_BYTES + TCMSG_BYTES..].copy_from_slice(&[0xff, 0, 1, 0]);
         let mut found = Vec::new();
         assert!(!take(&message, RTM_NEWQDISC, discipline, &mut found).unwrap() && found.is_empty());

@@ -1,10 +1,9 @@
-//! How soon the calling thread gets a core that another one is using: a bench's client runs ahead of everything, a trial of the
-//! dataplane behind. Priorities of others are not touched.
-#![expect(unsafe_code, reason = "sched_setattr, which nix does not know")]
+//! Changes the scheduling priority of the calling thread only. Benchmark clients raise it, and the dataplane's I/O
+//! calibration lowers it.
+#![expect(unsafe_code, reason = "sched_setattr, which nix does not wrap")]
 use std::io;
 
-/// Lets the calling thread run whenever it can, before every ordinary thread (SCHED_FIFO of the lowest priority,
-/// sched(7)).
+/// Gives the calling thread the lowest real-time priority, above all normal threads (SCHED_FIFO, sched(7)).
 ///
 /// # Errors
 /// The system's error; `EPERM` without CAP_SYS_NICE.
@@ -15,15 +14,15 @@ pub fn run_ahead() -> io::Result<()> {
     write(&attributes)
 }
 
-/// Lets the calling thread, and those that it starts, leave nine tenths of a core to an ordinary thread that wants it.
-/// Not all of it, as SCHED_IDLE would: whoever shares its memory waits for it where it holds the kernel's lock on that,
-/// and would wait for seconds.
+/// Lowers the priority of the calling thread and the threads that it starts, so that a competing normal thread gets 90%
+/// of the core. SCHED_IDLE would be too low: a starved thread that holds the process's mmap lock would block the other
+/// threads for seconds.
 ///
 /// # Errors
 /// The system's error.
 pub fn run_behind() -> io::Result<()> {
     let mut attributes = read()?;
-    (attributes.sched_nice, attributes.sched_runtime) = (attributes.sched_nice.max(NICE_BEHIND), 0);
+    (attributes.sched_nice, attributes.sched_runtime) = (attributes.sched_nice.max(NICE_LOW), 0);
     write(&attributes)
 }
 
@@ -54,14 +53,14 @@ fn write(attributes: &libc::sched_attr) -> io::Result<()> {
 
 const SIZE: u32 = size_of::<libc::sched_attr>() as u32;
 /// A weight of 110 against 1024 (`sched_prio_to_weight` of the kernel).
-const NICE_BEHIND: i32 = 10;
+const NICE_LOW: i32 = 10;
 
 #[cfg(all(test, not(loom)))]
 mod tests {
     use super::*;
 
     #[test]
-    fn who_runs_behind_others_still_gets_a_core_soon() {
+    fn lowering_priority_keeps_the_scheduling_policy() {
         let (before, after) = std::thread::spawn(|| {
             let before = read().unwrap();
             run_behind().unwrap();
@@ -70,6 +69,6 @@ mod tests {
         .join()
         .unwrap();
         assert_eq!(after.sched_policy, before.sched_policy);
-        assert_eq!(after.sched_nice, before.sched_nice.max(NICE_BEHIND));
+        assert_eq!(after.sched_nice, before.sched_nice.max(NICE_LOW));
     }
 }

@@ -1,5 +1,5 @@
-//! Files sealed with a passphrase: written through [`Sealer`], read whole by [`open`]. `dwcp_abi::disk` draws the layout. Used
-//! by the command for copies of the state.
+//! Passphrase-encrypted files, written through [`Sealer`] and decrypted in full by [`open`]. `dwcp_abi::disk` defines
+//! the layout. The CLI uses them for backups.
 use std::io::{self, Write};
 use std::num::NonZeroU32;
 
@@ -9,18 +9,18 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use ring::pbkdf2;
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-/// Why a file is not opened.
+/// A file could not be decrypted.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// It is no sealed file.
-    #[error("it is not sealed: {0}")]
+    /// The file has no valid encryption header.
+    #[error("it is not encrypted: {0}")]
     Header(#[from] CodecError),
-    /// Another passphrase, or somebody changed it, or a part is missing: there is no telling which.
-    #[error("the passphrase is another one, or the file is damaged")]
+    /// The passphrase is wrong, or the file was modified or truncated. These cases are indistinguishable.
+    #[error("the passphrase is wrong, or the file is damaged")]
     Refused,
 }
 
-/// Seals what is written to it. Only [`Sealer::finish`] makes the file whole.
+/// Encrypts the data written to it. The file is complete only after [`Sealer::finish`].
 pub struct Sealer<W> {
     target: W,
     seal: Seal,
@@ -28,10 +28,10 @@ pub struct Sealer<W> {
 }
 
 impl<W: Write> Sealer<W> {
-    /// Writes the head. Deriving the key takes a good part of a second, as it has to.
+    /// Writes the header. Key derivation deliberately takes a large fraction of a second.
     ///
     /// # Errors
-    /// The system has no randomness, or `target` does not take the head.
+    /// The random number generator failed, or writing to `target` failed.
     pub fn new(target: W, passphrase: &[u8]) -> io::Result<Self> {
         Self::with(target, passphrase, ITERATIONS)
     }
@@ -45,10 +45,10 @@ impl<W: Write> Sealer<W> {
         Ok(Self { target, seal: Seal::new(&header, passphrase)?, segment })
     }
 
-    /// Writes the last segment; gives the target back.
+    /// Writes the last segment and returns the target.
     ///
     /// # Errors
-    /// `target` does not take it.
+    /// Writing to the target failed.
     pub fn finish(mut self) -> io::Result<W> {
         self.write_segment(true)?;
         Ok(self.target)
@@ -57,7 +57,7 @@ impl<W: Write> Sealer<W> {
     fn write_segment(&mut self, is_last: bool) -> io::Result<()> {
         let (nonce, aad) = self.seal.next(is_last);
         let sealed = self.seal.key.seal_in_place_append_tag(nonce, aad, &mut self.segment);
-        sealed.map_err(|_| io::Error::other("the file is too long to be sealed"))?;
+        sealed.map_err(|_| io::Error::other("the file is too long to be encrypted"))?;
         self.target.write_all(&self.segment)?;
         self.segment.clear();
         Ok(())
@@ -80,16 +80,16 @@ impl<W: Write> Write for Sealer<W> {
     }
 }
 
-/// Whether a file begins as a sealed one does.
+/// Whether `file` starts with the header of an encrypted file.
 #[must_use]
 pub fn is_sealed(file: &[u8]) -> bool {
     SealedHeader::is_of(file)
 }
 
-/// What is in a sealed file.
+/// Decrypts a whole file.
 ///
 /// # Errors
-/// [`OpenError`]; nothing of it is given away then.
+/// [`OpenError`]. No plaintext is returned unless all of it is authentic.
 pub fn open(mut file: Vec<u8>, passphrase: &[u8]) -> Result<Vec<u8>, OpenError> {
     let truncated = CodecError::Unknown { field: "length", value: file.len() as u64 };
     let header = SealedHeader::from_bytes(file.first_chunk::<SEALED_HEADER_BYTES>().ok_or(truncated)?)?;
@@ -126,7 +126,7 @@ impl Seal {
         Ok(Self { key: LessSafeKey::new(key), header: header.to_bytes(), number: 0 })
     }
 
-    /// No nonce comes twice: numbers count up, and the key is of this file alone, as its salt is.
+    /// Nonces never repeat: the segment number increases, and the random salt makes the key unique to this file.
     fn next(&mut self, is_last: bool) -> (Nonce, Aad<[u8; SEALED_HEADER_BYTES]>) {
         let mut nonce = [0; 12];
         nonce[..8].copy_from_slice(&self.number.to_le_bytes());
@@ -136,7 +136,7 @@ impl Seal {
     }
 }
 
-/// OWASP's figure for PBKDF2-HMAC-SHA256 (Password Storage Cheat Sheet, 2023).
+/// OWASP's recommendation for PBKDF2-HMAC-SHA256 (Password Storage Cheat Sheet, 2023).
 const ITERATIONS: u32 = 600_000;
 
 #[cfg(test)]
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn every_length_comes_back() {
+    fn every_length_round_trips() {
         for length in [0, 1, SEALED_SEGMENT_BYTES, SEALED_SEGMENT_BYTES + 1] {
             let plain: Vec<u8> = (0..length).map(|at| at as u8).collect();
             let file = sealed(&plain);
@@ -161,12 +161,12 @@ mod tests {
     }
 
     #[test]
-    fn what_was_changed_in_any_way_is_refused() {
+    fn modified_files_are_refused() {
         let plain = vec![5; 2 * SEALED_SEGMENT_BYTES + 10];
         let file = sealed(&plain);
         let segment = SEALED_SEGMENT_BYTES + SEALED_TAG_BYTES;
         let mut changed = vec![file.clone(); 5];
-        // A bit, the salt, the last segment, the order, the end.
+        // A flipped bit, a changed salt, a missing last segment, reordered segments, and an appended byte.
         changed[0][100] ^= 1;
         changed[1][20] ^= 1;
         changed[2].truncate(SEALED_HEADER_BYTES + 2 * segment);

@@ -1,5 +1,5 @@
-//! Shared memory: a sealed memfd, mapped as atomic words. The dataplane creates it, control opens what it was handed;
-//! [`crate::link`] knows what the words mean.
+//! Shared memory: a sealed memfd, mapped as atomic words. The dataplane creates it and control maps the descriptor that
+//! it receives. [`crate::link`] interprets the contents.
 #![expect(unsafe_code, reason = "mapping memory and viewing it as a slice")]
 use std::ffi::CStr;
 use std::num::NonZeroUsize;
@@ -15,7 +15,7 @@ use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::mman::{MapFlags, ProtFlags, mmap, munmap};
 use nix::sys::stat::fstat;
 
-/// A mapped memfd whose size nobody can change. Unmapped and closed with its owner.
+/// A mapped memfd with a sealed size. Dropping it unmaps and closes it.
 #[derive(Debug)]
 pub struct SharedMemory {
     descriptor: OwnedFd,
@@ -23,7 +23,7 @@ pub struct SharedMemory {
     length_bytes: NonZeroUsize,
 }
 
-/// Why shared memory was not created or is not taken.
+/// Shared memory could not be created or failed validation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ShmError {
     /// A system call failed.
@@ -34,7 +34,7 @@ pub enum ShmError {
         /// Its error.
         errno: Errno,
     },
-    /// The memory has not the expected size, or the size is no multiple of a word.
+    /// The size is not the expected one, or is not a multiple of a word.
     #[error("shared memory has {found} bytes instead of {expected}")]
     Size {
         /// Bytes found.
@@ -42,7 +42,7 @@ pub enum ShmError {
         /// Bytes expected.
         expected: usize,
     },
-    /// The memory could change its size under us.
+    /// The size is not sealed, so it could change while the memory is mapped.
     #[error("shared memory lacks seals: has {found:#x}, needs {needed:#x}")]
     Unsealed {
         /// Seals found.
@@ -57,15 +57,15 @@ fn system(call: &'static str) -> impl FnOnce(Errno) -> ShmError {
 }
 
 impl SharedMemory {
-    /// Creates zeroed memory, reserves its pages and seals its size. `name` shows in `/proc/PID/maps`.
+    /// Creates zeroed memory, reserves its pages and seals its size. `name` appears in `/proc/PID/maps`.
     ///
     /// # Errors
-    /// [`ShmError::System`], [`ShmError::Size`] for a size of zero or of no whole words.
+    /// [`ShmError::System`]; [`ShmError::Size`] if the size is zero or not a multiple of a word.
     pub fn create(name: &CStr, length_bytes: usize) -> Result<Self, ShmError> {
         let flags = MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING;
         let descriptor = memfd_create(name, flags).map_err(system("memfd_create"))?;
         let size = file_size(length_bytes)?;
-        // Pages are taken now: running out of memory is an error here and would be a SIGBUS later.
+        // Allocate the pages now, so that running out of memory is an error here and not a SIGBUS later.
         fallocate(&descriptor, FallocateFlags::empty(), 0, size).map_err(system("fallocate"))?;
         fcntl(&descriptor, FcntlArg::F_ADD_SEALS(SEALS)).map_err(system("fcntl(F_ADD_SEALS)"))?;
         Self::open(descriptor, length_bytes)
@@ -77,7 +77,7 @@ impl SharedMemory {
     /// Any [`ShmError`]; the descriptor is closed.
     pub fn open(descriptor: OwnedFd, length_bytes: usize) -> Result<Self, ShmError> {
         let size = file_size(length_bytes)?;
-        // Seals before size: sealed, the size that we read next stays true.
+        // Check the seals first, so that the size read next cannot change.
         let found = fcntl(&descriptor, FcntlArg::F_GET_SEALS).map_err(system("fcntl(F_GET_SEALS)"))?;
         if found & SEALS.bits() != SEALS.bits() {
             return Err(ShmError::Unsealed { found, needed: SEALS.bits() });
@@ -104,9 +104,9 @@ impl SharedMemory {
     /// The memory as words.
     #[must_use]
     pub fn words(&self) -> &[AtomicU64] {
-        // SAFETY: `start` is page-aligned and maps `length_bytes` readable and writable bytes until drop, which the
-        // borrow of `self` outlasts not; all bit patterns are valid words; other processes write them concurrently,
-        // which atomics allow, and nobody here makes a reference to them that is not atomic.
+        // SAFETY: `start` is page-aligned and maps `length_bytes` readable and writable bytes until drop, so it
+        // outlives the borrow. All bit patterns are valid. Other processes may write concurrently, which atomics allow,
+        // and no non-atomic reference is ever created.
         unsafe { std::slice::from_raw_parts(self.start.as_ptr(), self.length_bytes.get() / WORD_BYTES) }
     }
 }
@@ -138,7 +138,7 @@ pub struct Part {
 }
 
 impl Part {
-    /// The part of `memory` that `section` names; empty where it lies outside.
+    /// The part of `memory` that `section` describes. It is empty if the section is out of bounds.
     #[must_use]
     pub fn new(memory: &Arc<SharedMemory>, section: &Section) -> Self {
         Self { memory: Arc::clone(memory), words: section.words() }
@@ -160,7 +160,7 @@ fn file_size(length_bytes: usize) -> Result<i64, ShmError> {
     i64::try_from(length_bytes).map_err(|_| wrong)
 }
 
-/// Nobody can shrink it (an access beyond the end is a SIGBUS), grow it, or lift these seals.
+/// Forbids shrinking (an access beyond the end raises SIGBUS), growing and changing the seals.
 const SEALS: SealFlag = SealFlag::F_SEAL_SHRINK.union(SealFlag::F_SEAL_GROW).union(SealFlag::F_SEAL_SEAL);
 
 const WORD_BYTES: usize = size_of::<AtomicU64>();

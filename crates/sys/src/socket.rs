@@ -1,6 +1,6 @@
-//! Options and figures of TCP sockets. Lanes are tuned with these by the dataplane's door and workers; which values
-//! are right is the plan's business.
-#![expect(unsafe_code, reason = "socket options that nix does not know")]
+//! TCP socket options and statistics. The dataplane's connector and workers apply them to lanes, with values from the
+//! runtime configuration.
+#![expect(unsafe_code, reason = "socket options that nix does not wrap")]
 pub mod listen;
 
 use std::ffi::OsString;
@@ -15,7 +15,7 @@ use nix::sys::socket::{
     socket, sockopt,
 };
 
-/// Sends small writes at once (TCP_NODELAY).
+/// Disables Nagle's algorithm (TCP_NODELAY).
 ///
 /// # Errors
 /// The system's error.
@@ -23,10 +23,10 @@ pub fn set_no_delay(socket: &impl AsFd) -> io::Result<()> {
     Ok(setsockopt(socket, sockopt::TcpNoDelay, &true)?)
 }
 
-/// Chooses the congestion control by its kernel name, for example `bbr`.
+/// Selects the congestion control by its kernel name, for example `bbr`.
 ///
 /// # Errors
-/// The system's error; `NotFound` where the kernel has none of that name, `PermissionDenied` where it is restricted.
+/// The system's error; `NotFound` if the kernel has no such algorithm, `PermissionDenied` if it is restricted.
 pub fn set_congestion_control(socket: &impl AsFd, name: &str) -> io::Result<()> {
     Ok(setsockopt(socket, sockopt::TcpCongestion, &OsString::from(name))?)
 }
@@ -40,8 +40,8 @@ pub fn congestion_control(socket: &impl AsFd) -> io::Result<String> {
     Ok(name.to_string_lossy().trim_end_matches('\0').to_owned())
 }
 
-/// Limits the rate at which the socket sends (SO_MAX_PACING_RATE, socket(7)); `None` = no limit. TCP paces itself
-/// where the `fq` queueing discipline is absent.
+/// Limits the socket's send rate (SO_MAX_PACING_RATE, socket(7)); `None` = no limit. Without the `fq` qdisc, TCP uses
+/// its internal pacing.
 ///
 /// # Errors
 /// The system's error.
@@ -60,8 +60,8 @@ pub fn pacing_rate(socket: &impl AsFd) -> io::Result<Option<u64>> {
     Ok(Some(u64::from_ne_bytes(bytes)).filter(|&rate| rate != u64::MAX))
 }
 
-/// Bounds what waits in the socket without having been sent (TCP_NOTSENT_LOWAT, tcp(7)), so that what is written next is
-/// chosen late; `None` = no bound but the buffer's.
+/// Limits the unsent bytes queued in the socket (TCP_NOTSENT_LOWAT, tcp(7)), so that the sender can choose the next
+/// data late. With `None`, only the buffer size limits them.
 ///
 /// # Errors
 /// The system's error.
@@ -70,7 +70,7 @@ pub fn set_unsent_bound(socket: &impl AsFd, bytes: Option<u32>) -> io::Result<()
     set_option(socket, libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, &bound.to_ne_bytes())
 }
 
-/// Asks for a send buffer; the kernel doubles it and caps it at `net.core.wmem_max`. Ends autotuning.
+/// Sets the send buffer size and disables autotuning. The kernel doubles the value and caps it at `net.core.wmem_max`.
 ///
 /// # Errors
 /// The system's error.
@@ -78,8 +78,8 @@ pub fn set_send_buffer(socket: &impl AsFd, size_bytes: usize) -> io::Result<()> 
     Ok(setsockopt(socket, sockopt::SndBuf, &size_bytes.min(BUFFER_BYTES_MAX))?)
 }
 
-/// Asks for a receive buffer; the kernel doubles it and caps it at `net.core.rmem_max`. Ends autotuning. The window
-/// scale is agreed when the connection starts: set it before `connect` and before `listen`.
+/// Sets the receive buffer size and disables autotuning. The kernel doubles the value and caps it at
+/// `net.core.rmem_max`. Call it before `connect` or `listen`, because the window scale is negotiated in the handshake.
 ///
 /// # Errors
 /// The system's error.
@@ -87,8 +87,8 @@ pub fn set_receive_buffer(socket: &impl AsFd, size_bytes: usize) -> io::Result<(
     Ok(setsockopt(socket, sockopt::RcvBuf, &size_bytes.min(BUFFER_BYTES_MAX))?)
 }
 
-/// Says that the socket is writable only while fewer unsent bytes wait in it (TCP_NOTSENT_LOWAT, tcp(7)): data is
-/// chosen late, memory stays small.
+/// Makes the socket writable only while fewer than `size_bytes` unsent bytes are queued (TCP_NOTSENT_LOWAT, tcp(7)).
+/// This saves memory and lets the sender choose the next data late.
 ///
 /// # Errors
 /// The system's error.
@@ -96,8 +96,8 @@ pub fn set_unsent_low_water(socket: &impl AsFd, size_bytes: u32) -> io::Result<(
     set_option(socket, libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, &size_bytes.to_ne_bytes())
 }
 
-/// Wakes whoever waits for bytes when so many are there, or none will come (SO_RCVLOWAT, socket(7)). The kernel caps it at
-/// half of the receive buffer.
+/// Makes the socket readable only once `size_bytes` have arrived or the stream has ended (SO_RCVLOWAT, socket(7)). The
+/// kernel caps the value at half the receive buffer.
 ///
 /// # Errors
 /// The system's error.
@@ -106,8 +106,8 @@ pub fn set_receive_low_water(socket: &impl AsFd, size_bytes: u32) -> io::Result<
     set_option(socket, libc::SOL_SOCKET, libc::SO_RCVLOWAT, &size.to_ne_bytes())
 }
 
-/// Ends a connection at once, with what waits in it (connect(2) with AF_UNSPEC): from then on the kernel uses no memory
-/// that was lent to it.
+/// Aborts a connection and discards its queued data (connect(2) with AF_UNSPEC), so that the kernel releases its
+/// zero-copy buffers.
 ///
 /// # Errors
 /// The system's error.
@@ -119,18 +119,18 @@ pub fn disconnect(socket: &impl AsFd) -> io::Result<()> {
     Ok(Errno::result(done).map(drop)?)
 }
 
-/// When a silent connection is probed and given up.
+/// TCP keepalive parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Keepalive {
-    /// Silence before the first probe; whole seconds, at least one.
+    /// Idle time before the first probe; whole seconds, at least one.
     pub idle: Duration,
     /// Time between probes; whole seconds, at least one.
     pub interval: Duration,
-    /// Probes without answer until the connection is lost.
+    /// Unanswered probes after which the connection is dropped.
     pub probes: u8,
 }
 
-/// Has the kernel probe a silent connection (tcp(7)).
+/// Enables TCP keepalive (tcp(7)).
 ///
 /// # Errors
 /// The system's error.
@@ -168,64 +168,63 @@ pub fn listen_shared(address: SocketAddr, backlog: u16) -> io::Result<TcpListene
     Ok(listener.into())
 }
 
-/// What the kernel knows of a connection (TCP_INFO, include/uapi/linux/tcp.h). Figures that an older kernel lacks
-/// are zero.
+/// Statistics of a connection (TCP_INFO, include/uapi/linux/tcp.h). Fields that an older kernel lacks are zero.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TcpFigures {
     /// Smoothed round-trip time in microseconds.
     pub rtt_us: u32,
     /// Its mean deviation in microseconds.
     pub rtt_variance_us: u32,
-    /// Least round-trip time seen lately, in microseconds; `u32::MAX` = none yet.
+    /// Recent minimum RTT in microseconds; `u32::MAX` before the first sample.
     pub rtt_min_us: u32,
     /// Congestion window in segments.
     pub window_segments: u32,
     /// Size of a sent segment in bytes.
     pub segment_bytes: u32,
-    /// Segments sent again since the connection began.
+    /// Segments retransmitted since the connection began.
     pub retransmits: u32,
-    /// Data segments sent, repeats included.
+    /// Data segments sent, including retransmissions.
     pub segments_sent: u32,
     /// Bytes in the socket that were not sent yet.
     pub unsent_bytes: u32,
-    /// Latest measured rate of delivery in bytes per second.
+    /// The latest delivery rate sample in bytes per second.
     pub delivery_bytes_per_s: u64,
-    /// Rate at which the kernel paces now in bytes per second; `u64::MAX` = not at all.
+    /// The current pacing rate in bytes per second; `u64::MAX` if unpaced.
     pub pacing_bytes_per_s: u64,
-    /// Bytes that the peer acknowledged, all before them included.
+    /// Bytes acknowledged cumulatively.
     pub acked_bytes: u64,
-    /// Bytes that came from the peer.
+    /// Bytes received.
     pub received_bytes: u64,
-    /// Segments behind a gap that the peer has too (RFC 2018).
+    /// Segments acknowledged selectively (RFC 2018).
     pub sacked_segments: u32,
-    /// Bytes sent again.
+    /// Bytes retransmitted.
     pub resent_bytes: u64,
-    /// Payload that was sent, with what was sent again.
+    /// Payload bytes sent, including retransmissions.
     pub sent_bytes: u64,
     /// Time with data to send in microseconds.
     pub busy_us: u64,
-    /// Part of it in which the peer's window was the limit, in microseconds.
+    /// The part of `busy_us` that was limited by the peer's receive window.
     pub receiver_limited_us: u64,
-    /// Part of it in which our send buffer was the limit, in microseconds.
+    /// The part of `busy_us` that was limited by the send buffer.
     pub buffer_limited_us: u64,
 }
 
 impl TcpFigures {
-    /// Bytes that are at the peer's kernel, those behind a gap included.
+    /// Bytes that have reached the peer's kernel, including selectively acknowledged ones.
     #[must_use]
     pub fn arrived_bytes(&self) -> u64 {
         self.acked_bytes + u64::from(self.sacked_segments) * u64::from(self.segment_bytes)
     }
 }
 
-/// The IP address in one of the kernel's; `None` where it is of another kind.
+/// The IP address of a socket address, or `None` for other address families.
 #[must_use]
 pub fn ip_of(address: &SockaddrStorage) -> Option<IpAddr> {
     let four = address.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
     four.or_else(|| address.as_sockaddr_in6().map(|address| IpAddr::V6(address.ip())))
 }
 
-/// Reads a connection's figures.
+/// Reads a connection's statistics.
 ///
 /// # Errors
 /// The system's error.
@@ -260,7 +259,7 @@ fn parse_tcp_info(bytes: &[u8; TCP_INFO_BYTES]) -> TcpFigures {
     }
 }
 
-/// Lets the kernel size both buffers again, after a fixed size had ended that (SO_BUF_LOCK, Linux 5.14).
+/// Re-enables autotuning of both buffers after a fixed size disabled it (SO_BUF_LOCK, Linux 5.14).
 ///
 /// # Errors
 /// The system's error.
@@ -285,7 +284,7 @@ fn get_option(socket: &impl AsFd, level: i32, name: i32, value: &mut [u8]) -> io
     Ok(Errno::result(done).map(drop)?)
 }
 
-/// Up to and with `tcpi_bytes_retrans`.
+/// Up to and including `tcpi_bytes_retrans`.
 const TCP_INFO_BYTES: usize = 216;
 
 /// The kernel takes an `int` and doubles it.
@@ -359,19 +358,19 @@ mod tests {
     }
 
     #[test]
-    fn figures_follow_the_data() {
+    fn stats_follow_the_data() {
         let (mut socket, mut peer) = pair();
         socket.write_all(&[7; 5_000]).unwrap();
         peer.read_exact(&mut [0; 5_000]).unwrap();
         peer.write_all(&[1]).unwrap();
         socket.read_exact(&mut [0]).unwrap();
-        let figures = tcp_figures(&socket).unwrap();
-        assert!(figures.rtt_us > 0 && figures.rtt_us < 10_000_000, "{figures:?}");
-        assert!(figures.segment_bytes >= 500 && figures.window_segments > 0, "{figures:?}");
+        let stats = tcp_figures(&socket).unwrap();
+        assert!(stats.rtt_us > 0 && stats.rtt_us < 10_000_000, "{stats:?}");
+        assert!(stats.segment_bytes >= 500 && stats.window_segments > 0, "{stats:?}");
         // The SYN counts as one.
-        assert_eq!((figures.acked_bytes, figures.unsent_bytes), (5_001, 0), "{figures:?}");
-        assert_eq!(figures.sent_bytes, 5_000, "{figures:?}");
-        assert!(figures.segments_sent >= 1 && figures.rtt_min_us <= figures.rtt_us * 8, "{figures:?}");
+        assert_eq!((stats.acked_bytes, stats.unsent_bytes), (5_001, 0), "{stats:?}");
+        assert_eq!(stats.sent_bytes, 5_000, "{stats:?}");
+        assert!(stats.segments_sent >= 1 && stats.rtt_min_us <= stats.rtt_us * 8, "{stats:?}");
     }
 
     #[test]

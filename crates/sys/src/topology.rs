@@ -1,6 +1,6 @@
-//! The machine's processors as this process may use them, from sysfs and the affinity mask (which cpusets and
-//! containers narrow), and pinning. The dataplane chooses its workers' cores here. With the feature `hwloc`
-//! libhwloc is asked for the same facts.
+//! CPU topology and thread pinning. The topology comes from sysfs, or from libhwloc with the `hwloc` feature, and is
+//! restricted to the affinity mask, which cpusets and containers narrow. The dataplane uses it to choose its workers'
+//! cores.
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
@@ -26,13 +26,13 @@ pub struct Topology {
 }
 
 impl Topology {
-    /// Reads the machine's topology, narrowed to the calling thread's affinity mask.
+    /// Reads the machine's topology, restricted to the calling thread's affinity mask.
     ///
     /// # Errors
-    /// The system's error. Files that sysfs lacks are no error: each processor is then a core of its own.
+    /// The system's error. Missing sysfs files are not an error; each CPU then counts as a separate core.
     pub fn of_this_process() -> io::Result<Self> {
         let (sysfs, allowed) = (Path::new("/sys"), allowed_cores()?);
-        // It reads there, too. Where a container shows nothing of it, it says so on standard error, past the log.
+        // libhwloc also reads sysfs. If a container hides it, libhwloc complains on stderr and bypasses the log.
         #[cfg(feature = "hwloc")]
         if sysfs.join("devices/system/cpu").exists() {
             match crate::hwloc::processors(&allowed) {
@@ -43,8 +43,8 @@ impl Topology {
         Ok(Self::read(sysfs, &allowed))
     }
 
-    /// Reads the topology below `sysfs`, narrowed to the cores in `allowed`. What is missing or unreadable there
-    /// makes processors cores of their own on node 0.
+    /// Reads the topology under `sysfs`, restricted to `allowed`. A CPU whose files are missing or unreadable counts as
+    /// a separate core on node 0.
     #[must_use]
     pub fn read(sysfs: &Path, allowed: &BTreeSet<usize>) -> Self {
         let nodes = numa_nodes(sysfs);
@@ -75,10 +75,10 @@ impl Topology {
         self.processors.iter().map(|processor| processor.physical).collect::<BTreeSet<_>>().len()
     }
 
-    /// Cores for `workers` threads that never sleep for long; 0 = as many as there are physical cores beside the
-    /// `reserve_for_control` first ones, at least one. One thread per physical core, the reserved ones (where the
-    /// kernel's own work and control run) after all others, second threads of a core last. Never two workers on one
-    /// processor: fewer cores come back where there are not enough.
+    /// Chooses CPUs for `workers` busy threads. With 0, chooses one per physical core except the first
+    /// `reserve_for_control`, and at least one. Unreserved physical cores are preferred, then the reserved ones (which
+    /// run kernel work and control), then SMT siblings. No CPU is chosen twice, so the result may be shorter than
+    /// requested.
     #[must_use]
     pub fn choose_cores(&self, workers: usize, reserve_for_control: usize) -> Vec<usize> {
         let reserved = self.reserved(reserve_for_control);
@@ -95,13 +95,13 @@ impl Topology {
         preferred.into_iter().take(wanted).map(|(_, _, processor)| processor.core).collect()
     }
 
-    /// Cores that no worker of `workers` (an answer of [`Topology::choose_cores`]) uses: for control and for the
-    /// dataplane's other threads. All cores where the workers use every one.
+    /// The CPUs not in `workers` (a result of [`Topology::choose_cores`]), for control and the dataplane's other
+    /// threads. Returns all CPUs if the workers use every one.
     #[must_use]
     pub fn cores_beside(&self, workers: &[usize]) -> Vec<usize> {
         let all = self.processors.iter().map(|processor| processor.core);
-        let beside: Vec<usize> = all.clone().filter(|core| !workers.contains(core)).collect();
-        if beside.is_empty() { all.collect() } else { beside }
+        let unused: Vec<usize> = all.clone().filter(|core| !workers.contains(core)).collect();
+        if unused.is_empty() { all.collect() } else { unused }
     }
 
     /// The physical cores with the lowest numbers.
@@ -119,10 +119,10 @@ pub fn pin_current_thread(core: usize) -> io::Result<()> {
     pin_current_thread_to(&[core])
 }
 
-/// Binds the calling thread to several cores, among which the kernel schedules it.
+/// Binds the calling thread to a set of cores.
 ///
 /// # Errors
-/// The system's error; `InvalidInput` where none of the cores exists and is allowed.
+/// The system's error; `InvalidInput` if none of the cores exists and is allowed.
 pub fn pin_current_thread_to(cores: &[usize]) -> io::Result<()> {
     let mut mask = CpuSet::new();
     for core in cores {
@@ -142,7 +142,7 @@ pub fn allowed_cores() -> io::Result<BTreeSet<usize>> {
 
 fn first_sibling(sysfs: &Path, core: usize) -> Option<usize> {
     let topology = sysfs.join(format!("devices/system/cpu/cpu{core}/topology"));
-    // The first name is the current one, the second the one before Linux 5.
+    // The second name is for kernels before Linux 5.
     let siblings = ["core_cpus_list", "thread_siblings_list"]
         .iter()
         .find_map(|name| read_list(&topology.join(name)))

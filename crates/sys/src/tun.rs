@@ -1,7 +1,7 @@
-//! TUN devices with offloads (Documentation/networking/tuntap.rst): IP packets of the network namespace in which the
-//! device was made, each behind a `virtio_net_hdr` of [`Tun::HEADER_BYTES`] bytes. Used by the link emulator of tests
-//! and benches; what is in a packet is not this file's business.
-#![expect(unsafe_code, reason = "requests of the TUN driver that nix does not know")]
+//! TUN devices with offloads (Documentation/networking/tuntap.rst). A device carries the IP packets of the network
+//! namespace in which it was created, each preceded by a `virtio_net_hdr` of [`Tun::HEADER_BYTES`] bytes. Used by the
+//! link emulator, which parses the packets.
+#![expect(unsafe_code, reason = "requests of the TUN driver that nix does not wrap")]
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice, Read as _, Write as _};
 use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd};
@@ -9,7 +9,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 
 use nix::errno::Errno;
 
-/// Whether the kernel may hand over packets that it has not cut into segments or summed up yet.
+/// Whether the kernel may deliver packets before segmentation and checksumming.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Offload {
     /// Checksums and segmentation of TCP and UDP are left to the reader.
@@ -19,7 +19,7 @@ pub enum Offload {
     Off,
 }
 
-/// One device, not blocking.
+/// A non-blocking TUN device.
 #[derive(Debug)]
 pub struct Tun {
     file: File,
@@ -29,11 +29,11 @@ impl Tun {
     /// Length of the `virtio_net_hdr` before each packet, little endian.
     pub const HEADER_BYTES: usize = 10;
 
-    /// Makes a device of this name in the network namespace of the calling thread. It vanishes with the value.
+    /// Creates a device in the calling thread's network namespace. Dropping the value removes it.
     ///
     /// # Errors
-    /// The system's error: `NotFound` without `/dev/net/tun`, `PermissionDenied` without CAP_NET_ADMIN,
-    /// `InvalidInput` for a name that the kernel does not take.
+    /// The system's error: `NotFound` without `/dev/net/tun`, `PermissionDenied` without CAP_NET_ADMIN, `InvalidInput`
+    /// for an invalid name.
     pub fn open(name: &str, offload: Offload) -> io::Result<Self> {
         let file =
             OpenOptions::new().read(true).write(true).custom_flags(libc::O_NONBLOCK).open("/dev/net/tun")?;
@@ -56,7 +56,7 @@ impl Tun {
             Offload::On => libc::TUN_F_CSUM | TCP_SEGMENTS | UDP_SEGMENTS,
             Offload::Off => 0,
         };
-        // Kernels before 6.2 do not know UDP segments.
+        // Kernels before 6.2 do not support UDP segmentation offload.
         tun.set_offloads(offloads).or_else(|error| match error.raw_os_error() {
             Some(libc::EINVAL) => tun.set_offloads(offloads & !UDP_SEGMENTS),
             _ => Err(error),
@@ -71,18 +71,18 @@ impl Tun {
         Ok(Errno::result(set).map(drop)?)
     }
 
-    /// Takes the next packet, header first; its length with the header.
+    /// Reads the next packet with its header, and returns their total length.
     ///
     /// # Errors
-    /// The system's error; `WouldBlock` where none waits.
+    /// The system's error; `WouldBlock` if no packet is pending.
     pub fn receive(&self, into: &mut [u8]) -> io::Result<usize> {
         (&self.file).read(into)
     }
 
-    /// Puts one packet, given in parts of which the first begins with the header.
+    /// Writes one packet from `parts`, which start with the header.
     ///
     /// # Errors
-    /// The system's error; `InvalidInput` where header and packet disagree.
+    /// The system's error; `InvalidInput` if the header does not match the packet.
     pub fn send(&self, parts: &[IoSlice<'_>]) -> io::Result<()> {
         let sent = (&self.file).write_vectored(parts)?;
         // The driver takes a packet whole or not at all.

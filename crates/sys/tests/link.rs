@@ -1,5 +1,5 @@
-//! The link as control and dataplane use it: attached over a socket, driven through both rings from two threads,
-//! attached again, and refused where what is handed over cannot be trusted.
+//! Tests the IPC channel: attaching over a socket, using both rings from two threads, reattaching, and refusing invalid
+//! descriptors.
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::sync::mpsc;
@@ -33,7 +33,7 @@ fn attached(workers: u16) -> Attached {
     Attached { version: LINK_VERSION, workers, instance: INSTANCE, pid: 1, fingerprint: [9; 32] }
 }
 
-/// A dataplane that answers one `Attach` with `answer`, and what control makes of it.
+/// Runs a dataplane that answers one `Attach` with `answer`, and returns control's result.
 fn exchange(answer: impl FnOnce(&UnixStream) + Send) -> Result<(Attached, Link), LinkError> {
     let (control, dataplane) = UnixStream::pair().unwrap();
     thread::scope(|scope| {
@@ -155,9 +155,9 @@ fn a_control_that_restarts_finds_the_rings_as_they_were() {
 fn statistics_and_features_reach_control() {
     let dataplane = Link::create(2, INSTANCE).unwrap();
     let control = request_from(&dataplane);
-    let mut figures = WorkerFigures::default();
-    figures.add(WorkerCounter::BytesSent, 42);
-    dataplane.workers[1].region.stats_writer().publish(&figures);
+    let mut stats = WorkerFigures::default();
+    stats.add(WorkerCounter::BytesSent, 42);
+    dataplane.workers[1].region.stats_writer().publish(&stats);
     assert_eq!(control.workers[1].region.stats().unwrap().value(WorkerCounter::BytesSent), 42);
     assert_eq!(control.workers[0].region.stats().unwrap().value(WorkerCounter::BytesSent), 0);
     let mut node = NodeFigures::default();
@@ -176,10 +176,10 @@ fn a_reader_of_busy_statistics_gets_consistent_copies_only() {
     thread::scope(|scope| {
         let region = &dataplane.workers[0].region;
         scope.spawn(move || {
-            let (mut writer, mut figures) = (region.stats_writer(), WorkerFigures::default());
+            let (mut writer, mut stats) = (region.stats_writer(), WorkerFigures::default());
             while stopped.try_recv() == Err(mpsc::TryRecvError::Empty) {
-                WorkerCounter::ALL.iter().for_each(|counter| figures.add(*counter, 1));
-                writer.publish(&figures);
+                WorkerCounter::ALL.iter().for_each(|counter| stats.add(*counter, 1));
+                writer.publish(&stats);
             }
         });
         for _ in 0..5_000 {
@@ -219,7 +219,7 @@ fn a_dataplane_that_cannot_start_says_why() {
     let long = "ä".repeat(1000);
     for (why, length) in [("no such address", 15), (&long[..], 768)] {
         match exchange(|socket| Link::decline(socket, why).unwrap()) {
-            Err(LinkError::Unable(said)) => assert_eq!(said, why[..length]),
+            Err(LinkError::Unable(message)) => assert_eq!(message, why[..length]),
             other => panic!("{other:?}"),
         }
     }
@@ -251,7 +251,7 @@ fn garbage_and_silence_on_the_socket_are_errors() {
 }
 
 #[test]
-fn a_damaged_ring_is_started_over_by_whoever_attaches() {
+fn a_damaged_ring_is_reset_on_attach() {
     let dataplane = Link::create(1, INSTANCE).unwrap();
     let (left, right) = UnixStream::pair().unwrap();
     dataplane.offer(&left, &attached(1)).unwrap();

@@ -1,6 +1,6 @@
-//! Streams over queue pairs of real ports. `cargo xtask test --full` runs this in the virtual machine, which has two ports of
-//! soft-RoCE with a wire between them, `rxe0` at `wire0` and `rxe1` at `wire1`; there `DWCP_TEST_DEMANDS=rdma` makes their
-//! absence a failure. Run with one thread: tests cut the wire.
+//! Tests RDMA streams on real ports. `cargo xtask test --full` runs this in the virtual machine, which has two
+//! connected soft-RoCE ports, `rxe0` on `wire0` and `rxe1` on `wire1`. There, `DWCP_TEST_DEMANDS=rdma` turns their
+//! absence into a failure. Run with one thread, because tests take the link down.
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::process::Command;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use dwcp_sys::proactor::{BufferId, Completion, Errno, Handle, Options, Proactor, Span, Wait};
 use dwcp_sys::rdma::{Device, QueuePair, SharedReceives};
 
-/// The two ports, or a line that says why this machine cannot test with them.
+/// Opens the two ports, or prints why the test is skipped.
 fn ports() -> Option<[Arc<Device>; 2]> {
     let demanded = std::env::var("DWCP_TEST_DEMANDS").is_ok_and(|demands| demands.contains("rdma"));
     let devices = ["rxe0", "rxe1"].map(|name| Device::open(name, 1, &[]));
@@ -51,7 +51,7 @@ impl Side {
 
     fn wait(&mut self) -> Completion {
         let mut out = Vec::new();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while out.is_empty() {
             assert!(Instant::now() < deadline, "nothing happened: {:?}", self.proactor);
             self.proactor.turn(Wait::Until(Duration::from_secs(1)), &mut out).unwrap();
@@ -79,7 +79,7 @@ fn span(length: u32) -> Span {
     Span { buffer: BufferId(0), start: 3, length }
 }
 
-/// Sends and checks rounds of many sizes; each byte follows from its place and its round.
+/// Sends and verifies messages of many sizes. Each byte depends on its offset and round.
 fn talk(side: &mut Side, turn: bool) {
     for (round, length) in LENGTHS.into_iter().enumerate() {
         let byte = |at: usize| (at.wrapping_mul(2_654_435_761) >> 13) as u8 ^ round as u8;
@@ -119,8 +119,8 @@ fn a_wire_that_is_cut_breaks_the_stream_soon_and_a_new_one_stands_when_it_is_bac
     assert!(one.trouble().contains("rxe0 port 1 is"), "{}", one.trouble());
     assert!(devices[0].prepare(Ipv4Addr::LOCALHOST.into(), None, None).is_err());
     ip(&["link", "set", "wire0", "up"]);
-    assert!(started.elapsed() < PATIENCE);
-    let deadline = Instant::now() + PATIENCE;
+    assert!(started.elapsed() < TIMEOUT);
+    let deadline = Instant::now() + TIMEOUT;
     while devices[0].prepare(Ipv4Addr::LOCALHOST.into(), None, None).is_err() {
         assert!(Instant::now() < deadline, "the port does not come back");
         std::thread::yield_now();
@@ -150,7 +150,7 @@ fn an_end_that_goes_away_ends_the_stream_without_trouble() {
     assert_eq!(one.trouble(), "none");
 }
 
-/// More pairs than one queue is for come and go, and the last ones still receive: nothing is used up for good.
+/// Creates and destroys more queue pairs than one SRQ serves. The last ones must still receive, so no requests leak.
 #[test]
 fn pairs_of_a_peer_share_their_receives() {
     let Some(devices) = ports() else { return };
@@ -166,7 +166,7 @@ fn pairs_of_a_peer_share_their_receives() {
         let (first_end, second_end) = (*first.end(), *second.end());
         let pair = first.connect(&second_end).unwrap();
         let far_pair = second.connect(&first_end).unwrap();
-        // Most end without having looked at what has come.
+        // Most queue pairs are destroyed without polling their completions.
         let mut other = Side::new((far_line, far_pair));
         assert_eq!(other.send(200), Ok(200));
         if round % 10 == 9 {
@@ -190,4 +190,4 @@ fn ip(arguments: &[&str]) {
 const LARGE: u32 = 1 << 20;
 const LENGTHS: [u32; 12] =
     [1, 63, 65, 1024, 4096, 65_535, 65_536, 65_537, 131_073, 524_288, 1_000_000, 1_048_573];
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);

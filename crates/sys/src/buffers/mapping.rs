@@ -1,6 +1,6 @@
-//! Anonymous memory for a pool: hugepages where they are granted, transparent ones where they are not.
+//! Anonymous memory for buffers, backed by reserved hugepages if available and by transparent hugepages otherwise.
 //!
-//! Only `Pool` uses it. It hands out an address, never a slice.
+//! A mapping exposes only its address, never a slice.
 #![expect(unsafe_code, reason = "mmap, madvise and munmap")]
 
 use std::ffi::c_void;
@@ -22,7 +22,7 @@ pub(crate) struct Mapping {
     leaked: bool,
 }
 
-/// What the memory consists of.
+/// The kind of pages that back a mapping.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Pages {
     /// Reserved hugepages (hugetlbfs): in use, or why not.
@@ -39,20 +39,20 @@ pub(crate) enum Refusal {
 }
 
 impl Refusal {
-    /// Why there are no reserved hugepages, for the operator.
+    /// Explains to the operator why reserved hugepages are not used.
     pub(crate) fn explain_reserved(self) -> String {
         match self {
-            Refusal::NotWanted => "not wanted by the configuration".to_owned(),
+            Refusal::NotWanted => "disabled in the configuration".to_owned(),
             Refusal::NotNeeded => "not needed".to_owned(),
             Refusal::Kernel(Errno::ENOMEM) => "too few are free: see vm.nr_hugepages".to_owned(),
             Refusal::Kernel(errno) => errno.desc().to_owned(),
         }
     }
 
-    /// Why there are no transparent hugepages, for the operator.
+    /// Explains to the operator why transparent hugepages are not used.
     pub(crate) fn explain_transparent(self) -> String {
         match self {
-            Refusal::NotWanted => "not wanted by the configuration".to_owned(),
+            Refusal::NotWanted => "disabled in the configuration".to_owned(),
             Refusal::NotNeeded => "reserved hugepages are in use".to_owned(),
             Refusal::Kernel(Errno::EINVAL) => "the kernel is built without them".to_owned(),
             Refusal::Kernel(errno) => errno.desc().to_owned(),
@@ -61,13 +61,13 @@ impl Refusal {
 }
 
 impl Mapping {
-    /// Maps at least `length` bytes (not zero), all of them in memory from the start.
+    /// Maps and prefaults at least `length` bytes, which must not be zero.
     pub(crate) fn anonymous(length: usize, hugepages: Wish) -> Result<Mapping, Errno> {
         Self::partly_ready(length, length, hugepages)
     }
 
-    /// Maps at least `length` bytes (not zero). The first `ready` of them are in memory from the start, the others once
-    /// they are used.
+    /// Maps at least `length` bytes, which must not be zero. The first `ready` bytes are prefaulted; the rest fault in
+    /// on first use.
     pub(crate) fn partly_ready(length: usize, ready: usize, hugepages: Wish) -> Result<Mapping, Errno> {
         let length = length.max(1);
         let reserved = match hugepages {
@@ -94,13 +94,14 @@ impl Mapping {
         self.pages
     }
 
-    /// Never unmaps.
+    /// Prevents the memory from ever being unmapped.
     pub(crate) fn leak(&mut self) {
         self.leaked = true;
     }
 
-    /// Keeps the pages out of forked children (a copy-on-write fault would move them away from under the kernel), and
-    /// faults the first in on the thread (and memory node) that will use them. Both are improvements that may be refused.
+    /// Excludes the pages from forked children, because a copy-on-write fault would move them while the kernel uses
+    /// them. Prefaults the first `ready` bytes on the thread and NUMA node that will use them. Failure of either is
+    /// tolerated.
     fn prepare(&self, ready: usize) {
         let start = self.start.cast();
         // SAFETY: the range is the mapping's own; the advice only affects children that fork.
@@ -131,7 +132,7 @@ fn map_reserved(length: usize) -> Result<Mapping, Refusal> {
     Ok(Mapping { base, mapped_bytes: length, start: base.cast(), length, pages, leaked: false })
 }
 
-/// Maps one hugepage more than needed, so that the start can be aligned for transparent ones.
+/// Maps one extra hugepage, so that the start can be aligned for transparent hugepages.
 fn map_plain(length: usize, refusal: Refusal, hugepages: Wish) -> Result<Mapping, Errno> {
     let length = length.next_multiple_of(super::PAGE_BYTES);
     let mapped_bytes = length + HUGEPAGE_BYTES;

@@ -1,11 +1,11 @@
-//! The buffer pool of one proactor: two classes of buffers in one mapping, named by `BufferId`.
+//! The buffer pool of one proactor: two size classes in one mapping, addressed by `BufferId`.
 //!
-//! The proactor owns it; a worker sees only its spans. The pool knows which buffers the kernel reads or writes at the
-//! moment and refuses (by panic: it is a bug of this program) any access that could race with the kernel. It does not
-//! decide which buffer is free: the worker keeps that book.
+//! The proactor owns the pool, and a worker sees only spans. The pool tracks which buffers the kernel is reading or
+//! writing. An access that could race with the kernel is a bug and panics. The worker, not the pool, tracks which
+//! buffers are free.
 //!
-//! Large buffers are in memory from the start and may be registered with the kernel, or used by other threads. Small
-//! ones, of which there are as many as anybody could ever need, take memory once they are used.
+//! Large buffers are prefaulted and may be registered with the kernel or used by other threads. Small buffers are
+//! provisioned for the worst case and use memory only once they are touched.
 #![expect(unsafe_code, reason = "slices over a mapping that is shared with the kernel")]
 
 mod mapping;
@@ -19,7 +19,7 @@ pub(crate) use mapping::Mapping;
 use nix::errno::Errno;
 pub use shared::{LentBytes, SharedBytes};
 
-/// A buffer of the proactor that handed it out. Large buffers come first, then small ones.
+/// Identifies a buffer within its proactor. Large buffers are numbered before small ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BufferId(pub u32);
 
@@ -34,16 +34,16 @@ pub struct Span {
     pub length: u32,
 }
 
-/// Whether something that the kernel may refuse is asked for.
+/// Whether to request an optional kernel feature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wish {
-    /// Ask; go on without it when it is refused.
+    /// Request it, and continue without it if the kernel refuses.
     Wanted,
-    /// Do not ask.
+    /// Do not request it.
     Never,
 }
 
-/// How a pool is laid out: so many buffers of so many bytes.
+/// The number and size of the buffers in a size class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Class {
     /// Number of buffers.
@@ -52,15 +52,15 @@ pub struct Class {
     pub bytes: u32,
 }
 
-/// Buffers in one mapping, with what the kernel does to each.
+/// Buffers in one mapping, with the kernel's current use of each.
 pub(crate) struct Pool {
     mapping: Mapping,
     large: Class,
     small: Class,
     usage: Vec<Usage>,
-    /// One for each large buffer; other threads have clones while they read there.
+    /// One per large buffer. Other threads hold clones while they read the buffer.
     readers: Vec<Arc<()>>,
-    /// One for each large buffer; another thread has a clone while it writes there.
+    /// One per large buffer. Another thread holds a clone while it writes the buffer.
     writers: Vec<Arc<()>>,
 }
 
@@ -85,12 +85,12 @@ impl Pool {
         &self.mapping
     }
 
-    /// Leaves the memory mapped for ever: the kernel may still write to it.
+    /// Leaves the memory mapped permanently, because the kernel may still write to it.
     pub(crate) fn leak(&mut self) {
         self.mapping.leak();
     }
 
-    /// Where the large buffers lie, from the start of the mapping, in bytes.
+    /// Total size of the large buffers, which are at the start of the mapping.
     pub(crate) fn large_bytes(&self) -> usize {
         self.large.count as usize * stride_bytes(self.large)
     }
@@ -109,9 +109,9 @@ impl Pool {
         (first..first + self.small.count).map(BufferId)
     }
 
-    /// Size of a buffer in bytes. Panics for an id that is not of this pool.
+    /// Size of a buffer in bytes. Panics for an id that is not in this pool.
     pub(crate) fn capacity_bytes(&self, buffer: BufferId) -> u32 {
-        assert!((buffer.0 as usize) < self.usage.len(), "{buffer:?} is not of this pool");
+        assert!((buffer.0 as usize) < self.usage.len(), "{buffer:?} is not in this pool");
         if self.is_large(buffer) { self.large.bytes } else { self.small.bytes }
     }
 
@@ -128,8 +128,8 @@ impl Pool {
     /// Bytes of a large buffer for another thread. Panics for a small one.
     pub(crate) fn share(&self, span: Span) -> SharedBytes {
         let reader = Arc::clone(&self.readers[span.buffer.0 as usize]);
-        // SAFETY: whatever writes to a buffer asks `assert_idle` before, which looks for this clone, and so does `drop`
-        // before the memory goes.
+        // SAFETY: every writer first calls `assert_idle`, which finds this clone, and `drop` leaks the memory while the
+        // clone exists.
         unsafe { SharedBytes::new(self.bytes(span), reader) }
     }
 
@@ -190,23 +190,23 @@ impl Pool {
         unsafe { std::slice::from_raw_parts_mut(start, span.length as usize) }
     }
 
-    /// Where a span begins in the mapping. Panics when it leaves its buffer.
+    /// The offset of a span in the mapping. Panics if the span exceeds its buffer.
     pub(crate) fn offset_bytes(&self, span: Span) -> usize {
         self.start_of(span);
         self.offset_of(span.buffer) + span.start as usize
     }
 
-    /// First byte of a span, for the kernel. Panics when the span leaves its buffer.
+    /// The address of a span, for the kernel. Panics if the span exceeds its buffer.
     pub(crate) fn start_of(&self, span: Span) -> *mut u8 {
         let capacity = self.capacity_bytes(span.buffer);
         let end = span.start.checked_add(span.length);
-        assert!(end.is_some_and(|end| end <= capacity), "{span:?} leaves its buffer of {capacity} bytes");
+        assert!(end.is_some_and(|end| end <= capacity), "{span:?} exceeds its buffer of {capacity} bytes");
         let offset = self.offset_of(span.buffer) + span.start as usize;
         // SAFETY: the buffer lies inside the mapping (`map` sized it for all buffers) and the span inside the buffer.
         unsafe { self.mapping.start().add(offset) }
     }
 
-    /// An operation begins that reads the buffer.
+    /// Records the start of an operation that reads the buffer.
     pub(crate) fn begin_read(&mut self, span: Span) {
         self.start_of(span);
         self.assert_not_lent(span);
@@ -215,7 +215,7 @@ impl Pool {
         usage.readers += 1;
     }
 
-    /// An operation begins that writes the buffer.
+    /// Records the start of an operation that writes the buffer.
     pub(crate) fn begin_write(&mut self, span: Span) {
         self.start_of(span);
         self.assert_idle(span);
@@ -270,10 +270,11 @@ impl Drop for Pool {
     }
 }
 
-/// Whether there is a clone; only the pool makes them. If there is none any more, what its owner did has happened before.
+/// Whether a clone exists. Only the pool creates clones. If none is left, all accesses by their holders happen before
+/// this call returns.
 fn is_cloned(reader: &Arc<()>) -> bool {
     let is_cloned = Arc::strong_count(reader) > 1;
-    // Pairs with the release by which a clone goes.
+    // Pairs with the release decrement when a clone is dropped.
     fence(Ordering::Acquire);
     is_cloned
 }
@@ -287,7 +288,7 @@ fn count_total(large: Class, small: Class) -> usize {
     large.count as usize + small.count as usize
 }
 
-/// Every buffer begins on a page of its own.
+/// Every buffer is page-aligned.
 fn stride_bytes(class: Class) -> usize {
     (class.bytes as usize).next_multiple_of(PAGE_BYTES)
 }
@@ -334,19 +335,19 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "leaves its buffer")]
+    #[should_panic(expected = "exceeds its buffer")]
     fn span_past_the_end_panics() {
         pool().bytes(span(2, 50, 51));
     }
 
     #[test]
-    #[should_panic(expected = "leaves its buffer")]
+    #[should_panic(expected = "exceeds its buffer")]
     fn span_that_overflows_panics() {
         pool().bytes(span(2, u32::MAX, 2));
     }
 
     #[test]
-    #[should_panic(expected = "not of this pool")]
+    #[should_panic(expected = "not in this pool")]
     fn foreign_buffer_panics() {
         pool().start_of(span(5, 0, 0));
     }
@@ -366,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn another_thread_reads_on_when_the_pool_is_gone() {
+    fn shared_bytes_outlive_the_pool() {
         let mut pool = pool();
         pool.bytes_mut(span(1, 5, 3)).copy_from_slice(b"abc");
         drop(pool.share(span(0, 0, 1)));

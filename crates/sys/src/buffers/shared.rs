@@ -6,19 +6,18 @@ use std::ops::{Deref, DerefMut};
 use std::ptr::NonNull;
 use std::sync::Arc;
 
-/// Bytes of a large buffer, for whichever thread has them. Whoever writes to the buffer before they are dropped
-/// panics, as with an operation under way.
+/// Read access to bytes of a large buffer, for any thread. Writing to the buffer panics until this is dropped.
 #[derive(Debug)]
 pub struct SharedBytes {
     start: NonNull<u8>,
     length: usize,
-    /// By it the pool sees that somebody still reads.
+    /// Shows the pool that the buffer is still being read.
     _reader: Arc<()>,
 }
 
 impl SharedBytes {
     /// # Safety
-    /// The bytes must stay where they are, and as they are, until `reader` is dropped.
+    /// The bytes must stay valid and unchanged until `reader` is dropped.
     pub(super) unsafe fn new(bytes: &[u8], reader: Arc<()>) -> Self {
         Self { start: NonNull::from(bytes).cast(), length: bytes.len(), _reader: reader }
     }
@@ -28,12 +27,12 @@ impl Deref for SharedBytes {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
-        // SAFETY: these are the bytes that `new` was given, which stay as they are while `_reader` is there.
+        // SAFETY: by the contract of `new`, the bytes are valid and unchanged while `_reader` exists.
         unsafe { std::slice::from_raw_parts(self.start.as_ptr(), self.length) }
     }
 }
 
-// SAFETY: the bytes belong to no thread, and nobody changes them while this is there.
+// SAFETY: the bytes are not tied to a thread and are immutable while this value exists.
 unsafe impl Send for SharedBytes {}
 
 /// Exclusive access to bytes of a large buffer, for any thread. Every other use of the buffer panics until this is

@@ -1,9 +1,7 @@
-//! The word between a proactor and its wakers: does it sleep, and does somebody want it?
+//! The atomic state that a proactor shares with its wakers: awake, sleeping or notified. It makes no system calls.
 //!
-//! `waker` and the proactor's turn use it; it makes no system call.
-//!
-//! Every access is a read-modify-write of one word, so that there is one order of all of them: a notification either
-//! comes before the attempt to sleep, which then fails, or after it, and then sees `SLEEPING` and writes the eventfd.
+//! Every access is a read-modify-write of one word, so all accesses are totally ordered. A notification either precedes
+//! the attempt to sleep, which then fails, or follows it, sees `SLEEPING` and writes the eventfd.
 
 #[cfg(all(loom, test))]
 use loom::sync::atomic::{AtomicU8, Ordering};
@@ -11,20 +9,21 @@ use loom::sync::atomic::{AtomicU8, Ordering};
 use std::sync::atomic::{AtomicU8, Ordering};
 
 #[derive(Debug)]
-pub(super) struct Attention(AtomicU8);
+pub(super) struct WakeState(AtomicU8);
 
-impl Attention {
-    pub(super) fn new() -> Attention {
-        Attention(AtomicU8::new(AWAKE))
+impl WakeState {
+    pub(super) fn new() -> WakeState {
+        WakeState(AtomicU8::new(AWAKE))
     }
 
-    /// Wakers: says whether the eventfd must be written.
+    /// Called by wakers. Returns whether the eventfd must be written.
     pub(super) fn notify(&self) -> bool {
-        // Release pairs with the Acquire of `fall_asleep` and `wake_up`: what was published before is seen after.
+        // Release pairs with the Acquire in `fall_asleep` and `wake_up`, so the proactor sees what was published
+        // before.
         self.0.swap(NOTIFIED, Ordering::AcqRel) == SLEEPING
     }
 
-    /// The proactor: says whether it may sleep. A notification is consumed.
+    /// Called by the proactor. Returns whether it may sleep, and consumes a pending notification.
     pub(super) fn fall_asleep(&self) -> bool {
         // Acquire on both outcomes pairs with the Release of `notify`.
         if self.0.compare_exchange(AWAKE, SLEEPING, Ordering::AcqRel, Ordering::Acquire).is_ok() {
@@ -34,7 +33,7 @@ impl Attention {
         false
     }
 
-    /// The proactor, after its sleep: says whether it was notified.
+    /// Called by the proactor after it slept. Returns whether it was notified.
     pub(super) fn wake_up(&self) -> bool {
         // Acquire pairs with the Release of `notify`.
         self.0.swap(AWAKE, Ordering::AcqRel) == NOTIFIED
@@ -51,15 +50,15 @@ mod tests {
 
     #[test]
     fn notification_before_sleep_forbids_it_once() {
-        let attention = Attention::new();
-        assert!(!attention.notify(), "nobody sleeps: no system call");
-        assert!(!attention.fall_asleep());
-        assert!(attention.fall_asleep());
-        assert!(attention.notify(), "sleeping: the eventfd is needed");
-        assert!(!attention.notify(), "once is enough");
-        assert!(attention.wake_up());
-        assert!(attention.fall_asleep());
-        assert!(!attention.wake_up());
+        let wake_state = WakeState::new();
+        assert!(!wake_state.notify(), "not sleeping: no system call");
+        assert!(!wake_state.fall_asleep());
+        assert!(wake_state.fall_asleep());
+        assert!(wake_state.notify(), "sleeping: the eventfd is needed");
+        assert!(!wake_state.notify(), "once is enough");
+        assert!(wake_state.wake_up());
+        assert!(wake_state.fall_asleep());
+        assert!(!wake_state.wake_up());
     }
 }
 
@@ -72,7 +71,7 @@ mod loom_tests {
     use super::*;
 
     struct World {
-        attention: Attention,
+        attention: WakeState,
         messages: AtomicU32,
         event: Notify,
     }
@@ -84,20 +83,20 @@ mod loom_tests {
         }
     }
 
-    /// Two wakers publish a message each. The proactor sees both, and never sleeps on an eventfd that nobody writes.
+    /// Two wakers each publish a message. The proactor must see both and must not miss a wakeup.
     #[test]
-    fn no_message_is_slept_through() {
+    fn no_wakeup_is_lost() {
         let mut model = loom::model::Builder::new();
-        // Three switches at the worst moments show every known bug of this kind, and take seconds instead of minutes.
+        // Three preemptions expose every known bug of this kind and take seconds instead of minutes.
         model.preemption_bound = Some(3);
         model.check(|| {
-            let (attention, messages) = (Attention::new(), AtomicU32::new(0));
+            let (attention, messages) = (WakeState::new(), AtomicU32::new(0));
             let world = Arc::new(World { attention, messages, event: Notify::new() });
             let wakers =
                 [world.clone(), world.clone()].map(|world| thread::spawn(move || publish_and_notify(&world)));
             while world.messages.load(Ordering::Relaxed) < 2 {
-                // Every round sleeps or consumes a notification, so that there are few of them. loom reports a
-                // deadlock when nobody ends a sleep.
+                // Every round sleeps or consumes a notification, which bounds the rounds. loom reports a lost wakeup as
+                // a deadlock.
                 if world.attention.fall_asleep() {
                     world.event.wait();
                     world.attention.wake_up();

@@ -1,8 +1,8 @@
-//! The epoll backend, for hosts that forbid io_uring: the same behaviour from plain system calls.
+//! The epoll backend, for hosts that forbid io_uring. It provides the same behaviour with plain system calls.
 //!
-//! A stream operation is tried at once and parked until its socket is ready again (edge-triggered, one registration per
-//! descriptor). File operations have no readiness: they are done in the turn and may block it for as long as the disk
-//! takes, so workers submit none to this backend. Only the proactor drives it.
+//! A stream operation is attempted immediately and parked until its socket is ready again (edge-triggered, one
+//! registration per descriptor). Files have no readiness, so file operations run synchronously and may block on the
+//! disk. Workers therefore submit none to this backend. Only the proactor calls it.
 
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use nix::sys::socket::{MsgFlags, recv, send};
 use nix::sys::uio::{pread, pwrite};
 use nix::unistd::fsync;
 
-use super::ledger::{Ledger, Request};
+use super::ledger::{OpTable, Request};
 use super::operations::{Direction, Key, Kind, Stage};
 use super::{BATCH_MAX, Features, TurnError};
 
@@ -29,7 +29,7 @@ impl Epoll {
         Ok(Epoll { epoll, events: vec![EpollEvent::empty(); BATCH_MAX] })
     }
 
-    /// A descriptor took a slot. Those without readiness (regular files) are not registered.
+    /// Registers the descriptor of a new slot. Regular files cannot be polled and are not registered.
     pub(super) fn admit(&mut self, slot: u16, fd: &OwnedFd) -> Result<(), Errno> {
         match self.epoll.add(fd, EpollEvent::new(STREAM_EVENTS, slot.into())) {
             Ok(()) | Err(Errno::EPERM) => Ok(()),
@@ -37,85 +37,85 @@ impl Epoll {
         }
     }
 
-    /// A slot is about to be released.
+    /// Deregisters the descriptor of a slot that is about to be released.
     pub(super) fn forget(&mut self, fd: &OwnedFd) {
         match self.epoll.delete(fd) {
-            // Regular files were not registered: EPERM for what has no readiness.
+            // Regular files were never registered and give EPERM.
             Ok(()) | Err(Errno::EPERM | Errno::ENOENT) => {}
-            Err(errno) => tracing::warn!(%errno, "cannot take a descriptor out of epoll"),
+            Err(errno) => tracing::warn!(%errno, "cannot remove a descriptor from epoll"),
         }
     }
 
-    /// Does the requests of the ledger, then sleeps for readiness at most `sleep` (`None`: not at all) if nothing is
-    /// done, and goes on with what became ready.
-    pub(super) fn turn(&mut self, ledger: &mut Ledger, sleep: Option<Duration>) -> Result<(), TurnError> {
-        self.perform(ledger);
-        let sleep = sleep.filter(|_| !ledger.has_ready() && !ledger.has_requests());
-        ledger.counters.submissions += 1;
+    /// Performs pending requests. If none completes, waits for readiness for at most `sleep` (`None`: no wait). Then
+    /// resumes the operations that became ready.
+    pub(super) fn turn(&mut self, table: &mut OpTable, sleep: Option<Duration>) -> Result<(), TurnError> {
+        self.perform(table);
+        let sleep = sleep.filter(|_| !table.has_ready() && !table.has_requests());
+        table.counters.submissions += 1;
         let count = match self.epoll.wait(&mut self.events, timeout(sleep)) {
             Ok(count) => count,
             Err(Errno::EINTR) => 0,
             Err(errno) => return Err(TurnError { call: "epoll_wait", errno }),
         };
         for event in &self.events[..count] {
-            wake_waiting(ledger, event.data(), event.events());
+            wake_waiting(table, event.data(), event.events());
         }
-        self.perform(ledger);
+        self.perform(table);
         Ok(())
     }
 
-    /// Does requests until the batch is full. An operation that makes progress asks for its next step at the end of the
-    /// line, so that no socket keeps the others waiting.
-    fn perform(&mut self, ledger: &mut Ledger) {
+    /// Performs requests until the batch is full. An operation that makes progress queues its next step at the back, so
+    /// that no socket starves the others.
+    fn perform(&mut self, table: &mut OpTable) {
         for _ in 0..STEP_COUNT_MAX {
-            if ledger.ready_count() >= BATCH_MAX {
+            if table.ready_count() >= BATCH_MAX {
                 return;
             }
-            let Some(request) = ledger.next_request() else { return };
+            let Some(request) = table.next_request() else { return };
             match request {
-                Request::Start(key) => start(ledger, key),
-                Request::Cancel(key) => ledger.finish(key, Err(Errno::ECANCELED)),
-                Request::Listen(place) => self.listen(ledger, place),
-                Request::Silence(place) => self.silence(ledger, place),
+                Request::Start(key) => start(table, key),
+                Request::Cancel(key) => table.finish(key, Err(Errno::ECANCELED)),
+                Request::Listen(index) => self.listen(table, index),
+                Request::Silence(index) => self.silence(table, index),
             }
         }
     }
 
-    fn listen(&mut self, ledger: &mut Ledger, place: u32) {
-        let Some(fd) = ledger.doorbell_fd(place) else { return };
-        let event = EpollEvent::new(DOORBELL_EVENTS, DOORBELL | u64::from(place));
+    fn listen(&mut self, table: &mut OpTable, index: u32) {
+        let Some(fd) = table.doorbell_fd(index) else { return };
+        let event = EpollEvent::new(DOORBELL_EVENTS, DOORBELL | u64::from(index));
         if let Err(errno) = self.epoll.add(fd, event) {
-            ledger.end_doorbell(place, errno);
+            table.end_doorbell(index, errno);
         }
     }
 
-    fn silence(&mut self, ledger: &mut Ledger, place: u32) {
-        let Some(fd) = ledger.doorbell_fd(place) else { return };
+    fn silence(&mut self, table: &mut OpTable, index: u32) {
+        let Some(fd) = table.doorbell_fd(index) else { return };
         self.forget(fd);
-        ledger.end_doorbell(place, Errno::ECANCELED);
+        table.end_doorbell(index, Errno::ECANCELED);
     }
 }
 
 /// Tries an operation once.
-fn start(ledger: &mut Ledger, key: Key) {
-    let Some(operation) = ledger.operations.at(key).filter(|operation| operation.stage == Stage::Pending)
+fn start(table: &mut OpTable, key: Key) {
+    let Some(operation) = table.operations.at(key).filter(|operation| operation.stage == Stage::Pending)
     else {
         return;
     };
     operation.stage = Stage::Running;
     let operation = *operation;
-    ledger.counters.submissions += 1;
-    let result = attempt(ledger, &operation);
+    table.counters.submissions += 1;
+    let result = attempt(table, &operation);
     if result == Err(Errno::EAGAIN) && operation.kind.direction().is_some() {
         return;
     }
-    // No file is larger than a buffer here: buffers are limited to 1 GiB.
-    ledger.step(key, result.map(|count| count as u32));
+    // The count fits in 32 bits because buffers are limited to 1 GiB.
+    table.step(key, result.map(|count| count as u32));
 }
 
-fn attempt(ledger: &mut Ledger, operation: &super::operations::Operation) -> Result<usize, Errno> {
-    let Some(fd) = ledger.handles.fd(operation.slot) else { return Err(Errno::EBADF) };
-    let (rest, pool) = (operation.rest(), &mut ledger.pool);
+fn attempt(table: &mut OpTable, operation: &super::operations::Operation) -> Result<usize, Errno> {
+    let Some(fd) = table.handles.fd(operation.slot) else { return Err(Errno::EBADF) };
+    let (rest, pool) = (operation.rest(), &mut table.pool);
     let offset = || i64::try_from(operation.rest_offset()).map_err(|_| Errno::EINVAL);
     match operation.kind {
         Kind::Recv | Kind::RecvAll => recv(fd.as_raw_fd(), pool.held_bytes_mut(rest), MsgFlags::MSG_DONTWAIT),
@@ -128,22 +128,22 @@ fn attempt(ledger: &mut Ledger, operation: &super::operations::Operation) -> Res
     }
 }
 
-/// A descriptor became ready: what is parked on it goes on.
-fn wake_waiting(ledger: &mut Ledger, data: u64, events: EpollFlags) {
+/// Resumes the operations parked on a descriptor that became ready.
+fn wake_waiting(table: &mut OpTable, data: u64, events: EpollFlags) {
     if data & DOORBELL != 0 {
-        return ledger.ring(data as u32);
+        return table.ring(data as u32);
     }
     let slot = data as u16;
     let broken = events.intersects(EpollFlags::EPOLLERR | EpollFlags::EPOLLHUP);
     if broken || events.intersects(EpollFlags::EPOLLIN | EpollFlags::EPOLLRDHUP) {
-        ledger.resume(slot, Direction::Incoming);
+        table.resume(slot, Direction::Incoming);
     }
     if broken || events.contains(EpollFlags::EPOLLOUT) {
-        ledger.resume(slot, Direction::Outgoing);
+        table.resume(slot, Direction::Outgoing);
     }
 }
 
-/// Rounds up, so that a turn does not spin through the last fraction of a millisecond.
+/// Rounds up, so that the caller does not spin through the last fraction of a millisecond.
 fn timeout(sleep: Option<Duration>) -> EpollTimeout {
     match sleep {
         None => EpollTimeout::ZERO,
@@ -160,5 +160,5 @@ const STREAM_EVENTS: EpollFlags =
 const DOORBELL_EVENTS: EpollFlags = EpollFlags::EPOLLIN.union(EpollFlags::EPOLLET);
 /// Marks the event of a doorbell; other events carry a slot.
 const DOORBELL: u64 = 1 << 63;
-/// System calls that one half of a turn makes for operations.
+/// Maximum number of I/O system calls in one call of `perform`.
 const STEP_COUNT_MAX: usize = 4 * BATCH_MAX;

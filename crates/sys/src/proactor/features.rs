@@ -1,4 +1,5 @@
-//! What a proactor got from the kernel, and why it did not get the rest. `dwcp doctor` and the start-up log print it.
+//! The kernel features that a proactor uses, and why the others are unavailable. `dwcp doctor` and the startup log
+//! print them.
 
 use std::fmt;
 
@@ -6,12 +7,12 @@ use crate::buffers::Mapping;
 
 use super::Backend;
 
-/// One feature that was asked for or considered.
+/// One feature that was probed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Feature {
     /// Its name, as the kernel or the operator knows it.
     pub name: &'static str,
-    /// Why it is not in use, one short line; `None` when it is.
+    /// One short line on why it is not in use, or `None` if it is.
     pub refusal: Option<String>,
 }
 

@@ -1,11 +1,11 @@
-//! The descriptors that a proactor owns, each in a slot until its last operation is over.
+//! The table of descriptors that a proactor owns. Each keeps its slot until its last operation completes.
 
 use std::os::fd::OwnedFd;
 
 use super::operations::Direction;
 use super::paths::ZeroCopy;
 
-/// A descriptor inside the proactor that handed it out. Using it after `remove` fails with `EBADF`.
+/// Identifies a descriptor within its proactor. Using it after `remove` fails with `EBADF`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Handle(u32);
 
@@ -26,7 +26,7 @@ impl Handle {
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) fd: OwnedFd,
-    /// Operations that name this slot, running or queued.
+    /// Running or queued operations on this slot.
     pub(super) in_flight: u32,
     /// Set by `remove`: no new operations; the slot is freed after the last one.
     pub(super) removed: bool,
@@ -34,11 +34,11 @@ pub(super) struct Entry {
     pub(super) use_count: u32,
     /// Whether the ring's file table holds the descriptor.
     pub(super) registered: bool,
-    /// Whether operations go over a queue pair; the descriptor is the connection beside it.
+    /// Whether operations use an RDMA queue pair. If so, the descriptor is the accompanying TCP connection.
     pub(super) paired: bool,
-    /// What has to be there before a reception is woken, as the socket was last told.
+    /// The socket's current `SO_RCVLOWAT`.
     pub(super) low_water: u32,
-    /// Whether sends without a copy pay here.
+    /// Whether zero-copy sends are worthwhile on this socket.
     pub(super) zero_copy: ZeroCopy,
     incoming: Queue,
     outgoing: Queue,
@@ -79,7 +79,7 @@ impl Handles {
         Handles { slots, free: (0..capacity).rev().collect() }
     }
 
-    /// Takes a slot, or gives the descriptor back when there is none.
+    /// Allocates a slot, or returns the descriptor if the table is full.
     pub(super) fn insert(&mut self, fd: OwnedFd) -> Result<(Handle, u16), OwnedFd> {
         let Some(index) = self.free.pop() else { return Err(fd) };
         let slot = &mut self.slots[usize::from(index)];
@@ -98,14 +98,14 @@ impl Handles {
         Ok((Handle::new(index, slot.generation), index))
     }
 
-    /// Slot of a handle that may be used.
+    /// The slot of a handle, if the handle is still valid.
     pub(super) fn slot_of(&self, handle: Handle) -> Option<u16> {
         let slot = self.slots.get(usize::from(handle.slot()))?;
         let entry = slot.entry.as_ref()?;
         (slot.generation == handle.generation() && !entry.removed).then(|| handle.slot())
     }
 
-    /// Handles that may be used.
+    /// All valid handles.
     pub(super) fn all(&self) -> Vec<Handle> {
         let of_slot = |(index, slot): (usize, &Slot)| {
             let entry = slot.entry.as_ref().filter(|entry| !entry.removed);
@@ -114,9 +114,9 @@ impl Handles {
         self.slots.iter().enumerate().filter_map(of_slot).collect()
     }
 
-    /// The entry of a taken slot.
+    /// The entry of an occupied slot.
     pub(super) fn entry(&mut self, slot: u16) -> &mut Entry {
-        self.slots[usize::from(slot)].entry.as_mut().expect("operations name taken slots")
+        self.slots[usize::from(slot)].entry.as_mut().expect("operations refer to occupied slots")
     }
 
     pub(super) fn fd(&self, slot: u16) -> Option<&OwnedFd> {
@@ -125,9 +125,9 @@ impl Handles {
 
     /// Frees a slot. The descriptor closes when the caller drops the entry.
     pub(super) fn release(&mut self, slot: u16) -> Option<Entry> {
-        let place = &mut self.slots[usize::from(slot)];
-        let entry = place.entry.take()?;
-        place.generation = place.generation.wrapping_add(1);
+        let target = &mut self.slots[usize::from(slot)];
+        let entry = target.entry.take()?;
+        target.generation = target.generation.wrapping_add(1);
         self.free.push(slot);
         Some(entry)
     }

@@ -1,7 +1,7 @@
-//! The book of a proactor, the same for both backends: which operation is where, which buffer it holds, what it has
-//! done so far, and what is to be told to the caller.
+//! The proactor's operation table, shared by both backends. It tracks each operation's stage, buffer and progress, and
+//! the completions that are ready for the caller.
 //!
-//! A backend takes requests from it, does them, and reports each step. The ledger makes no system call.
+//! A backend takes requests from the table, performs them and reports each step. The table makes no system calls.
 
 use std::collections::VecDeque;
 use std::os::fd::OwnedFd;
@@ -21,13 +21,13 @@ pub(super) enum Request {
     Start(Key),
     /// Stop a running operation.
     Cancel(Key),
-    /// Listen to the doorbell in this place.
+    /// Start polling the doorbell at this index.
     Listen(u32),
-    /// Stop listening.
+    /// Stop polling the doorbell at this index.
     Silence(u32),
 }
 
-/// A descriptor that is listened to.
+/// A descriptor that is polled for readability.
 #[derive(Debug)]
 pub(super) struct Doorbell {
     pub(super) fd: OwnedFd,
@@ -35,50 +35,50 @@ pub(super) struct Doorbell {
     pub(super) silenced: bool,
 }
 
-/// What the ring of a doorbell does.
+/// The action to take when a doorbell rings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ring {
-    /// The proactor's own waker: it only ends a turn.
+    /// End the sleep without a completion. This is the proactor's own waker.
     Wakes,
-    /// It becomes a completion with this token.
+    /// Produce a completion with this token.
     Completes(u64),
-    /// The stream over a queue pair in this slot goes on.
-    Pair(u16, Rung),
+    /// Notify the RDMA stream in this slot.
+    Pair(u16, PairEvent),
 }
 
-/// What became readable of a stream over a queue pair.
+/// Which of an RDMA stream's descriptors became readable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Rung {
+pub(super) enum PairEvent {
     /// Its completion channel.
     Events,
-    /// The events of its device.
-    Alarm,
-    /// The TCP connection beside it.
-    Line,
+    /// Its device's asynchronous events.
+    DeviceEvent,
+    /// Its TCP connection.
+    Tcp,
 }
 
-pub(super) struct Ledger {
+pub(super) struct OpTable {
     pub(super) pool: Pool,
     pub(super) operations: Operations,
     pub(super) handles: Handles,
     pub(super) counters: Counters,
-    /// Whether the waker rang since the last turn.
+    /// Whether the waker rang since the last poll.
     pub(super) woken: bool,
     doorbells: Vec<Option<Doorbell>>,
     pending: VecDeque<Request>,
-    /// Requests for streams over queue pairs.
+    /// Requests for RDMA streams.
     paired: VecDeque<Request>,
-    rung: Vec<(u16, Rung)>,
+    pair_events: Vec<(u16, PairEvent)>,
     ready: VecDeque<Completion>,
     closing: Vec<u16>,
 }
 
-impl Ledger {
-    pub(super) fn new(pool: Pool, options: &Options) -> Ledger {
+impl OpTable {
+    pub(super) fn new(pool: Pool, options: &Options) -> OpTable {
         let operation_count = options.operation_count_max;
         let handle_count = u16::try_from(options.handle_count_max).unwrap_or(u16::MAX);
         let request_count = 2 * (operation_count as usize + DOORBELL_COUNT_MAX);
-        Ledger {
+        OpTable {
             pool,
             operations: Operations::new(operation_count),
             handles: Handles::new(handle_count),
@@ -87,24 +87,24 @@ impl Ledger {
             doorbells: Vec::with_capacity(DOORBELL_COUNT_MAX),
             pending: VecDeque::with_capacity(request_count),
             paired: VecDeque::new(),
-            rung: Vec::new(),
+            pair_events: Vec::new(),
             ready: VecDeque::with_capacity(request_count),
             closing: Vec::with_capacity(usize::from(handle_count)),
         }
     }
 
-    // ---- what the caller asks for ----
+    // ---- called by the proactor ----
 
-    /// Enters an operation into the book. What cannot begin completes with its error at the next turn.
+    /// Adds an operation. If it cannot start, it completes with the error at the next poll.
     pub(super) fn begin(&mut self, kind: Kind, handle: Handle, offset: u64, span: Span, token: u64) {
-        let Some(slot) = self.handles.slot_of(handle) else { return self.tell(token, Err(Errno::EBADF)) };
+        let Some(slot) = self.handles.slot_of(handle) else { return self.complete(token, Err(Errno::EBADF)) };
         self.pool.start_of(span);
         if span.length == 0 && kind != Kind::Sync {
-            return self.tell(token, Ok(0));
+            return self.complete(token, Ok(0));
         }
         if self.operations.is_full() {
             self.counters.refused += 1;
-            return self.tell(token, Err(Errno::ENOBUFS));
+            return self.complete(token, Err(Errno::ENOBUFS));
         }
         match kind.access() {
             Access::Reads => self.pool.begin_read(span),
@@ -127,7 +127,7 @@ impl Ledger {
         });
         self.handles.entry(slot).in_flight += 1;
         let first = kind.direction().is_none_or(|direction| self.enqueue(slot, direction, key.index));
-        // A stream over a queue pair writes on while the other end's device confirms what was written before.
+        // An RDMA stream pipelines its sends instead of waiting for earlier ones to be acknowledged.
         if first || kind == Kind::SendAll && self.handles.entry(slot).paired {
             self.start(key);
         }
@@ -136,30 +136,30 @@ impl Ledger {
     /// Cancels every operation and doorbell with this token.
     pub(super) fn cancel_token(&mut self, token: u64) {
         self.cancel_where(|operation| operation.token == token);
-        for place in 0..self.doorbells.len() as u32 {
-            let Some(doorbell) = self.doorbell(place) else { continue };
+        for index in 0..self.doorbells.len() as u32 {
+            let Some(doorbell) = self.doorbell(index) else { continue };
             if doorbell.ring != Ring::Completes(token) || doorbell.silenced {
                 continue;
             }
             doorbell.silenced = true;
-            self.pending.push_back(Request::Silence(place));
+            self.pending.push_back(Request::Silence(index));
         }
     }
 
-    /// Stops listening to what belongs to a stream over a queue pair.
+    /// Stops polling the descriptors of an RDMA stream.
     pub(super) fn silence_pair(&mut self, slot: u16) {
-        self.rung.retain(|(rung, _)| *rung != slot);
-        for place in 0..self.doorbells.len() as u32 {
-            let Some(doorbell) = self.doorbell(place) else { continue };
+        self.pair_events.retain(|(pair_events, _)| *pair_events != slot);
+        for index in 0..self.doorbells.len() as u32 {
+            let Some(doorbell) = self.doorbell(index) else { continue };
             if !matches!(doorbell.ring, Ring::Pair(own, _) if own == slot) || doorbell.silenced {
                 continue;
             }
             doorbell.silenced = true;
-            self.pending.push_back(Request::Silence(place));
+            self.pending.push_back(Request::Silence(index));
         }
     }
 
-    /// Takes a handle away from the caller; its slot is released after the last operation.
+    /// Invalidates a handle. Its slot is released after its last operation.
     pub(super) fn remove_handle(&mut self, handle: Handle) {
         let Some(slot) = self.handles.slot_of(handle) else { return };
         let entry = self.handles.entry(slot);
@@ -171,7 +171,7 @@ impl Ledger {
         self.cancel_where(|operation| operation.slot == slot);
     }
 
-    /// Cancels everything, again if it was cancelled before (used while the proactor goes down).
+    /// Cancels all operations, including those already cancelled. Used while the proactor is dropped.
     pub(super) fn cancel_all(&mut self) {
         let mut from = 0;
         while let Some(key) = self.operations.find(from, |operation| operation.cancelled) {
@@ -181,29 +181,29 @@ impl Ledger {
         self.cancel_where(|_| true);
     }
 
-    /// Listens to a descriptor; gives it back when there are too many.
+    /// Starts polling a descriptor, or returns it if there are too many doorbells.
     pub(super) fn listen(&mut self, fd: OwnedFd, ring: Ring) -> Result<(), Doorbell> {
         let doorbell = Doorbell { fd, ring, silenced: false };
         let free = self.doorbells.iter().position(Option::is_none);
-        let place = free.unwrap_or(self.doorbells.len());
-        if place >= DOORBELL_COUNT_MAX {
+        let index = free.unwrap_or(self.doorbells.len());
+        if index >= DOORBELL_COUNT_MAX {
             return Err(doorbell);
         }
-        if place == self.doorbells.len() {
+        if index == self.doorbells.len() {
             self.doorbells.push(None);
         }
-        self.doorbells[place] = Some(doorbell);
-        self.pending.push_back(Request::Listen(place as u32));
+        self.doorbells[index] = Some(doorbell);
+        self.pending.push_back(Request::Listen(index as u32));
         Ok(())
     }
 
-    // ---- what the backend does and reports ----
+    // ---- called by the backends ----
 
     pub(super) fn next_request(&mut self) -> Option<Request> {
         self.pending.pop_front()
     }
 
-    /// Puts back a request for which the kernel had no room.
+    /// Requeues a request that did not fit in the submission queue.
     pub(super) fn put_back(&mut self, request: Request) {
         self.pending.push_front(request);
     }
@@ -216,7 +216,7 @@ impl Ledger {
         !self.pending.is_empty()
     }
 
-    /// The next request for a stream over a queue pair.
+    /// The next request for an RDMA stream.
     pub(super) fn next_paired(&mut self) -> Option<Request> {
         self.paired.pop_front()
     }
@@ -225,12 +225,12 @@ impl Ledger {
         !self.paired.is_empty()
     }
 
-    /// What rang of streams over queue pairs.
-    pub(super) fn take_rung(&mut self) -> Vec<(u16, Rung)> {
-        std::mem::take(&mut self.rung)
+    /// Takes the pending notifications for RDMA streams.
+    pub(super) fn take_pair_events(&mut self) -> Vec<(u16, PairEvent)> {
+        std::mem::take(&mut self.pair_events)
     }
 
-    /// A backend made one step of an operation: so many bytes, or an error. Completes it or asks for the next step.
+    /// Records one step of an operation: a byte count or an error. Completes the operation or requests its next step.
     pub(super) fn step(&mut self, key: Key, result: Result<u32, Errno>) {
         let Some(operation) = self.operations.at(key) else { return };
         let count = match result {
@@ -262,7 +262,7 @@ impl Ledger {
         }
     }
 
-    /// The first operation of a queue goes on, if it was waiting for readiness.
+    /// Restarts the first operation of a queue if it was waiting for readiness.
     pub(super) fn resume(&mut self, slot: u16, direction: Direction) {
         if self.handles.fd(slot).is_none() || self.handles.entry(slot).paired {
             return;
@@ -274,7 +274,7 @@ impl Ledger {
         }
     }
 
-    /// An operation is over.
+    /// Completes an operation and releases its buffer.
     pub(super) fn finish(&mut self, key: Key, result: Result<u32, Errno>) {
         let Some(operation) = self.operations.remove(key) else { return };
         match operation.kind.access() {
@@ -282,7 +282,7 @@ impl Ledger {
             Access::Writes => self.pool.end_write(operation.span),
             Access::Nothing => {}
         }
-        self.tell(operation.token, result);
+        self.complete(operation.token, result);
         if let Some(direction) = operation.kind.direction() {
             self.unlink(&operation, direction);
         }
@@ -293,37 +293,37 @@ impl Ledger {
         }
     }
 
-    pub(super) fn doorbell(&mut self, place: u32) -> Option<&mut Doorbell> {
-        self.doorbells.get_mut(place as usize)?.as_mut()
+    pub(super) fn doorbell(&mut self, index: u32) -> Option<&mut Doorbell> {
+        self.doorbells.get_mut(index as usize)?.as_mut()
     }
 
-    pub(super) fn doorbell_fd(&self, place: u32) -> Option<&OwnedFd> {
-        self.doorbells.get(place as usize)?.as_ref().map(|doorbell| &doorbell.fd)
+    pub(super) fn doorbell_fd(&self, index: u32) -> Option<&OwnedFd> {
+        self.doorbells.get(index as usize)?.as_ref().map(|doorbell| &doorbell.fd)
     }
 
-    /// A doorbell rang.
-    pub(super) fn ring(&mut self, place: u32) {
-        let Some(doorbell) = self.doorbell(place) else { return };
+    /// Handles a doorbell that rang.
+    pub(super) fn ring(&mut self, index: u32) {
+        let Some(doorbell) = self.doorbell(index) else { return };
         match doorbell.ring {
             Ring::Wakes => self.woken = true,
-            Ring::Completes(token) => self.tell(token, Ok(1)),
-            Ring::Pair(slot, rung) => {
-                if !self.rung.contains(&(slot, rung)) {
-                    self.rung.push((slot, rung));
+            Ring::Completes(token) => self.complete(token, Ok(1)),
+            Ring::Pair(slot, pair_events) => {
+                if !self.pair_events.contains(&(slot, pair_events)) {
+                    self.pair_events.push((slot, pair_events));
                 }
             }
         }
     }
 
-    /// A doorbell is over: silenced or broken.
-    pub(super) fn end_doorbell(&mut self, place: u32, errno: Errno) {
-        let Some(doorbell) = self.doorbells.get_mut(place as usize).and_then(Option::take) else { return };
+    /// Removes a doorbell that was cancelled or failed.
+    pub(super) fn end_doorbell(&mut self, index: u32, errno: Errno) {
+        let Some(doorbell) = self.doorbells.get_mut(index as usize).and_then(Option::take) else { return };
         if let Ring::Completes(token) = doorbell.ring {
-            self.tell(token, Err(errno));
+            self.complete(token, Err(errno));
         }
     }
 
-    /// A slot whose handle was removed and whose last operation is over.
+    /// A slot whose handle was removed and whose last operation has completed.
     pub(super) fn next_closing(&mut self) -> Option<u16> {
         self.closing.pop()
     }
@@ -343,9 +343,9 @@ impl Ledger {
         out.extend(self.ready.drain(..count));
     }
 
-    // ---- inside ----
+    // ---- helpers ----
 
-    fn tell(&mut self, token: u64, result: Result<u32, Errno>) {
+    fn complete(&mut self, token: u64, result: Result<u32, Errno>) {
         self.ready.push_back(Completion { token, result });
     }
 
@@ -355,7 +355,7 @@ impl Ledger {
         self.request(key, Request::Start(key));
     }
 
-    /// Puts a request where its operation is done: at the backend, or at the streams over queue pairs.
+    /// Routes a request to the backend or to the RDMA streams.
     fn request(&mut self, key: Key, request: Request) {
         let Some(operation) = self.operations.at(key) else { return };
         if self.handles.entry(operation.slot).paired {
@@ -383,7 +383,7 @@ impl Ledger {
         }
     }
 
-    /// Appends to a queue; says whether the operation is first.
+    /// Appends to a queue and returns whether the operation is first.
     fn enqueue(&mut self, slot: u16, direction: Direction, index: u32) -> bool {
         let queue = self.handles.entry(slot).queue(direction);
         let Some(tail) = queue.tail.replace(index) else {
@@ -395,7 +395,7 @@ impl Ledger {
         false
     }
 
-    /// Takes a finished operation out of its queue and starts the one behind it, if it was first.
+    /// Removes a finished operation from its queue. If it was first, starts the next one.
     fn unlink(&mut self, operation: &Operation, direction: Direction) {
         let queue = self.handles.entry(operation.slot).queue(direction);
         if operation.previous.is_none() {
@@ -415,8 +415,8 @@ impl Ledger {
     }
 }
 
-/// Descriptors that one proactor listens to: its waker, the command ring, three for each lane over a queue pair (as many
-/// lanes as a worker may have), and some to spare.
+/// Maximum number of polled descriptors: the waker, the command ring, three for each RDMA lane that a worker may have,
+/// and some spare.
 pub(super) const DOORBELL_COUNT_MAX: usize = 3 * 512 + 64;
-/// Interruptions without progress after which an operation fails with what the kernel said.
+/// An operation fails with the kernel's error after this many interruptions without progress.
 const RETRY_COUNT_MAX: u8 = 16;

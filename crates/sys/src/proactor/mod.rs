@@ -1,11 +1,11 @@
-//! The proactor: a dataplane worker's asynchronous interface to the kernel. Operations on sockets, files and doorbells
-//! are prepared by methods that make no system call; [`Proactor::turn`] submits them and collects completions.
+//! The proactor: a dataplane worker's completion-based I/O interface. Methods queue operations on sockets, files and
+//! doorbells without a system call; [`Proactor::turn`] submits them and collects completions.
 //!
-//! One thread owns one proactor, with its buffers and its descriptors. Operations name spans of buffers; a buffer that
-//! the kernel uses cannot be touched (that is a bug of the caller and panics), so that safe code can never race with
-//! the kernel. io_uring does the work where the kernel permits it, epoll elsewhere, with the same behaviour.
+//! One thread owns a proactor with its buffers and descriptors. Operations refer to spans of buffers. Touching a buffer
+//! that the kernel is using panics, so safe code cannot race with the kernel. The backend is io_uring if the kernel
+//! permits it and epoll otherwise, with the same behaviour.
 //!
-//! What it does not do: it opens no socket or file, and it does not decide which buffer is free.
+//! The proactor does not open sockets or files, and does not track which buffers are free.
 
 mod attention;
 mod epoll;
@@ -38,7 +38,7 @@ pub use self::waker::Waker;
 pub use crate::buffers::{BufferId, LentBytes, SharedBytes, Span, Wish};
 
 use self::epoll::Epoll;
-use self::ledger::{Ledger, Ring};
+use self::ledger::{OpTable, Ring};
 use self::operations::Kind;
 use self::paired::Pairs;
 use self::turn::Deadline;
@@ -55,7 +55,7 @@ pub enum Backend {
     Epoll,
 }
 
-/// See the module. It cannot leave the thread that opened it: io_uring's SINGLE_ISSUER binds it.
+/// A completion-based I/O driver. It is not `Send`, because io_uring's SINGLE_ISSUER binds it to the opening thread.
 ///
 /// ```compile_fail
 /// fn send<T: Send>(_: T) {}
@@ -63,9 +63,9 @@ pub enum Backend {
 /// ```
 pub struct Proactor {
     driver: Driver,
-    /// Before the ledger, whose buffers they use.
+    /// Declared before the operation table, so that the streams are dropped before the buffers that they use.
     pairs: Pairs,
-    ledger: Ledger,
+    table: OpTable,
     features: Features,
     waker: Waker,
 }
@@ -77,10 +77,10 @@ enum Driver {
 }
 
 impl Proactor {
-    /// Maps the buffers and opens the backend, on the thread that will use it.
+    /// Maps the buffers and opens the backend. Call it on the thread that will use the proactor.
     ///
     /// # Errors
-    /// When the options exceed a bound, memory or descriptors are refused, or the demanded backend is not available.
+    /// The options exceed a limit, memory or descriptors cannot be allocated, or the required backend is unavailable.
     pub fn open(options: &Options) -> Result<Proactor, OpenError> {
         options.check()?;
         let (large, small) = (options.large(), options.small());
@@ -91,231 +91,232 @@ impl Proactor {
         let descriptor = |errno| OpenError::Descriptor { what: "an eventfd", errno };
         let waker = Waker::new().map_err(descriptor)?;
         let fd = waker.duplicate_fd().map_err(descriptor)?;
-        let mut ledger = Ledger::new(pool, options);
-        let first = ledger.listen(fd, Ring::Wakes);
-        assert!(first.is_ok(), "an empty ledger has room for the waker");
-        Ok(Proactor { driver, pairs: Pairs::default(), ledger, features, waker })
+        let mut table = OpTable::new(pool, options);
+        let first = table.listen(fd, Ring::Wakes);
+        assert!(first.is_ok(), "an empty table has room for the waker");
+        Ok(Proactor { driver, pairs: Pairs::default(), table, features, waker })
     }
 
-    /// What the kernel granted and what it refused.
+    /// The kernel features that are in use or unavailable.
     pub fn features(&self) -> &Features {
         &self.features
     }
 
-    /// What was done since the proactor was opened.
+    /// Counters since the proactor was opened.
     pub fn counters(&self) -> Counters {
-        self.ledger.counters
+        self.table.counters
     }
 
     /// Operations that have not completed.
     pub fn in_flight(&self) -> usize {
-        self.ledger.operations.in_flight()
+        self.table.operations.in_flight()
     }
 
-    /// Takes a descriptor in. Its `O_NONBLOCK` flag is set as the backend needs it.
+    /// Takes ownership of a descriptor and sets `O_NONBLOCK` as the backend requires.
     ///
     /// # Errors
-    /// When all slots are taken or the kernel refuses it; the descriptor is then closed.
+    /// All slots are in use or the kernel refuses the descriptor, which is then closed.
     pub fn add(&mut self, fd: OwnedFd) -> Result<Handle, AddError> {
-        let (handle, slot) = self.ledger.handles.insert(fd).map_err(|_closed| AddError::Full)?;
-        let fd = self.ledger.handles.fd(slot).ok_or(AddError::Full)?;
+        let (handle, slot) = self.table.handles.insert(fd).map_err(|_closed| AddError::Full)?;
+        let fd = self.table.handles.fd(slot).ok_or(AddError::Full)?;
         let admitted = match &mut self.driver {
             Driver::Uring(uring) => uring.admit(fd),
             Driver::Epoll(epoll) => epoll.admit(slot, fd),
         };
         if let Err(errno) = admitted {
-            drop(self.ledger.handles.release(slot));
+            drop(self.table.handles.release(slot));
             return Err(AddError::Kernel(errno));
         }
         Ok(handle)
     }
 
-    /// Takes a queue pair in, with the TCP connection that its ends have met on. Streams' operations on the handle go over
-    /// the pair; `fd` is the connection, which must stay silent and whose end is the stream's.
+    /// Takes ownership of a queue pair and of `fd`, the TCP connection on which it was negotiated. Stream operations on
+    /// the handle use the queue pair. The TCP connection must carry no more data, and closing it ends the stream.
     ///
     /// # Errors
-    /// As of `add`, and when the buffers may not be registered with the device (see RLIMIT_MEMLOCK).
+    /// As for `add`, or the buffers cannot be registered with the device (see RLIMIT_MEMLOCK).
     pub fn add_pair(&mut self, fd: OwnedFd, pair: QueuePair) -> Result<Handle, AddError> {
-        let (handle, slot) = self.ledger.handles.insert(fd).map_err(|_closed| AddError::Full)?;
-        if let Err(errno) = self.pairs.add(slot, pair, &mut self.ledger) {
-            drop(self.ledger.handles.release(slot));
+        let (handle, slot) = self.table.handles.insert(fd).map_err(|_closed| AddError::Full)?;
+        if let Err(errno) = self.pairs.add(slot, pair, &mut self.table) {
+            drop(self.table.handles.release(slot));
             return Err(AddError::Kernel(errno));
         }
         Ok(handle)
     }
 
-    /// Holds what is sent over a queue pair to a rate in bytes per second, or to none.
+    /// Sets or removes the rate limit of a queue pair, in bytes per second.
     pub fn pace_pair(&mut self, handle: Handle, bytes_per_s: Option<u64>) {
-        if let Some(slot) = self.ledger.handles.slot_of(handle) {
+        if let Some(slot) = self.table.handles.slot_of(handle) {
             self.pairs.pace(slot, bytes_per_s);
         }
     }
 
-    /// Why a stream over a queue pair broke, if it did; until its handle is removed.
+    /// Why an RDMA stream failed, if it did. Available until its handle is removed.
     pub fn pair_trouble(&self, handle: Handle) -> Option<&str> {
-        self.pairs.trouble(self.ledger.handles.slot_of(handle)?)
+        self.pairs.error(self.table.handles.slot_of(handle)?)
     }
 
-    /// Gives a descriptor up: what is in flight on it is cancelled and still completes (`ECANCELED`, or its result when
-    /// it was faster); then the descriptor closes. The handle is invalid from now on.
+    /// Invalidates a handle and cancels its operations. They still complete, with `ECANCELED` or with their result if
+    /// they finished first. The descriptor is closed after the last one.
     pub fn remove(&mut self, handle: Handle) {
-        self.ledger.remove_handle(handle);
+        self.table.remove_handle(handle);
     }
 
     /// The descriptor of a handle, for socket options and the like; `None` after `remove`.
     pub fn fd(&self, handle: Handle) -> Option<BorrowedFd<'_>> {
-        let slot = self.ledger.handles.slot_of(handle)?;
-        self.ledger.handles.fd(slot).map(AsFd::as_fd)
+        let slot = self.table.handles.slot_of(handle)?;
+        self.table.handles.fd(slot).map(AsFd::as_fd)
     }
 
-    /// The large buffers. The caller keeps the book of which are free.
+    /// The large buffers. The caller tracks which are free.
     pub fn large(&self) -> impl Iterator<Item = BufferId> + use<> {
-        self.ledger.pool.large()
+        self.table.pool.large()
     }
 
     /// The small buffers.
     pub fn small(&self) -> impl Iterator<Item = BufferId> + use<> {
-        self.ledger.pool.small()
+        self.table.pool.small()
     }
 
     /// Size of a buffer in bytes. Panics for a buffer of another proactor.
     pub fn capacity_bytes(&self, buffer: BufferId) -> u32 {
-        self.ledger.pool.capacity_bytes(buffer)
+        self.table.pool.capacity_bytes(buffer)
     }
 
     /// The bytes of a span. Panics while an operation writes its buffer.
     pub fn bytes(&self, span: Span) -> &[u8] {
-        self.ledger.pool.bytes(span)
+        self.table.pool.bytes(span)
     }
 
-    /// The bytes of a span of a large buffer, for another thread to read. Until it has dropped them, whatever writes to
-    /// that buffer panics.
+    /// The bytes of a span of a large buffer, for another thread to read. Until it has dropped them, any write to that
+    /// buffer panics.
     pub fn share(&self, span: Span) -> SharedBytes {
-        self.ledger.pool.share(span)
+        self.table.pool.share(span)
     }
 
     /// The bytes of a span of a large buffer, for another thread to fill. Until it has dropped them, every other use of
     /// that buffer panics.
     pub fn lend(&mut self, span: Span) -> LentBytes {
-        self.ledger.pool.lend(span)
+        self.table.pool.lend(span)
     }
 
     /// The bytes of a span, to be changed. Panics while an operation uses its buffer.
     pub fn bytes_mut(&mut self, span: Span) -> &mut [u8] {
-        self.ledger.pool.bytes_mut(span)
+        self.table.pool.bytes_mut(span)
     }
 
     /// Two spans of different buffers, to compute one from the other. Panics as `bytes` and `bytes_mut` do.
     pub fn pair(&mut self, read: Span, write: Span) -> (&[u8], &mut [u8]) {
-        self.ledger.pool.pair(read, write)
+        self.table.pool.pair(read, write)
     }
 
     /// Two spans of different buffers, both to be changed. Panics as `bytes_mut` does.
     pub fn pair_mut(&mut self, first: Span, second: Span) -> (&mut [u8], &mut [u8]) {
-        self.ledger.pool.pair_mut(first, second)
+        self.table.pool.pair_mut(first, second)
     }
 
-    /// Receives some bytes (0: end of stream). Receptions of one handle are done in order.
+    /// Receives at least one byte, or 0 at the end of the stream. Receives on one handle run in order.
     ///
-    /// As with every operation: panics when another one uses the buffer, and an empty span completes at once with 0.
+    /// Like every operation, it panics if another operation uses the buffer, and an empty span completes immediately
+    /// with 0.
     pub fn recv(&mut self, handle: Handle, span: Span, token: u64) {
-        self.ledger.begin(Kind::Recv, handle, 0, span, token);
+        self.table.begin(Kind::Recv, handle, 0, span, token);
     }
 
     /// Receives the whole span; less only at the end of the stream.
     pub fn recv_all(&mut self, handle: Handle, span: Span, token: u64) {
-        self.ledger.begin(Kind::RecvAll, handle, 0, span, token);
+        self.table.begin(Kind::RecvAll, handle, 0, span, token);
     }
 
     /// Sends the whole span and completes when the kernel has taken all of it. Sends of one handle are done in order.
     /// Panics while an operation writes the buffer; several may send from it.
     pub fn send_all(&mut self, handle: Handle, span: Span, token: u64) {
-        self.ledger.begin(Kind::SendAll, handle, 0, span, token);
+        self.table.begin(Kind::SendAll, handle, 0, span, token);
     }
 
     /// Reads the whole span from a file at `offset`; less only at its end. Not ordered with other operations.
     pub fn read_at(&mut self, handle: Handle, offset: u64, span: Span, token: u64) {
-        self.ledger.begin(Kind::ReadAt, handle, offset, span, token);
+        self.table.begin(Kind::ReadAt, handle, offset, span, token);
     }
 
     /// Writes the whole span to a file at `offset`. Not ordered with other operations.
     pub fn write_at(&mut self, handle: Handle, offset: u64, span: Span, token: u64) {
-        self.ledger.begin(Kind::WriteAt, handle, offset, span, token);
+        self.table.begin(Kind::WriteAt, handle, offset, span, token);
     }
 
     /// Makes a file durable (`fsync`), as far as its writes have completed. Completes with 0.
     pub fn sync(&mut self, handle: Handle, token: u64) {
         let nothing = Span { buffer: BufferId(0), start: 0, length: 0 };
-        self.ledger.begin(Kind::Sync, handle, 0, nothing, token);
+        self.table.begin(Kind::Sync, handle, 0, nothing, token);
     }
 
-    /// Cancels every operation with this token and ends a doorbell with this token. They complete with `ECANCELED`, or
-    /// with their result when they were faster. A send that is cut short ends its connection.
+    /// Cancels every operation and doorbell with this token. They complete with `ECANCELED`, or with their result if
+    /// they finished first. Cancelling a partly completed send breaks its connection.
     pub fn cancel(&mut self, token: u64) {
-        self.ledger.cancel_token(token);
+        self.table.cancel_token(token);
     }
 
-    /// What other threads use to end this proactor's sleep.
+    /// Returns a waker with which other threads can interrupt this proactor's sleep.
     pub fn waker(&self) -> Waker {
         self.waker.clone()
     }
 
-    /// Completes with this token whenever the eventfd is written, until `cancel(token)`. Several writes may become one
-    /// completion. Only edges count: the counter is never read, so that whoever holds the other end cannot block us.
+    /// Produces a completion with this token whenever the eventfd is written, until `cancel(token)`. Several writes may
+    /// be coalesced. It is edge-triggered and never reads the counter, so the other side cannot block this thread.
     ///
     /// # Errors
-    /// When there are too many doorbells; the descriptor is then closed.
+    /// There are too many doorbells. The descriptor is then closed.
     pub fn doorbell(&mut self, fd: OwnedFd, token: u64) -> Result<(), AddError> {
-        self.ledger.listen(fd, Ring::Completes(token)).map_err(|_closed| AddError::Full)
+        self.table.listen(fd, Ring::Completes(token)).map_err(|_closed| AddError::Full)
     }
 
-    /// Submits what was prepared and appends completions to `out`, at most [`BATCH_MAX`] of them. Sleeps as `wait` says
-    /// when there are none; a waker ends the sleep without a completion.
+    /// Submits the queued operations and appends at most [`BATCH_MAX`] completions to `out`. If there are none, sleeps
+    /// according to `wait`. A waker ends the sleep without a completion.
     ///
     /// # Errors
-    /// When the kernel fails in a way that turning again will not cure. What is in flight stays in flight.
+    /// The kernel failed in a way that a retry will not fix. Operations in flight stay in flight.
     pub fn turn(&mut self, wait: Wait, out: &mut Vec<Completion>) -> Result<(), TurnError> {
         let deadline = Deadline::new(wait);
         loop {
-            let sleep = deadline.remaining().filter(|_| !self.ledger.has_ready());
-            let turned = self.drive(sleep);
+            let sleep = deadline.remaining().filter(|_| !self.table.has_ready());
+            let result = self.drive(sleep);
             self.close_removed();
-            turned?;
-            let woken = std::mem::take(&mut self.ledger.woken);
-            if self.ledger.has_ready() || woken || deadline.remaining().is_none() {
+            result?;
+            let woken = std::mem::take(&mut self.table.woken);
+            if self.table.has_ready() || woken || deadline.remaining().is_none() {
                 break;
             }
         }
-        self.ledger.drain_ready(BATCH_MAX, out);
+        self.table.drain_ready(BATCH_MAX, out);
         Ok(())
     }
 
-    /// One round of the backend, with the waker told whether it sleeps.
+    /// Runs the backend once, and records in the waker's state whether it sleeps.
     fn drive(&mut self, sleep: Option<Duration>) -> Result<(), TurnError> {
-        let due = self.pairs.turn(&mut self.ledger, sleep.is_some());
-        let sleep = sleep.filter(|_| !self.ledger.has_ready());
+        let due = self.pairs.turn(&mut self.table, sleep.is_some());
+        let sleep = sleep.filter(|_| !self.table.has_ready());
         let sleep = sleep.map(|sleep| due.map_or(sleep, |due| due.min(sleep)));
-        let attention = self.waker.attention();
+        let attention = self.waker.wake_state();
         let asleep = sleep.is_some() && attention.fall_asleep();
         if sleep.is_some() && !asleep {
-            self.ledger.woken = true;
+            self.table.woken = true;
         }
         let sleep = sleep.filter(|_| asleep);
-        let turned = match &mut self.driver {
-            Driver::Uring(uring) => uring.turn(&mut self.ledger, sleep),
-            Driver::Epoll(epoll) => epoll.turn(&mut self.ledger, sleep),
+        let result = match &mut self.driver {
+            Driver::Uring(uring) => uring.turn(&mut self.table, sleep),
+            Driver::Epoll(epoll) => epoll.turn(&mut self.table, sleep),
         };
         if asleep && attention.wake_up() {
-            self.ledger.woken = true;
+            self.table.woken = true;
         }
-        turned
+        result
     }
 
-    /// Closes descriptors whose last operation is over.
+    /// Closes removed descriptors whose last operation has completed.
     fn close_removed(&mut self) {
-        while let Some(slot) = self.ledger.next_closing() {
-            let paired = self.pairs.remove(slot, &mut self.ledger);
-            let Some(entry) = self.ledger.handles.release(slot) else { continue };
+        while let Some(slot) = self.table.next_closing() {
+            let paired = self.pairs.remove(slot, &mut self.table);
+            let Some(entry) = self.table.handles.release(slot) else { continue };
             match &mut self.driver {
                 _ if paired => {}
                 Driver::Uring(uring) => uring.forget(slot, &entry),
@@ -326,18 +327,18 @@ impl Proactor {
 }
 
 impl Drop for Proactor {
-    /// Cancels everything and waits a bounded time for the kernel to let go of the buffers. Memory that it still uses
-    /// then is leaked rather than unmapped. Descriptors are given up before: the kernel takes a ring down some tens of
-    /// milliseconds later, and the other ends of connections that the ring knows would wait for that.
+    /// Cancels everything and waits a bounded time for the kernel to release the buffers. Memory that is still in use
+    /// then is leaked. Descriptors are removed first: the kernel tears a ring down tens of milliseconds later, and
+    /// peers of registered sockets would not see the close until then.
     fn drop(&mut self) {
-        for handle in self.ledger.handles.all() {
-            self.ledger.remove_handle(handle);
+        for handle in self.table.handles.all() {
+            self.table.remove_handle(handle);
         }
         self.close_removed();
         let deadline = Instant::now() + DROP_WAIT_MAX;
         let mut out = Vec::new();
         while self.in_flight() > 0 && Instant::now() < deadline {
-            self.ledger.cancel_all();
+            self.table.cancel_all();
             if let Err(error) = self.turn(Wait::Until(DROP_TURN), &mut out) {
                 tracing::error!(%error, "closing a proactor");
                 break;
@@ -349,7 +350,7 @@ impl Drop for Proactor {
                 in_flight = self.in_flight(),
                 "the kernel still uses the buffers: they are leaked"
             );
-            self.ledger.pool.leak();
+            self.table.pool.leak();
         }
     }
 }
@@ -373,7 +374,7 @@ impl fmt::Display for Backend {
 
 fn open_driver(options: &Options, pool: &Pool) -> Result<(Driver, Features), OpenError> {
     let refusal = match options.backend {
-        BackendChoice::Epoll => "not wanted by the configuration".to_owned(),
+        BackendChoice::Epoll => "disabled in the configuration".to_owned(),
         BackendChoice::IoUring | BackendChoice::Auto => {
             let mut features = Features::new(Backend::IoUring);
             match Uring::open(options, pool, &mut features) {
@@ -392,12 +393,12 @@ fn open_driver(options: &Options, pool: &Pool) -> Result<(Driver, Features), Ope
     Ok((Driver::Epoll(epoll), features))
 }
 
-/// The number of an operating system error, where a library wraps it.
+/// Extracts the errno from an `io::Error`.
 pub(crate) fn errno_of(error: std::io::Error) -> Errno {
     Errno::from_raw(error.raw_os_error().unwrap_or(libc::EIO))
 }
 
-/// Completions that one turn hands over.
+/// Maximum number of completions returned by one poll.
 pub const BATCH_MAX: usize = 256;
 
 const DROP_WAIT_MAX: Duration = Duration::from_secs(5);

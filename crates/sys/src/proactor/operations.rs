@@ -1,6 +1,6 @@
-//! The operations in flight: a slab of fixed size, so that starting one allocates nothing.
+//! The operations in flight, in a fixed-size slab so that starting one does not allocate.
 //!
-//! A key carries the generation of its slot. What the kernel says about an operation that is over finds nothing.
+//! A key includes the generation of its slot, so a late completion cannot match a newer operation.
 
 use std::time::Instant;
 
@@ -27,7 +27,7 @@ pub(super) enum Access {
     Nothing,
 }
 
-/// Operations of one direction of a stream run one after the other; positional ones run at once.
+/// Stream operations in the same direction run sequentially. Positional operations run concurrently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Direction {
     Incoming,
@@ -52,12 +52,12 @@ impl Kind {
     }
 }
 
-/// Where an operation is on its way.
+/// The state of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
     /// Behind another operation of the same handle and direction.
     Queued,
-    /// To be started (or continued) by the next turn. The kernel does not know it.
+    /// To be started or continued by the next poll. Not yet submitted to the kernel.
     Pending,
     /// With the kernel (io_uring) or waiting for readiness (epoll).
     Running,
@@ -75,7 +75,8 @@ pub(super) struct Operation {
     pub(super) done: u32,
     pub(super) offset: u64,
     pub(super) token: u64,
-    /// Of a send without a copy whose bytes are in the socket: what came of it, and when. The buffer is still the kernel's.
+    /// For a zero-copy send whose bytes are queued in the socket: its result and the time of that result. The kernel
+    /// still owns the buffer.
     pub(super) lent: Option<(Result<u32, Errno>, Instant)>,
     /// Neighbours in the queue of the handle's direction, as slab indices.
     pub(super) previous: Option<u32>,
@@ -95,7 +96,7 @@ impl Operation {
     }
 }
 
-/// Names one operation for as long as it lasts.
+/// Identifies an operation while it is in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Key {
     pub(super) index: u32,
@@ -104,7 +105,7 @@ pub(super) struct Key {
 }
 
 #[derive(Debug)]
-struct Place {
+struct Slot {
     generation: u32,
     operation: Option<Operation>,
 }
@@ -112,14 +113,14 @@ struct Place {
 /// The slab.
 #[derive(Debug)]
 pub(super) struct Operations {
-    places: Vec<Place>,
+    slots: Vec<Slot>,
     free: Vec<u32>,
 }
 
 impl Operations {
     pub(super) fn new(capacity: u32) -> Operations {
-        let places = (0..capacity).map(|_| Place { generation: 0, operation: None }).collect();
-        Operations { places, free: (0..capacity).rev().collect() }
+        let slots = (0..capacity).map(|_| Slot { generation: 0, operation: None }).collect();
+        Operations { slots, free: (0..capacity).rev().collect() }
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -127,51 +128,51 @@ impl Operations {
     }
 
     pub(super) fn in_flight(&self) -> usize {
-        self.places.len() - self.free.len()
+        self.slots.len() - self.free.len()
     }
 
-    /// Panics when the slab is full: the caller asks first.
+    /// Panics if the slab is full, so the caller must check first.
     pub(super) fn insert(&mut self, operation: Operation) -> Key {
         let index = self.free.pop().expect("the caller checked is_full");
-        let place = &mut self.places[index as usize];
-        place.operation = Some(operation);
-        Key { index, generation: place.generation }
+        let slot = &mut self.slots[index as usize];
+        slot.operation = Some(operation);
+        Key { index, generation: slot.generation }
     }
 
     pub(super) fn at(&mut self, key: Key) -> Option<&mut Operation> {
-        let place = self.places.get_mut(key.index as usize)?;
-        if place.generation != key.generation {
+        let slot = self.slots.get_mut(key.index as usize)?;
+        if slot.generation != key.generation {
             return None;
         }
-        place.operation.as_mut()
+        slot.operation.as_mut()
     }
 
-    /// The operation in a place that is known to be taken (a neighbour in a queue).
+    /// The operation in a slot that is known to be occupied, such as a neighbour in a queue.
     pub(super) fn neighbour(&mut self, index: u32) -> &mut Operation {
-        self.places[index as usize].operation.as_mut().expect("queues link live operations")
+        self.slots[index as usize].operation.as_mut().expect("queues link live operations")
     }
 
     pub(super) fn key_of(&self, index: u32) -> Key {
-        Key { index, generation: self.places[index as usize].generation }
+        Key { index, generation: self.slots[index as usize].generation }
     }
 
     pub(super) fn remove(&mut self, key: Key) -> Option<Operation> {
-        let place = self.places.get_mut(key.index as usize)?;
-        if place.generation != key.generation {
+        let slot = self.slots.get_mut(key.index as usize)?;
+        if slot.generation != key.generation {
             return None;
         }
-        let operation = place.operation.take()?;
-        place.generation = (place.generation + 1) & GENERATION_MASK;
+        let operation = slot.operation.take()?;
+        slot.generation = (slot.generation + 1) & GENERATION_MASK;
         self.free.push(key.index);
         Some(operation)
     }
 
     /// The first operation at or after `from` that `matches`.
     pub(super) fn find(&self, from: u32, matches: impl Fn(&Operation) -> bool) -> Option<Key> {
-        let places = self.places.iter().enumerate().skip(from as usize);
-        places
-            .filter(|(_, place)| place.operation.as_ref().is_some_and(&matches))
-            .map(|(index, place)| Key { index: index as u32, generation: place.generation })
+        let slots = self.slots.iter().enumerate().skip(from as usize);
+        slots
+            .filter(|(_, slot)| slot.operation.as_ref().is_some_and(&matches))
+            .map(|(index, slot)| Key { index: index as u32, generation: slot.generation })
             .next()
     }
 }

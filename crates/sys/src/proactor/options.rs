@@ -1,16 +1,16 @@
-//! What a proactor is opened with, and why opening can fail.
+//! Options for opening a proactor, and the errors of opening it.
 
 use nix::errno::Errno;
 
 use super::Paths;
 use crate::buffers::{Class, Wish, bytes_total};
 
-/// Size and shape of a proactor. Every count is a bound: nothing grows afterwards.
+/// The configuration of a proactor. Every count is a fixed limit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Options {
     /// Operations that one system call can submit (rounded up to a power of two, at most 32768).
     pub entries: u32,
-    /// Operations that can be in flight at once. One more completes with `ENOBUFS` at the next turn.
+    /// Maximum number of operations in flight. Further ones complete with `ENOBUFS` at the next poll.
     pub operation_count_max: u32,
     /// Handles that can exist at once (at most 65535).
     pub handle_count_max: u32,
@@ -24,20 +24,20 @@ pub struct Options {
     pub small_bytes: u32,
     /// Which kernel interface to use.
     pub backend: BackendChoice,
-    /// Whether hugepages are asked for.
+    /// Whether to request hugepages.
     pub hugepages: Wish,
     /// Whether io_uring is asked to register buffers, files and itself.
     pub registrations: Wish,
-    /// How streams' bytes go through the kernel.
+    /// The send and receive modes for streams.
     pub paths: Paths,
-    /// Whether a thread of the kernel takes submissions (SQPOLL). It keeps a core busy, so that only measurements want it.
+    /// Whether a kernel thread polls for submissions (SQPOLL). It keeps a core busy, so only benchmarks use it.
     pub kernel_thread: Wish,
 }
 
 /// Which kernel interface a proactor uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BackendChoice {
-    /// io_uring where the kernel permits it, else epoll.
+    /// io_uring if the kernel permits it, otherwise epoll.
     Auto,
     /// io_uring or an error.
     IoUring,
@@ -48,14 +48,14 @@ pub enum BackendChoice {
 /// Why a proactor could not be opened.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
-    /// The options ask for more than a proactor may have.
-    #[error("{name} is {value}, at most {limit} are possible")]
+    /// An option exceeds its limit.
+    #[error("{name} is {value}, but the limit is {limit}")]
     TooLarge {
         /// The field of the options, or `buffer bytes` for the whole pool.
         name: &'static str,
-        /// What was asked for.
+        /// The requested value.
         value: u64,
-        /// What is possible.
+        /// The limit.
         limit: u64,
     },
     /// The buffers could not be mapped.
@@ -63,21 +63,21 @@ pub enum OpenError {
     Memory {
         /// Size of the pool.
         bytes: u64,
-        /// What the kernel said.
+        /// The kernel's error.
         errno: Errno,
     },
-    /// io_uring was demanded and is not available.
+    /// io_uring is required but unavailable.
     #[error("io_uring is not available: {reason}")]
     IoUring {
         /// One short line.
         reason: String,
     },
-    /// A descriptor that every proactor needs could not be made.
+    /// A required descriptor could not be created.
     #[error("cannot create {what}: {errno}")]
     Descriptor {
         /// The kind of descriptor.
         what: &'static str,
-        /// What the kernel said.
+        /// The kernel's error.
         errno: Errno,
     },
 }

@@ -1,46 +1,46 @@
-//! The rate of one stream over a queue pair. No socket and no `fq` holds its writes back, so each begins when it is its time
-//! (the generic cell rate algorithm, ITU-T I.371). Has no clock of its own.
+//! Paces one RDMA stream with the generic cell rate algorithm (ITU-T I.371), because its writes bypass sockets and
+//! `fq`. The caller supplies the time.
 
 use std::time::{Duration, Instant};
 
 /// When a stream may write, and how much.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
-    /// 0 = any rate.
+pub(super) struct Pacer {
+    /// 0 = no limit.
     bytes_per_s: u64,
-    /// Before that nothing may be written; none yet.
+    /// The earliest time of the next write; `None` before the first.
     due: Option<Instant>,
 }
 
-impl Pace {
-    /// Holds what follows to a rate, or to none.
+impl Pacer {
+    /// Sets or removes the rate limit.
     pub(super) fn set(&mut self, bytes_per_s: Option<u64>) {
         *self = Self { bytes_per_s: bytes_per_s.unwrap_or(0), due: None };
     }
 
-    /// Most bytes of a write that may begin now.
+    /// The maximum size of a write that may start now.
     ///
     /// # Errors
-    /// When the next one may.
-    pub(super) fn room(&self, now: Instant) -> Result<u32, Instant> {
+    /// The time at which the next write may start.
+    pub(super) fn allowance(&self, now: Instant) -> Result<u32, Instant> {
         if self.bytes_per_s == 0 {
             return Ok(u32::MAX);
         }
         match self.due {
             Some(due) if due > now => Err(due),
-            // Small ones where the rate is low, so that it is even.
+            // Writes are small at low rates, to avoid bursts.
             Some(_) | None => {
                 Ok(u32::try_from(self.bytes_per_s / WRITES_PER_S).unwrap_or(u32::MAX).max(WRITE_MIN))
             }
         }
     }
 
-    /// A write begins.
-    pub(super) fn took(&mut self, bytes: u32, now: Instant) {
+    /// Accounts for a write that starts now.
+    pub(super) fn on_write(&mut self, bytes: u32, now: Instant) {
         if self.bytes_per_s == 0 {
             return;
         }
-        // Who comes late makes good what was missed, but nothing saves up while there is nothing to send.
+        // A late write may catch up by at most `LATE_MAX`, so idle time builds up no larger burst.
         let from = match self.due {
             Some(due) if due + LATE_MAX > now => due,
             Some(_) => now - LATE_MAX,
@@ -51,25 +51,25 @@ impl Pace {
     }
 }
 
-/// A paced stream writes at least so often while it has anything, but never less than [`WRITE_MIN`] bytes at once.
+/// A backlogged stream writes at least this often, unless that would make writes smaller than [`WRITE_MIN`].
 const WRITES_PER_S: u64 = 500;
 const WRITE_MIN: u32 = 4096;
-/// A thread that has work sees to its streams far more often than that.
+/// A busy thread polls its streams much more often than this.
 const LATE_MAX: Duration = Duration::from_millis(10);
 
 #[cfg(all(test, not(loom)))]
 mod tests {
     use super::*;
 
-    /// Bytes that a greedy stream writes in a second when it is looked at every so often.
+    /// Bytes that a backlogged stream writes in one second if it is polled at the interval `every`.
     fn written(bytes_per_s: Option<u64>, every: Duration) -> u64 {
-        let (mut pace, start) = (Pace::default(), Instant::now());
+        let (mut pace, start) = (Pacer::default(), Instant::now());
         pace.set(bytes_per_s);
         let (mut now, mut all) = (start, 0);
         while now < start + Duration::from_secs(1) {
-            while let Ok(room) = pace.room(now) {
+            while let Ok(room) = pace.allowance(now) {
                 let bytes = room.min(64 << 10);
-                pace.took(bytes, now);
+                pace.on_write(bytes, now);
                 all += u64::from(bytes);
                 if bytes_per_s.is_none() {
                     return all;
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rate_is_kept_however_often_the_stream_is_looked_at() {
+    fn rate_is_independent_of_the_poll_interval() {
         for rate in [100_000, 12_500_000, 1_250_000_000] {
             for every in [Duration::from_micros(20), Duration::from_millis(3)] {
                 let share = written(Some(rate), every) as f64 / rate as f64;
@@ -92,27 +92,27 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_saved_up_in_silence() {
-        let (mut pace, start) = (Pace::default(), Instant::now());
+    fn idle_time_earns_no_credit() {
+        let (mut pace, start) = (Pacer::default(), Instant::now());
         pace.set(Some(1_000_000));
-        pace.took(1000, start);
-        assert_eq!(pace.room(start), Err(start + Duration::from_millis(1)));
+        pace.on_write(1000, start);
+        assert_eq!(pace.allowance(start), Err(start + Duration::from_millis(1)));
         let later = start + Duration::from_secs(60);
-        let mut at_once = 0;
-        while let Ok(room) = pace.room(later) {
-            pace.took(room, later);
-            at_once += room;
+        let mut burst = 0;
+        while let Ok(room) = pace.allowance(later) {
+            pace.on_write(room, later);
+            burst += room;
         }
-        assert!(at_once <= 10_000 + WRITE_MIN, "{at_once} bytes");
+        assert!(burst <= 10_000 + WRITE_MIN, "{burst} bytes");
     }
 
     #[test]
-    fn another_rate_holds_at_once() {
-        let (mut pace, start) = (Pace::default(), Instant::now());
+    fn new_rate_applies_immediately() {
+        let (mut pace, start) = (Pacer::default(), Instant::now());
         pace.set(Some(1));
-        pace.took(4096, start);
-        assert!(pace.room(start + Duration::from_secs(1000)).is_err());
+        pace.on_write(4096, start);
+        assert!(pace.allowance(start + Duration::from_secs(1000)).is_err());
         pace.set(Some(1_000_000));
-        assert!(pace.room(start).is_ok());
+        assert!(pace.allowance(start).is_ok());
     }
 }

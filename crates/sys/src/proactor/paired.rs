@@ -1,11 +1,12 @@
-//! Streams over queue pairs: the operations of a socket (receive some, receive all, send all), done by RDMA writes.
+//! RDMA streams: socket-style send and receive operations, implemented with RDMA writes over a queue pair.
 //!
-//! A send is written out of its buffer, piece by piece, into free slots of the other end, and is over when the other
-//! end's device has all of it: until then the ledger holds the buffer. A reception is copied out of our slots. The
-//! completion queues are polled in every turn; they are armed only before a sleep, so that a busy thread takes no
-//! interrupts. A stream that has a rate begins each write when it is its time. The TCP connection that the ends have met on carries nothing more: when it ends, the stream does.
+//! A send is written from its buffer, piece by piece, into the peer's free slots. It completes, and releases its
+//! buffer, when the peer's device has acknowledged all of it. A receive copies out of the local slots. Completion
+//! queues are checked on every poll and armed only before sleeping, so a busy thread takes no interrupts. A
+//! rate-limited stream paces its writes. The TCP connection on which the queue pair was negotiated carries no more
+//! data; closing it ends the stream.
 //!
-//! Only the proactor drives it.
+//! Only the proactor calls this module.
 
 use std::collections::{HashMap, VecDeque};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -15,133 +16,136 @@ use dwcp_abi::wire::rdma::Immediate;
 use nix::errno::Errno;
 use nix::sys::socket::{MsgFlags, recv};
 
-use super::ledger::{Ledger, Request, Ring, Rung};
+use super::ledger::{OpTable, PairEvent, Request, Ring};
 use super::operations::{Key, Kind, Stage};
-use super::pace::Pace;
+use super::pace::Pacer;
 use crate::rdma::slots::{Inbox, Piece, Window};
-use crate::rdma::{Done, Lent, QueuePair, Shape, Verbs, Write};
+use crate::rdma::{MemoryRegion, QueuePair, Shape, Verbs, WorkCompletion, Write};
 
 /// The streams of one proactor, by slot of the handle.
 #[derive(Default)]
 pub(super) struct Pairs {
     streams: HashMap<u16, Stream>,
-    lent: Vec<Lent>,
-    done: Vec<Done>,
+    lent: Vec<MemoryRegion>,
+    done: Vec<WorkCompletion>,
 }
 
 impl Pairs {
-    /// Takes a pair in whose TCP connection has this slot, and listens to it.
-    pub(super) fn add(&mut self, slot: u16, pair: QueuePair, ledger: &mut Ledger) -> Result<(), Errno> {
+    /// Adds a queue pair whose TCP connection is in `slot`, and starts polling its descriptors.
+    pub(super) fn add(&mut self, slot: u16, pair: QueuePair, table: &mut OpTable) -> Result<(), Errno> {
         let QueuePair(mut verbs) = pair;
-        verbs.lend(ledger.pool.mapping(), &mut self.lent)?;
-        let line = ledger.handles.fd(slot).ok_or(Errno::EBADF)?.try_clone();
-        let line = line.map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or(libc::EIO)))?;
-        let bells = [(verbs.events()?, Rung::Events), (verbs.alarms()?, Rung::Alarm), (line, Rung::Line)];
-        for (fd, rung) in bells {
-            let ring = Ring::Pair(slot, rung);
-            if ledger.listen(fd, ring).is_err() {
-                ledger.silence_pair(slot);
+        verbs.lend(table.pool.mapping(), &mut self.lent)?;
+        let tcp = table.handles.fd(slot).ok_or(Errno::EBADF)?.try_clone();
+        let tcp = tcp.map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or(libc::EIO)))?;
+        let bells = [
+            (verbs.events()?, PairEvent::Events),
+            (verbs.device_events()?, PairEvent::DeviceEvent),
+            (tcp, PairEvent::Tcp),
+        ];
+        for (fd, event) in bells {
+            let ring = Ring::Pair(slot, event);
+            if table.listen(fd, ring).is_err() {
+                table.silence_pair(slot);
                 return Err(Errno::ENOBUFS);
             }
         }
-        ledger.handles.entry(slot).paired = true;
+        table.handles.entry(slot).paired = true;
         self.streams.insert(slot, Stream::new(verbs));
         Ok(())
     }
 
-    /// Whether the slot is a stream's, which is forgotten.
-    pub(super) fn remove(&mut self, slot: u16, ledger: &mut Ledger) -> bool {
+    /// Removes the stream in `slot` and returns whether there was one.
+    pub(super) fn remove(&mut self, slot: u16, table: &mut OpTable) -> bool {
         let known = self.streams.remove(&slot).is_some();
         if known {
-            ledger.silence_pair(slot);
+            table.silence_pair(slot);
         }
         known
     }
 
-    /// Why a stream came to an untimely end.
-    pub(super) fn trouble(&self, slot: u16) -> Option<&str> {
-        self.streams.get(&slot)?.trouble.as_deref()
+    /// Why a stream failed.
+    pub(super) fn error(&self, slot: u16) -> Option<&str> {
+        self.streams.get(&slot)?.error.as_deref()
     }
 
-    /// Holds what a stream sends to a rate in bytes per second, or to none.
+    /// Sets or removes a stream's rate limit, in bytes per second.
     pub(super) fn pace(&mut self, slot: u16, bytes_per_s: Option<u64>) {
         if let Some(stream) = self.streams.get_mut(&slot) {
             stream.pace.set(bytes_per_s);
         }
     }
 
-    /// Does what was asked for and what has become possible. Before a sleep every queue is armed. Says after what time a
-    /// stream wants to write that is held to a rate.
-    pub(super) fn turn(&mut self, ledger: &mut Ledger, before_sleep: bool) -> Option<Duration> {
+    /// Performs pending requests and advances all streams. With `before_sleep`, also arms every completion queue.
+    /// Returns the time until the next paced write is due.
+    pub(super) fn turn(&mut self, table: &mut OpTable, before_sleep: bool) -> Option<Duration> {
         if self.streams.is_empty() {
             return None;
         }
         let now = Instant::now();
-        for (slot, rung) in ledger.take_rung() {
+        for (slot, event) in table.take_pair_events() {
             let Some(stream) = self.streams.get_mut(&slot) else { continue };
-            match rung {
-                Rung::Events => stream.take_events(),
-                Rung::Alarm => stream.alarmed(ledger),
-                Rung::Line => stream.look_at_line(ledger, slot),
+            match event {
+                PairEvent::Events => stream.take_events(),
+                PairEvent::DeviceEvent => stream.handle_device_event(table),
+                PairEvent::Tcp => stream.check_tcp(table, slot),
             }
         }
         loop {
-            while let Some(request) = ledger.next_paired() {
-                self.perform(ledger, request);
+            while let Some(request) = table.next_paired() {
+                self.perform(table, request);
             }
             for (&slot, stream) in &mut self.streams {
-                stream.go_on(ledger, slot, &mut self.done, now);
-                if before_sleep && !ledger.has_ready() && stream.arm(ledger) {
-                    stream.go_on(ledger, slot, &mut self.done, now);
+                stream.advance(table, slot, &mut self.done, now);
+                if before_sleep && !table.has_ready() && stream.arm(table) {
+                    stream.advance(table, slot, &mut self.done, now);
                 }
             }
-            if !ledger.has_paired() {
+            if !table.has_paired() {
                 let due = self.streams.values().filter_map(|stream| stream.due).min();
                 return due.map(|due| due.saturating_duration_since(now));
             }
         }
     }
 
-    fn perform(&mut self, ledger: &mut Ledger, request: Request) {
+    fn perform(&mut self, table: &mut OpTable, request: Request) {
         let (Request::Start(key) | Request::Cancel(key)) = request else { return };
-        let Some(operation) = ledger.operations.at(key) else { return };
+        let Some(operation) = table.operations.at(key) else { return };
         let slot = operation.slot;
         let Some(stream) = self.streams.get_mut(&slot) else {
-            return ledger.finish(key, Err(Errno::EBADF));
+            return table.finish(key, Err(Errno::EBADF));
         };
         match request {
             Request::Start(_) if operation.stage == Stage::Pending => {
                 operation.stage = Stage::Running;
                 let (kind, length) = (operation.kind, operation.span.length);
-                stream.start(ledger, key, kind, length);
+                stream.start(table, key, kind, length);
             }
-            Request::Cancel(_) => stream.cancel(ledger, key),
+            Request::Cancel(_) => stream.cancel(table, key),
             Request::Start(_) | Request::Listen(_) | Request::Silence(_) => {}
         }
     }
 }
 
-/// One stream.
 struct Stream {
-    /// None once it is broken or over: then no device touches the buffers.
+    /// `None` after the stream has failed or closed. From then on, no device accesses the buffers.
     verbs: Option<Box<dyn Verbs>>,
     writes_max: usize,
     window: Window,
     inbox: Inbox,
     receiving: Option<Key>,
-    /// Oldest first. Those behind are written while the first is confirmed: the road is never empty between two.
+    /// Oldest first. Later sends are written while the first awaits acknowledgement, so the link does not go idle.
     sending: VecDeque<Sending>,
-    /// Writes under way, oldest first.
-    flying: VecDeque<Flying>,
-    /// Writes since the last whose end is told of.
-    untold: usize,
-    pace: Pace,
-    /// When its rate allows the next write, while one waits for that.
+    /// Writes in flight, oldest first.
+    in_flight: VecDeque<InFlight>,
+    /// Writes since the last signalled one.
+    unsignalled: usize,
+    pace: Pacer,
+    /// When the pacer allows the next write, if one is waiting.
     due: Option<Instant>,
     armed: bool,
-    /// The other end has closed the connection.
+    /// The peer has closed the connection.
     ended: bool,
-    trouble: Option<String>,
+    error: Option<String>,
 }
 
 #[derive(Clone, Copy)]
@@ -152,11 +156,11 @@ struct Sending {
     confirmed: u32,
 }
 
-/// A write under way.
-struct Flying {
-    /// Bytes of a send; 0 for a word about slots.
+/// A write in flight.
+struct InFlight {
+    /// Payload bytes; 0 for a credit message.
     bytes: u32,
-    told: bool,
+    signalled: bool,
 }
 
 impl Stream {
@@ -169,36 +173,36 @@ impl Stream {
             inbox: Inbox::new(own_slots, own_slot_bytes),
             receiving: None,
             sending: VecDeque::new(),
-            flying: VecDeque::with_capacity(writes_max as usize),
-            untold: 0,
-            pace: Pace::default(),
+            in_flight: VecDeque::with_capacity(writes_max as usize),
+            unsignalled: 0,
+            pace: Pacer::default(),
             due: None,
             armed: false,
             ended: false,
-            trouble: None,
+            error: None,
         }
     }
 
-    fn start(&mut self, ledger: &mut Ledger, key: Key, kind: Kind, length: u32) {
+    fn start(&mut self, table: &mut OpTable, key: Key, kind: Kind, length: u32) {
         if self.verbs.is_none() {
-            return ledger.finish(key, Err(Errno::ECONNABORTED));
+            return table.finish(key, Err(Errno::ECONNABORTED));
         }
         match kind {
             Kind::Recv | Kind::RecvAll => self.receiving = Some(key),
             Kind::SendAll => self.sending.push_back(Sending { key, length, written: 0, confirmed: 0 }),
-            Kind::ReadAt | Kind::WriteAt | Kind::Sync => ledger.finish(key, Err(Errno::ESPIPE)),
+            Kind::ReadAt | Kind::WriteAt | Kind::Sync => table.finish(key, Err(Errno::ESPIPE)),
         }
     }
 
-    /// A send whose bytes may be on their way can only be cancelled with the whole stream.
-    fn cancel(&mut self, ledger: &mut Ledger, key: Key) {
+    /// A send that may be partly transmitted can be cancelled only by aborting the whole stream.
+    fn cancel(&mut self, table: &mut OpTable, key: Key) {
         if self.receiving == Some(key) {
             self.receiving = None;
-            return ledger.finish(key, Err(Errno::ECANCELED));
+            return table.finish(key, Err(Errno::ECANCELED));
         }
         if self.sending.iter().any(|sending| sending.key == key) {
             self.verbs = None;
-            self.finish_all(ledger, Errno::ECANCELED);
+            self.finish_all(table, Errno::ECANCELED);
         }
     }
 
@@ -209,93 +213,96 @@ impl Stream {
         }
     }
 
-    fn alarmed(&mut self, ledger: &mut Ledger) {
-        if let Some(why) = self.verbs.as_mut().and_then(|verbs| verbs.alarmed()) {
-            self.fail(ledger, why);
+    fn handle_device_event(&mut self, table: &mut OpTable) {
+        if let Some(why) = self.verbs.as_mut().and_then(|verbs| verbs.handle_device_events()) {
+            self.fail(table, why);
         }
     }
 
-    /// The connection beside the pair became readable: it ended, or says what it may not.
-    fn look_at_line(&mut self, ledger: &mut Ledger, slot: u16) {
-        match ledger.handles.fd(slot).map(line_state) {
-            Some(Line::Open) | None => {}
-            Some(Line::Ended) => self.ended = true,
-            Some(Line::Talks) => self.fail(ledger, "bytes came over TCP beside the queue pair".to_owned()),
+    /// Handles a readable TCP connection: the peer either closed it or violated the protocol by sending data.
+    fn check_tcp(&mut self, table: &mut OpTable, slot: u16) {
+        match table.handles.fd(slot).map(tcp_state) {
+            Some(TcpState::Open) | None => {}
+            Some(TcpState::Ended) => self.ended = true,
+            Some(TcpState::UnexpectedData) => {
+                self.fail(table, "unexpected data on the queue pair's TCP connection".to_owned())
+            }
         }
     }
 
-    /// True where it was not armed before.
-    fn arm(&mut self, ledger: &mut Ledger) -> bool {
+    /// Arms the completion queue. Returns true if it was not armed before.
+    fn arm(&mut self, table: &mut OpTable) -> bool {
         let Some(verbs) = self.verbs.as_mut().filter(|_| !self.armed) else { return false };
         match verbs.arm() {
             Ok(()) => self.armed = true,
-            Err(errno) => self.fail(ledger, format!("its events cannot be asked for: {}", errno.desc())),
+            Err(errno) => self.fail(table, format!("cannot arm the completion queue: {}", errno.desc())),
         }
         true
     }
 
-    fn go_on(&mut self, ledger: &mut Ledger, slot: u16, done: &mut Vec<Done>, now: Instant) {
+    fn advance(&mut self, table: &mut OpTable, slot: u16, done: &mut Vec<WorkCompletion>, now: Instant) {
         self.due = None;
         let Some(verbs) = &mut self.verbs else { return };
         verbs.poll(done);
         for done in done.drain(..) {
-            if let Err(why) = self.happened(ledger, done) {
-                // Who closes the connection takes the pair away with it: that is an end, not a failure.
-                self.look_at_line(ledger, slot);
+            if let Err(why) = self.handle_completion(table, done) {
+                // A peer that closes the connection also destroys its queue pair. That is a normal close, not a
+                // failure.
+                self.check_tcp(table, slot);
                 if self.ended {
                     break;
                 }
-                return self.fail(ledger, why);
+                return self.fail(table, why);
             }
         }
-        self.deliver(ledger);
+        self.deliver(table);
         if self.ended {
-            return self.end(ledger);
+            return self.end(table);
         }
-        if let Err(errno) = self.write(ledger, now) {
-            self.fail(ledger, format!("a write was refused: {}", errno.desc()));
+        if let Err(errno) = self.write(table, now) {
+            self.fail(table, format!("a write was refused: {}", errno.desc()));
         }
     }
 
-    fn happened(&mut self, ledger: &mut Ledger, done: Done) -> Result<(), String> {
+    fn handle_completion(&mut self, table: &mut OpTable, done: WorkCompletion) -> Result<(), String> {
         match done {
-            Done::Written => self.confirmed(ledger),
-            Done::Received { immediate, bytes } => match Immediate::from_bits(immediate) {
+            WorkCompletion::Written => self.confirmed(table),
+            WorkCompletion::Received { immediate, bytes } => match Immediate::from_bits(immediate) {
                 Immediate::Data { slot, length } => {
-                    self.inbox.arrived(slot, length, bytes).map_err(|breach| breach.to_string())?;
+                    self.inbox.arrived(slot, length, bytes).map_err(|violation| violation.to_string())?;
                 }
                 Immediate::Returned { total } => {
-                    self.window.give_back(total).map_err(|breach| breach.to_string())?;
+                    self.window.give_back(total).map_err(|violation| violation.to_string())?;
                 }
             },
-            Done::Broken(why) => return Err(why),
+            WorkCompletion::Broken(why) => return Err(why),
         }
         Ok(())
     }
 
-    /// The oldest write that is told of is over, and with it those before.
-    fn confirmed(&mut self, ledger: &mut Ledger) {
-        while let Some(Flying { bytes, told }) = self.flying.pop_front() {
+    /// Completes the oldest signalled write and all writes before it.
+    fn confirmed(&mut self, table: &mut OpTable) {
+        while let Some(InFlight { bytes, signalled }) = self.in_flight.pop_front() {
             if let Some(sending) = self.sending.front_mut().filter(|_| bytes > 0) {
                 sending.confirmed += bytes;
                 if sending.confirmed == sending.length {
                     let (key, length) = (sending.key, sending.length);
                     self.sending.pop_front();
-                    ledger.step(key, Ok(length));
+                    table.step(key, Ok(length));
                 }
             }
-            if told {
+            if signalled {
                 return;
             }
         }
     }
 
-    /// Copies what has arrived to where it is waited for.
-    fn deliver(&mut self, ledger: &mut Ledger) {
+    /// Copies received bytes into the pending receive.
+    fn deliver(&mut self, table: &mut OpTable) {
         let (Some(verbs), Some(key)) = (&self.verbs, self.receiving) else { return };
-        let Some(operation) = ledger.operations.at(key) else { return };
+        let Some(operation) = table.operations.at(key) else { return };
         let rest = operation.rest();
-        let room = ledger.pool.held_bytes_mut(rest);
+        let room = table.pool.held_bytes_mut(rest);
         let mut filled = 0;
         while let Some(part) = self.inbox.front() {
             let length = part.length.min(rest.length - filled);
@@ -309,26 +316,27 @@ impl Stream {
         }
         if filled > 0 {
             self.receiving = None;
-            // What is missing is asked for again by the ledger.
-            ledger.step(key, Ok(filled));
+            // The operation table restarts the receive if it needs more bytes.
+            table.step(key, Ok(filled));
         }
     }
 
-    /// Gives slots back and fills the other end's, as far as both ends have room and the rate allows.
-    fn write(&mut self, ledger: &mut Ledger, now: Instant) -> Result<(), Errno> {
-        if self.flying.len() < self.writes_max
-            && let Some(total) = self.inbox.owes()
+    /// Returns credit for local slots and fills the peer's slots, within the limits of the send queue, the window and
+    /// the rate.
+    fn write(&mut self, table: &mut OpTable, now: Instant) -> Result<(), Errno> {
+        if self.in_flight.len() < self.writes_max
+            && let Some(total) = self.inbox.pending_credit()
         {
             self.begin(0, Piece { slot: 0, length: 0 }, Immediate::Returned { total }, false)?;
             self.inbox.announce();
         }
         for index in 0..self.sending.len() {
             let Sending { key, length, mut written, .. } = self.sending[index];
-            let Some(operation) = ledger.operations.at(key) else { continue };
-            let start = ledger.pool.offset_bytes(operation.span);
-            // One place is kept for a word: both ends could wait for it.
-            while written < length && self.flying.len() + 1 < self.writes_max && self.window.free() > 0 {
-                let room = match self.pace.room(now) {
+            let Some(operation) = table.operations.at(key) else { continue };
+            let start = table.pool.offset_bytes(operation.span);
+            // One send queue entry is reserved for credit messages; otherwise both sides could deadlock.
+            while written < length && self.in_flight.len() + 1 < self.writes_max && self.window.free() > 0 {
+                let room = match self.pace.allowance(now) {
                     Ok(room) => room,
                     Err(due) => {
                         self.due = Some(due);
@@ -336,7 +344,7 @@ impl Stream {
                     }
                 };
                 let Some(piece) = self.window.take(room.min(length - written)) else { break };
-                self.pace.took(piece.length, now);
+                self.pace.on_write(piece.length, now);
                 let immediate = Immediate::Data { slot: piece.slot, length: piece.length };
                 let is_last = written + piece.length == length;
                 self.begin(start + written as usize, piece, immediate, is_last)?;
@@ -350,8 +358,8 @@ impl Stream {
         Ok(())
     }
 
-    /// Starts a write. The end of a send is always told of, and now and then another, so that the queue does not fill: each
-    /// time costs both the device and us.
+    /// Posts a write. Signalling costs both the device and the CPU, so only the last write of a send is signalled, plus
+    /// enough others to keep the send queue from filling.
     fn begin(
         &mut self,
         offset: usize,
@@ -360,67 +368,67 @@ impl Stream {
         is_last: bool,
     ) -> Result<(), Errno> {
         let Some(verbs) = &mut self.verbs else { return Ok(()) };
-        self.untold += 1;
-        let told = is_last || self.untold >= (self.writes_max / 4).clamp(1, UNTOLD_MAX);
-        if told {
-            self.untold = 0;
+        self.unsignalled += 1;
+        let signalled = is_last || self.unsignalled >= (self.writes_max / 4).clamp(1, UNSIGNALLED_MAX);
+        if signalled {
+            self.unsignalled = 0;
         }
         let Piece { slot, length } = piece;
-        verbs.write(Write { offset, length, slot, immediate: immediate.to_bits(), told })?;
-        self.flying.push_back(Flying { bytes: length, told });
+        verbs.write(Write { offset, length, slot, immediate: immediate.to_bits(), signalled })?;
+        self.in_flight.push_back(InFlight { bytes: length, signalled });
         Ok(())
     }
 
-    /// The other end has closed: what it wrote before is delivered first.
-    fn end(&mut self, ledger: &mut Ledger) {
+    /// Handles the peer's close. Data received before it is delivered first.
+    fn end(&mut self, table: &mut OpTable) {
         if !self.sending.is_empty() {
             self.verbs = None;
         }
         for sending in self.sending.drain(..) {
-            ledger.finish(sending.key, Err(Errno::EPIPE));
+            table.finish(sending.key, Err(Errno::EPIPE));
         }
         if self.verbs.is_some() && self.inbox.front().is_some() {
             return;
         }
         if let Some(key) = self.receiving.take() {
-            ledger.step(key, Ok(0));
+            table.step(key, Ok(0));
         }
     }
 
-    fn fail(&mut self, ledger: &mut Ledger, why: String) {
-        tracing::warn!(why, "a queue pair broke");
-        self.trouble.get_or_insert(why);
+    fn fail(&mut self, table: &mut OpTable, why: String) {
+        tracing::warn!(why, "queue pair failed");
+        self.error.get_or_insert(why);
         self.verbs = None;
-        self.finish_all(ledger, Errno::ECONNABORTED);
+        self.finish_all(table, Errno::ECONNABORTED);
     }
 
-    fn finish_all(&mut self, ledger: &mut Ledger, errno: Errno) {
+    fn finish_all(&mut self, table: &mut OpTable, errno: Errno) {
         let sending = self.sending.drain(..).map(|sending| sending.key);
         for key in self.receiving.take().into_iter().chain(sending) {
-            ledger.finish(key, Err(errno));
+            table.finish(key, Err(errno));
         }
     }
 }
 
-/// How a connection stands on which nothing is to be said.
-enum Line {
+/// The state of the TCP connection, on which no data is expected.
+enum TcpState {
     Open,
     Ended,
-    Talks,
+    UnexpectedData,
 }
 
-fn line_state(fd: &OwnedFd) -> Line {
+fn tcp_state(fd: &OwnedFd) -> TcpState {
     let mut byte = [0];
     match recv(fd.as_raw_fd(), &mut byte, MsgFlags::MSG_PEEK | MsgFlags::MSG_DONTWAIT) {
-        Ok(0) => Line::Ended,
-        Ok(_) => Line::Talks,
-        Err(Errno::EAGAIN | Errno::EINTR) => Line::Open,
-        Err(_) => Line::Ended,
+        Ok(0) => TcpState::Ended,
+        Ok(_) => TcpState::UnexpectedData,
+        Err(Errno::EAGAIN | Errno::EINTR) => TcpState::Open,
+        Err(_) => TcpState::Ended,
     }
 }
 
-/// Writes in a row whose ends are not told of, one by one.
-const UNTOLD_MAX: usize = 8;
+/// At least one in this many writes is signalled.
+const UNSIGNALLED_MAX: usize = 8;
 
 #[cfg(all(test, not(loom)))]
 #[path = "paired_tests.rs"]

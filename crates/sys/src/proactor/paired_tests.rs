@@ -1,4 +1,4 @@
-//! Streams over queue pairs, against pairs in memory: a write is a copy, and the test says when it is confirmed.
+//! Tests RDMA streams against in-memory queue pairs, in which a write is a copy and the test controls its completion.
 #![expect(unsafe_code, reason = "a device reads lent memory by its address")]
 
 use std::os::fd::OwnedFd;
@@ -10,16 +10,16 @@ use nix::sys::eventfd::{EfdFlags, EventFd};
 
 use crate::buffers::Mapping;
 use crate::proactor::{BackendChoice, BufferId, Completion, Handle, Options, Proactor, Span, Wait};
-use crate::rdma::{Done, Lent, QueuePair, Shape, Verbs, Write};
+use crate::rdma::{MemoryRegion, QueuePair, Shape, Verbs, WorkCompletion, Write};
 
 const SLOTS: u16 = 4;
 const SLOT_BYTES: u32 = 4096;
 
-/// What one end's device knows.
+/// The state of one side's device.
 #[derive(Default)]
 struct End {
     slots: Vec<u8>,
-    done: Vec<Done>,
+    done: Vec<WorkCompletion>,
     unconfirmed: usize,
     /// Writes wait for the test to confirm them.
     holds: bool,
@@ -29,7 +29,7 @@ struct End {
 }
 
 impl End {
-    fn happens(&mut self, done: Done) {
+    fn complete(&mut self, done: WorkCompletion) {
         self.done.push(done);
         if std::mem::take(&mut self.armed) {
             self.event.as_ref().unwrap().write(1).unwrap();
@@ -58,13 +58,13 @@ impl Verbs for Memory {
         }
     }
 
-    fn lend(&mut self, memory: &Mapping, _lent: &mut Vec<Lent>) -> Result<(), Errno> {
+    fn lend(&mut self, memory: &Mapping, _lent: &mut Vec<MemoryRegion>) -> Result<(), Errno> {
         self.lent = memory.start() as usize;
         Ok(())
     }
 
     fn write(&mut self, write: Write) -> Result<(), Errno> {
-        let Write { offset, length, slot, immediate, told } = write;
+        let Write { offset, length, slot, immediate, signalled } = write;
         let mut ends = self.wire.lock().unwrap();
         let start = (self.lent + offset) as *const u8;
         // SAFETY: the proactor holds the buffer and outlives the pair.
@@ -72,12 +72,12 @@ impl Verbs for Memory {
         let at = usize::from(slot) * SLOT_BYTES as usize;
         let other = &mut ends[1 - self.own];
         other.slots[at..at + bytes.len()].copy_from_slice(bytes);
-        other.happens(Done::Received { immediate, bytes: length });
+        other.complete(WorkCompletion::Received { immediate, bytes: length });
         let own = &mut ends[self.own];
         if own.holds {
             own.unconfirmed += 1;
-        } else if told {
-            own.happens(Done::Written);
+        } else if signalled {
+            own.complete(WorkCompletion::Written);
         }
         Ok(())
     }
@@ -87,7 +87,7 @@ impl Verbs for Memory {
         to.copy_from_slice(&self.wire.lock().unwrap()[self.own].slots[at..at + to.len()]);
     }
 
-    fn poll(&mut self, out: &mut Vec<Done>) {
+    fn poll(&mut self, out: &mut Vec<WorkCompletion>) {
         out.append(&mut self.wire.lock().unwrap()[self.own].done);
     }
 
@@ -97,7 +97,7 @@ impl Verbs for Memory {
     }
 
     fn take_events(&mut self) {
-        // Nothing to read is nothing new.
+        // An empty eventfd is not an error.
         self.wire.lock().unwrap()[self.own].event.as_ref().unwrap().read().ok();
     }
 
@@ -107,11 +107,11 @@ impl Verbs for Memory {
         Ok(ends[self.own].event.as_ref().unwrap().as_fd().try_clone_to_owned().unwrap())
     }
 
-    fn alarms(&self) -> Result<OwnedFd, Errno> {
+    fn device_events(&self) -> Result<OwnedFd, Errno> {
         Ok(EventFd::from_flags(EfdFlags::EFD_NONBLOCK)?.into())
     }
 
-    fn alarmed(&mut self) -> Option<String> {
+    fn handle_device_events(&mut self) -> Option<String> {
         None
     }
 }
@@ -141,11 +141,17 @@ struct Side {
 
 impl Side {
     fn new(wire: &Wire, own: usize, line: UnixStream, backend: BackendChoice) -> Self {
-        Self::with_room(wire, own, line, backend, 6)
+        Self::with_writes_max(wire, own, line, backend, 6)
     }
 
-    /// With so few writes at once each is told of, with more one of several.
-    fn with_room(wire: &Wire, own: usize, line: UnixStream, backend: BackendChoice, writes_max: u32) -> Self {
+    /// With a small `writes_max` every write is signalled; with a larger one only some are.
+    fn with_writes_max(
+        wire: &Wire,
+        own: usize,
+        line: UnixStream,
+        backend: BackendChoice,
+        writes_max: u32,
+    ) -> Self {
         let options = Options {
             backend,
             large_count: 2,
@@ -167,7 +173,7 @@ impl Side {
         out
     }
 
-    /// Turns until something completes: for what comes through the kernel.
+    /// Polls until something completes, for events that pass through the kernel.
     fn wait(&mut self) -> Vec<Completion> {
         let mut out = Vec::new();
         while out.is_empty() {
@@ -181,7 +187,7 @@ impl Side {
     }
 }
 
-/// Both ends, with the connection beside them.
+/// Both sides of a stream, including their connection.
 fn sides(backend: BackendChoice) -> (Side, Side) {
     let wire = wire();
     let (one, other) = UnixStream::pair().unwrap();
@@ -207,8 +213,8 @@ fn bytes_of_all_sizes_travel_both_ways() {
     for (backend, writes_max) in BACKENDS.into_iter().flat_map(|backend| [(backend, 6), (backend, 64)]) {
         let wire = wire();
         let (line, other_line) = UnixStream::pair().unwrap();
-        let mut one = Side::with_room(&wire, 0, line, backend, writes_max);
-        let mut other = Side::with_room(&wire, 1, other_line, backend, writes_max);
+        let mut one = Side::with_writes_max(&wire, 0, line, backend, writes_max);
+        let mut other = Side::with_writes_max(&wire, 1, other_line, backend, writes_max);
         for (round, length) in [1, 4095, 4096, 4097, 20_000, 60_000, 3, 65_529].into_iter().enumerate() {
             let fill = |at: usize| (at * 7 + round) as u8;
             for (at, byte) in one.proactor.bytes_mut(span(0, length)).iter_mut().enumerate() {
@@ -230,7 +236,7 @@ fn bytes_of_all_sizes_travel_both_ways() {
 }
 
 #[test]
-fn a_reception_of_some_takes_what_is_there_and_no_more() {
+fn recv_returns_the_available_bytes() {
     let (mut one, mut other) = sides(BackendChoice::Auto);
     other.proactor.recv(other.handle, span(0, 100), 2);
     assert_eq!(other.turn(), []);
@@ -255,13 +261,13 @@ fn a_sender_waits_for_slots_and_holds_its_buffer() {
     other.proactor.recv_all(other.handle, span(0, 6 * SLOT_BYTES), 2);
     assert_eq!(other.turn(), []);
     assert_eq!(one.turn(), []);
-    // Six writes may be under way; one of those places is kept for words about slots.
+    // Six writes may be in flight, and one entry is reserved for credit messages.
     assert_eq!(one.device(|device| device.unconfirmed), 5);
-    one.device(|device| (0..5).for_each(|_| device.done.push(Done::Written)));
+    one.device(|device| (0..5).for_each(|_| device.done.push(WorkCompletion::Written)));
     one.device(|device| device.unconfirmed = 0);
     assert_eq!(one.turn(), []);
     assert_eq!(other.turn(), [ok(2, 6 * SLOT_BYTES)]);
-    one.device(|device| device.done.push(Done::Written));
+    one.device(|device| device.done.push(WorkCompletion::Written));
     assert_eq!(one.turn(), [ok(1, 6 * SLOT_BYTES)]);
     one.proactor.bytes_mut(span(0, 10)).fill(1);
 }
@@ -279,16 +285,16 @@ fn sends_follow_each_other_without_waiting_to_be_confirmed() {
     assert_eq!(other.turn(), [ok(3, 200)], "both are there, none is confirmed");
     let arrived = other.proactor.bytes(span(0, 200));
     assert!(arrived[..100].iter().all(|&byte| byte == 1) && arrived[100..].iter().all(|&byte| byte == 2));
-    one.device(|device| device.done.push(Done::Written));
+    one.device(|device| device.done.push(WorkCompletion::Written));
     assert_eq!(one.turn(), [ok(1, 100)]);
-    // The second cannot be taken back alone: the stream goes with it.
+    // Cancelling the second send aborts the stream.
     one.proactor.cancel(2);
     assert_eq!(one.turn(), [failed(2, Errno::ECANCELED)]);
     assert!(one.device(|device| device.is_gone));
 }
 
 #[test]
-fn a_sleeper_hears_of_bytes() {
+fn data_wakes_a_sleeping_receiver() {
     for backend in BACKENDS {
         let wire = wire();
         let (line, other_line) = UnixStream::pair().unwrap();
@@ -325,42 +331,43 @@ fn a_stream_keeps_its_rate_and_wakes_itself() {
         one.proactor.send_all(one.handle, span(0, BYTES), 1);
         assert_eq!(one.wait(), [ok(1, BYTES)]);
         let took = start.elapsed().as_secs_f64();
-        // The last piece leaves when the others have had their time. One that nobody woke would never leave.
+        // The last piece is due after the earlier ones have used their time. Without a timer wakeup it would never be
+        // sent.
         assert!(took > 0.17, "{took} s for a fifth of a second's bytes");
         receiver.join().unwrap();
     }
 }
 
 #[test]
-fn hostile_words_cost_the_stream_and_are_named() {
+fn protocol_violations_abort_the_stream() {
     let data = |slot: u32, length: u32| slot << 24 | length;
-    for (immediate, bytes, words) in [
-        (data(1, 5), 5, "slot 1 was filled where slot 0 was due"),
-        (data(0, 0), 0, "0 bytes were said"),
-        (data(0, 4097), 4097, "4097 bytes were said"),
+    for (immediate, bytes, message) in [
+        (data(1, 5), 5, "slot 1 was filled, but slot 0 was expected"),
+        (data(0, 0), 0, "0 bytes were announced"),
+        (data(0, 4097), 4097, "4097 bytes were announced"),
         (data(0, 5), 6, "5 bytes were announced and 6 written"),
-        (1 << 31 | 1, 0, "1 slots were given back"),
-        (u32::MAX, 0, "slots were given back"),
+        (1 << 31 | 1, 0, "1 slots were returned"),
+        (u32::MAX, 0, "slots were returned"),
     ] {
         let (mut one, _other) = sides(BackendChoice::Auto);
         one.proactor.recv(one.handle, span(0, 100), 1);
         assert_eq!(one.turn(), []);
-        one.device(|device| device.done.push(Done::Received { immediate, bytes }));
+        one.device(|device| device.done.push(WorkCompletion::Received { immediate, bytes }));
         assert_eq!(one.turn(), [failed(1, Errno::ECONNABORTED)]);
-        let trouble = one.proactor.pair_trouble(one.handle).unwrap_or_default();
-        assert!(trouble.contains(words), "{trouble}");
+        let error = one.proactor.pair_trouble(one.handle).unwrap_or_default();
+        assert!(error.contains(message), "{error}");
         assert!(one.device(|device| device.is_gone));
     }
 }
 
 #[test]
-fn a_broken_pair_fails_what_is_under_way_and_what_comes() {
+fn a_broken_pair_fails_pending_and_later_operations() {
     let (mut one, _other) = sides(BackendChoice::Auto);
     one.device(|device| device.holds = true);
     one.proactor.recv_all(one.handle, span(0, 100), 1);
     one.proactor.send_all(one.handle, span(1, 100), 2);
     assert_eq!(one.turn(), []);
-    one.device(|device| device.done.push(Done::Broken("no answer".into())));
+    one.device(|device| device.done.push(WorkCompletion::Broken("no answer".into())));
     assert_eq!(one.turn(), [failed(1, Errno::ECONNABORTED), failed(2, Errno::ECONNABORTED)]);
     assert_eq!(one.proactor.pair_trouble(one.handle), Some("no answer"));
     one.proactor.send_all(one.handle, span(1, 100), 3);
@@ -380,8 +387,8 @@ fn the_end_of_the_connection_ends_the_stream_after_its_last_bytes() {
         other.proactor.send_all(other.handle, span(0, 100), 1);
         assert_eq!(other.wait(), [ok(1, 100)]);
         drop(far);
-        // What broke because the other end went is no trouble.
-        one.device(|device| device.done.push(Done::Broken("in the error state".into())));
+        // A queue pair error caused by the peer's close is not reported.
+        one.device(|device| device.done.push(WorkCompletion::Broken("in the error state".into())));
         one.proactor.recv(one.handle, span(0, 64), 2);
         assert_eq!(one.wait(), [ok(2, 64)]);
         one.proactor.recv_all(one.handle, span(0, 64), 3);
@@ -395,14 +402,14 @@ fn the_end_of_the_connection_ends_the_stream_after_its_last_bytes() {
 }
 
 #[test]
-fn bytes_beside_the_pair_cost_the_stream() {
+fn data_on_the_tcp_connection_aborts_the_stream() {
     let wire = wire();
     let (line, mut far) = UnixStream::pair().unwrap();
     let mut one = Side::new(&wire, 0, line, BackendChoice::Auto);
     one.proactor.recv(one.handle, span(0, 64), 1);
     std::io::Write::write_all(&mut far, b"x").unwrap();
     assert_eq!(one.wait(), [failed(1, Errno::ECONNABORTED)]);
-    assert!(one.proactor.pair_trouble(one.handle).is_some_and(|trouble| trouble.contains("TCP")));
+    assert!(one.proactor.pair_trouble(one.handle).is_some_and(|error| error.contains("TCP")));
 }
 
 #[test]

@@ -1,52 +1,52 @@
-//! The ways in which a stream's bytes can go through the kernel, and which of them are taken: as chosen for the whole host
-//! (see [`crate::trial`]), and for zero copy by what each connection shows while it runs. Only io_uring has more than one way.
+//! The send and receive modes of streams. They are selected for the whole host (see [`crate::trial`]); zero-copy is
+//! also evaluated per connection at run time. Only io_uring has more than one mode.
 //!
-//! Zero copy pays where packets leave for good: on local links the kernel copies after all. Its price is that a buffer
-//! is the kernel's until the far end has acknowledged, so that it is of use on short roads only.
+//! Zero-copy helps only if packets leave the host, because the kernel copies on local links anyway. The kernel holds
+//! the buffer until the peer acknowledges the data, so zero-copy suits only paths with a short RTT.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
-/// How bytes go out.
+/// How data is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SendPath {
     /// Copied into the socket (SEND).
     Copy,
-    /// Large spans out of the buffer itself (SEND_ZC), on each connection for as long as that is really done and the buffer
-    /// comes back soon.
+    /// Zero-copy (SEND_ZC) for large spans, on each connection for as long as the kernel avoids the copy and returns
+    /// buffers quickly.
     Measured,
-    /// Always out of the buffer, whatever it costs: for tests and measurements.
+    /// Always zero-copy. For tests and benchmarks.
     ZeroCopy,
 }
 
-/// How a large span of known length comes in.
+/// How a large span of known length is received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReceivePath {
-    /// Whatever has arrived is taken at once (MSG_WAITALL).
+    /// Copy data as soon as it arrives (MSG_WAITALL).
     WaitAll,
-    /// The thread is woken when much has arrived (SO_RCVLOWAT): fewer wake-ups, and bytes wait a little.
+    /// Wake the thread only when a lot has arrived (SO_RCVLOWAT). This trades a little latency for fewer wakeups.
     LowWater,
 }
 
-/// What is chosen for all proactors of a process; may change while they run.
+/// The modes shared by all proactors of a process. They may change at run time.
 #[derive(Debug, Clone)]
 pub struct Paths(Arc<AtomicU8>);
 
 impl Paths {
-    /// A choice.
+    /// Creates a shared setting with these modes.
     #[must_use]
     pub fn new(send: SendPath, receive: ReceivePath) -> Self {
         Self(Arc::new(AtomicU8::new(bits(send, receive))))
     }
 
-    /// Another choice, for what begins from now on.
+    /// Changes the modes for operations that start later.
     pub fn set(&self, send: SendPath, receive: ReceivePath) {
-        // A value of its own: nothing else is published by it.
+        // Relaxed, because the value publishes no other data.
         self.0.store(bits(send, receive), Ordering::Relaxed);
     }
 
-    /// How bytes go out.
+    /// The current send mode.
     #[must_use]
     pub fn send(&self) -> SendPath {
         match self.0.load(Ordering::Relaxed) & 3 {
@@ -56,7 +56,7 @@ impl Paths {
         }
     }
 
-    /// How large spans come in.
+    /// The current receive mode.
     #[must_use]
     pub fn receive(&self) -> ReceivePath {
         if self.0.load(Ordering::Relaxed) & LOW_WATER == 0 {
@@ -68,7 +68,7 @@ impl Paths {
 }
 
 impl Default for Paths {
-    /// What is never wrong, until something was measured.
+    /// Safe modes for a host that has not been measured.
     fn default() -> Self {
         Self::new(SendPath::Measured, ReceivePath::WaitAll)
     }
@@ -93,21 +93,21 @@ fn bits(send: SendPath, receive: ReceivePath) -> u8 {
 
 const LOW_WATER: u8 = 4;
 
-/// Whether a connection's large spans go out without a copy.
+/// Decides whether a connection sends large spans with zero-copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct ZeroCopy {
-    /// Large spans that are copied until it is tried again; 0 = it is tried, or has shown that it pays.
+    /// Large spans to copy before zero-copy is retried; 0 while zero-copy is in use.
     rest: u16,
 }
 
 impl ZeroCopy {
-    /// Whether the next large span goes without a copy. `round_trip` is asked for only where that matters.
+    /// Whether to send the next large span with zero-copy. `round_trip` is called only if needed.
     pub(super) fn is_due(&mut self, round_trip: impl FnOnce() -> Option<Duration>) -> bool {
         if self.rest > 0 {
             self.rest -= 1;
             return false;
         }
-        // The buffer would come back after that at the earliest.
+        // The kernel holds the buffer for at least one RTT.
         let is_near = round_trip().is_some_and(|time| time <= HELD_MAX);
         if !is_near {
             self.rest = PAUSE;
@@ -115,28 +115,30 @@ impl ZeroCopy {
         is_near
     }
 
-    /// What became of one: whether the kernel copied after all, and how long the buffer was away after the bytes were in the
-    /// socket.
+    /// Records the outcome of a zero-copy send: whether the kernel copied anyway, and how long it held the buffer after
+    /// the bytes were queued.
     pub(super) fn done(&mut self, copied: bool, held: Duration) {
         if copied || held > HELD_MAX {
             self.rest = PAUSE;
         }
     }
 
-    /// One failed for want of memory. Says whether it may have been one without a copy, so that a copy may do.
+    /// Pauses zero-copy after a send ran out of memory. Returns whether that send may have been zero-copy, so that a
+    /// copying retry may succeed.
     pub(super) fn give_up(&mut self) -> bool {
         std::mem::replace(&mut self.rest, PAUSE) == 0
     }
 }
 
-/// Shorter spans are copied: registering and telling cost as much as copying 4 to 8 KiB, and small frames should not wait.
+/// Shorter spans are copied. Pinning and notification cost as much as copying 4 to 8 KiB, and small frames should not
+/// wait.
 pub(super) const LARGE_BYTES: u32 = 32 << 10;
-/// What has to be there before a large reception is woken.
+/// The low-water mark for large receives.
 pub(super) const LOW_WATER_BYTES: u32 = 256 << 10;
-/// A worker has a dozen buffers to send from: one that is away for longer is missed more than the copy costs, which for 512
-/// KiB is about 0.1 ms.
+/// A worker has about a dozen send buffers. Losing one for longer than this costs more than the copy, which takes about
+/// 0.1 ms for 512 KiB.
 const HELD_MAX: Duration = Duration::from_millis(1);
-/// Half a GiB in chunks.
+/// Chunks to copy before retrying zero-copy: 512 MiB.
 const PAUSE: u16 = 1024;
 
 #[cfg(test)]
@@ -144,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_choice_comes_back_as_it_was_set() {
+    fn modes_round_trip() {
         let paths = Paths::default();
         let other = paths.clone();
         for send in [SendPath::Copy, SendPath::Measured, SendPath::ZeroCopy] {
@@ -156,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn zero_copy_is_kept_while_it_pays_and_tried_again_later() {
+    fn zero_copy_pauses_when_ineffective_and_is_retried() {
         let (near, far) = (Some(Duration::from_micros(90)), Some(Duration::from_millis(20)));
         let mut connection = ZeroCopy::default();
         for _ in 0..10 {

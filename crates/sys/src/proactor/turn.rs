@@ -1,31 +1,31 @@
-//! What goes into a turn of the proactor and what comes out of it.
+//! The arguments, results and errors of polling a proactor.
 
 use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 
-/// The end of an operation, or the ring of a doorbell.
+/// A finished operation, or a doorbell that rang.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Completion {
-    /// What the caller gave with the operation.
+    /// The token that the caller supplied.
     pub token: u64,
-    /// Bytes done (1 for a doorbell), or what went wrong. `ECANCELED` after `cancel` and `remove`, `EBADF` for a
-    /// removed handle, `ENOBUFS` when too many operations are in flight.
+    /// Bytes transferred (1 for a doorbell), or the error: `ECANCELED` after `cancel` and `remove`, `EBADF` for a
+    /// removed handle, `ENOBUFS` if too many operations are in flight.
     pub result: Result<u32, Errno>,
 }
 
-/// How long a turn may sleep when there is nothing to report.
+/// How long a poll may sleep if there are no completions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wait {
     /// Not at all.
     Now,
     /// At most this long.
     Until(Duration),
-    /// Until there is something to report or a waker calls.
+    /// Until there is a completion or a wakeup.
     Forever,
 }
 
-/// What a proactor did since it was opened.
+/// Counters since the proactor was opened.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counters {
     /// Completions handed to the caller.
@@ -36,21 +36,21 @@ pub struct Counters {
     pub queue_full: u64,
     /// Operations refused because too many were in flight.
     pub refused: u64,
-    /// Spans that the kernel was to send out of the buffer, and has copied all the same.
+    /// Zero-copy sends that the kernel copied anyway.
     pub copied: u64,
 }
 
-/// A turn failed in a way that turning again will not cure.
+/// A poll failed in a way that a retry will not fix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{call} failed: {errno}")]
 pub struct TurnError {
     /// The system call.
     pub call: &'static str,
-    /// What the kernel said.
+    /// The kernel's error.
     pub errno: Errno,
 }
 
-/// A descriptor could not be taken in. It is closed.
+/// A descriptor could not be added and has been closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum AddError {
     /// All slots are taken.
@@ -61,7 +61,7 @@ pub enum AddError {
     Kernel(Errno),
 }
 
-/// The end of a turn's sleep.
+/// The time at which a poll stops sleeping.
 pub(super) enum Deadline {
     Passed,
     At(Instant),
@@ -79,7 +79,7 @@ impl Deadline {
         }
     }
 
-    /// How long to sleep; `None` when the time is over.
+    /// How long to sleep; `None` if the deadline has passed.
     pub(super) fn remaining(&self) -> Option<Duration> {
         match self {
             Deadline::Passed => None,

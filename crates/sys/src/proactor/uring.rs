@@ -1,6 +1,7 @@
-//! The io_uring backend: requests become submission entries, one `io_uring_enter` per turn, completions become steps.
+//! The io_uring backend. It turns requests into submission entries, calls `io_uring_enter` once per poll, and reports
+//! completions as steps.
 //!
-//! Only the proactor drives it, on the thread that opened it. It keeps no state of an operation: the ledger does.
+//! Only the proactor calls it, on the thread that opened it. All per-operation state is in the operation table.
 #![expect(unsafe_code, reason = "submission entries carry addresses of the pool")]
 
 mod enter;
@@ -20,7 +21,7 @@ use self::enter::{RegisteredRing, enter};
 use self::streams::Streams;
 use self::user_data::UserData;
 use super::handles::Entry;
-use super::ledger::{DOORBELL_COUNT_MAX, Ledger, Request};
+use super::ledger::{DOORBELL_COUNT_MAX, OpTable, Request};
 use super::operations::{Key, Kind, Stage};
 use super::{BATCH_MAX, Features, Options, TurnError, errno_of};
 use crate::buffers::{Pool, Wish};
@@ -35,7 +36,8 @@ pub(super) struct Uring {
 }
 
 impl Uring {
-    /// Opens a ring with as many features as the kernel grants, and says which; or why there is none.
+    /// Opens a ring with every feature that the kernel grants, and records them in `features`. The error explains why
+    /// io_uring is unavailable.
     pub(super) fn open(options: &Options, pool: &Pool, features: &mut Features) -> Result<Uring, String> {
         let completion_count = options.operation_count_max + 2 * DOORBELL_COUNT_MAX as u32;
         let polled = options.kernel_thread == Wish::Wanted;
@@ -48,7 +50,7 @@ impl Uring {
             Wish::Wanted => uring.register(options, pool, features),
             Wish::Never => {
                 for name in ["registered buffers", "registered files", "registered ring fd"] {
-                    features.refused(name, "not wanted by the configuration");
+                    features.refused(name, "disabled in the configuration");
                 }
             }
         }
@@ -71,7 +73,7 @@ impl Uring {
         }
     }
 
-    /// A descriptor takes a slot. The kernel waits for us, so it must not be non-blocking.
+    /// Prepares the descriptor of a new slot. io_uring does the waiting, so the descriptor must be blocking.
     pub(super) fn admit(&mut self, fd: &OwnedFd) -> Result<(), Errno> {
         let flags = OFlag::from_bits_retain(fcntl(fd, FcntlArg::F_GETFL)?);
         if flags.contains(OFlag::O_NONBLOCK) {
@@ -80,13 +82,13 @@ impl Uring {
         Ok(())
     }
 
-    /// A slot was released.
+    /// Unregisters the descriptor of a released slot.
     pub(super) fn forget(&mut self, slot: u16, entry: &Entry) {
         if !entry.registered {
             return;
         }
         if let Err(errno) = self.update_file(slot, -1) {
-            tracing::warn!(slot, %errno, "cannot take a file out of the ring");
+            tracing::warn!(slot, %errno, "cannot unregister a file");
         }
     }
 
@@ -95,41 +97,41 @@ impl Uring {
         updated.map(|_| ()).map_err(errno_of)
     }
 
-    /// Submits the requests of the ledger and reports completions to it. Sleeps at most `sleep` (`None`: not at all)
-    /// when there are none.
-    pub(super) fn turn(&mut self, ledger: &mut Ledger, sleep: Option<Duration>) -> Result<(), TurnError> {
-        self.prepare(ledger)?;
+    /// Submits pending requests and reports completions to the operation table. If there are none, sleeps for at most
+    /// `sleep` (`None`: no wait).
+    pub(super) fn turn(&mut self, table: &mut OpTable, sleep: Option<Duration>) -> Result<(), TurnError> {
+        self.prepare(table)?;
         let sleep = sleep.filter(|_| self.ring.completion().is_empty());
-        let sleep = sleep.filter(|_| !ledger.has_ready() && !ledger.has_requests());
-        let entered = self.enter(ledger, sleep);
-        self.reap(ledger);
+        let sleep = sleep.filter(|_| !table.has_ready() && !table.has_requests());
+        let entered = self.enter(table, sleep);
+        self.reap(table);
         match entered {
-            // A signal, the time-out, or a kernel that has to be drained first: the caller turns again.
+            // A signal, a timeout, or completions that must be reaped first. The caller polls again.
             Ok(()) | Err(Errno::EINTR | Errno::ETIME | Errno::EAGAIN | Errno::EBUSY) => Ok(()),
             Err(errno) => Err(TurnError { call: "io_uring_enter", errno }),
         }
     }
 
     /// Moves requests into the submission queue. A full queue is submitted to make room.
-    fn prepare(&mut self, ledger: &mut Ledger) -> Result<(), TurnError> {
-        while let Some(request) = ledger.next_request() {
-            let Some(entry) = self.entry(ledger, request) else { continue };
+    fn prepare(&mut self, table: &mut OpTable) -> Result<(), TurnError> {
+        while let Some(request) = table.next_request() {
+            let Some(entry) = self.entry(table, request) else { continue };
             if self.push(&entry) {
                 continue;
             }
-            ledger.counters.queue_full += 1;
-            match self.enter(ledger, None) {
+            table.counters.queue_full += 1;
+            match self.enter(table, None) {
                 Ok(()) | Err(Errno::EINTR | Errno::EAGAIN | Errno::EBUSY) => {}
                 Err(errno) => return Err(TurnError { call: "io_uring_enter", errno }),
             }
             if !self.push(&entry) {
-                // The kernel is out of room until its completions are taken. The request is still the ledger's.
+                // The kernel accepts no more until completions are reaped, so the request is requeued.
                 if let Request::Start(key) = request
-                    && let Some(operation) = ledger.operations.at(key)
+                    && let Some(operation) = table.operations.at(key)
                 {
                     operation.stage = Stage::Pending;
                 }
-                ledger.put_back(request);
+                table.put_back(request);
                 return Ok(());
             }
         }
@@ -138,13 +140,13 @@ impl Uring {
 
     fn push(&mut self, entry: &squeue::Entry) -> bool {
         let mut queue = self.ring.submission();
-        // SAFETY: every address in an entry lies in the pool. The ledger holds that buffer for the operation until its
-        // completion was reaped, and the proactor unmaps the pool only when nothing is in flight.
+        // SAFETY: every address in an entry is within the pool. The operation table holds that buffer until the
+        // completion is reaped, and the proactor unmaps the pool only if nothing is in flight.
         unsafe { queue.push(entry) }.is_ok()
     }
 
     /// One system call, or none when there is nothing to submit, to wait for or to collect.
-    fn enter(&mut self, ledger: &mut Ledger, sleep: Option<Duration>) -> Result<(), Errno> {
+    fn enter(&mut self, table: &mut OpTable, sleep: Option<Duration>) -> Result<(), Errno> {
         let mut queue = self.ring.submission();
         queue.sync();
         let submit_count = queue.len() as u32;
@@ -153,47 +155,47 @@ impl Uring {
         if submit_count == 0 && sleep.is_none() && !collect {
             return Ok(());
         }
-        ledger.counters.submissions += 1;
+        table.counters.submissions += 1;
         enter(self.ring.as_raw_fd(), self.registered.as_ref(), submit_count, sleep)
     }
 
-    fn entry(&self, ledger: &mut Ledger, request: Request) -> Option<squeue::Entry> {
+    fn entry(&self, table: &mut OpTable, request: Request) -> Option<squeue::Entry> {
         match request {
-            Request::Start(key) => self.start_entry(ledger, key),
+            Request::Start(key) => self.start_entry(table, key),
             Request::Cancel(key) => {
-                let operation = ledger.operations.at(key)?;
+                let operation = table.operations.at(key)?;
                 if operation.lent.is_some() {
                     let slot = operation.slot;
-                    // Its bytes are in the socket, and the buffer comes back when they have left it.
-                    streams::abandon(ledger, slot);
+                    // The bytes are already queued in the socket, and the buffer is released only when they leave it.
+                    streams::abandon(table, slot);
                     return None;
                 }
                 let target = UserData::Operation(key).encode();
                 Some(opcode::AsyncCancel::new(target).build().user_data(UserData::Ignored.encode()))
             }
-            Request::Listen(place) => {
-                let fd = Fd(ledger.doorbell_fd(place)?.as_raw_fd());
+            Request::Listen(index) => {
+                let fd = Fd(table.doorbell_fd(index)?.as_raw_fd());
                 let poll = opcode::PollAdd::new(fd, libc::POLLIN as u32).multi(true).build();
-                Some(poll.user_data(UserData::Doorbell(place).encode()))
+                Some(poll.user_data(UserData::Doorbell(index).encode()))
             }
-            Request::Silence(place) => {
-                ledger.doorbell(place)?;
-                let target = UserData::Doorbell(place).encode();
+            Request::Silence(index) => {
+                table.doorbell(index)?;
+                let target = UserData::Doorbell(index).encode();
                 Some(opcode::AsyncCancel::new(target).build().user_data(UserData::Ignored.encode()))
             }
         }
     }
 
-    fn start_entry(&self, ledger: &mut Ledger, key: Key) -> Option<squeue::Entry> {
-        let operation = ledger.operations.at(key).filter(|operation| operation.stage == Stage::Pending)?;
+    fn start_entry(&self, table: &mut OpTable, key: Key) -> Option<squeue::Entry> {
+        let operation = table.operations.at(key).filter(|operation| operation.stage == Stage::Pending)?;
         operation.stage = Stage::Running;
         let operation = *operation;
-        let (fd, flags) = self.target(ledger, operation.slot);
+        let (fd, flags) = self.target(table, operation.slot);
         let rest = operation.rest();
-        let (start, length, offset) = (ledger.pool.start_of(rest), rest.length, operation.rest_offset());
-        let is_registered = self.buffers_registered && ledger.pool.is_large(rest.buffer);
+        let (start, length, offset) = (table.pool.start_of(rest), rest.length, operation.rest_offset());
+        let is_registered = self.buffers_registered && table.pool.is_large(rest.buffer);
         let entry = match operation.kind {
-            Kind::Recv | Kind::RecvAll if self.streams.waits_for_much(ledger, &operation) => {
+            Kind::Recv | Kind::RecvAll if self.streams.set_low_water(table, &operation) => {
                 opcode::Recv::new(fd, start, length).ioprio(streams::POLL_FIRST).build()
             }
             Kind::Recv => opcode::Recv::new(fd, start, length).build(),
@@ -201,9 +203,9 @@ impl Uring {
                 let length = length.min(RECEIVED_AT_ONCE_MAX);
                 opcode::Recv::new(fd, start, length).flags(libc::MSG_WAITALL).build()
             }
-            Kind::SendAll if self.streams.lends(ledger, &operation) => {
-                // Not as a registered buffer: where the kernel has joined its huge pages, and the way turns out to need
-                // copies (loopback, veth), segments get lost and connections stand still for seconds (seen with 6.18).
+            Kind::SendAll if self.streams.uses_zero_copy(table, &operation) => {
+                // Do not use the registered buffer. If the kernel has coalesced its hugepages and the route needs a
+                // copy (loopback, veth), segments are lost and connections stall for seconds (seen with Linux 6.18).
                 let entry = opcode::SendZc::new(fd, start, length).flags(SEND_FLAGS);
                 entry.zc_flags(streams::REPORT_USAGE).build()
             }
@@ -221,10 +223,10 @@ impl Uring {
         Some(entry.flags(flags).user_data(UserData::Operation(key).encode()))
     }
 
-    /// The descriptor of a slot as the ring knows it. Registering costs two system calls in the life of a descriptor
-    /// and saves a look-up per operation: it is done for those that turn out to be busy, not for every small file.
-    fn target(&self, ledger: &mut Ledger, slot: u16) -> (Fd, squeue::Flags) {
-        let entry = ledger.handles.entry(slot);
+    /// The descriptor or fixed-file index for a slot. Registering costs two system calls per descriptor and saves a
+    /// lookup per operation, so only busy descriptors are registered.
+    fn target(&self, table: &mut OpTable, slot: u16) -> (Fd, squeue::Flags) {
+        let entry = table.handles.entry(slot);
         entry.use_count = entry.use_count.saturating_add(1);
         let fd = entry.fd.as_raw_fd();
         if entry.use_count == BUSY_USE_COUNT && u32::from(slot) < self.file_count {
@@ -239,24 +241,25 @@ impl Uring {
         (Fd(fd), squeue::Flags::empty())
     }
 
-    fn reap(&mut self, ledger: &mut Ledger) {
-        let room = BATCH_MAX.saturating_sub(ledger.ready_count());
+    fn reap(&mut self, table: &mut OpTable) {
+        let room = BATCH_MAX.saturating_sub(table.ready_count());
         for completion in self.ring.completion().take(room) {
             let result = match completion.result() {
-                // A notification's result is a word of flags, which `settled` reads: the lowest number has no negative.
+                // A notification's result holds flags, which `handle_completion` reads. They can equal `i32::MIN`,
+                // hence the wrapping negation.
                 negative @ ..0 => Err(Errno::from_raw(negative.wrapping_neg())),
                 count => Ok(count as u32),
             };
             match UserData::decode(completion.user_data()) {
                 UserData::Operation(key) => {
-                    let (word, flags) = (completion.result(), completion.flags());
-                    if let Some(result) = streams::settled(ledger, key, result, word, flags) {
-                        ledger.step(key, result);
+                    let (raw_result, flags) = (completion.result(), completion.flags());
+                    if let Some(result) = streams::handle_completion(table, key, result, raw_result, flags) {
+                        table.step(key, result);
                     }
                 }
-                UserData::Doorbell(place) => {
+                UserData::Doorbell(index) => {
                     let listening = io_uring::cqueue::more(completion.flags());
-                    heard(ledger, place, result, listening);
+                    handle_doorbell(table, index, result, listening);
                 }
                 UserData::Ignored => {}
             }
@@ -264,26 +267,26 @@ impl Uring {
     }
 }
 
-/// A doorbell's poll reported. Without `listening` it was the last report of this poll.
-fn heard(ledger: &mut Ledger, place: u32, result: Result<u32, Errno>, listening: bool) {
+/// Handles a completion of a doorbell's multishot poll. If `listening` is false, the poll has terminated.
+fn handle_doorbell(table: &mut OpTable, index: u32, result: Result<u32, Errno>, listening: bool) {
     if result.is_ok() {
-        ledger.ring(place);
+        table.ring(index);
     }
     if listening {
         return;
     }
-    let Some(doorbell) = ledger.doorbell(place) else { return };
+    let Some(doorbell) = table.doorbell(index) else { return };
     match result {
-        _ if doorbell.silenced => ledger.end_doorbell(place, Errno::ECANCELED),
-        Ok(_) => ledger.request_later(Request::Listen(place)),
-        Err(errno) => ledger.end_doorbell(place, errno),
+        _ if doorbell.silenced => table.end_doorbell(index, Errno::ECANCELED),
+        Ok(_) => table.request_later(Request::Listen(index)),
+        Err(errno) => table.end_doorbell(index, errno),
     }
 }
 
 /// The kernel retries short sends itself and never raises SIGPIPE.
 const SEND_FLAGS: i32 = libc::MSG_WAITALL | libc::MSG_NOSIGNAL;
-/// Bytes that the kernel waits for at once. It gives a reception that it has woken 128 times to a thread of its own
-/// (APOLL_MAX_RETRY, io_uring/poll.c): this much comes in fewer segments of Ethernet.
+/// Maximum size of one MSG_WAITALL receive. The kernel hands a receive to an io-wq thread after 128 wakeups
+/// (APOLL_MAX_RETRY, io_uring/poll.c), and this size takes fewer Ethernet segments than that.
 const RECEIVED_AT_ONCE_MAX: u32 = 128 << 10;
 /// Operations after which a descriptor counts as busy.
 const BUSY_USE_COUNT: u32 = 8;

@@ -1,4 +1,5 @@
-//! How other threads end the sleep of a proactor: one atomic word, and an eventfd that is written only when it sleeps.
+//! Lets other threads wake a proactor, using one atomic word and an eventfd that is written only if the proactor
+//! sleeps.
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
@@ -6,7 +7,7 @@ use std::sync::Arc;
 use nix::errno::Errno;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
-use super::attention::Attention;
+use super::attention::WakeState;
 
 /// Wakes one proactor. Publish the message first, then call [`Waker::wake`].
 #[derive(Debug, Clone)]
@@ -16,30 +17,30 @@ pub struct Waker {
 
 #[derive(Debug)]
 struct Shared {
-    attention: Attention,
+    wake_state: WakeState,
     event: EventFd,
 }
 
 impl Waker {
     pub(super) fn new() -> Result<Waker, Errno> {
         let event = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?;
-        Ok(Waker { shared: Arc::new(Shared { attention: Attention::new(), event }) })
+        Ok(Waker { shared: Arc::new(Shared { wake_state: WakeState::new(), event }) })
     }
 
-    /// Ends the turn in which the proactor sleeps, or the next one that would sleep. Costs one atomic operation when
-    /// the proactor is awake. The turn returns without a completion for it: look at your queues after every turn.
+    /// Interrupts the proactor's current or next sleep. Costs one atomic operation if the proactor is awake. It
+    /// produces no completion, so the owner must check its queues after every poll.
     pub fn wake(&self) {
-        if !self.shared.attention.notify() {
+        if !self.shared.wake_state.notify() {
             return;
         }
         if let Err(errno) = self.shared.event.write(1) {
-            // Only a full counter can refuse, and then the descriptor is readable already.
+            // The write fails only if the counter is full, and then the descriptor is already readable.
             tracing::debug!(%errno, "waking a proactor");
         }
     }
 
-    pub(super) fn attention(&self) -> &Attention {
-        &self.shared.attention
+    pub(super) fn wake_state(&self) -> &WakeState {
+        &self.shared.wake_state
     }
 
     pub(super) fn duplicate_fd(&self) -> Result<OwnedFd, Errno> {

@@ -6,7 +6,7 @@ use std::io;
 use nix::errno::Errno;
 
 use super::{NLM_F_DUMP, TCA_KIND, TCMSG_BYTES, attribute, dump, text};
-use crate::netlink::{HEADER_BYTES, begin, word};
+use crate::netlink::{HEADER_BYTES, read_u32, write_header};
 
 /// One of an interface's two hooks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,7 +36,7 @@ pub fn filters(interface: u32, side: Side) -> io::Result<Vec<Filter>> {
         Side::Egress => CLSACT_EGRESS,
     };
     let mut request = [0; HEADER_BYTES + TCMSG_BYTES];
-    begin(&mut request, RTM_GETTFILTER, NLM_F_DUMP);
+    write_header(&mut request, RTM_GETTFILTER, NLM_F_DUMP);
     request[HEADER_BYTES + 4..][..4].copy_from_slice(&interface.to_ne_bytes());
     request[HEADER_BYTES + 12..][..4].copy_from_slice(&parent.to_ne_bytes());
     let mut found = dump(&request, RTM_NEWTFILTER, filter)?;
@@ -71,8 +71,9 @@ pub fn tcx_programs(interface: u32, side: Side) -> io::Result<Vec<u32>> {
 
 /// Parses a `struct tcmsg` with its attributes. The upper half of `tcm_info` is the priority.
 fn filter(body: &[u8]) -> Option<Filter> {
-    let chain = attribute(body, TCA_CHAIN).and_then(|value| word(value, 0)).unwrap_or(0);
-    let filter = Filter { priority: (word(body, 16)? >> 16) as u16, kind: text(attribute(body, TCA_KIND)?) };
+    let chain = attribute(body, TCA_CHAIN).and_then(|value| read_u32(value, 0)).unwrap_or(0);
+    let filter =
+        Filter { priority: (read_u32(body, 16)? >> 16) as u16, kind: text(attribute(body, TCA_KIND)?) };
     (chain == 0).then_some(filter)
 }
 

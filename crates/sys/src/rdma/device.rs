@@ -46,7 +46,7 @@ impl std::fmt::Debug for Device {
     }
 }
 
-/// A queue pair that is not connected yet. It can receive as soon as it is.
+/// A queue pair that is not connected yet. Its receive requests are already posted.
 #[derive(Debug)]
 pub struct Prepared {
     raw: Raw,
@@ -75,9 +75,9 @@ impl Device {
         let domain = unsafe { (library.allocate_domain)(context.as_ptr()) };
         let Some(domain) = NonNull::new(domain) else {
             let errno = Errno::last();
-            // SAFETY: the context is open, and nothing was made in it.
+            // SAFETY: the context is open and has no objects.
             unsafe { (library.close)(context.as_ptr()) };
-            return Err(RdmaError::Call { call: "cannot have a protection domain", errno });
+            return Err(RdmaError::Call { call: "cannot allocate a protection domain", errno });
         };
         let mut device = Self {
             library,
@@ -94,8 +94,8 @@ impl Device {
         device.requires_grh |= attributes.flags & ffi::GRH_REQUIRED != 0;
         device.mtu = mtu_bytes(attributes.mtu)
             .ok_or_else(|| RdmaError::Unavailable(format!("{} reports no MTU", device.port.device)))?;
-        set_nonblocking(device.alarms())
-            .map_err(|errno| RdmaError::Call { call: "cannot hear the device's events", errno })?;
+        set_nonblocking(device.device_events())
+            .map_err(|errno| RdmaError::Call { call: "cannot poll the device's events", errno })?;
         Ok(Arc::new(device))
     }
 
@@ -135,11 +135,11 @@ impl Device {
         Source { port: self.port.port, gid_index, requires_grh: self.requires_grh, options: self.options }
     }
 
-    /// Makes a queue pair. `near` is this node's address of the TCP connection that the ends meet on, `theirs` the other
-    /// end where it has spoken already. Pairs of one peer may share their `receives`.
+    /// Creates a queue pair. `near` is the local address of the TCP connection used for negotiation, and `theirs` is
+    /// the peer's queue pair if it is already known. Queue pairs to the same peer may share `receives`.
     ///
     /// # Errors
-    /// [`RdmaError`]: no address fits, or the device or the limit of locked memory has no room.
+    /// [`RdmaError`]: the port has no suitable address, or device resources or the locked memory limit are exhausted.
     pub fn prepare(
         self: &Arc<Self>,
         near: IpAddr,
@@ -149,16 +149,16 @@ impl Device {
         // The table may have changed since the device was opened.
         let now = sysfs::ports().into_iter().find(|port| self.is(port)).filter(PortFacts::is_active);
         let facts = now.ok_or_else(|| RdmaError::Unavailable(format!("{} is down", self.port.device)))?;
-        let gid = facts.choose(near, theirs.map(|end| end.gid)).ok_or_else(|| {
-            RdmaError::Unavailable(format!("{} has no address of the kind RoCE v2", facts.device))
-        })?;
+        let gid = facts
+            .choose(near, theirs.map(|end| end.gid))
+            .ok_or_else(|| RdmaError::Unavailable(format!("{} has no RoCE v2 address", facts.device)))?;
         let raw = Raw::new(self, gid.index, receives)?;
         let end = raw.end(gid.bytes, facts.lid, self.mtu)?;
         Ok(Prepared { raw, end })
     }
 
-    /// Becomes readable when something is the matter.
-    pub(super) fn alarms(&self) -> BorrowedFd<'_> {
+    /// The descriptor for the device's asynchronous events.
+    pub(super) fn device_events(&self) -> BorrowedFd<'_> {
         // SAFETY: the context is open while `self` lives.
         let fd = unsafe { self.context.as_ref() }.async_fd;
         // SAFETY: the descriptor is open as long as the context.
@@ -167,7 +167,7 @@ impl Device {
 
     /// Reads the pending asynchronous events, and returns why the port is unusable, if it is. Another queue pair may have
     /// read the event that mattered, so a fatal one is remembered and the port's state is checked too.
-    pub(super) fn alarmed(&self) -> Option<String> {
+    pub(super) fn handle_device_events(&self) -> Option<String> {
         let mut event = ffi::AsyncEvent { element: std::ptr::null_mut(), kind: 0 };
         // SAFETY: the context is open, its events do not block, and the event is written during the call.
         while unsafe { (self.library.async_event)(self.context.as_ptr(), &raw mut event) } == 0 {
@@ -176,7 +176,7 @@ impl Device {
                 self.has_failed.store(true, Ordering::Relaxed);
                 self.retire();
             }
-            // SAFETY: the event was just got, and is acknowledged once.
+            // SAFETY: the event was just received and is acknowledged once.
             unsafe { (self.library.acknowledge_async)(&raw mut event) };
         }
         if self.has_failed.load(Ordering::Relaxed) {
@@ -220,18 +220,18 @@ impl Device {
 
 impl Drop for Device {
     fn drop(&mut self) {
-        // SAFETY: whatever was made in the domain holds an Arc of this device, so it is gone.
+        // SAFETY: every object in the domain holds an `Arc` of this device, so none is left.
         let freed = unsafe { (self.library.free_domain)(self.domain.as_ptr()) };
         // SAFETY: the context is open and its last object was the domain.
         let closed = unsafe { (self.library.close)(self.context.as_ptr()) };
         if freed != 0 || closed != 0 {
-            tracing::warn!(device = self.port.device, freed, closed, "an RDMA device was not closed well");
+            tracing::warn!(device = self.port.device, freed, closed, "cannot close an RDMA device");
         }
     }
 }
 
 impl Prepared {
-    /// What the other end must know.
+    /// The connection parameters to send to the peer.
     #[must_use]
     pub fn end(&self) -> &PairEnd {
         &self.end
@@ -240,7 +240,7 @@ impl Prepared {
     /// Connects it to the peer's queue pair. On RoCE this can block for a second.
     ///
     /// # Errors
-    /// [`RdmaError`]: the other end's description is impossible or not reachable from this port.
+    /// [`RdmaError`]: the peer's parameters are invalid or the peer is unreachable from this port.
     pub fn connect(mut self, theirs: &PairEnd) -> Result<QueuePair, RdmaError> {
         theirs.check().map_err(|error| RdmaError::End(error.to_string()))?;
         self.raw.connect(&self.end, theirs)?;
@@ -265,15 +265,15 @@ fn open(library: &Library, name: &str) -> Result<NonNull<ffi::Context>, RdmaErro
     let mut errno = None;
     for index in 0..usize::try_from(count).unwrap_or(0) {
         // SAFETY: the list has `count` entries.
-        let place = unsafe { list.add(index) };
+        let entry = unsafe { list.add(index) };
         // SAFETY: the entry was written by the library.
-        let device = unsafe { *place };
-        // SAFETY: the device is of the list, which is not freed yet.
+        let device = unsafe { *entry };
+        // SAFETY: the device comes from the list, which has not been freed.
         let named = unsafe { (library.device_name)(device) };
-        // SAFETY: a device's name ends with a zero and lives as long as the list.
+        // SAFETY: a device name is NUL-terminated and lives as long as the list.
         let named = unsafe { CStr::from_ptr(named) };
         if named.to_bytes() == name.as_bytes() {
-            // SAFETY: the device is of the list.
+            // SAFETY: the device comes from the list.
             context = unsafe { (library.open)(device) };
             errno = Some(Errno::last());
         }

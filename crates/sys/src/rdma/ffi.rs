@@ -1,9 +1,10 @@
-//! The part of libibverbs' interface that is used, as `infiniband/verbs.h` of rdma-core declares it. Its layouts have
-//! been the same since libibverbs 1.1 (symbol versions IBVERBS_1.1); the assertions below hold them to what a C
-//! compiler says. Declarations only: [`super::library`] finds the functions, others call them.
+//! Declarations for the subset of libibverbs in use, following `infiniband/verbs.h` of rdma-core. The layouts have been
+//! stable since libibverbs 1.1 (symbol version IBVERBS_1.1), and the assertions below pin them to the values that a C
+//! compiler computes. [`super::library`] resolves the functions.
 use std::ffi::{c_char, c_int, c_uint, c_void};
 
-/// `struct ibv_device`, `ibv_pd`, `ibv_comp_channel` and so on are only pointed to; what is read of them is here.
+/// The first fields of `struct ibv_context`. Objects that the library allocates are used only through pointers, so they
+/// are declared only as far as they are read.
 #[repr(C)]
 pub(super) struct Context {
     pub(super) device: *mut c_void,
@@ -259,9 +260,9 @@ pub(super) const SIGNALLED: c_uint = 2;
 /// `IBV_SEND_INLINE`.
 pub(super) const INLINE: c_uint = 8;
 /// `IBV_ACCESS_LOCAL_WRITE`.
-pub(super) const WRITABLE_HERE: c_int = 1;
+pub(super) const ACCESS_LOCAL_WRITE: c_int = 1;
 /// `IBV_ACCESS_LOCAL_WRITE | IBV_ACCESS_REMOTE_WRITE`.
-pub(super) const WRITABLE_FROM_AFAR: c_int = 1 | 2;
+pub(super) const ACCESS_REMOTE_WRITE: c_int = 1 | 2;
 /// `IBV_QPS_INIT`.
 pub(super) const INITIALISED: c_int = 1;
 /// `IBV_QPS_RTR`.

@@ -1,5 +1,4 @@
-//! libibverbs, found when it is first wanted: a node without it starts as well and says so. Called by [`super::device`]
-//! and [`super::pair`].
+//! Loads libibverbs on first use, so that a node without it still starts and can report that RDMA is unavailable.
 #![expect(unsafe_code, reason = "functions of a library that is opened at run time")]
 
 use std::ffi::{CStr, c_void};
@@ -7,7 +6,7 @@ use std::sync::OnceLock;
 
 use super::ffi;
 
-/// Its functions. They live as long as the process: the library is never closed.
+/// The library's functions. They stay valid because the library is never unloaded.
 pub(super) struct Library {
     pub(super) devices: ffi::GetDevices,
     pub(super) free_devices: ffi::FreeDevices,
@@ -34,7 +33,7 @@ pub(super) struct Library {
     pub(super) destroy_pair: ffi::DestroyPair,
 }
 
-/// The library, or why there is none, for the operator.
+/// The library, or a message for the operator on why it cannot be loaded.
 pub(super) fn library() -> Result<&'static Library, &'static str> {
     static LIBRARY: OnceLock<Result<Library, String>> = OnceLock::new();
     LIBRARY.get_or_init(open).as_ref().map_err(String::as_str)
@@ -53,7 +52,7 @@ macro_rules! functions {
 }
 
 fn open() -> Result<Library, String> {
-    // SAFETY: the name ends with a zero; what the library's constructors do (they register drivers) needs no care.
+    // SAFETY: the name is NUL-terminated, and the library's constructors only register drivers.
     let handle = unsafe { libc::dlopen(NAME.as_ptr(), libc::RTLD_NOW | libc::RTLD_LOCAL) };
     if handle.is_null() {
         return Err("there is no libibverbs.so.1 (Debian: libibverbs1 and ibverbs-providers)".to_owned());

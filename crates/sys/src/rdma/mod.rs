@@ -1,12 +1,12 @@
-//! RDMA: devices, and reliably connected queue pairs that carry a lane's bytes.
+//! RDMA devices, and the reliable-connected queue pairs that carry a lane's bytes.
 //!
-//! The door opens a [`Device`], [prepares](Device::prepare) a queue pair, exchanges what the ends must know and
-//! [connects](Prepared::connect) it; a worker's proactor takes the [`QueuePair`] in and moves bytes over it as over a
-//! socket (`proactor/paired.rs`). libibverbs is opened when it is first wanted ([`library`]); where it, the kernel's
-//! part or a device is missing, [`Device::open`] says which.
+//! The connector opens a [`Device`], [prepares](Device::prepare) a queue pair, exchanges its parameters with the peer
+//! and [connects](Prepared::connect) it. A worker's proactor then uses the [`QueuePair`] like a socket. libibverbs is
+//! loaded on first use ([`library`]). If the library, kernel support or a device is missing, [`Device::open`] reports
+//! which.
 //!
-//! Our own declarations instead of a crate, for twenty functions. The best one, `sideway`, knows no shared receive
-//! queues and nothing of what befalls a device, and wants cmake and clang wherever this is built.
+//! The twenty or so functions are declared here instead of using a crate. The best candidate, `sideway`, lacks shared
+//! receive queues and asynchronous device events, and needs cmake and clang to build.
 
 mod device;
 mod ffi;
@@ -34,26 +34,26 @@ pub use sysfs::{Gid, PortFacts, ports};
 
 use crate::buffers::Mapping;
 
-/// Why there is no RDMA, or no queue pair.
+/// RDMA is unavailable, or a queue pair could not be set up.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RdmaError {
-    /// Something is missing on this host; the text says what and the way out.
+    /// Something is missing on this host. The text names it and the fix.
     #[error("{0}")]
     Unavailable(String),
     /// A call of the library failed.
     #[error("{call}: {}{}", .errno.desc(), hint(*.errno))]
     Call {
-        /// The call, in words.
+        /// A description of the failure.
         call: &'static str,
-        /// What it said.
+        /// The library's error.
         errno: Errno,
     },
-    /// The other end's description is impossible, or of another kind of network.
-    #[error("the other end's queue pair cannot be reached: {0}")]
+    /// The peer's parameters are invalid or belong to a different kind of network.
+    #[error("the peer's queue pair cannot be reached: {0}")]
     End(String),
 }
 
-/// What refused memory usually means.
+/// The usual fix for `ENOMEM`.
 fn hint(errno: Errno) -> &'static str {
     if errno == Errno::ENOMEM { " (raise the limit of locked memory, or give CAP_IPC_LOCK)" } else { "" }
 }
@@ -67,80 +67,81 @@ impl fmt::Debug for QueuePair {
     }
 }
 
-/// The slots of both ends.
+/// The slot layout of both sides.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Shape {
     pub(crate) own_slots: u16,
     pub(crate) own_slot_bytes: u32,
     pub(crate) their_slots: u16,
     pub(crate) their_slot_bytes: u32,
-    /// Writes that may be under way at once.
+    /// Maximum number of writes in flight.
     pub(crate) writes_max: u32,
 }
 
-/// A write into a slot of the other end.
+/// A write into one of the peer's slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Write {
-    /// Where its bytes are in the lent memory.
+    /// Offset of the data in the registered memory.
     pub(crate) offset: usize,
     pub(crate) length: u32,
     pub(crate) slot: u16,
     pub(crate) immediate: u32,
-    /// Whether its end is told of, by one [`Done::Written`].
-    pub(crate) told: bool,
+    /// Whether its completion is reported as a [`WorkCompletion::Written`].
+    pub(crate) signalled: bool,
 }
 
-/// Something has happened at a queue pair.
+/// A completion on a queue pair.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Done {
-    /// The oldest write that was to be told of is over, and all before it: the other end's device has them.
+pub(crate) enum WorkCompletion {
+    /// The peer's device has acknowledged the oldest signalled write and all writes before it.
     Written,
-    /// The other end has written.
+    /// The peer has written into a local slot.
     Received { immediate: u32, bytes: u32 },
-    /// The queue pair is of no use any more, and why.
+    /// The queue pair has failed for this reason.
     Broken(String),
 }
 
-/// What a stream needs of a queue pair. The devices' is in [`pair`]; tests have one in memory. Dropping it ends all
-/// writes: from then on no device touches the memory that was lent.
+/// The queue pair operations that a stream needs. [`pair`] implements them for real devices, and tests implement them
+/// in memory. Dropping the value stops all writes, so no device accesses the registered memory afterwards.
 pub(crate) trait Verbs: Send {
     fn shape(&self) -> Shape;
 
-    /// Lets writes come out of a proactor's memory, which outlives this pair. `lent` is the proactor's book of what it
-    /// has lent to devices so far.
-    fn lend(&mut self, memory: &Mapping, lent: &mut Vec<Lent>) -> Result<(), Errno>;
+    /// Registers a proactor's memory, which outlives this queue pair, as the source of writes. `lent` caches the
+    /// proactor's registrations for each device.
+    fn lend(&mut self, memory: &Mapping, lent: &mut Vec<MemoryRegion>) -> Result<(), Errno>;
 
-    /// Starts a write of the lent memory's bytes `offset..offset + length` into a slot of the other end. With no bytes
-    /// only the immediate value travels. Panics where that is not lent.
+    /// Posts a write of the registered bytes `offset..offset + length` into one of the peer's slots. An empty write
+    /// sends only the immediate value. Panics if the range is not registered.
     fn write(&mut self, write: Write) -> Result<(), Errno>;
 
-    /// Copies bytes out of one of our slots. The other end may change them meanwhile: they are checked afterwards, as
-    /// everything that comes from a lane. Panics where the slot has no such bytes.
+    /// Copies bytes out of a local slot. The peer may modify them concurrently, so they are validated after the copy,
+    /// like all data from a lane. Panics if the range exceeds the slot.
     fn copy_out(&self, slot: u16, start: u32, to: &mut [u8]);
 
-    /// Appends what has happened.
-    fn poll(&mut self, out: &mut Vec<Done>);
+    /// Appends all pending completions.
+    fn poll(&mut self, out: &mut Vec<WorkCompletion>);
 
-    /// From now on the next event makes the descriptor readable. What has happened before does not: poll once more.
+    /// Requests a notification for the next completion. Earlier completions do not trigger it, so poll once more
+    /// afterwards.
     fn arm(&mut self) -> Result<(), Errno>;
 
-    /// The descriptor was readable: takes the events off.
+    /// Consumes the notifications after the descriptor became readable.
     fn take_events(&mut self);
 
-    /// A descriptor that becomes readable when something happened after [`Verbs::arm`], for a proactor's doorbell.
+    /// A descriptor that becomes readable at the first completion after [`Verbs::arm`].
     fn events(&self) -> Result<OwnedFd, Errno>;
 
-    /// A descriptor that becomes readable when something is the matter with the device.
-    fn alarms(&self) -> Result<OwnedFd, Errno>;
+    /// A descriptor that becomes readable on an asynchronous device event.
+    fn device_events(&self) -> Result<OwnedFd, Errno>;
 
-    /// It was readable: why the pair is of no use any more, if so.
-    fn alarmed(&mut self) -> Option<String>;
+    /// Handles asynchronous device events, and returns why the queue pair is unusable, if it is.
+    fn handle_device_events(&mut self) -> Option<String>;
 }
 
-/// A proactor's memory, lent to a device; taken back when dropped.
-pub(crate) struct Lent(Arc<raw::Registration>);
+/// A proactor's memory, registered with a device until this is dropped.
+pub(crate) struct MemoryRegion(Arc<raw::Registration>);
 
-/// Bytes of a packet size of `enum ibv_mtu`.
+/// Converts an `enum ibv_mtu` to bytes.
 pub(crate) const fn mtu_bytes(code: i32) -> Option<u16> {
     match code {
         1 => Some(256),
@@ -152,7 +153,7 @@ pub(crate) const fn mtu_bytes(code: i32) -> Option<u16> {
     }
 }
 
-/// The packet size of an end in `enum ibv_mtu`.
+/// The MTU of a queue pair as an `enum ibv_mtu`.
 pub(crate) fn mtu_code(end: &PairEnd) -> i32 {
     1 + dwcp_abi::wire::rdma::MTUS.iter().position(|&mtu| mtu == end.mtu).unwrap_or(0) as i32
 }

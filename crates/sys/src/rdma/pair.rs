@@ -1,6 +1,6 @@
-//! A connected queue pair of a device, as a proactor drives it. Made by [`super::device`].
+//! Implements [`Verbs`] for a connected queue pair on a real device. [`super::device`] creates it.
 //!
-//! Completion queues are the basic ones: the extended ones return stale completions on soft-RoCE.
+//! It uses basic completion queues, because the extended ones return stale completions on soft-RoCE.
 #![expect(unsafe_code, reason = "calls of libibverbs")]
 
 use std::os::fd::{BorrowedFd, OwnedFd};
@@ -12,7 +12,7 @@ use nix::errno::Errno;
 
 use super::ffi;
 use super::raw::{Raw, Registration, SLOT_BYTES, SLOTS, WRITE, WRITES_MAX, result};
-use super::{Done, Lent, Shape, Verbs, Write};
+use super::{MemoryRegion, Shape, Verbs, WorkCompletion, Write};
 use crate::buffers::Mapping;
 
 /// A pair that is connected.
@@ -24,7 +24,7 @@ pub(super) struct Connected {
 }
 
 impl Connected {
-    /// Of a pair that was connected to `theirs`.
+    /// Wraps a queue pair that is connected to `theirs`.
     pub(super) fn new(raw: Raw, theirs: PairEnd) -> Self {
         Self { raw, theirs, lent: None, completions: [ffi::Completion::default(); BATCH] }
     }
@@ -41,16 +41,16 @@ impl Verbs for Connected {
         }
     }
 
-    fn lend(&mut self, memory: &Mapping, lent: &mut Vec<Lent>) -> Result<(), Errno> {
+    fn lend(&mut self, memory: &Mapping, lent: &mut Vec<MemoryRegion>) -> Result<(), Errno> {
         // A registration keeps its device open. Queue pairs that still use a retired one have their own reference.
         lent.retain(|lent| !lent.0.device.is_retired());
-        let is_ours = |lent: &&Lent| Arc::ptr_eq(&lent.0.device, &self.raw.device);
+        let is_ours = |lent: &&MemoryRegion| Arc::ptr_eq(&lent.0.device, &self.raw.device);
         let registration = match lent.iter().find(is_ours) {
             Some(lent) => Arc::clone(&lent.0),
             None => {
-                let registration = Registration::new(&self.raw.device, memory, ffi::WRITABLE_HERE)?;
+                let registration = Registration::new(&self.raw.device, memory, ffi::ACCESS_LOCAL_WRITE)?;
                 let registration = Arc::new(registration);
-                lent.push(Lent(Arc::clone(&registration)));
+                lent.push(MemoryRegion(Arc::clone(&registration)));
                 registration
             }
         };
@@ -59,11 +59,11 @@ impl Verbs for Connected {
     }
 
     fn write(&mut self, write: Write) -> Result<(), Errno> {
-        let Write { offset, length, slot, immediate, told } = write;
+        let Write { offset, length, slot, immediate, signalled } = write;
         let mut part = ffi::Part { address: 0, length, local_key: 0 };
         if length > 0 {
             let lent = self.lent.as_ref().ok_or(Errno::EFAULT)?;
-            assert!(offset + length as usize <= lent.length, "a write leaves the lent memory");
+            assert!(offset + length as usize <= lent.length, "write exceeds the registered memory");
             part.address = (lent.start + offset) as u64;
             part.local_key = lent.keys().0;
         }
@@ -74,7 +74,7 @@ impl Verbs for Connected {
             parts: &raw mut part,
             part_count: (length > 0).into(),
             opcode: ffi::WRITE_WITH_IMMEDIATE,
-            flags: if told { ffi::SIGNALLED } else { 0 } | if inline { ffi::INLINE } else { 0 },
+            flags: if signalled { ffi::SIGNALLED } else { 0 } | if inline { ffi::INLINE } else { 0 },
             immediate: immediate.to_be(),
             remote_address: self.theirs.memory_address + u64::from(slot) * u64::from(self.theirs.slot_bytes),
             remote_key: self.theirs.memory_key,
@@ -82,28 +82,29 @@ impl Verbs for Connected {
         };
         let mut bad = ptr::null_mut();
         let post = self.raw.operations().post_send.ok_or(Errno::ENOSYS)?;
-        // SAFETY: the pair lives; request and part are copied during the call. The bytes lie in the registered memory,
-        // which outlives the pair.
+        // SAFETY: the queue pair is live, and the call copies `request` and `part`. The bytes are within the registered
+        // memory, which outlives the queue pair.
         result(unsafe { post(self.raw.pair.as_ptr(), &raw mut request, &raw mut bad) })
     }
 
     fn copy_out(&self, slot: u16, start: u32, to: &mut [u8]) {
         assert!(slot < SLOTS && start as usize + to.len() <= SLOT_BYTES as usize, "no such bytes in a slot");
         let offset = usize::from(slot) * SLOT_BYTES as usize + start as usize;
-        // SAFETY: the slot lies inside the mapping, which has room for all of them.
+        // SAFETY: the mapping covers all slots, and the offset was checked above.
         let from = unsafe { self.raw.memory.start().add(offset) };
-        // SAFETY: both ranges are valid for so many bytes and do not overlap: nothing outside has a slice of the slots.
+        // SAFETY: both ranges are valid for `to.len()` bytes. They do not overlap, because no slice of the slots is
+        // ever exposed.
         unsafe { ptr::copy_nonoverlapping(from, to.as_mut_ptr(), to.len()) };
     }
 
-    fn poll(&mut self, out: &mut Vec<Done>) {
+    fn poll(&mut self, out: &mut Vec<WorkCompletion>) {
         let Some(poll) = self.raw.operations().poll else { return };
         loop {
-            let room = self.completions.as_mut_ptr();
-            // SAFETY: the queue lives, and there is room for so many completions.
-            let count = unsafe { poll(self.raw.queue.as_ptr(), BATCH as i32, room) };
+            let completions = self.completions.as_mut_ptr();
+            // SAFETY: the queue is live, and the array holds `BATCH` completions.
+            let count = unsafe { poll(self.raw.queue.as_ptr(), BATCH as i32, completions) };
             if count < 0 {
-                return out.push(Done::Broken("its completion queue cannot be read".to_owned()));
+                return out.push(WorkCompletion::Broken("its completion queue cannot be read".to_owned()));
             }
             for index in 0..count as usize {
                 let completion = self.completions[index];
@@ -124,7 +125,7 @@ impl Verbs for Connected {
     fn take_events(&mut self) {
         let library = self.raw.device.library;
         let (mut queue, mut context) = (ptr::null_mut(), ptr::null_mut());
-        // SAFETY: the channel lives and does not block; both places are written during the call.
+        // SAFETY: the channel is live and non-blocking, and both output pointers are valid during the call.
         while unsafe { (library.event)(self.raw.channel.as_ptr(), &raw mut queue, &raw mut context) } == 0 {
             // SAFETY: the event is of the channel's only queue, and it is acknowledged once.
             unsafe { (library.acknowledge)(self.raw.queue.as_ptr(), 1) };
@@ -135,12 +136,12 @@ impl Verbs for Connected {
         owned(self.raw.channel_fd())
     }
 
-    fn alarms(&self) -> Result<OwnedFd, Errno> {
-        owned(self.raw.device.alarms())
+    fn device_events(&self) -> Result<OwnedFd, Errno> {
+        owned(self.raw.device.device_events())
     }
 
-    fn alarmed(&mut self) -> Option<String> {
-        self.raw.device.alarmed()
+    fn handle_device_events(&mut self) -> Option<String> {
+        self.raw.device.handle_device_events()
     }
 }
 
@@ -149,18 +150,19 @@ fn owned(fd: BorrowedFd<'_>) -> Result<OwnedFd, Errno> {
 }
 
 impl Connected {
-    fn done(&mut self, completion: &ffi::Completion) -> Done {
+    fn done(&mut self, completion: &ffi::Completion) -> WorkCompletion {
         if completion.status != 0 {
-            return Done::Broken(status(completion.status));
+            return WorkCompletion::Broken(status(completion.status));
         }
         if completion.id == WRITE {
-            return Done::Written;
+            return WorkCompletion::Written;
         }
         match self.raw.post_receive() {
-            Ok(()) => {
-                Done::Received { immediate: u32::from_be(completion.immediate), bytes: completion.bytes }
-            }
-            Err(errno) => Done::Broken(format!("no room for further writes: {}", errno.desc())),
+            Ok(()) => WorkCompletion::Received {
+                immediate: u32::from_be(completion.immediate),
+                bytes: completion.bytes,
+            },
+            Err(errno) => WorkCompletion::Broken(format!("cannot post a receive request: {}", errno.desc())),
         }
     }
 }
@@ -169,12 +171,12 @@ impl Connected {
 fn status(code: i32) -> String {
     match code {
         5 => "it is in the error state".to_owned(),
-        9..=11 => "the other end's device refuses the write".to_owned(),
-        12 => "the other end's device does not answer: is UDP port 4791 open on the way?".to_owned(),
-        13 => "the other end takes no writes".to_owned(),
+        9..=11 => "the peer's device refused the write".to_owned(),
+        12 => "the peer's device does not answer: is UDP port 4791 open on the path?".to_owned(),
+        13 => "the peer is not ready to receive".to_owned(),
         other => format!("the device reports status {other} (see ibv_wc_status)"),
     }
 }
 
-/// Completions that one call takes.
+/// Completions fetched per call.
 const BATCH: usize = 16;

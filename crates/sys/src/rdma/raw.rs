@@ -1,7 +1,7 @@
-//! The objects of a queue pair at its device, with the memory that the other end writes into: made, connected,
-//! destroyed. Called by [`super::device`]; [`super::pair`] drives it.
+//! Creates, connects and destroys the verbs objects of a queue pair, including the slots that the peer writes into.
+//! [`super::device`] creates them and [`super::pair`] uses them.
 //!
-//! Completion queues are the basic ones: the extended ones return stale completions on soft-RoCE.
+//! It uses basic completion queues, because the extended ones return stale completions on soft-RoCE.
 #![expect(unsafe_code, reason = "calls of libibverbs")]
 
 use std::os::fd::BorrowedFd;
@@ -17,7 +17,7 @@ use super::ffi::{self, mask};
 use super::{Device, RdmaError, SharedReceives, mtu_code, path};
 use crate::buffers::{Mapping, Wish};
 
-/// Memory that a device may use.
+/// A memory region registered with a device.
 pub(super) struct Registration {
     pub(super) device: Arc<Device>,
     region: NonNull<ffi::Region>,
@@ -31,10 +31,11 @@ unsafe impl Send for Registration {}
 unsafe impl Sync for Registration {}
 
 impl Registration {
-    /// `access` is one of `ffi::WRITABLE_…`. Keys can be guessed: only slots may be writable from afar.
+    /// `access` is one of the `ffi::ACCESS_…` constants. Remote keys can be guessed, so only slots may be remotely
+    /// writable.
     pub(super) fn new(device: &Arc<Device>, memory: &Mapping, access: i32) -> Result<Self, Errno> {
         let (start, length) = (memory.start(), memory.length());
-        // SAFETY: the range is mapped. The device writes into it only where `access` lets other ends do so.
+        // SAFETY: the range is mapped. The device writes to it only if `access` allows remote writes.
         let region = unsafe { (device.library.register)(device.domain(), start.cast(), length, access) };
         let region = NonNull::new(region).ok_or_else(Errno::last)?;
         Ok(Self { device: Arc::clone(device), region, start: start as usize, length })
@@ -49,15 +50,16 @@ impl Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        // SAFETY: it is unregistered once, before its device and its memory go.
+        // SAFETY: the region is deregistered once, before its device and memory are released.
         let failed = unsafe { (self.device.library.unregister)(self.region.as_ptr()) };
         if failed != 0 {
-            tracing::warn!(failed, "memory stays registered with an RDMA device");
+            tracing::warn!(failed, "cannot deregister memory from an RDMA device");
         }
     }
 }
 
-/// A queue pair with all that belongs to it. Fields are dropped in this order, after the pair, its queue and channel.
+/// A queue pair and its resources. `drop` destroys the queue pair, completion queue and channel; the fields are then
+/// dropped in this order.
 pub(super) struct Raw {
     registration: Registration,
     pub(super) memory: Mapping,
@@ -66,7 +68,7 @@ pub(super) struct Raw {
     pub(super) pair: NonNull<ffi::Pair>,
     gid_index: u8,
     pub(super) inline_bytes: u32,
-    /// Where its receive requests are; `None`: in a queue of its own.
+    /// The shared receive queue, or `None` if the queue pair has its own.
     receives: Option<Arc<SharedReceives>>,
     pub(super) device: Arc<Device>,
 }
@@ -81,7 +83,7 @@ impl std::fmt::Debug for Raw {
 }
 
 impl Raw {
-    /// Makes a pair that is initialised and has its receives posted.
+    /// Creates a queue pair in the INIT state with its receive requests posted.
     pub(super) fn new(
         device: &Arc<Device>,
         gid_index: u8,
@@ -90,19 +92,19 @@ impl Raw {
         let failed = |call, errno| RdmaError::Call { call, errno };
         let memory = Mapping::anonymous(usize::from(SLOTS) * SLOT_BYTES as usize, Wish::Never)
             .map_err(|errno| failed("cannot map slots", errno))?;
-        let registration = Registration::new(device, &memory, ffi::WRITABLE_FROM_AFAR)
+        let registration = Registration::new(device, &memory, ffi::ACCESS_REMOTE_WRITE)
             .map_err(|errno| failed("cannot register the slots' memory", errno))?;
         let library = device.library;
         // SAFETY: the context is open.
         let channel = NonNull::new(unsafe { (library.create_channel)(device.context()) })
-            .ok_or_else(|| failed("cannot have a completion channel", Errno::last()))?;
+            .ok_or_else(|| failed("cannot create a completion channel", Errno::last()))?;
         let entries = (WRITES_MAX + RECEIVES) as i32;
         // SAFETY: context and channel are open.
         let queue = unsafe {
             (library.create_queue)(device.context(), entries, ptr::null_mut(), channel.as_ptr(), 0)
         };
         let Some(queue) = NonNull::new(queue) else {
-            let error = failed("cannot have a completion queue", Errno::last());
+            let error = failed("cannot create a completion queue", Errno::last());
             // SAFETY: nothing uses the channel.
             unsafe { (library.destroy_channel)(channel.as_ptr()) };
             return Err(error);
@@ -114,7 +116,7 @@ impl Raw {
                 unsafe { (library.destroy_queue)(queue.as_ptr()) };
                 // SAFETY: nothing uses the channel any more.
                 unsafe { (library.destroy_channel)(channel.as_ptr()) };
-                return Err(failed("cannot have a queue pair", errno));
+                return Err(failed("cannot create a queue pair", errno));
             }
         };
         let device = Arc::clone(device);
@@ -133,14 +135,14 @@ impl Raw {
             state: ffi::INITIALISED,
             port: self.device.port().port,
             key_index: self.device.options().pkey_index,
-            access: ffi::WRITABLE_FROM_AFAR as u32,
+            access: ffi::ACCESS_REMOTE_WRITE as u32,
             ..ffi::PairAttributes::default()
         };
         self.modify(&mut attributes, mask::STATE | mask::KEY_INDEX | mask::PORT | mask::ACCESS)?;
         (0..RECEIVES).try_for_each(|_| self.post_receive())
     }
 
-    /// What the other end has to know of it.
+    /// The connection parameters to send to the peer.
     pub(super) fn end(&self, gid: [u8; 16], lid: u16, mtu: u16) -> Result<PairEnd, RdmaError> {
         let mut random = [0; 4];
         SystemRandom::new()
@@ -203,7 +205,7 @@ impl Raw {
         // SAFETY: the pair lives, and the attributes are read during the call.
         let failed =
             unsafe { (self.device.library.modify_pair)(self.pair.as_ptr(), &raw mut *attributes, mask) };
-        // Drivers say the error, or -1 and errno.
+        // Drivers return either the error number, or -1 with errno set.
         match failed {
             0 => Ok(()),
             ..0 => Err(Errno::last()),
@@ -211,7 +213,8 @@ impl Raw {
         }
     }
 
-    /// Room for one more write of the other end. It names its place itself, so that there is no buffer.
+    /// Posts a receive request for one more write from the peer. It needs no buffer, because an RDMA write carries its
+    /// destination address.
     pub(super) fn post_receive(&mut self) -> Result<(), Errno> {
         if let Some(shared) = &self.receives {
             return shared.post();
@@ -259,12 +262,13 @@ impl Drop for Raw {
             self.memory.leak();
         }
         if (pair, queue, channel) != (0, 0, 0) {
-            tracing::warn!(pair, queue, channel, "a queue pair was not closed well");
+            tracing::warn!(pair, queue, channel, "cannot destroy a queue pair");
         }
     }
 }
 
-/// A pair, and how many bytes may travel in a request itself: as many of those that are wanted as the device grants.
+/// Creates a queue pair and returns it with its inline data limit, the largest of `INLINE_BYTES` that the device
+/// grants.
 fn create(
     device: &Device,
     queue: NonNull<ffi::Queue>,
@@ -305,22 +309,22 @@ pub(super) fn result(failed: i32) -> Result<(), Errno> {
     }
 }
 
-/// Slots of each pair, and their size: 2 MiB, which at 100 Gbit/s are 160 µs of road. Small enough that an
-/// acknowledgement does not occupy much, large enough that a chunk is a few writes.
+/// Number and size of a queue pair's slots: 2 MiB in total, or 160 µs at 100 Gbit/s. A slot is small enough that an
+/// acknowledgement wastes little space, and large enough that a chunk takes few writes.
 pub(super) const SLOTS: u16 = 32;
 pub(super) const SLOT_BYTES: u32 = 64 * 1024;
-/// Writes under way, words about slots included.
+/// Maximum number of writes in flight, including credit messages.
 pub(super) const WRITES_MAX: u32 = 128;
-/// A write into each slot, and words about slots: at most one for a quarter of what we have filled.
+/// One request per slot, plus credit messages, which arrive at most once per quarter of the peer's slots.
 pub(super) const RECEIVES: u32 = SLOTS as u32 + 16;
-/// Such small frames (acknowledgements, credits, with their tags) are copied into the request: the device need not
-/// fetch them. The first is more than some devices grant.
+/// Inline data limits to try, in order, because some devices refuse the first. Small frames (acknowledgements and
+/// credits, with their tags) are copied into the request, which saves the device a DMA read.
 const INLINE_BYTES: [u32; 3] = [256, 64, 0];
-/// 4.096 µs · 2^16 = 268 ms without an answer, seven times: a path that is gone is given up after two seconds
-/// (InfiniBand Architecture Specification 1.4, 9.9.2.1.1). Not 7 retries: soft-RoCE takes that for endless.
+/// Seven attempts of 4.096 µs · 2^16 = 268 ms each, so a dead path fails after about two seconds (InfiniBand
+/// Architecture Specification 1.4, 9.9.2.1.1). The retry count is not 7, because soft-RoCE treats that as infinite.
 const TIMEOUT: u8 = 16;
 const RETRIES: u8 = 6;
-/// The other end always has receives posted; where it has not, 5 ms (code 18) between six tries are plenty.
+/// The peer normally has receives posted. If it does not, six retries 5 ms apart (code 18) are enough.
 const NOT_READY_TIMER: u8 = 18;
 const NOT_READY_RETRIES: u8 = 6;
 /// Ids of requests.

@@ -1,5 +1,5 @@
-//! Receive requests that the queue pairs of one peer share (SRQ). Requests name no memory, as writes name their place: what is
-//! shared is the right to write. Never between peers: one that breaks the rules takes only its own lanes' requests.
+//! A shared receive queue (SRQ) for the queue pairs of one peer. Its requests have no buffers, because RDMA writes
+//! carry their destination. Peers never share an SRQ, so a misbehaving peer can exhaust only its own lanes' requests.
 #![expect(unsafe_code, reason = "calls of libibverbs")]
 
 use std::ptr::{self, NonNull};
@@ -32,7 +32,7 @@ impl std::fmt::Debug for SharedReceives {
 }
 
 impl SharedReceives {
-    /// Of this device; `None` where it has none, and each pair has a queue of its own.
+    /// Creates an SRQ. Returns `None` if the device cannot; each queue pair then uses its own receive queue.
     #[must_use]
     pub fn new(device: &Arc<Device>) -> Option<Arc<Self>> {
         let mut creation = ffi::SharedCreation {
@@ -50,19 +50,19 @@ impl SharedReceives {
         Some(Arc::new(Self { queue, pairs: AtomicU32::new(0), device: Arc::clone(device) }))
     }
 
-    /// Whether it is of this device and has room for one more pair.
+    /// Whether this SRQ belongs to `device` and can serve another queue pair.
     #[must_use]
     pub fn has_room(&self, device: &Arc<Device>) -> bool {
-        // Only a hint: one pair too many finds fewer requests.
+        // The count is only a hint. One queue pair too many merely leaves fewer requests for each.
         Arc::ptr_eq(&self.device, device) && self.pairs.load(Ordering::Relaxed) < PAIRS_MAX
     }
 
-    /// One pair more.
+    /// Counts a new queue pair.
     pub(super) fn join(&self) {
         self.pairs.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// One pair less. What it had and did not use stays.
+    /// Counts a destroyed queue pair. Its unused requests stay posted.
     pub(super) fn leave(&self) {
         self.pairs.fetch_sub(1, Ordering::Relaxed);
     }
@@ -71,7 +71,7 @@ impl SharedReceives {
         self.queue.as_ptr()
     }
 
-    /// Room for one more write. A full queue holds enough for all pairs that it may have.
+    /// Posts one receive request. A full queue is not an error, because it holds enough for all its queue pairs.
     pub(super) fn post(&self) -> Result<(), Errno> {
         let mut request =
             ffi::ReceiveRequest { id: RECEIVE, next: ptr::null_mut(), parts: ptr::null_mut(), part_count: 0 };
@@ -92,10 +92,10 @@ impl Drop for SharedReceives {
         // SAFETY: its pairs are gone, as each holds an Arc of it.
         let failed = unsafe { (self.device.library.destroy_shared)(self.queue.as_ptr()) };
         if failed != 0 {
-            tracing::warn!(failed, "a shared receive queue was not closed well");
+            tracing::warn!(failed, "cannot destroy a shared receive queue");
         }
     }
 }
 
-/// Lanes of one peer that share a queue; further ones have another.
+/// Maximum number of lanes per SRQ. Further lanes get another SRQ.
 const PAIRS_MAX: u32 = 64;

@@ -1,48 +1,48 @@
-//! The book of slots: which of the other end's are free to be written, which of ours are full. Pure: no device, no
-//! memory. What the other end says is checked against what was agreed; a breach costs the lane.
+//! Credit-based flow control for RDMA slots: which of the peer's slots are free and which local ones are full. It does
+//! no I/O. The peer's messages are validated, and a violation closes the lane.
 use std::collections::VecDeque;
 
-/// The other end has said something that cannot be.
+/// A protocol violation by the peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Breach {
+pub(crate) enum Violation {
     /// Slots are filled in order.
-    #[error("slot {got} was filled where slot {due} was due")]
+    #[error("slot {got} was filled, but slot {due} was expected")]
     Slot {
-        /// The slot that was named.
+        /// The slot that the peer announced.
         got: u16,
-        /// The one that was due.
+        /// The expected slot.
         due: u16,
     },
     /// A slot holds at least one byte and at most its size.
-    #[error("{got} bytes were said to be in a slot of {most}")]
+    #[error("{got} bytes were announced for a slot of {most}")]
     Length {
-        /// Bytes that were named.
+        /// The announced length.
         got: u32,
         /// Size of a slot.
         most: u32,
     },
-    /// The device has counted other bytes than the other end.
-    #[error("{said} bytes were announced and {written} written")]
+    /// The device's byte count differs from the peer's.
+    #[error("{declared} bytes were announced and {written} written")]
     Written {
-        /// Bytes that were named.
-        said: u32,
+        /// The announced length.
+        declared: u32,
         /// Bytes that the device saw.
         written: u32,
     },
-    /// More was written than there is room for.
+    /// The peer wrote without credit.
     #[error("a slot was filled that was not free")]
     Overrun,
-    /// More slots came back than were filled.
-    #[error("{got} slots were given back of {most} that were filled")]
+    /// The peer returned more slots than were filled.
+    #[error("{got} slots were returned, but only {most} were filled")]
     Returned {
-        /// Slots that came back at once.
+        /// Slots returned by this message.
         got: u32,
-        /// Slots that the other end had.
+        /// Slots outstanding.
         most: u32,
     },
 }
 
-/// The other end's slots.
+/// The sender's view of the peer's slots.
 #[derive(Debug)]
 pub(crate) struct Window {
     slots: u16,
@@ -51,10 +51,10 @@ pub(crate) struct Window {
     returned: u32,
 }
 
-/// Where a write goes.
+/// The destination of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Piece {
-    /// Slot of the other end.
+    /// The peer's slot.
     pub(crate) slot: u16,
     /// Bytes to write, at least one.
     pub(crate) length: u32,
@@ -71,7 +71,7 @@ impl Window {
         u32::from(self.slots) - self.outstanding()
     }
 
-    /// Takes the next slot for at most so many bytes; none where no slot is free or nothing is wanted.
+    /// Takes the next slot for up to `bytes` bytes. Returns `None` if no slot is free or `bytes` is 0.
     pub(crate) fn take(&mut self, bytes: u32) -> Option<Piece> {
         if self.free() == 0 || bytes == 0 {
             return None;
@@ -81,15 +81,15 @@ impl Window {
         Some(Piece { slot, length: bytes.min(self.slot_bytes) })
     }
 
-    /// The other end has taken out so many slots in all, modulo 2^31.
+    /// Records that the peer has consumed `total` slots, modulo 2^31.
     ///
     /// # Errors
-    /// [`Breach::Returned`].
-    pub(crate) fn give_back(&mut self, total: u32) -> Result<(), Breach> {
+    /// [`Violation::Returned`].
+    pub(crate) fn give_back(&mut self, total: u32) -> Result<(), Violation> {
         let got = wrapped(total.wrapping_sub(self.returned));
         let most = self.outstanding();
         if got > most {
-            return Err(Breach::Returned { got, most });
+            return Err(Violation::Returned { got, most });
         }
         self.returned = wrapped(self.returned + got);
         Ok(())
@@ -100,7 +100,7 @@ impl Window {
     }
 }
 
-/// Our slots.
+/// The receiver's view of its own slots.
 #[derive(Debug)]
 pub(crate) struct Inbox {
     slots: u16,
@@ -110,11 +110,11 @@ pub(crate) struct Inbox {
     announced: u32,
     /// Bytes of the slots that are full, oldest first.
     full: VecDeque<u32>,
-    /// Bytes that are gone from the first of them.
+    /// Bytes already consumed from the first full slot.
     start: u32,
 }
 
-/// Bytes that are there.
+/// A range of received bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Part {
     /// Our slot.
@@ -132,38 +132,38 @@ impl Inbox {
         Self { slots, slot_bytes, arrived: 0, taken: 0, announced: 0, full, start: 0 }
     }
 
-    /// The other end says that it filled a slot, and the device how many bytes it wrote.
+    /// Records a filled slot, with the length announced by the peer and the length reported by the device.
     ///
     /// # Errors
-    /// [`Breach`].
-    pub(crate) fn arrived(&mut self, slot: u16, said: u32, written: u32) -> Result<(), Breach> {
+    /// [`Violation`].
+    pub(crate) fn arrived(&mut self, slot: u16, declared: u32, written: u32) -> Result<(), Violation> {
         let due = (self.arrived % u32::from(self.slots)) as u16;
         if slot != due {
-            return Err(Breach::Slot { got: slot, due });
+            return Err(Violation::Slot { got: slot, due });
         }
-        if said == 0 || said > self.slot_bytes {
-            return Err(Breach::Length { got: said, most: self.slot_bytes });
+        if declared == 0 || declared > self.slot_bytes {
+            return Err(Violation::Length { got: declared, most: self.slot_bytes });
         }
-        if said != written {
-            return Err(Breach::Written { said, written });
+        if declared != written {
+            return Err(Violation::Written { declared, written });
         }
-        // What was taken out and not given back is not free for the other end, whatever we know better.
+        // The peer may not reuse a consumed slot until its credit has been returned.
         if wrapped(self.arrived.wrapping_sub(self.announced)) >= u32::from(self.slots) {
-            return Err(Breach::Overrun);
+            return Err(Violation::Overrun);
         }
         self.arrived = wrapped(self.arrived + 1);
-        self.full.push_back(said);
+        self.full.push_back(declared);
         Ok(())
     }
 
-    /// The next bytes, of one slot.
+    /// The next unread bytes, within one slot.
     pub(crate) fn front(&self) -> Option<Part> {
         let length = *self.full.front()?;
         let slot = (self.taken % u32::from(self.slots)) as u16;
         Some(Part { slot, start: self.start, length: length - self.start })
     }
 
-    /// So many of the front's bytes were taken out.
+    /// Consumes `bytes` bytes from the front.
     pub(crate) fn take(&mut self, bytes: u32) {
         let Some(&length) = self.full.front() else { return };
         self.start += bytes;
@@ -175,19 +175,19 @@ impl Inbox {
         }
     }
 
-    /// What is to be said of slots that are free again, once it is worth a message: a quarter of them.
-    pub(crate) fn owes(&self) -> Option<u32> {
-        let unsaid = wrapped(self.taken.wrapping_sub(self.announced));
-        (unsaid >= u32::from(self.slots / 4).max(1)).then_some(self.taken)
+    /// The total to send in a credit message, once a quarter of the slots have been consumed since the last one.
+    pub(crate) fn pending_credit(&self) -> Option<u32> {
+        let unannounced = wrapped(self.taken.wrapping_sub(self.announced));
+        (unannounced >= u32::from(self.slots / 4).max(1)).then_some(self.taken)
     }
 
-    /// It was said.
+    /// Records that the credit message was sent.
     pub(crate) fn announce(&mut self) {
         self.announced = self.taken;
     }
 }
 
-/// Totals have 31 bits. Numbers of slots are powers of two, so that they go round evenly with the totals.
+/// Totals wrap at 31 bits. Slot counts are powers of two, so slot numbers stay consistent across the wrap.
 const fn wrapped(total: u32) -> u32 {
     total & (u32::MAX >> 1)
 }
@@ -211,31 +211,31 @@ mod tests {
     #[test]
     fn more_than_was_filled_cannot_come_back() {
         let mut window = Window::new(4, 100);
-        assert_eq!(window.give_back(1), Err(Breach::Returned { got: 1, most: 0 }));
+        assert_eq!(window.give_back(1), Err(Violation::Returned { got: 1, most: 0 }));
         window.take(1);
         window.take(1);
-        assert_eq!(window.give_back(3), Err(Breach::Returned { got: 3, most: 2 }));
+        assert_eq!(window.give_back(3), Err(Violation::Returned { got: 3, most: 2 }));
         assert_eq!(window.give_back(2), Ok(()));
-        // Backwards is far forwards.
-        assert_eq!(window.give_back(1), Err(Breach::Returned { got: (1 << 31) - 1, most: 0 }));
-        assert_eq!(window.give_back(2), Ok(()), "said twice");
+        // A total that goes backwards looks like a huge advance.
+        assert_eq!(window.give_back(1), Err(Violation::Returned { got: (1 << 31) - 1, most: 0 }));
+        assert_eq!(window.give_back(2), Ok(()), "a duplicate is harmless");
     }
 
     #[test]
-    fn hostile_words_are_named() {
+    fn violations_are_detected() {
         let mut inbox = Inbox::new(4, 100);
-        assert_eq!(inbox.arrived(1, 5, 5), Err(Breach::Slot { got: 1, due: 0 }));
-        assert_eq!(inbox.arrived(127, 5, 5), Err(Breach::Slot { got: 127, due: 0 }));
-        assert_eq!(inbox.arrived(0, 0, 0), Err(Breach::Length { got: 0, most: 100 }));
-        assert_eq!(inbox.arrived(0, 101, 101), Err(Breach::Length { got: 101, most: 100 }));
-        assert_eq!(inbox.arrived(0, 50, 49), Err(Breach::Written { said: 50, written: 49 }));
+        assert_eq!(inbox.arrived(1, 5, 5), Err(Violation::Slot { got: 1, due: 0 }));
+        assert_eq!(inbox.arrived(127, 5, 5), Err(Violation::Slot { got: 127, due: 0 }));
+        assert_eq!(inbox.arrived(0, 0, 0), Err(Violation::Length { got: 0, most: 100 }));
+        assert_eq!(inbox.arrived(0, 101, 101), Err(Violation::Length { got: 101, most: 100 }));
+        assert_eq!(inbox.arrived(0, 50, 49), Err(Violation::Written { declared: 50, written: 49 }));
         for slot in 0..4 {
             assert_eq!(inbox.arrived(slot, 1, 1), Ok(()));
         }
-        assert_eq!(inbox.arrived(0, 1, 1), Err(Breach::Overrun));
+        assert_eq!(inbox.arrived(0, 1, 1), Err(Violation::Overrun));
         inbox.take(1);
-        assert_eq!(inbox.arrived(0, 1, 1), Err(Breach::Overrun), "it was not given back");
-        assert_eq!(inbox.owes(), Some(1));
+        assert_eq!(inbox.arrived(0, 1, 1), Err(Violation::Overrun), "it was not given back");
+        assert_eq!(inbox.pending_credit(), Some(1));
         inbox.announce();
         assert_eq!(inbox.arrived(0, 1, 1), Ok(()));
     }
@@ -248,15 +248,15 @@ mod tests {
         inbox.arrived(1, 20, 20).unwrap();
         inbox.take(4);
         assert_eq!(inbox.front(), Some(Part { slot: 0, start: 4, length: 6 }));
-        assert_eq!(inbox.owes(), None);
+        assert_eq!(inbox.pending_credit(), None);
         inbox.take(6);
         assert_eq!(inbox.front(), Some(Part { slot: 1, start: 0, length: 20 }));
-        assert_eq!(inbox.owes(), Some(1));
+        assert_eq!(inbox.pending_credit(), Some(1));
     }
 
-    /// Both ends of a lane, with what was said on its way for a while: totals wrap, slots go round, nothing is lost.
+    /// Simulates both sides with delayed credit messages. No bytes are lost when totals and slot numbers wrap.
     #[test]
-    fn two_ends_agree_for_ever() {
+    fn both_sides_agree_across_wraparound() {
         for slots in [2, 4, 32, 128] {
             let (mut window, mut inbox) = (Window::new(slots, 8), Inbox::new(slots, 8));
             // A little before the totals wrap, at a multiple of every number of slots.
@@ -280,7 +280,7 @@ mod tests {
                             inbox.take(bytes);
                             received += bytes;
                         }
-                        if let Some(total) = inbox.owes() {
+                        if let Some(total) = inbox.pending_credit() {
                             inbox.announce();
                             back.push_back(total);
                         }

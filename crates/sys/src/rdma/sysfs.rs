@@ -1,5 +1,5 @@
-//! What the kernel says of RDMA ports, without any library: `/sys/class/infiniband`. Called by [`super::device`] and by
-//! whoever shows why there is no RDMA.
+//! Reads RDMA ports from `/sys/class/infiniband`, without libibverbs. Used by [`super::device`] and by RDMA
+//! diagnostics.
 use std::fs;
 use std::net::{IpAddr, Ipv6Addr};
 use std::path::Path;
@@ -15,7 +15,7 @@ pub struct PortFacts {
     pub device: String,
     /// The port's number, from 1.
     pub port: u8,
-    /// `4: ACTIVE` where it can be used.
+    /// `4: ACTIVE` if the port is usable.
     pub state: String,
     /// `Ethernet` or `InfiniBand`.
     pub link_layer: String,
@@ -23,20 +23,20 @@ pub struct PortFacts {
     pub lid: u16,
     /// Its addresses.
     pub gids: Vec<Gid>,
-    /// The memory node that the device is at; `None` where the host does not say.
+    /// The device's NUMA node, if known.
     pub memory_node: Option<usize>,
 }
 
 /// An address of a port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gid {
-    /// Its place in the port's table.
+    /// Its index in the port's GID table.
     pub index: u8,
     /// The address.
     pub bytes: [u8; 16],
     /// `RoCE v2`, `IB/RoCE v1` or `unknown`.
     pub kind: String,
-    /// The network interface that it belongs to; empty where it has none.
+    /// Its network interface, or empty if it has none.
     pub interface: String,
 }
 
@@ -58,8 +58,8 @@ impl PortFacts {
         self.gids.iter().filter(|gid| !self.is_ethernet() || gid.kind == "RoCE v2")
     }
 
-    /// The address to use towards `theirs`, where it is known already; `near` is this node's address of the connection
-    /// that the ends have met on.
+    /// Selects the GID for a connection. `near` is the local address of the TCP connection used for negotiation, and
+    /// `theirs` is the peer's GID if it is already known.
     #[must_use]
     pub fn choose(&self, near: IpAddr, theirs: Option<[u8; 16]>) -> Option<&Gid> {
         let near = match near.to_canonical() {
@@ -72,14 +72,14 @@ impl PortFacts {
             let address = Ipv6Addr::from(gid.bytes);
             let fits = wanted.is_none_or(|wanted| wanted == family(gid.bytes));
             let local_only = address.is_unicast_link_local();
-            // The first of equals counts, so that the choice does not depend on later addresses.
+            // Ties go to the lowest index, so that addresses added later do not change the choice.
             (fits, address == near, family(gid.bytes), !local_only, std::cmp::Reverse(gid.index))
         })
     }
 }
 
 impl Gid {
-    /// As an address is written.
+    /// The GID as an IP address.
     #[must_use]
     pub fn address(&self) -> IpAddr {
         IpAddr::V6(Ipv6Addr::from(self.bytes)).to_canonical()
@@ -92,7 +92,7 @@ pub fn ports() -> Vec<PortFacts> {
     ports_below(Path::new(ROOT))
 }
 
-/// Whether the port is there and its link up.
+/// Whether the port exists and its link is up.
 pub(super) fn is_active(device: &str, port: u8) -> bool {
     text(&Path::new(ROOT).join(format!("{device}/ports/{port}/state"))).contains("ACTIVE")
 }
@@ -119,14 +119,15 @@ fn ports_below(root: &Path) -> Vec<PortFacts> {
     for device in names(root) {
         for port in names(&root.join(&device).join("ports")) {
             let Ok(number) = port.parse::<u8>() else { continue };
-            let folder = root.join(&device).join("ports").join(&port);
+            let directory = root.join(&device).join("ports").join(&port);
             found.push(PortFacts {
                 device: device.clone(),
                 port: number,
-                state: text(&folder.join("state")),
-                link_layer: text(&folder.join("link_layer")),
-                lid: u16::from_str_radix(text(&folder.join("lid")).trim_start_matches("0x"), 16).unwrap_or(0),
-                gids: gids(&folder),
+                state: text(&directory.join("state")),
+                link_layer: text(&directory.join("link_layer")),
+                lid: u16::from_str_radix(text(&directory.join("lid")).trim_start_matches("0x"), 16)
+                    .unwrap_or(0),
+                gids: gids(&directory),
                 // -1 = not known.
                 memory_node: text(&root.join(&device).join("device/numa_node")).parse().ok(),
             });
@@ -151,22 +152,22 @@ fn gids(port: &Path) -> Vec<Gid> {
     found
 }
 
-fn names(folder: &Path) -> Vec<String> {
-    let Ok(entries) = fs::read_dir(folder) else { return Vec::new() };
+fn names(directory: &Path) -> Vec<String> {
+    let Ok(entries) = fs::read_dir(directory) else { return Vec::new() };
     let mut names: Vec<String> =
         entries.flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect();
     names.sort();
     names
 }
 
-/// A file's first line; empty where it cannot be read.
+/// A file's first line, or empty if it cannot be read.
 fn text(path: &Path) -> String {
     let text = fs::read_to_string(path).unwrap_or_default();
     text.lines().next().unwrap_or_default().trim().to_owned()
 }
 
 const ROOT: &str = "/sys/class/infiniband";
-/// Tables of real devices have up to 256 places; more than this is not looked at.
+/// The highest GID index that is read. Real tables have up to 256 entries.
 const GID_INDEX_MAX: u8 = 127;
 
 #[cfg(test)]
@@ -201,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_is_read_and_empty_places_of_its_table_are_left_out() {
+    fn a_port_is_read_without_its_empty_gid_entries() {
         let port = port();
         assert_eq!((port.device.as_str(), port.port, port.lid), ("rxe0", 1, 0));
         assert!(port.is_active() && port.is_ethernet());

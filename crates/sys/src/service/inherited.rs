@@ -1,19 +1,19 @@
-//! Descriptors that the service manager kept for this process, from its former life. Called once, by an entry point.
+//! Descriptors that the service manager stored for the previous run of this process. Called once, at startup.
 #![expect(unsafe_code, reason = "ownership of descriptors that are known by number alone")]
 use std::os::fd::{BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 
-/// Takes what `$LISTEN_FDS` promises, with its names; close-on-exec from now on. Nothing where the variables speak to
-/// another process, and nothing at a second call. To be called before the process opens anything: a number that the
-/// manager did not fill would otherwise be a file of our own.
+/// Takes the descriptors listed in `$LISTEN_FDS` with their names, and sets close-on-exec. Returns nothing if the
+/// variables are meant for another process, or on a second call. Call it before opening any file; otherwise a number
+/// that the manager left unused could refer to that file.
 #[must_use]
 pub fn inherited() -> Vec<(String, OwnedFd)> {
     static TAKEN: AtomicBool = AtomicBool::new(false);
     let variable = |name| std::env::var(name).unwrap_or_default();
     let count = promised(&variable("LISTEN_PID"), &variable("LISTEN_FDS"), std::process::id());
-    // Relaxed: whoever comes second gets nothing, whatever else it sees.
+    // Relaxed is enough, because a second caller only returns an empty list.
     if count == 0 || TAKEN.swap(true, Ordering::Relaxed) {
         return Vec::new();
     }
@@ -29,11 +29,11 @@ fn promised(pid: &str, count: &str, own: u32) -> RawFd {
 }
 
 fn take(number: RawFd) -> Option<OwnedFd> {
-    // SAFETY: only asked about; `fcntl` answers EBADF where the number names nothing.
+    // SAFETY: the descriptor is only passed to `fcntl`, which returns EBADF if it is not open.
     let borrowed = unsafe { BorrowedFd::borrow_raw(number) };
     fcntl(borrowed, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC)).ok()?;
-    // SAFETY: it is open, and by sd_listen_fds(3) it is this process's to own. Nobody else takes it: `inherited` gives
-    // out each number once.
+    // SAFETY: the descriptor is open, and sd_listen_fds(3) gives this process ownership of it. `inherited` takes each
+    // number only once.
     Some(unsafe { OwnedFd::from_raw_fd(number) })
 }
 
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_said_to_this_process_counts() {
+    fn variables_for_another_process_are_ignored() {
         assert_eq!(promised("7", "2", 7), 2);
         assert_eq!(promised("8", "2", 7), 0);
         assert_eq!(promised("", "2", 7), 0);

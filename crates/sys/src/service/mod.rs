@@ -1,6 +1,6 @@
-//! What a process and its service manager say to each other: states and descriptors to keep go to `$NOTIFY_SOCKET`
-//! (sd_notify(3)), kept descriptors come back at the next start (sd_listen_fds(3)). [`Notifier`] and [`inherited`] are
-//! the process's side; [`Store`] is the manager's, for `dwcp server`, which is one where there is no systemd.
+//! The systemd service protocol. Status and descriptors to store are sent to `$NOTIFY_SOCKET` (sd_notify(3)), and
+//! stored descriptors are inherited at the next start (sd_listen_fds(3)). [`Notifier`] and [`inherited`] are the
+//! service's side. [`Store`] is the manager's side, for `dwcp server` on hosts without systemd.
 mod inherited;
 mod notify;
 mod store;
@@ -9,10 +9,10 @@ pub use inherited::inherited;
 pub use notify::Notifier;
 pub use store::{KEPT_MAX, Store, Told};
 
-/// Longest name of a kept descriptor (sd_pid_notify_with_fds(3)).
+/// Maximum length of a stored descriptor's name (sd_pid_notify_with_fds(3)).
 pub const NAME_BYTES_MAX: usize = 255;
 
-/// Whether systemd would take it as a name: printable ASCII without a colon.
+/// Whether systemd accepts the name: printable ASCII without a colon.
 fn is_name(name: &str) -> bool {
     !name.is_empty()
         && name.len() <= NAME_BYTES_MAX

@@ -1,4 +1,4 @@
-//! The process's way to its service manager. Used by the entry points of both daemons and by what they keep.
+//! Sends notifications and descriptors to the service manager. Used by both daemons.
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::is_name;
 
-/// The service manager's socket; without one, nothing that is said goes anywhere.
+/// The service manager's socket. Without one, notifications are discarded.
 #[derive(Debug, Default)]
 pub struct Notifier {
     socket: Option<UnixDatagram>,
@@ -26,26 +26,26 @@ impl Notifier {
 
     /// Sends `READY=1`, `WATCHDOG=1`, `STOPPING=1` or `STATUS=…`.
     pub fn send(&self, state: &str) {
-        self.tell(state, &[]);
+        self.notify(state, &[]);
     }
 
-    /// Gives the manager a descriptor that the next life of this process gets back under this name. What is not a name
-    /// is not kept.
+    /// Stores a descriptor with the manager, which passes it to the next run of this process under `name`. Does nothing
+    /// if the name is invalid.
     pub fn keep(&self, name: &str, descriptor: BorrowedFd<'_>) {
         if is_name(name) {
-            // FDPOLL: a listening socket never hangs up, and one that does is still ours to judge.
-            self.tell(&format!("FDSTORE=1\nFDPOLL=0\nFDNAME={name}"), &[descriptor]);
+            // FDPOLL=0 stops the manager from dropping a descriptor on hangup; the service makes that decision itself.
+            self.notify(&format!("FDSTORE=1\nFDPOLL=0\nFDNAME={name}"), &[descriptor]);
         }
     }
 
-    /// The manager need not keep what has this name.
+    /// Removes the descriptor with this name from the manager's store.
     pub fn forget(&self, name: &str) {
         if is_name(name) {
-            self.tell(&format!("FDSTOREREMOVE=1\nFDNAME={name}"), &[]);
+            self.notify(&format!("FDSTOREREMOVE=1\nFDNAME={name}"), &[]);
         }
     }
 
-    fn tell(&self, state: &str, descriptors: &[BorrowedFd<'_>]) {
+    fn notify(&self, state: &str, descriptors: &[BorrowedFd<'_>]) {
         let Some(socket) = &self.socket else { return };
         if let Err(error) = crate::fds::send(socket.as_fd(), state.as_bytes(), descriptors) {
             tracing::debug!(%error, "service manager not notified");
@@ -55,7 +55,7 @@ impl Notifier {
 
 fn connect(address: &SocketAddr) -> std::io::Result<UnixDatagram> {
     let socket = UnixDatagram::unbound()?;
-    // A manager that does not read must not stop its services.
+    // A manager that does not read must not block its services.
     socket.set_nonblocking(true)?;
     socket.connect_addr(address)?;
     Ok(socket)
@@ -63,7 +63,7 @@ fn connect(address: &SocketAddr) -> std::io::Result<UnixDatagram> {
 
 #[cfg(test)]
 impl Notifier {
-    /// To a socket of a test.
+    /// Connects to a test's socket.
     pub(super) fn at(path: &Path) -> Self {
         Self { socket: Some(connect(&SocketAddr::from_pathname(path).unwrap()).unwrap()) }
     }

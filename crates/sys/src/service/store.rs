@@ -1,4 +1,4 @@
-//! The manager's side: hears its services and keeps their descriptors while they are started anew. For `dwcp server`.
+//! The service manager's side, for `dwcp server`: receives notifications and stores descriptors across restarts.
 #![expect(unsafe_code, reason = "descriptors are put to their numbers between fork and exec")]
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
@@ -11,10 +11,10 @@ use std::process::Command;
 use super::inherited::FIRST;
 use super::is_name;
 
-/// Descriptors that are kept; more are closed.
+/// Maximum number of stored descriptors. Further ones are closed.
 pub const KEPT_MAX: usize = 256;
 
-/// A socket at a path, and what came over it. The path goes when it is dropped.
+/// A notification socket and the descriptors received on it. Dropping it removes the socket's path.
 #[derive(Debug)]
 pub struct Store {
     socket: UnixDatagram,
@@ -22,24 +22,24 @@ pub struct Store {
     kept: Vec<(String, OwnedFd)>,
 }
 
-/// What a datagram came to.
+/// The result of receiving one datagram.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Told {
-    /// A descriptor is kept under this name.
+    /// A descriptor was stored under this name.
     Kept(String),
-    /// This name is not kept any more.
+    /// The descriptor with this name was removed.
     Forgotten(String),
-    /// A state, which is the caller's to read.
+    /// A status message, which the caller interprets.
     State(String),
-    /// More descriptors than [`KEPT_MAX`], or one without a usable name: closed.
+    /// A descriptor was closed because it had no valid name or exceeded [`KEPT_MAX`].
     Refused,
 }
 
 impl Store {
-    /// Listens at `path`, for this user alone; does not block.
+    /// Binds a non-blocking socket at `path` that only this user can access.
     ///
     /// # Errors
-    /// `AddrInUse` where another process listens there; else the system's.
+    /// `AddrInUse` if another process listens there; otherwise the system's error.
     pub fn bind(path: &Path) -> io::Result<Self> {
         if UnixDatagram::unbound()?.connect(path).is_ok() {
             return Err(io::ErrorKind::AddrInUse.into());
@@ -55,24 +55,24 @@ impl Store {
         Ok(store)
     }
 
-    /// What `$NOTIFY_SOCKET` is to be.
+    /// The value for `$NOTIFY_SOCKET`.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The same socket once more, to wait for datagrams with.
+    /// A duplicate of the socket, for polling.
     ///
     /// # Errors
-    /// The system's.
+    /// The system's error.
     pub fn socket(&self) -> io::Result<UnixDatagram> {
         self.socket.try_clone()
     }
 
-    /// Takes one datagram.
+    /// Receives one datagram.
     ///
     /// # Errors
-    /// `WouldBlock` when none waits; else the system's.
+    /// `WouldBlock` if none is pending; otherwise the system's error.
     pub fn receive(&mut self) -> io::Result<Told> {
         let mut bytes = [0; DATAGRAM_BYTES_MAX];
         let received = crate::fds::receive(self.socket.as_fd(), &mut bytes, DESCRIPTORS_PER_DATAGRAM);
@@ -107,8 +107,8 @@ impl Store {
         Told::Kept(name.to_owned())
     }
 
-    /// Gives the command what is kept, as sd_listen_fds(3) wants it but for `$LISTEN_PID`, which only the process itself
-    /// knows before it becomes the service.
+    /// Passes the stored descriptors to `command` as sd_listen_fds(3) specifies. The child must set `$LISTEN_PID`
+    /// itself before it executes the service, because its PID is not known yet.
     pub fn hand_over(&self, command: &mut Command) {
         command.env("NOTIFY_SOCKET", &self.path);
         if self.kept.is_empty() {
@@ -117,33 +117,33 @@ impl Store {
         let names: Vec<&str> = self.kept.iter().map(|(name, _)| name.as_str()).collect();
         command.env("LISTEN_FDS", self.kept.len().to_string()).env("LISTEN_FDNAMES", names.join(":"));
         let sources: Vec<RawFd> = self.kept.iter().map(|(_, descriptor)| descriptor.as_raw_fd()).collect();
-        let mut aside = vec![0; sources.len()];
+        let mut copies = vec![0; sources.len()];
         // SAFETY: the closure calls nothing but `fcntl` and `dup2`, which are async-signal-safe (signal-safety(7)), and
         // writes to memory that it owns; it neither allocates nor takes a lock.
-        unsafe { command.pre_exec(move || place(&sources, &mut aside)) };
+        unsafe { command.pre_exec(move || renumber(&sources, &mut copies)) };
     }
 }
 
 impl Drop for Store {
     fn drop(&mut self) {
-        // Somebody may have cleaned up before.
+        // The path may already have been removed.
         drop(std::fs::remove_file(&self.path));
     }
 }
 
-/// Copies descriptors to the numbers from [`FIRST`] on. First all of them to numbers above, because one may lie where
-/// another is to go. Copies made by `dup2` survive `execve`, all others do not.
-fn place(sources: &[RawFd], aside: &mut [RawFd]) -> io::Result<()> {
+/// Duplicates descriptors to consecutive numbers starting at [`FIRST`]. All are first moved above that range, because a
+/// source may occupy another's target. Only the copies made by `dup2` survive `execve`.
+fn renumber(sources: &[RawFd], copies: &mut [RawFd]) -> io::Result<()> {
     let above = FIRST + sources.len() as RawFd;
-    for (source, copy) in sources.iter().zip(aside.iter_mut()) {
-        // SAFETY: takes numbers; what they name is checked by the kernel.
+    for (source, copy) in sources.iter().zip(copies.iter_mut()) {
+        // SAFETY: the call takes only integers, which the kernel validates.
         *copy = unsafe { libc::fcntl(*source, libc::F_DUPFD_CLOEXEC, above) };
         if *copy < 0 {
             return Err(io::Error::last_os_error());
         }
     }
-    for (copy, number) in aside.iter().zip(FIRST..) {
-        // SAFETY: as above. In the child, nobody uses these numbers before `execve`.
+    for (copy, number) in copies.iter().zip(FIRST..) {
+        // SAFETY: as above. The child does not use these numbers before `execve`.
         if unsafe { libc::dup2(*copy, number) } < 0 {
             return Err(io::Error::last_os_error());
         }
@@ -162,9 +162,9 @@ mod tests {
     use std::os::fd::BorrowedFd;
 
     #[test]
-    fn descriptors_are_kept_by_name_and_handed_to_the_next_life() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut store = Store::bind(&folder.path().join("notify")).unwrap();
+    fn stored_descriptors_are_passed_to_the_next_process() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut store = Store::bind(&directory.path().join("notify")).unwrap();
         assert_eq!(store.receive().unwrap_err().kind(), io::ErrorKind::WouldBlock);
         let notifier = Notifier::at(store.path());
         let listeners: Vec<_> = (0..3).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
@@ -179,32 +179,32 @@ mod tests {
         let mut command = Command::new("sh");
         command.args(["-c", "echo $LISTEN_FDS $LISTEN_FDNAMES; readlink /proc/self/fd/3 /proc/self/fd/4"]);
         store.hand_over(&mut command);
-        let said = String::from_utf8(command.output().unwrap().stdout).unwrap();
+        let output = String::from_utf8(command.output().unwrap().stdout).unwrap();
         let link = |listener: &TcpListener| {
             std::fs::read_link(format!("/proc/self/fd/{}", listener.as_raw_fd())).unwrap()
         };
         let (first, last) = (link(&listeners[0]), link(&listeners[2]));
-        assert_eq!(said, format!("2 listen 0:listen 2\n{}\n{}\n", first.display(), last.display()));
+        assert_eq!(output, format!("2 listen 0:listen 2\n{}\n{}\n", first.display(), last.display()));
     }
 
     #[test]
     fn the_same_name_replaces_and_nonsense_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut store = Store::bind(&folder.path().join("notify")).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let mut store = Store::bind(&directory.path().join("notify")).unwrap();
         let sender = UnixDatagram::unbound().unwrap();
         sender.connect(store.path()).unwrap();
         let file = tempfile::tempfile().unwrap();
-        let tell = |text: &str, files: &[BorrowedFd<'_>]| {
+        let send = |text: &str, files: &[BorrowedFd<'_>]| {
             crate::fds::send(sender.as_fd(), text.as_bytes(), files).unwrap();
         };
         for _ in 0..2 {
-            tell("FDSTORE=1\nFDNAME=a", &[file.as_fd()]);
+            send("FDSTORE=1\nFDNAME=a", &[file.as_fd()]);
             assert_eq!(store.receive().unwrap(), Told::Kept("a".into()));
         }
         assert_eq!(store.kept.len(), 1);
-        tell("FDSTORE=1\nFDNAME=b", &[]);
-        tell("FDSTORE=1\nFDNAME=", &[file.as_fd()]);
-        tell("FDSTORE=1\nFDNAME=c", &[file.as_fd(), file.as_fd()]);
+        send("FDSTORE=1\nFDNAME=b", &[]);
+        send("FDSTORE=1\nFDNAME=", &[file.as_fd()]);
+        send("FDSTORE=1\nFDNAME=c", &[file.as_fd(), file.as_fd()]);
         for _ in 0..3 {
             assert_eq!(store.receive().unwrap(), Told::Refused);
         }

@@ -1,5 +1,5 @@
-//! What of io_uring needs a network card that can do it: asked of the kernel and of each card's driver, and given back at once.
-//! The dataplane takes neither; `dwcp bench io` says what is there.
+//! Probes the io_uring features that need NIC support, and releases them immediately. The dataplane uses neither
+//! feature; `dwcp bench io` reports whether they are available.
 
 use std::fs;
 use std::path::Path;
@@ -10,13 +10,13 @@ use nix::errno::Errno;
 use crate::buffers::{Mapping, Wish};
 use crate::proactor::errno_of;
 
-/// Whether a ring may look for packets itself instead of waiting for the card's interrupts: the cards that it could do so on.
+/// Probes NAPI busy polling, and returns the NICs on which it could be used.
 ///
 /// # Errors
-/// What is missing, in one line.
+/// One line that names what is missing.
 pub fn busy_polling() -> Result<String, String> {
     let ring = IoUring::new(ENTRIES).map_err(|error| format!("no io_uring ({})", errno_of(error).desc()))?;
-    // Without a time nothing is polled.
+    // With a timeout of zero, nothing is polled.
     ring.submitter().register_napi(&mut types::Napi::new()).map_err(|error| match errno_of(error) {
         Errno::EINVAL => "the kernel lacks it (Linux 6.9)".to_owned(),
         errno => errno.desc().to_owned(),
@@ -26,10 +26,10 @@ pub fn busy_polling() -> Result<String, String> {
     if names.is_empty() { Err(NO_CARD.to_owned()) } else { Ok(names.join(", ")) }
 }
 
-/// Whether a card can write what arrives straight into a program's memory: the cards that can.
+/// Probes zero-copy receive, and returns the NICs that support it.
 ///
 /// # Errors
-/// What is missing, for each card, in one line.
+/// One line that names what is missing for each NIC.
 pub fn zero_copy_receive() -> Result<String, String> {
     let cards = cards(Path::new("/sys/class/net"));
     if cards.is_empty() {
@@ -45,7 +45,8 @@ pub fn zero_copy_receive() -> Result<String, String> {
     if able.is_empty() { Err(lacking.join("; ")) } else { Ok(able.join(", ")) }
 }
 
-/// Asks for a queue that no card has: a driver that could give one away says so, and no queue is touched.
+/// Requests a queue that does not exist. A driver that supports the feature reports a range error, and no real queue is
+/// touched.
 fn ask_driver(interface: u32) -> Result<(), String> {
     let plain = |errno: Errno| errno.desc().to_owned();
     let mut builder = IoUring::<squeue::Entry, cqueue::Entry32>::builder();
@@ -76,21 +77,21 @@ fn ask_driver(interface: u32) -> Result<(), String> {
         region_ptr: (&raw const region) as u64,
         ..Default::default()
     };
-    let answer = ring.submitter().register_ifq(&request).map_err(errno_of);
-    // What was registered, if anything, goes with the ring, and before the memory.
+    let result = ring.submitter().register_ifq(&request).map_err(errno_of);
+    // Dropping the ring releases any registration before the memory is unmapped.
     drop(ring);
-    match answer {
+    match result {
         Ok(()) | Err(Errno::ERANGE) => Ok(()),
         Err(Errno::EINVAL) => Err("the kernel lacks it (Linux 6.15)".to_owned()),
         Err(Errno::EPERM) => Err("needs CAP_NET_ADMIN".to_owned()),
-        Err(Errno::EOPNOTSUPP) => Err("its driver gives no queue away".to_owned()),
+        Err(Errno::EOPNOTSUPP) => Err("its driver does not support it".to_owned()),
         Err(errno) => Err(plain(errno)),
     }
 }
 
 /// Interfaces with a device behind them, and their indices.
-fn cards(place: &Path) -> Vec<(String, u32)> {
-    let Ok(entries) = fs::read_dir(place) else { return Vec::new() };
+fn cards(root: &Path) -> Vec<(String, u32)> {
+    let Ok(entries) = fs::read_dir(root) else { return Vec::new() };
     let card = |entry: fs::DirEntry| {
         let path = entry.path();
         let index = fs::read_to_string(path.join("ifindex")).ok()?.trim().parse().ok()?;
@@ -104,7 +105,7 @@ fn cards(place: &Path) -> Vec<(String, u32)> {
 const NO_CARD: &str = "no interface has a device";
 const ENTRIES: u32 = 4;
 const PAGE_BYTES: usize = 4096;
-/// The kernel's drivers take it as a number with a sign.
+/// Drivers treat the queue index as signed.
 const NO_QUEUE: u32 = i32::MAX as u32;
 const CARDS_MAX: usize = 1024;
 
@@ -120,12 +121,12 @@ mod tests {
     }
 
     #[test]
-    fn the_kernels_answer_fits_its_age() {
+    fn probe_results_match_the_kernel_version() {
         if IoUring::new(ENTRIES).is_err() {
             return println!("skipped: no io_uring");
         }
         let lacks =
-            |answer: Result<String, String>| answer.is_err_and(|why| why.contains("the kernel lacks it"));
+            |result: Result<String, String>| result.is_err_and(|why| why.contains("the kernel lacks it"));
         if !cards(Path::new("/sys/class/net")).is_empty() {
             assert_eq!(lacks(busy_polling()), !is_since(6, 9), "{:?}", busy_polling());
             if nix::unistd::geteuid().is_root() {
@@ -136,12 +137,12 @@ mod tests {
 
     #[test]
     fn interfaces_without_a_device_are_no_cards() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         for (name, index) in [("lo", 1), ("eth0", 2), ("eth1", 3)] {
-            fs::create_dir(folder.path().join(name)).unwrap();
-            fs::write(folder.path().join(name).join("ifindex"), format!("{index}\n")).unwrap();
+            fs::create_dir(directory.path().join(name)).unwrap();
+            fs::write(directory.path().join(name).join("ifindex"), format!("{index}\n")).unwrap();
         }
-        fs::create_dir(folder.path().join("eth0/device")).unwrap();
-        assert_eq!(cards(folder.path()), [("eth0".to_owned(), 2)]);
+        fs::create_dir(directory.path().join("eth0/device")).unwrap();
+        assert_eq!(cards(directory.path()), [("eth0".to_owned(), 2)]);
     }
 }

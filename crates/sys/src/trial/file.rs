@@ -1,4 +1,4 @@
-//! Files into sockets: read and sent, or without leaving the kernel.
+//! Measures sending a file to a socket, by read and send or by splice.
 use std::fs::File;
 use std::io::{self, Read, Seek as _, SeekFrom, Write as _};
 use std::net::TcpStream;
@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
-use super::{BUFFERS, PATIENCE, SPAN_BYTES, TrialError, open, span, thread_time, whole};
+use super::{BUFFERS, SPAN_BYTES, TIMEOUT, TrialError, open, span, thread_time, whole};
 use crate::proactor::{Options, Wait};
 
-/// Reads a file of the page cache into buffers and sends them.
+/// Reads a cached file into buffers and sends them.
 pub(super) fn read_and_send(
     stream: TcpStream,
     options: &Options,
@@ -27,7 +27,7 @@ pub(super) fn read_and_send(
     }
     let (mut done, mut completions) = (0, Vec::new());
     while done < count {
-        proactor.turn(Wait::Until(PATIENCE), &mut completions).map_err(io::Error::other)?;
+        proactor.turn(Wait::Until(TIMEOUT), &mut completions).map_err(io::Error::other)?;
         if completions.is_empty() {
             return Err(io::Error::from(io::ErrorKind::TimedOut).into());
         }
@@ -48,7 +48,7 @@ pub(super) fn read_and_send(
     Ok(thread_time().saturating_sub(began))
 }
 
-/// Has the kernel move a file into a socket (the standard library asks for sendfile(2), which splices).
+/// Copies a file to a socket within the kernel. The standard library uses sendfile(2), which splices.
 pub(super) fn splice(mut stream: TcpStream, count: u64) -> Result<Duration, TrialError> {
     let mut file = source()?;
     let began = thread_time();
@@ -75,5 +75,5 @@ fn source() -> io::Result<File> {
 
 /// Length of the file: 16 MiB.
 const SPANS: u64 = 32;
-/// Tokens of sends begin here; those of reads are buffers.
+/// Send tokens start here. Read tokens are buffer numbers.
 const SENT: u64 = BUFFERS as u64;

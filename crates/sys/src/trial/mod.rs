@@ -1,8 +1,8 @@
-//! Measures the ways in which bytes can go through this host's kernel: the same stream over loopback, one way after the
-//! other. `dwcp bench io` shows all; the dataplane tries the two that it chooses between and remembers what came out.
+//! Calibrates I/O modes by sending the same stream over loopback in each mode. `dwcp bench io` shows all modes. The
+//! dataplane measures only the two receive modes that it chooses between, and caches the result.
 //!
-//! Loopback is no network card: what it says of the receiver's work holds for one, what it says of zero copy does not.
-//! That is seen on each connection while it runs ([`crate::proactor::SendPath::Measured`]).
+//! Loopback predicts the receiver's CPU cost on a real NIC, but not the benefit of zero-copy. That is measured on each
+//! connection at run time ([`crate::proactor::SendPath::Measured`]).
 
 mod card;
 mod file;
@@ -23,27 +23,27 @@ use crate::proactor::{
     BackendChoice, BufferId, Handle, Options, Paths, Proactor, ReceivePath, SendPath, Span, Wait, Wish,
 };
 
-/// A way for a stream's bytes.
+/// An I/O mode to measure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Way {
-    /// Copied in and out as they come.
+    /// Plain copying sends and receives.
     Plain,
-    /// Sent out of the buffer itself.
+    /// Zero-copy sends.
     ZeroCopy,
-    /// The receiver is woken when much is there.
+    /// Receives with a low-water mark.
     LowWater,
-    /// The kernel names buffers of a ring as bytes come; they are copied to their place then.
+    /// Multishot receives into a provided buffer ring, followed by a copy to the destination.
     Multishot,
-    /// A thread of the kernel takes submissions.
+    /// Submission polling by a kernel thread (SQPOLL).
     KernelThread,
     /// A file is read into buffers, which are sent.
     FileRead,
-    /// A file goes into the socket inside the kernel.
+    /// A file is spliced into the socket.
     FileSplice,
 }
 
 impl Way {
-    /// Every one.
+    /// All modes.
     pub const ALL: [Self; 7] = [
         Self::Plain,
         Self::ZeroCopy,
@@ -54,7 +54,7 @@ impl Way {
         Self::FileSplice,
     ];
 
-    /// Its name for people: the calls that it consists of.
+    /// The display name, which lists the operations used.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -69,54 +69,54 @@ impl Way {
     }
 }
 
-/// What a way costs.
+/// The measured performance of a mode.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Figures {
     /// Bytes per second.
     pub bytes_per_s: f64,
-    /// Processor time of both ends for each GiB, in seconds.
+    /// CPU seconds per GiB, for sender and receiver together.
     pub cpu_s_per_gib: f64,
-    /// Whether the kernel says that it has copied what was to go out of the buffer itself.
+    /// Whether the kernel reported copying a zero-copy send.
     pub copied: bool,
 }
 
-/// Why a way could not be measured.
+/// A mode could not be measured.
 #[derive(Debug, thiserror::Error)]
 pub enum TrialError {
-    /// The kernel does not have it, or refuses it: one line.
+    /// The kernel lacks or refuses the mode, for this one-line reason.
     #[error("{0}")]
     NotOffered(String),
-    /// A socket, file or thread could not be had or used.
+    /// A socket, file or thread operation failed.
     #[error("{0}")]
     System(#[from] io::Error),
 }
 
-/// Sends so many bytes this way and waits until they are there.
+/// Sends `bytes` bytes in the given mode and waits until they have arrived.
 ///
 /// # Errors
 /// [`TrialError`].
-pub fn measure(way: Way, bytes: u64) -> Result<Figures, TrialError> {
+pub fn measure(mode: Way, bytes: u64) -> Result<Figures, TrialError> {
     let count = bytes.div_ceil(u64::from(SPAN_BYTES));
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let near = TcpStream::connect(listener.local_addr()?)?;
     let (far, _) = listener.accept()?;
     let whole = process_time();
     let began = Instant::now();
-    let receiver = thread::Builder::new().name("trial".into()).spawn(move || match way {
+    let receiver = thread::Builder::new().name("trial".into()).spawn(move || match mode {
         Way::Multishot => multishot::receive(far, count * u64::from(SPAN_BYTES)).map(Spent::uncopied),
-        _ => carry(far, &options(way), count, Proactor::recv_all),
+        _ => carry(far, &options(mode), count, Proactor::recv_all),
     })?;
-    let sent = match way {
-        Way::FileRead => file::read_and_send(near, &options(way), count).map(Spent::uncopied),
+    let sent = match mode {
+        Way::FileRead => file::read_and_send(near, &options(mode), count).map(Spent::uncopied),
         Way::FileSplice => file::splice(near, count).map(Spent::uncopied),
-        _ => carry(near, &options(way), count, Proactor::send_all),
+        _ => carry(near, &options(mode), count, Proactor::send_all),
     };
     let received = receiver.join().map_err(|_| io::Error::other("the receiver panicked"))?;
-    // The sender's trouble is the cause where both have some.
+    // If both sides fail, the sender's error is the cause.
     let (sent, received) = (sent?, received?);
     let seconds = began.elapsed().as_secs_f64();
-    // The kernel's thread is no thread of ours, but of our process.
-    let cpu = if way == Way::KernelThread {
+    // The SQPOLL thread's time appears only in the process's CPU time.
+    let cpu = if mode == Way::KernelThread {
         process_time().saturating_sub(whole)
     } else {
         sent.time + received.time
@@ -129,74 +129,74 @@ pub fn measure(way: Way, bytes: u64) -> Result<Figures, TrialError> {
     })
 }
 
-/// What one end has used.
+/// The resources that one side used.
 struct Spent {
-    /// Processor time of its thread.
+    /// CPU time of its thread.
     time: Duration,
     copied: bool,
 }
 
 impl Spent {
-    /// For ways on which the kernel is not asked to spare a copy.
+    /// For modes without zero-copy.
     fn uncopied(time: Duration) -> Self {
         Self { time, copied: false }
     }
 }
 
-/// Which way large spans should come in on this host, by the medians of a few rounds of both; takes some tenths of a
-/// second. `None` where the host was too busy to say.
+/// Selects the receive mode for this host from the medians of a few rounds, which takes a few tenths of a second.
+/// Returns `None` if the host was too busy for a valid measurement.
 ///
 /// # Errors
 /// [`TrialError`].
 pub fn choose_receive_path() -> Result<Option<ReceivePath>, TrialError> {
-    let (mut plain, mut late) = (Vec::new(), Vec::new());
+    let (mut plain, mut low_water) = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
         plain.push(measure(Way::Plain, ROUND_BYTES)?);
-        late.push(measure(Way::LowWater, ROUND_BYTES)?);
+        low_water.push(measure(Way::LowWater, ROUND_BYTES)?);
     }
-    let is_alone = |figures: &Figures| {
-        // Two threads that had to wait for cores have used less time than passed.
-        figures.cpu_s_per_gib * figures.bytes_per_s / f64::from(1 << 30) > ALONE_CORES_MIN
+    let is_alone = |stats: &Figures| {
+        // Threads that had to wait for a core use less CPU time than the elapsed time.
+        stats.cpu_s_per_gib * stats.bytes_per_s / f64::from(1 << 30) > ALONE_CORES_MIN
     };
-    if !plain.iter().chain(&late).any(is_alone) {
+    if !plain.iter().chain(&low_water).any(is_alone) {
         return Ok(None);
     }
-    Ok(Some(decide(median(&plain), median(&late))))
+    Ok(Some(decide(median(&plain), median(&low_water))))
 }
 
-/// What is chosen where a way costs this much and the other that.
+/// Selects the receive mode from measurements of the plain and low-water modes.
 #[must_use]
-pub fn decide(plain: Figures, late: Figures) -> ReceivePath {
-    let saves = late.cpu_s_per_gib <= plain.cpu_s_per_gib * CPU_SHARE_MAX;
-    let keeps_up = late.bytes_per_s >= plain.bytes_per_s * RATE_SHARE_MIN;
+pub fn decide(plain: Figures, low_water: Figures) -> ReceivePath {
+    let saves = low_water.cpu_s_per_gib <= plain.cpu_s_per_gib * CPU_SHARE_MAX;
+    let keeps_up = low_water.bytes_per_s >= plain.bytes_per_s * RATE_SHARE_MIN;
     if saves && keeps_up { ReceivePath::LowWater } else { ReceivePath::WaitAll }
 }
 
-/// The middle of each figure.
+/// The median of each metric.
 #[must_use]
-pub fn median(figures: &[Figures]) -> Figures {
+pub fn median(stats: &[Figures]) -> Figures {
     let middle = |of: fn(&Figures) -> f64| {
-        let mut values: Vec<f64> = figures.iter().map(of).collect();
+        let mut values: Vec<f64> = stats.iter().map(of).collect();
         values.sort_by(f64::total_cmp);
         values.get(values.len() / 2).copied().unwrap_or_default()
     };
     Figures {
-        bytes_per_s: middle(|figures| figures.bytes_per_s),
-        cpu_s_per_gib: middle(|figures| figures.cpu_s_per_gib),
-        copied: figures.iter().any(|figures| figures.copied),
+        bytes_per_s: middle(|stats| stats.bytes_per_s),
+        cpu_s_per_gib: middle(|stats| stats.cpu_s_per_gib),
+        copied: stats.iter().any(|stats| stats.copied),
     }
 }
 
-fn options(way: Way) -> Options {
-    let send = if way == Way::ZeroCopy { SendPath::ZeroCopy } else { SendPath::Copy };
-    let receive = if way == Way::LowWater { ReceivePath::LowWater } else { ReceivePath::WaitAll };
+fn options(mode: Way) -> Options {
+    let send = if mode == Way::ZeroCopy { SendPath::ZeroCopy } else { SendPath::Copy };
+    let receive = if mode == Way::LowWater { ReceivePath::LowWater } else { ReceivePath::WaitAll };
     Options {
         backend: BackendChoice::IoUring,
         large_count: BUFFERS,
         large_bytes: SPAN_BYTES,
         small_count: 0,
         paths: Paths::new(send, receive),
-        kernel_thread: if way == Way::KernelThread { Wish::Wanted } else { Wish::Never },
+        kernel_thread: if mode == Way::KernelThread { Wish::Wanted } else { Wish::Never },
         ..Options::default()
     }
 }
@@ -220,7 +220,7 @@ fn open(options: &Options) -> Result<Proactor, TrialError> {
 /// An operation of [`Proactor`] on a stream.
 type Operation = fn(&mut Proactor, Handle, Span, u64);
 
-/// Keeps all buffers busy until so many operations are done.
+/// Keeps all buffers busy until `count` operations have completed.
 fn carry(
     stream: TcpStream,
     options: &Options,
@@ -236,7 +236,7 @@ fn carry(
     }
     let (mut done, mut completions) = (0, Vec::new());
     while done < count {
-        proactor.turn(Wait::Until(PATIENCE), &mut completions).map_err(io::Error::other)?;
+        proactor.turn(Wait::Until(TIMEOUT), &mut completions).map_err(io::Error::other)?;
         if completions.is_empty() {
             return Err(io::Error::from(io::ErrorKind::TimedOut).into());
         }
@@ -252,7 +252,7 @@ fn carry(
     Ok(Spent { time: thread_time().saturating_sub(began), copied: proactor.counters().copied > 0 })
 }
 
-/// A step that did less than its span: the other end has gone.
+/// Fails on a short transfer, which means that the other side has closed.
 fn whole(result: Result<u32, nix::errno::Errno>) -> Result<(), io::Error> {
     if result? < SPAN_BYTES { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(()) }
 }
@@ -271,14 +271,14 @@ fn process_time() -> Duration {
 
 /// A chunk.
 const SPAN_BYTES: u32 = 512 << 10;
-/// As many as a lane of a busy worker keeps hot.
+/// The number of buffers that a busy lane cycles through.
 const BUFFERS: u32 = 4;
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 const ROUNDS: usize = 3;
 const ROUND_BYTES: u64 = 64 << 20;
-/// Less than this many cores for both ends: somebody else had them.
+/// If both sides together used fewer cores than this, other processes were competing for them.
 const ALONE_CORES_MIN: f64 = 0.8;
-/// A change of the way has to save a tenth of the processor time, and may cost as much of the rate.
+/// The low-water mode must save at least 10% of CPU time and lose at most 10% of throughput.
 const CPU_SHARE_MAX: f64 = 0.9;
 const RATE_SHARE_MIN: f64 = 0.9;
 
@@ -287,25 +287,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_way_brings_the_bytes_or_says_why_not() {
-        for way in Way::ALL {
-            match measure(way, 8 << 20) {
-                Ok(figures) => {
-                    assert!(figures.bytes_per_s > 0.0 && figures.cpu_s_per_gib > 0.0, "{way:?}: {figures:?}");
+    fn every_mode_transfers_or_reports_why_not() {
+        for mode in Way::ALL {
+            match measure(mode, 8 << 20) {
+                Ok(stats) => {
+                    assert!(stats.bytes_per_s > 0.0 && stats.cpu_s_per_gib > 0.0, "{mode:?}: {stats:?}");
                 }
-                Err(TrialError::NotOffered(why)) => println!("{}: not offered here: {why}", way.name()),
-                Err(error) => panic!("{way:?}: {error}"),
+                Err(TrialError::NotOffered(why)) => println!("{}: not offered here: {why}", mode.name()),
+                Err(error) => panic!("{mode:?}: {error}"),
             }
         }
     }
 
     #[test]
-    fn the_late_way_has_to_save_much_and_cost_little() {
-        let figures = |bytes_per_s, cpu_s_per_gib| Figures { bytes_per_s, cpu_s_per_gib, copied: false };
-        let plain = figures(4e9, 0.5);
-        assert_eq!(decide(plain, figures(3.9e9, 0.4)), ReceivePath::LowWater);
-        assert_eq!(decide(plain, figures(3.9e9, 0.48)), ReceivePath::WaitAll);
-        assert_eq!(decide(plain, figures(2.9e9, 0.3)), ReceivePath::WaitAll);
-        assert_eq!(median(&[figures(1.0, 9.0), figures(3.0, 7.0), figures(2.0, 8.0)]), figures(2.0, 8.0));
+    fn low_water_must_save_cpu_and_keep_throughput() {
+        let stats = |bytes_per_s, cpu_s_per_gib| Figures { bytes_per_s, cpu_s_per_gib, copied: false };
+        let plain = stats(4e9, 0.5);
+        assert_eq!(decide(plain, stats(3.9e9, 0.4)), ReceivePath::LowWater);
+        assert_eq!(decide(plain, stats(3.9e9, 0.48)), ReceivePath::WaitAll);
+        assert_eq!(decide(plain, stats(2.9e9, 0.3)), ReceivePath::WaitAll);
+        assert_eq!(median(&[stats(1.0, 9.0), stats(3.0, 7.0), stats(2.0, 8.0)]), stats(2.0, 8.0));
     }
 }

@@ -1,5 +1,5 @@
-//! A receiver with one lasting request: the kernel takes buffers out of a ring as bytes come, and says which. A chunk's bytes
-//! have a place, so that they are copied there.
+//! Measures a multishot receive, in which the kernel picks buffers from a provided ring. The bytes are then copied,
+//! because a real chunk must end up in its own buffer.
 #![expect(unsafe_code, reason = "a ring of buffers is shared with the kernel")]
 use std::io;
 use std::net::TcpStream;
@@ -11,13 +11,13 @@ use io_uring::types::{BufRingEntry, Fd, SubmitArgs, Timespec};
 use io_uring::{IoUring, cqueue, opcode, squeue};
 use nix::errno::Errno;
 
-use super::{PATIENCE, SPAN_BYTES, TrialError, thread_time};
+use super::{SPAN_BYTES, TIMEOUT, TrialError, thread_time};
 use crate::buffers::{Mapping, Wish};
 
-/// Receives so many bytes; the processor time of this thread comes back.
+/// Receives `bytes` bytes and returns this thread's CPU time.
 pub(super) fn receive(stream: TcpStream, bytes: u64) -> Result<Duration, TrialError> {
     let began = thread_time();
-    // Before the ring, which is dropped first.
+    // Declared before the ring, so that the ring is dropped first.
     let memory = Mapping::anonymous(RING_BYTES + COUNT * PIECE_BYTES, Wish::Never)
         .map_err(|errno| TrialError::System(errno.into()))?;
     let mut ring: IoUring = IoUring::new(8)?;
@@ -25,32 +25,32 @@ pub(super) fn receive(stream: TcpStream, bytes: u64) -> Result<Duration, TrialEr
     let registered = unsafe {
         ring.submitter().register_buf_ring_with_flags(memory.start() as u64, COUNT as u16, GROUP, 0)
     };
-    registered.map_err(|error| TrialError::NotOffered(format!("no rings of buffers: {error}")))?;
+    registered.map_err(|error| TrialError::NotOffered(format!("no provided buffer rings: {error}")))?;
     let mut buffers = Buffers { memory: &memory, tail: 0 };
     (0..COUNT as u16).for_each(|buffer| buffers.give(buffer));
-    let mut place = vec![0; SPAN_BYTES as usize];
+    let mut destination = vec![0; SPAN_BYTES as usize];
     let (mut received, mut listens) = (0, false);
     while received < bytes {
         if !listens {
             request(&mut ring, &stream)?;
             listens = true;
         }
-        let time = Timespec::from(PATIENCE);
+        let time = Timespec::from(TIMEOUT);
         ring.submitter().submit_with_args(1, &SubmitArgs::new().timespec(&time))?;
         for completion in ring.completion() {
             listens = cqueue::more(completion.flags());
             let length = match completion.result() {
-                // All buffers are taken: it is asked anew.
+                // All buffers are in use, so the request is resubmitted.
                 negative if -negative == Errno::ENOBUFS as i32 => continue,
                 negative @ ..0 => return Err(io::Error::from_raw_os_error(-negative).into()),
-                // The sender may be gone as soon as everything is here.
+                // The sender may close as soon as everything has arrived.
                 0 if received == bytes => break,
                 0 => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
                 length => length as usize,
             };
             let Some(buffer) = cqueue::buffer_select(completion.flags()) else { continue };
-            let at = received as usize % (place.len() - PIECE_BYTES);
-            buffers.take(buffer, &mut place[at..at + length]);
+            let at = received as usize % (destination.len() - PIECE_BYTES);
+            buffers.take(buffer, &mut destination[at..at + length]);
             buffers.give(buffer);
             received += length as u64;
         }
@@ -62,7 +62,7 @@ fn request(ring: &mut IoUring, stream: &TcpStream) -> Result<(), TrialError> {
     let entry: squeue::Entry = opcode::RecvMulti::new(Fd(stream.as_raw_fd()), GROUP).build();
     // SAFETY: the entry names the socket, which is open while the ring is used, and the registered group.
     let pushed = unsafe { ring.submission().push(&entry) };
-    pushed.map_err(|_| TrialError::System(io::Error::other("the ring has no room")))
+    pushed.map_err(|_| TrialError::System(io::Error::other("the submission queue is full")))
 }
 
 struct Buffers<'a> {
@@ -72,14 +72,14 @@ struct Buffers<'a> {
 
 impl Buffers<'_> {
     fn start(&self, buffer: u16) -> *mut u8 {
-        assert!(usize::from(buffer) < COUNT, "the kernel names a buffer that there is not");
-        // SAFETY: the mapping has room for all of them behind the ring's page.
+        assert!(usize::from(buffer) < COUNT, "the kernel selected an unknown buffer");
+        // SAFETY: the mapping holds all buffers after the ring's page, and the index was checked above.
         unsafe { self.memory.start().add(RING_BYTES + usize::from(buffer) * PIECE_BYTES) }
     }
 
-    /// Copies out of a buffer that the kernel has named.
+    /// Copies out of a buffer that the kernel has selected.
     fn take(&self, buffer: u16, to: &mut [u8]) {
-        assert!(to.len() <= PIECE_BYTES, "the kernel names more bytes than a buffer has");
+        assert!(to.len() <= PIECE_BYTES, "the kernel reported more bytes than a buffer has");
         // SAFETY: the buffer is ours until it is given back, and both ranges are valid and apart.
         unsafe { std::ptr::copy_nonoverlapping(self.start(buffer), to.as_mut_ptr(), to.len()) };
     }

@@ -1,17 +1,17 @@
-//! What was chosen on this host, kept in the state directory: the dataplane measures once for each kernel, and
-//! `dwcp bench io` says what it took.
+//! Caches the calibration result in the state directory, so that the dataplane measures once per kernel. `dwcp bench
+//! io` shows the cached choice.
 use std::path::Path;
 use std::{fs, io, thread};
 
 use crate::proactor::ReceivePath;
 
-/// How large spans come in here, if that was measured under this kernel on as many cores.
+/// The cached receive mode, if it was measured with this kernel and number of cores.
 #[must_use]
 pub fn remembered(state: &Path) -> Option<ReceivePath> {
     read(&state.join(FILE), &host())
 }
 
-/// Keeps the choice for the next start.
+/// Stores the choice for the next start.
 ///
 /// # Errors
 /// The file cannot be written.
@@ -32,7 +32,7 @@ fn write(file: &Path, host: &str, receive: ReceivePath) -> io::Result<()> {
     fs::rename(new, file)
 }
 
-/// What the measurement holds for: this kernel on so many cores.
+/// The cache key: the kernel version and the number of cores.
 fn host() -> String {
     let read = |name: &str| fs::read_to_string(format!("/proc/sys/kernel/{name}")).unwrap_or_default();
     let cores = thread::available_parallelism().map_or(1, std::num::NonZero::get);
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_measured_holds_for_the_same_kernel_only() {
+    fn cache_is_valid_only_for_the_same_kernel() {
         let state = tempfile::tempdir().unwrap();
         assert_eq!(remembered(state.path()), None);
         for (receive, _) in WORDS {

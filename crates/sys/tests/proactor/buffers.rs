@@ -1,4 +1,4 @@
-//! Buffers: they belong to the kernel while it works on them.
+//! Buffers cannot be accessed while the kernel uses them.
 use std::io::Write;
 
 use dwcp_sys::proactor::Span;
@@ -63,7 +63,7 @@ fn empty_spans_complete(rig: &mut Rig) {
     assert!(rig.proactor.bytes_mut(nothing).is_empty());
 }
 
-/// Misuse is our own bug: it panics before the kernel or the caller can race.
+/// Asserts that a misuse panics before it can race with the kernel.
 fn misuse(rig: &mut Rig, act: impl FnOnce(&mut Rig)) {
     let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| act(rig)));
     assert!(outcome.is_err(), "the misuse was not noticed");

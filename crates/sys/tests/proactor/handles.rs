@@ -1,11 +1,11 @@
-//! Descriptors: they are closed when they are given up, whatever was under way.
+//! Removed descriptors are closed, even with operations in flight.
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
 use dwcp_sys::proactor::{BufferId, Errno, Proactor, Span, Wait};
 
-use crate::rig::{CHUNK_BYTES, PATIENCE, Rig, on_every_backend};
+use crate::rig::{CHUNK_BYTES, Rig, TIMEOUT, on_every_backend};
 
 on_every_backend!(
     remove_cancels_and_closes,
@@ -29,7 +29,7 @@ fn remove_cancels_and_closes(rig: &mut Rig) {
     assert_eq!(rig.await_token(2), Err(Errno::ECANCELED));
     assert_eq!(rig.proactor.in_flight(), 0);
     rig.settle();
-    peer.set_read_timeout(Some(PATIENCE)).expect("time-out");
+    peer.set_read_timeout(Some(TIMEOUT)).expect("time-out");
     assert_eq!(peer.read(&mut [0; 8]).expect("end of stream"), 0, "the descriptor is closed");
     rig.proactor.bytes_mut(spans[0]).fill(1);
 }
@@ -55,7 +55,7 @@ fn removed_handle_is_refused_and_slot_is_reused(rig: &mut Rig) {
     }
 }
 
-/// A busy descriptor is registered with the ring; giving it up closes it all the same.
+/// A busy descriptor is registered with the ring, and removing it must still close it.
 fn busy_handles_close_too(rig: &mut Rig) {
     for round in 0..5 {
         let (handle, mut peer) = rig.pair();
@@ -74,7 +74,7 @@ fn busy_handles_close_too(rig: &mut Rig) {
             assert_eq!(rig.await_token(99), Err(Errno::ECANCELED));
         }
         rig.settle();
-        peer.set_read_timeout(Some(PATIENCE)).expect("time-out");
+        peer.set_read_timeout(Some(TIMEOUT)).expect("time-out");
         assert_eq!(peer.read(&mut [0; 8]).expect("end of stream"), 0);
     }
 }
@@ -122,14 +122,14 @@ fn drop_with_operations_in_flight(rig: &mut Rig) {
     other.turn(Wait::Now, &mut out).expect("turn");
     let before = Instant::now();
     drop(other);
-    // What is leaked has been waited for for five seconds.
+    // Buffers are leaked only after a wait of five seconds.
     assert!(before.elapsed() < Duration::from_millis(4900), "nothing had to be leaked");
-    theirs.set_read_timeout(Some(PATIENCE)).expect("time-out");
+    theirs.set_read_timeout(Some(TIMEOUT)).expect("time-out");
     let mut rest = Vec::new();
     theirs.read_to_end(&mut rest).expect("the descriptor is closed");
 }
 
-/// The ring knows a busy descriptor, and outlives its proactor by a while.
+/// The ring holds a reference to a busy descriptor and briefly outlives its proactor.
 fn busy_handles_close_with_their_proactor(rig: &mut Rig) {
     let (handle, mut peer) = rig.pair();
     for token in 0..50 {

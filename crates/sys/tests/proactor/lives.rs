@@ -1,4 +1,4 @@
-//! A seeded mix of everything.
+//! A seeded random mix of all stream operations.
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 
@@ -6,24 +6,24 @@ use dwcp_sys::proactor::{Errno, Handle, Span};
 
 use crate::rig::{Noise, Rig, SMALL_BYTES, on_every_backend};
 
-on_every_backend!(random_lives);
+on_every_backend!(random_operations);
 
-/// A seeded mix of everything, with peers that write, read and vanish: every token completes exactly once, and every
-/// buffer comes back.
-fn random_lives(rig: &mut Rig) {
+/// Peers write, read and disappear at random. Every token must complete exactly once, and every buffer must be
+/// released.
+fn random_operations(rig: &mut Rig) {
     for seed in 1..=8 {
-        Lives { rig, noise: Noise(seed * 0x9e37_79b9), next_token: seed << 32, open: Vec::new() }.run();
+        Scenario { rig, noise: Noise(seed * 0x9e37_79b9), next_token: seed << 32, open: Vec::new() }.run();
     }
 }
 
-struct Lives<'a> {
+struct Scenario<'a> {
     rig: &'a mut Rig,
     noise: Noise,
     next_token: u64,
     open: Vec<(Handle, UnixStream)>,
 }
 
-impl Lives<'_> {
+impl Scenario<'_> {
     fn pick(&mut self, count: usize) -> usize {
         let mut bytes = [0; 8];
         self.noise.fill(&mut bytes);

@@ -1,5 +1,5 @@
-//! Behaviour of the proactor, the same on every backend: io_uring with all registrations, io_uring without any, with
-//! sends that copy nothing and receptions that are woken late, epoll.
+//! Tests that the proactor behaves the same in every setup: io_uring with and without registrations, io_uring with
+//! zero-copy sends and low-water receives, and epoll.
 mod buffers;
 mod files;
 mod handles;

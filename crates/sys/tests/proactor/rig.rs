@@ -26,7 +26,7 @@ pub(crate) use on_every_backend;
 pub(crate) enum Setup {
     Registered,
     Unregistered,
-    /// Every send out of its buffer, every large reception woken late.
+    /// Zero-copy for every send, and a low-water mark for every large receive.
     ZeroCopy,
     Epoll,
 }
@@ -68,12 +68,12 @@ pub(crate) fn with(setup: Setup, body: fn(&mut Rig)) {
     }
 }
 
-/// A proactor, and the completions that came before somebody asked for them.
+/// A proactor, and the completions that arrived before the test awaited them.
 pub(crate) struct Rig {
     pub(crate) proactor: Proactor,
     pub(crate) options: Options,
     pub(crate) early: HashMap<u64, Result<u32, Errno>>,
-    /// Buffers that operations of `random_lives` hold.
+    /// Buffers that operations of `random_operations` hold.
     pub(crate) busy: HashMap<u64, BufferId>,
 }
 
@@ -89,9 +89,9 @@ impl Rig {
         count
     }
 
-    /// Turns until `token` completes.
+    /// Polls until `token` completes.
     pub(crate) fn await_token(&mut self, token: u64) -> Result<u32, Errno> {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         loop {
             if let Some(result) = self.early.remove(&token) {
                 return result;
@@ -155,4 +155,4 @@ impl Noise {
 pub(crate) const LARGE_BYTES: u32 = 516 << 10;
 pub(crate) const CHUNK_BYTES: u32 = 512 << 10;
 pub(crate) const SMALL_BYTES: u32 = 4 << 10;
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);

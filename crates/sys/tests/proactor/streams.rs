@@ -1,4 +1,4 @@
-//! Sockets: bytes arrive whole and in order, as many as were asked for, until somebody cancels.
+//! Socket operations deliver the requested bytes in order unless they are cancelled.
 use std::collections::HashMap;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -12,9 +12,9 @@ on_every_backend!(
     bulk_both_ways_over_tcp,
     bulk_between_two_proactors,
     operations_of_a_stream_keep_their_order,
-    recv_takes_what_is_there,
+    recv_returns_the_available_bytes,
     recv_all_is_short_at_end_of_stream,
-    a_chunk_that_comes_in_segments_needs_no_thread_of_the_kernel,
+    segmented_chunk_needs_no_io_wq_thread,
     send_to_a_closed_peer_fails,
     too_many_operations_are_refused,
     nonblocking_sockets_are_fine,
@@ -96,7 +96,7 @@ fn operations_of_a_stream_keep_their_order(rig: &mut Rig) {
     }
 }
 
-fn recv_takes_what_is_there(rig: &mut Rig) {
+fn recv_returns_the_available_bytes(rig: &mut Rig) {
     let (handle, mut peer) = rig.pair();
     let span = rig.small(0, 100);
     rig.proactor.recv(handle, span, 1);
@@ -124,8 +124,8 @@ fn recv_all_is_short_at_end_of_stream(rig: &mut Rig) {
     assert_eq!(&rig.proactor.bytes(span)[..4], b"abcd");
 }
 
-/// As it is over a link that is slower than this host.
-fn a_chunk_that_comes_in_segments_needs_no_thread_of_the_kernel(rig: &mut Rig) {
+/// Data arrives segment by segment, as on a link that is slower than this host.
+fn segmented_chunk_needs_no_io_wq_thread(rig: &mut Rig) {
     let (handle, mut peer) = rig.pair();
     let mut bytes = vec![0; CHUNK_BYTES as usize];
     Noise(5).fill(&mut bytes);
@@ -136,7 +136,7 @@ fn a_chunk_that_comes_in_segments_needs_no_thread_of_the_kernel(rig: &mut Rig) {
     }
     assert_eq!(rig.await_token(1), Ok(CHUNK_BYTES));
     Noise(5).check(rig.proactor.bytes(rig.large(0)));
-    // They are named after the thread that they work for, and stay for some seconds.
+    // io-wq threads are named after their owning thread and linger for a few seconds.
     let own = std::fs::read_link("/proc/thread-self").expect("a thread");
     let worker = format!("iou-wrk-{}", own.file_name().expect("its number").to_string_lossy());
     let threads = std::fs::read_dir("/proc/self/task").expect("threads").flatten();

@@ -1,4 +1,4 @@
-//! What ends a sleep: wakers, doorbells, time.
+//! Wakers, doorbells and timeouts end a sleep.
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 

@@ -27,12 +27,12 @@ pub(super) fn enter(
         minimal_wait_us: 0,
         time: if limited { &raw const time as u64 } else { 0 },
     };
-    // The last one means something only where a thread of the kernel takes submissions, and may sleep.
+    // `ENTER_SQ_WAKEUP` matters only with SQPOLL, whose kernel thread may be asleep.
     let flags = ENTER_GETEVENTS | ENTER_EXT_ARG | registered_flag | ENTER_SQ_WAKEUP;
     let wanted = u32::from(sleep.is_some());
-    // SAFETY: the descriptor is the ring's own; `argument` and the time it points to live until the call returns and
-    // have the layout of `struct io_uring_getevents_arg` and `struct __kernel_timespec`. What submitted entries point
-    // to was promised when they were pushed.
+    // SAFETY: the descriptor belongs to the ring. `argument` and the timespec that it points to outlive the call and
+    // have the layouts of `struct io_uring_getevents_arg` and `struct __kernel_timespec`. The pointers in submitted
+    // entries were justified when the entries were pushed.
     let result = unsafe {
         libc::syscall(
             libc::SYS_io_uring_enter,
@@ -47,7 +47,7 @@ pub(super) fn enter(
     Errno::result(result).map(|_| ())
 }
 
-/// The ring's place in the thread's table of rings; spares a descriptor look-up per call.
+/// The ring's index in the thread's table of registered rings, which saves a descriptor lookup per call.
 #[derive(Debug)]
 pub(super) struct RegisteredRing {
     ring: RawFd,
@@ -64,7 +64,7 @@ impl RegisteredRing {
 }
 
 impl Drop for RegisteredRing {
-    /// A registration that stays would keep the ring open until the thread ends.
+    /// A leftover registration would keep the ring open until the thread exits.
     fn drop(&mut self) {
         let mut update = ResourceUpdate { offset: self.index, reserved: 0, data: 0 };
         if let Err(errno) = register(self.ring, UNREGISTER_RING_FDS, &mut update) {

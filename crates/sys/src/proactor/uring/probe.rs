@@ -1,4 +1,5 @@
-//! Finds out what this kernel, its sysctls and its limits grant a ring. Every refusal gets one short line.
+//! Probes which io_uring features the kernel, its sysctls and the resource limits allow. Each unavailable feature gets
+//! a one-line reason.
 #![expect(unsafe_code, reason = "registers the pool with the ring")]
 
 use io_uring::{Builder, IoUring, cqueue, opcode, squeue, types};
@@ -12,7 +13,7 @@ use crate::proactor::{Features, errno_of};
 
 type RingBuilder = Builder<squeue::Entry, cqueue::Entry>;
 
-/// A ring with every set-up flag that the kernel takes; or why there can be none.
+/// Creates a ring with every setup flag that the kernel accepts, or explains why it cannot.
 pub(super) fn open_ring(
     entries: u32,
     completions: u32,
@@ -47,7 +48,7 @@ pub(super) fn open_ring(
         ring.setup_defer_taskrun().setup_taskrun_flag();
     });
     if deferred {
-        features.refused("COOP_TASKRUN", "DEFER_TASKRUN does more");
+        features.refused("COOP_TASKRUN", "superseded by DEFER_TASKRUN");
     } else {
         grant("COOP_TASKRUN", |ring| {
             ring.setup_coop_taskrun().setup_taskrun_flag();
@@ -57,7 +58,7 @@ pub(super) fn open_ring(
     accepted.setup_cqsize(completions).build(entries).map_err(|error| explain_ring(errno_of(error)))
 }
 
-/// What the backend cannot do without; all of it is in Linux 5.13.
+/// Checks for the features that the backend requires, all of which are in Linux 5.13.
 fn require_features(ring: &IoUring) -> Result<(), String> {
     let parameters = ring.params();
     let needs = [
@@ -72,25 +73,25 @@ fn require_features(ring: &IoUring) -> Result<(), String> {
     }
 }
 
-/// Whether sends can go out of the buffer itself, and the kernel says if it copied all the same (Linux 6.2): asked with a
-/// descriptor that does not exist, as flags are looked at first.
+/// Whether the kernel supports SEND_ZC with usage reports (Linux 6.2). The probe uses an invalid descriptor, because
+/// the kernel validates the flags first.
 pub(super) fn zero_copy(ring: &mut IoUring) -> Result<(), String> {
     let entry = opcode::SendZc::new(types::Fd(-1), std::ptr::null(), 0).zc_flags(REPORT_USAGE).build();
     let entry = entry.user_data(UserData::Ignored.encode());
-    // SAFETY: the entry names no memory.
+    // SAFETY: the entry refers to no memory.
     if unsafe { ring.submission().push(&entry) }.is_err() {
-        return Err("the ring has no room".to_owned());
+        return Err("the submission queue is full".to_owned());
     }
     ring.submit_and_wait(1).map_err(|error| errno_of(error).desc().to_owned())?;
     match ring.completion().next().map(|completion| Errno::from_raw(-completion.result())) {
         Some(Errno::EBADF) => Ok(()),
-        Some(Errno::EINVAL) => Err("the kernel does not say when it copies (Linux 6.2)".to_owned()),
+        Some(Errno::EINVAL) => Err("the kernel does not report when it copies (Linux 6.2)".to_owned()),
         Some(errno) => Err(errno.desc().to_owned()),
-        None => Err("the kernel gave no answer".to_owned()),
+        None => Err("the probe did not complete".to_owned()),
     }
 }
 
-/// Registers the pool's large buffers as one. What is registered stays in memory, used or not.
+/// Registers the pool's large buffers as one buffer. Registered memory stays resident even if it is unused.
 pub(super) fn register_buffers(ring: &IoUring, pool: &Pool) -> Result<(), String> {
     let large = libc::iovec { iov_base: pool.mapping().start().cast(), iov_len: pool.large_bytes() };
     // SAFETY: the range lies in the pool's mapping, which outlives the ring: the proactor drops the ring first.
@@ -101,7 +102,7 @@ pub(super) fn register_buffers(ring: &IoUring, pool: &Pool) -> Result<(), String
     })
 }
 
-/// Makes an empty table for as many files as are wanted and allowed, and returns its size.
+/// Registers a sparse file table of `wanted` entries, capped at RLIMIT_NOFILE, and returns its size.
 pub(super) fn register_files(ring: &IoUring, wanted: u32) -> Result<u32, String> {
     let (allowed, _) = getrlimit(Resource::RLIMIT_NOFILE).map_err(|errno| errno.desc().to_owned())?;
     let count = wanted.min(u32::try_from(allowed).unwrap_or(u32::MAX));
@@ -117,7 +118,7 @@ pub(super) fn register_files(ring: &IoUring, wanted: u32) -> Result<u32, String>
 
 fn explain_ring(errno: Errno) -> String {
     match errno {
-        Errno::ENOSYS => "the kernel or a seccomp filter does not know it".to_owned(),
+        Errno::ENOSYS => "the kernel or a seccomp filter does not support it".to_owned(),
         Errno::EPERM => match disabled_sysctl() {
             Some(value) => format!("sysctl kernel.io_uring_disabled is {value}"),
             None => "not permitted (seccomp or a security module)".to_owned(),
@@ -129,12 +130,12 @@ fn explain_ring(errno: Errno) -> String {
 
 fn explain_flag(errno: Errno) -> String {
     match errno {
-        Errno::EINVAL => "the kernel does not know it".to_owned(),
+        Errno::EINVAL => "the kernel does not support it".to_owned(),
         errno => errno.desc().to_owned(),
     }
 }
 
-/// The sysctl's value where it forbids anything.
+/// The value of `kernel.io_uring_disabled`, unless it is 0.
 fn disabled_sysctl() -> Option<String> {
     let text = std::fs::read_to_string("/proc/sys/kernel/io_uring_disabled").ok()?;
     let value = text.trim().to_owned();
@@ -150,7 +151,7 @@ fn limit_text(resource: Resource) -> String {
     }
 }
 
-/// How long the kernel's thread looks for submissions before it sleeps.
+/// How long the SQPOLL thread spins before it sleeps.
 const KERNEL_THREAD_IDLE_MS: u32 = 10;
-/// Rings that only answer a question.
+/// Size of the rings that are used only for probing.
 const PROBE_ENTRIES: u32 = 4;

@@ -1,56 +1,55 @@
-//! What io_uring does for streams beside plain SEND and RECV: sends out of the buffer itself, and receptions that are
-//! woken when much is there. Which is taken says `paths.rs`.
+//! Zero-copy sends and low-water receives for the io_uring backend. The shared send and receive modes select when they
+//! are used.
 
 use std::time::{Duration, Instant};
 
 use io_uring::cqueue::{more, notif};
 use nix::errno::Errno;
 
-use crate::proactor::ledger::Ledger;
+use crate::proactor::ledger::OpTable;
 use crate::proactor::operations::{Key, Kind, Operation};
 use crate::proactor::paths::{LARGE_BYTES, LOW_WATER_BYTES, Paths, ReceivePath, SendPath};
 use crate::socket;
 
 pub(super) struct Streams {
     paths: Paths,
-    /// Whether the kernel has SEND_ZC as it is needed here.
-    can_lend: bool,
+    /// Whether the kernel supports SEND_ZC with usage reports.
+    supports_zero_copy: bool,
 }
 
 impl Streams {
-    pub(super) fn new(paths: Paths, can_lend: bool) -> Streams {
-        Streams { paths, can_lend }
+    pub(super) fn new(paths: Paths, supports_zero_copy: bool) -> Streams {
+        Streams { paths, supports_zero_copy }
     }
 
-    /// Whether a send goes out of its buffer itself.
-    pub(super) fn lends(&self, ledger: &mut Ledger, operation: &Operation) -> bool {
-        if !self.can_lend {
+    /// Whether a send should use zero-copy.
+    pub(super) fn uses_zero_copy(&self, table: &mut OpTable, operation: &Operation) -> bool {
+        if !self.supports_zero_copy {
             return false;
         }
         match self.paths.send() {
             SendPath::Copy => false,
             SendPath::Measured if operation.rest().length < LARGE_BYTES => false,
             SendPath::Measured => {
-                let entry = ledger.handles.entry(operation.slot);
+                let entry = table.handles.entry(operation.slot);
                 let fd = &entry.fd;
                 entry.zero_copy.is_due(|| {
-                    let figures = socket::tcp_figures(fd).ok()?;
-                    Some(Duration::from_micros(figures.rtt_us.into()))
+                    let stats = socket::tcp_figures(fd).ok()?;
+                    Some(Duration::from_micros(stats.rtt_us.into()))
                 })
             }
-            // Other sockets do not know it.
-            SendPath::ZeroCopy => socket::tcp_figures(&ledger.handles.entry(operation.slot).fd).is_ok(),
+            // Only TCP sockets support it.
+            SendPath::ZeroCopy => socket::tcp_figures(&table.handles.entry(operation.slot).fd).is_ok(),
         }
     }
 
-    /// Tells the socket how much has to be there before the reception is woken; says whether that is more than
-    /// anything.
-    pub(super) fn waits_for_much(&self, ledger: &mut Ledger, operation: &Operation) -> bool {
+    /// Sets the socket's low-water mark for this receive, and returns whether it is above one byte.
+    pub(super) fn set_low_water(&self, table: &mut OpTable, operation: &Operation) -> bool {
         let rest = operation.rest().length;
         let is_large = operation.kind == Kind::RecvAll && rest >= LARGE_BYTES;
-        let entry = ledger.handles.entry(operation.slot);
+        let entry = table.handles.entry(operation.slot);
         let wanted = match self.paths.receive() {
-            // Never more than is asked for: nothing else may come for a long time.
+            // Never wait for more than the receive needs, because no further data may follow.
             ReceivePath::LowWater if is_large => rest.min(LOW_WATER_BYTES),
             ReceivePath::LowWater | ReceivePath::WaitAll => 1,
         };
@@ -64,50 +63,51 @@ impl Streams {
     }
 }
 
-/// What a completion means for its operation: the end of a step, or nothing yet. A send without a copy completes twice:
-/// when its bytes are in the socket, and when the buffer is free; the `word` of the second says how it went.
-pub(super) fn settled(
-    ledger: &mut Ledger,
+/// Converts a completion into the result of a step, or `None` if the step is not finished. A zero-copy send completes
+/// twice: when its bytes are queued, and when the buffer is released. The `raw_result` of the second reports whether
+/// the kernel copied.
+pub(super) fn handle_completion(
+    table: &mut OpTable,
     key: Key,
     result: Result<u32, Errno>,
-    word: i32,
+    raw_result: i32,
     flags: u32,
 ) -> Option<Result<u32, Errno>> {
     if notif(flags) {
-        let operation = ledger.operations.at(key)?;
+        let operation = table.operations.at(key)?;
         let (result, since) = operation.lent.take()?;
-        let (slot, copied) = (operation.slot, word as u32 & USAGE_COPIED != 0);
-        let result = or_copy(ledger, key, result);
-        ledger.counters.copied += u64::from(copied);
-        ledger.handles.entry(slot).zero_copy.done(copied, Instant::now().duration_since(since));
+        let (slot, copied) = (operation.slot, raw_result as u32 & USAGE_COPIED != 0);
+        let result = or_copy(table, key, result);
+        table.counters.copied += u64::from(copied);
+        table.handles.entry(slot).zero_copy.done(copied, Instant::now().duration_since(since));
         return Some(result);
     }
     if more(flags) {
-        let operation = ledger.operations.at(key)?;
+        let operation = table.operations.at(key)?;
         operation.lent = Some((result, Instant::now()));
         if operation.cancelled {
             let slot = operation.slot;
-            abandon(ledger, slot);
+            abandon(table, slot);
         }
         return None;
     }
-    Some(or_copy(ledger, key, result))
+    Some(or_copy(table, key, result))
 }
 
-/// Without CAP_IPC_LOCK, memory that is lent counts against what the user may lock (RLIMIT_MEMLOCK). A send that finds
-/// none left begins again where it stands, and is copied; one that was copied has failed.
-fn or_copy(ledger: &mut Ledger, key: Key, result: Result<u32, Errno>) -> Result<u32, Errno> {
+/// Without CAP_IPC_LOCK, zero-copy buffers count against RLIMIT_MEMLOCK. A zero-copy send that hits the limit resumes
+/// as a copying send. For a copying send, the error is final.
+fn or_copy(table: &mut OpTable, key: Key, result: Result<u32, Errno>) -> Result<u32, Errno> {
     let Err(Errno::ENOMEM | Errno::ENOBUFS) = result else { return result };
-    let sending = ledger.operations.at(key).filter(|operation| operation.kind == Kind::SendAll);
+    let sending = table.operations.at(key).filter(|operation| operation.kind == Kind::SendAll);
     let Some(slot) = sending.map(|operation| operation.slot) else { return result };
-    if ledger.handles.entry(slot).zero_copy.give_up() { Err(Errno::EAGAIN) } else { result }
+    if table.handles.entry(slot).zero_copy.give_up() { Err(Errno::EAGAIN) } else { result }
 }
 
-/// Ends a connection whose buffers are lent to the kernel, which gives them back then: a far end that acknowledges
-/// nothing keeps none.
-pub(super) fn abandon(ledger: &mut Ledger, slot: u16) {
-    if let Some(Err(error)) = ledger.handles.fd(slot).map(socket::disconnect) {
-        tracing::debug!(%error, "a connection with lent buffers does not end at once");
+/// Aborts a connection so that the kernel releases its zero-copy buffers. Otherwise a peer that acknowledges nothing
+/// could hold them indefinitely.
+pub(super) fn abandon(table: &mut OpTable, slot: u16) {
+    if let Some(Err(error)) = table.handles.fd(slot).map(socket::disconnect) {
+        tracing::debug!(%error, "cannot abort a connection that holds zero-copy buffers");
     }
 }
 
@@ -131,46 +131,46 @@ mod tests {
     const NOTIF: u32 = 8;
     const PART: u32 = 64 << 10;
 
-    /// A large send of which a part has left.
-    fn begun() -> (Ledger, Key) {
+    /// A large send that is partly complete.
+    fn begun() -> (OpTable, Key) {
         let options = Options { large_count: 1, small_count: 1, ..Options::default() };
         let pool = Pool::map(options.large(), options.small(), Wish::Never).unwrap();
-        let mut ledger = Ledger::new(pool, &options);
+        let mut table = OpTable::new(pool, &options);
         let (near, _far) = UnixStream::pair().unwrap();
-        let (handle, _) = ledger.handles.insert(near.into()).unwrap();
+        let (handle, _) = table.handles.insert(near.into()).unwrap();
         let span = Span { buffer: BufferId(0), start: 0, length: 3 * PART };
-        ledger.begin(Kind::SendAll, handle, 0, span, 7);
-        let key = started(&mut ledger);
-        ledger.step(key, Ok(PART));
-        assert_eq!(started(&mut ledger), key);
-        (ledger, key)
+        table.begin(Kind::SendAll, handle, 0, span, 7);
+        let key = started(&mut table);
+        table.step(key, Ok(PART));
+        assert_eq!(started(&mut table), key);
+        (table, key)
     }
 
-    fn started(ledger: &mut Ledger) -> Key {
-        let Some(Request::Start(key)) = ledger.next_request() else { panic!("nothing is started") };
+    fn started(table: &mut OpTable) -> Key {
+        let Some(Request::Start(key)) = table.next_request() else { panic!("nothing is started") };
         key
     }
 
     #[test]
-    fn what_may_not_be_lent_is_copied() {
-        for is_told_twice in [true, false] {
-            let (mut ledger, key) = begun();
+    fn zero_copy_falls_back_to_copying_on_enomem() {
+        for completes_twice in [true, false] {
+            let (mut table, key) = begun();
             let refused = Err(Errno::ENOMEM);
-            let end = if is_told_twice {
-                assert_eq!(settled(&mut ledger, key, refused, -12, MORE), None);
-                // Nothing was lent, which the kernel calls copied.
-                settled(&mut ledger, key, Err(Errno::UnknownErrno), i32::MIN, NOTIF)
+            let end = if completes_twice {
+                assert_eq!(handle_completion(&mut table, key, refused, -12, MORE), None);
+                // The kernel reports a send that pinned nothing as copied.
+                handle_completion(&mut table, key, Err(Errno::UnknownErrno), i32::MIN, NOTIF)
             } else {
-                settled(&mut ledger, key, refused, -12, 0)
+                handle_completion(&mut table, key, refused, -12, 0)
             };
-            ledger.step(key, end.unwrap());
-            assert_eq!(started(&mut ledger), key, "it goes on");
-            let operation = *ledger.operations.at(key).unwrap();
+            table.step(key, end.unwrap());
+            assert_eq!(started(&mut table), key, "the send resumes");
+            let operation = *table.operations.at(key).unwrap();
             assert_eq!(operation.rest().start, PART, "with what is left");
-            let zero_copy = &mut ledger.handles.entry(operation.slot).zero_copy;
+            let zero_copy = &mut table.handles.entry(operation.slot).zero_copy;
             assert!(!zero_copy.is_due(|| panic!("not asked for")), "by a copy");
-            // That one has no other way.
-            assert_eq!(settled(&mut ledger, key, refused, -12, 0), Some(refused));
+            // A copying send has no fallback.
+            assert_eq!(handle_completion(&mut table, key, refused, -12, 0), Some(refused));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What the ring carries through the kernel for us: which operation or doorbell a completion belongs to.
+//! The `user_data` of a submission entry, which identifies the operation or doorbell of its completion.
 
 use crate::proactor::operations::{GENERATION_MASK, Key};
 
@@ -10,11 +10,11 @@ use crate::proactor::operations::{GENERATION_MASK, Key};
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum UserData {
-    /// An operation of the ledger.
+    /// An operation in the operation table.
     Operation(Key),
-    /// The poll of the doorbell in this place.
+    /// The poll of the doorbell at this index.
     Doorbell(u32),
-    /// A cancellation: what it did shows in the completion of its target.
+    /// A cancellation. Its effect shows in the completion of its target.
     Ignored,
 }
 
@@ -24,7 +24,7 @@ impl UserData {
             UserData::Operation(Key { index, generation }) => {
                 u64::from(generation & GENERATION_MASK) << 32 | u64::from(index)
             }
-            UserData::Doorbell(place) => KIND_DOORBELL << 60 | u64::from(place),
+            UserData::Doorbell(index) => KIND_DOORBELL << 60 | u64::from(index),
             UserData::Ignored => KIND_IGNORED << 60,
         }
     }
