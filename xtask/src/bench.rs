@@ -1,5 +1,5 @@
-//! `bench [NAME [WORD…]]…`: builds the binaries of the `benches` crate in release and runs them one after the other. Words
-//! behind a name are that bench's own: they select rows.
+//! `bench [NAME [WORD…]]…`: builds the `benches` crate in release mode and runs its binaries in sequence. Arguments
+//! after a name are passed to that benchmark and select its rows.
 use std::{path::Path, time::Instant};
 
 use anyhow::{Context as _, Result};
@@ -10,7 +10,7 @@ use crate::{
     shell, suggest,
 };
 
-/// Entry point of the command; all benches where none is named.
+/// Entry point of the command. Runs all benchmarks if none is named.
 ///
 /// # Errors
 /// A build fails.
@@ -48,7 +48,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     Ok(Outcome::Failed(1))
 }
 
-/// Each bench with its words, all of them where none is named; or what stands where a bench should.
+/// Pairs each named benchmark with its arguments, or lists all if none is named. The error is the unknown name.
 fn chosen<'a>(arguments: &'a [String], known: &'a [String]) -> Result<Vec<(&'a str, Vec<&'a str>)>, &'a str> {
     if arguments.is_empty() {
         return Ok(known.iter().map(|name| (name.as_str(), Vec::new())).collect());
@@ -64,14 +64,14 @@ fn chosen<'a>(arguments: &'a [String], known: &'a [String]) -> Result<Vec<(&'a s
     Ok(chosen)
 }
 
-/// Files and folders in the folder of binaries, as cargo names them.
-fn names(folder: &Path) -> Result<Vec<String>> {
-    if !folder.is_dir() {
+/// The names of the binaries in `directory`, as cargo derives them.
+fn names(directory: &Path) -> Result<Vec<String>> {
+    if !directory.is_dir() {
         return Ok(Vec::new());
     }
     let mut names = Vec::new();
-    for entry in std::fs::read_dir(folder).with_context(|| folder.display().to_string())? {
-        let path = entry.with_context(|| folder.display().to_string())?.path();
+    for entry in std::fs::read_dir(directory).with_context(|| directory.display().to_string())? {
+        let path = entry.with_context(|| directory.display().to_string())?.path();
         let is_bench =
             path.extension().is_some_and(|extension| extension == "rs") || path.join("main.rs").is_file();
         names.extend(path.file_stem().filter(|_| is_bench).map(|stem| stem.to_string_lossy().into_owned()));

@@ -1,4 +1,4 @@
-//! `build`: the release binaries and, beside them, the kernel programs. Called by people, `install`, `demo`, `bench`.
+//! `build`: builds the release binaries and the eBPF object. Also used by `install`, `demo` and `bench`.
 use std::{path::PathBuf, process::Command, time::Instant};
 
 use anyhow::Result;
@@ -15,15 +15,15 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
         return Ok(Outcome::Usage);
     }
     let started = Instant::now();
-    let folder = release()?;
-    println!("build: {} ({:.1} s)", folder.display(), started.elapsed().as_secs_f64());
+    let directory = release()?;
+    println!("build: {} ({:.1} s)", directory.display(), started.elapsed().as_secs_f64());
     Ok(Outcome::Done)
 }
 
-/// Builds everything that an operator runs; the folder that holds it.
+/// Builds the release programs and returns their directory.
 ///
 /// # Errors
-/// A build fails. That the kernel programs cannot be built here is printed, not an error.
+/// A build fails. A missing eBPF toolchain is printed and is not an error.
 pub(crate) fn release() -> Result<PathBuf> {
     programs("release")
 }
@@ -38,27 +38,27 @@ pub(crate) fn programs(profile: &str) -> Result<PathBuf> {
         cargo.args(["--package", package]);
     }
     cargo.args(hwloc_features());
-    // For `dwcp_build_info`; without a repository or a compiler that answers it says that it does not know.
-    for (name, question) in [
+    // Values for `dwcp_build_info`. If a query fails, the metric reports the value as unknown.
+    for (name, query) in [
         ("DWCP_REVISION", ["git", "rev-parse", "--short=12", "HEAD"].as_slice()),
         ("DWCP_RUSTC", &["rustc", "--version"]),
     ] {
-        let answer = shell::ask(shell::command(question[0]).args(&question[1..]));
-        cargo.envs(answer.map(|answer| (name, answer.trim().to_owned())));
+        let output = shell::try_output(shell::command(query[0]).args(&query[1..]));
+        cargo.envs(output.map(|output| (name, output.trim().to_owned())));
     }
     shell::run(&mut cargo)?;
     match ebpf::build(profile)? {
-        Built::Object(object) => println!("build: kernel programs {}", object.display()),
-        Built::Impossible(reason) => println!("build: no kernel programs: {reason}; everything else works"),
+        Built::Object(object) => println!("build: eBPF programs {}", object.display()),
+        Built::Impossible(reason) => println!("build: no eBPF programs: {reason}; everything else works"),
     }
     Ok(shell::target().join(profile))
 }
 
-/// Builds the member that lies, for the demo. No package has it, so it lies with the examples.
+/// Builds the Byzantine cluster member for the demo. It is a Cargo example, so it is never packaged.
 ///
 /// # Errors
 /// The build fails.
-pub(crate) fn liar() -> Result<()> {
+pub(crate) fn byzantine_member() -> Result<()> {
     let mut cargo =
         shell::cargo(["build", "--profile", DEMO_PROFILE, "--package", "dwcp-control", "--example", "liar"]);
     shell::run(cargo.args(hwloc_features()))
@@ -70,8 +70,8 @@ pub(crate) const DEMO_PROFILE: &str = "demo";
 /// Packages and binaries that an operator runs.
 pub(crate) const PACKAGES: [&str; 3] = ["dwcp-cli", "dwcp-control", "dwcp-dataplane"];
 
-/// The topology library is linked where it is there; topology comes from sysfs otherwise.
+/// Enables libhwloc if it is installed. Otherwise the topology is read from sysfs.
 pub(crate) fn hwloc_features() -> &'static [&'static str] {
-    let there = shell::ask(Command::new("pkg-config").args(["--exists", "hwloc"])).is_some();
-    if there { &["--features", "dwcp-sys/hwloc"] } else { &[] }
+    let is_installed = shell::try_output(Command::new("pkg-config").args(["--exists", "hwloc"])).is_some();
+    if is_installed { &["--features", "dwcp-sys/hwloc"] } else { &[] }
 }

@@ -1,5 +1,5 @@
-//! `dist`: a Debian package of the release build. `install` fills a staged root, dpkg-deb packs it; the scripts that
-//! dpkg runs are below. It publishes nothing.
+//! `dist`: builds a Debian package of the release build. `install` fills a staging root and dpkg-deb packs it. The
+//! maintainer scripts are in this file. Nothing is published.
 use std::{
     collections::BTreeSet,
     fs,
@@ -30,12 +30,13 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     Ok(Outcome::Done)
 }
 
-/// Makes the package of the programs in the folder `built`, in `folder`; its path. `compression` is one of dpkg-deb's.
+/// Packages the programs in `built` and returns the package's path in `directory`. `compression` is a dpkg-deb
+/// compressor.
 ///
 /// # Errors
 /// A program is missing, or a file cannot be written.
-pub(crate) fn package(built: &Path, folder: &Path, compression: &str) -> Result<PathBuf> {
-    let staged = folder.join("root");
+pub(crate) fn package(built: &Path, directory: &Path, compression: &str) -> Result<PathBuf> {
+    let staged = directory.join("root");
     if staged.exists() {
         fs::remove_dir_all(&staged).with_context(|| staged.display().to_string())?;
     }
@@ -43,11 +44,10 @@ pub(crate) fn package(built: &Path, folder: &Path, compression: &str) -> Result<
         fs::create_dir_all(&staged).and_then(|()| staged.canonicalize()).context("target/dist/root")?;
     install::stage(&root, built)?;
     strip(&root)?;
-    pack(&root, folder, &depends(&root)?, compression)
+    pack(&root, directory, &depends(&root)?, compression)
 }
 
-/// Takes the debug information out of the programs, where there is a tool for it. The kernel programs keep theirs,
-/// which the kernel reads.
+/// Strips the programs if `strip` is installed. The eBPF object keeps its debug information, which the kernel reads.
 fn strip(root: &Path) -> Result<()> {
     if shell::find("strip").is_none() {
         println!("dist: the programs keep their debug information: no strip here");
@@ -57,8 +57,8 @@ fn strip(root: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Packs a staged root; the package's path.
-fn pack(root: &Path, folder: &Path, depends: &str, compression: &str) -> Result<PathBuf> {
+/// Packs a staging root and returns the package's path.
+fn pack(root: &Path, directory: &Path, depends: &str, compression: &str) -> Result<PathBuf> {
     let architecture =
         shell::run_quietly(shell::command("dpkg").arg("--print-architecture"))?.trim().to_owned();
     let version = env!("CARGO_PKG_VERSION");
@@ -70,12 +70,12 @@ fn pack(root: &Path, folder: &Path, depends: &str, compression: &str) -> Result<
          Description: moves data between sites\n Files, disk images and trees over many lanes at once, verified and durable at the other end.\n"
     );
     write(&control.join("control"), &fields, 0o644)?;
-    // dpkg keeps what an operator changed in these.
+    // dpkg preserves local changes to these files.
     write(&control.join("conffiles"), "/etc/dwcp/config.yaml\n", 0o644)?;
     for (name, script) in [("postinst", POSTINST), ("prerm", PRERM), ("postrm", POSTRM)] {
         write(&control.join(name), script, 0o755)?;
     }
-    let package = folder.join(format!("dwcp_{version}_{architecture}.deb"));
+    let package = directory.join(format!("dwcp_{version}_{architecture}.deb"));
     shell::run_quietly(
         shell::command("dpkg-deb")
             .args(["--root-owner-group", "-Z", compression, "--build"])
@@ -85,9 +85,9 @@ fn pack(root: &Path, folder: &Path, depends: &str, compression: &str) -> Result<
     Ok(package)
 }
 
-/// The packages that the programs' libraries are of.
+/// The packages that provide the programs' shared libraries.
 fn depends(root: &Path) -> Result<String> {
-    // The unit files and their users.
+    // Needed for the unit files and the service user.
     let mut packages = BTreeSet::from(["systemd".to_owned()]);
     for program in PROGRAMS {
         let libraries = shell::run_quietly(shell::command("ldd").arg(root.join(program)))?;
@@ -100,7 +100,7 @@ fn depends(root: &Path) -> Result<String> {
     Ok(packages.into_iter().collect::<Vec<_>>().join(", "))
 }
 
-/// The package that a library is of; dpkg knows it by the path that it was unpacked to.
+/// The package that owns a library. dpkg knows it only by its packaged path, which may be under `/usr`.
 fn owner(path: &str) -> Option<String> {
     let merged = Path::new("/usr").join(path.trim_start_matches('/'));
     let mut answers = [PathBuf::from(path), merged].into_iter().filter_map(|path| {
@@ -120,9 +120,9 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<()> {
 const PROGRAMS: [&str; 3] =
     ["usr/bin/dwcp", "usr/libexec/dwcp/dwcp-control", "usr/libexec/dwcp/dwcp-dataplane"];
 
-/// Makes the user and the directories, and lets a running node go on with the new version. Lanes and tunnels end with
-/// the dataplane, so it is started anew only where its program is another one. Where state lay directly in
-/// /var/lib/dwcp, as it did before, it stays there and is found.
+/// Creates the user and directories, and restarts a running node after an upgrade. Restarting the dataplane closes
+/// lanes and tunnels, so it is restarted only if its binary changed. State that an earlier version stored directly in
+/// /var/lib/dwcp stays there and is reached through a symlink.
 const POSTINST: &str = "\
 #!/bin/sh
 set -e
@@ -143,7 +143,7 @@ if [ \"$1\" = configure ]; then
             units=dwcp-manager.service
             pid=$(systemctl show --value --property=MainPID dwcp-dataplane.service)
             if [ \"$pid\" != 0 ] && ! cmp -s \"/proc/$pid/exe\" /usr/libexec/dwcp/dwcp-dataplane; then
-                echo 'dwcp: the dataplane starts anew, as its program is another one; transfers go on where they were'
+                echo 'dwcp: restarting the dataplane because its binary changed; transfers will resume'
                 units=\"$units dwcp-dataplane.service\"
             fi
             systemctl try-restart $units
@@ -158,15 +158,15 @@ if [ \"$1\" = remove ] && [ -d /run/systemd/system ]; then
     systemctl disable --now dwcp.service dwcp-manager.service dwcp-dataplane.service
 fi
 ";
-/// Removing keeps configuration, identity and state; purging does not. The user stays, as Debian's policy has it: files
-/// in exports belong to it, and its number must not go to somebody else.
+/// Removal keeps configuration, identity and state; purging deletes them. The user is kept, as Debian policy requires,
+/// because it owns files in exports and its UID must not be reused.
 const POSTRM: &str = "\
 #!/bin/sh
 set -e
 if [ \"$1\" = purge ]; then
     rm -rf /var/lib/dwcp /run/dwcp /sys/fs/bpf/dwcp
     rmdir --ignore-fail-on-non-empty /etc/dwcp/certs /etc/dwcp 2>/dev/null || true
-    # What the unit's BindPaths left: an empty folder that the pins were mounted on.
+    # The empty mount point for pinned objects, left by the unit's BindPaths.
     rmdir /run/dwcp-bpf 2>/dev/null || true
 fi
 if [ -d /run/systemd/system ]; then
@@ -184,11 +184,11 @@ mod tests {
             println!("skipped: this system has no dpkg-deb");
             return;
         }
-        let folder = std::env::temp_dir().join(format!("dwcp-dist-{}", std::process::id()));
-        let root = folder.join("root");
+        let directory = std::env::temp_dir().join(format!("dwcp-dist-{}", std::process::id()));
+        let root = directory.join("root");
         fs::create_dir_all(root.join("etc/dwcp")).unwrap();
         fs::write(root.join("etc/dwcp/config.yaml"), "enabled: true\n").unwrap();
-        let package = pack(&root, &folder, "libc6, systemd", "xz").unwrap();
+        let package = pack(&root, &directory, "libc6, systemd", "xz").unwrap();
         let ask =
             |option: &str| shell::run_quietly(shell::command("dpkg-deb").arg(option).arg(&package)).unwrap();
         let fields = ask("--field");
@@ -205,6 +205,6 @@ mod tests {
             let checked = Command::new("sh").arg("-n").arg("-c").arg(script).status().unwrap();
             assert!(checked.success(), "{script}");
         }
-        fs::remove_dir_all(folder).unwrap();
+        fs::remove_dir_all(directory).unwrap();
     }
 }

@@ -1,5 +1,5 @@
-//! `build-ebpf`: compiles the kernel programs. Finds a compiler that has the source of `core` and bpf-linker, or says
-//! in one line what is missing. It installs nothing; `setup` does.
+//! `build-ebpf`: compiles the eBPF programs. It needs bpf-linker and a compiler with the source of `core`, and reports
+//! in one line if either is missing. `setup` installs them.
 use std::{
     path::{Path, PathBuf},
     process::Command,
@@ -33,53 +33,53 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
             Ok(Outcome::Done)
         }
         Built::Impossible(reason) => {
-            println!("build-ebpf: skipped: {reason}; `cargo xtask setup` installs it where it may");
+            println!("build-ebpf: skipped: {reason}; `cargo xtask setup` installs it if it has permission");
             Ok(Outcome::Skipped)
         }
     }
 }
 
-/// What came of a build.
+/// The result of a build.
 #[derive(Debug)]
 pub(crate) enum Built {
-    /// The object is here.
+    /// The path of the object file.
     Object(PathBuf),
-    /// This machine lacks what is named.
+    /// The toolchain is incomplete, for this reason.
     Impossible(String),
 }
 
-/// Builds the object, puts it at `target/bpf/dwcp-ebpf` and beside the binaries of `profile` (a folder of `target`).
+/// Builds the object and copies it to `target/bpf/dwcp-ebpf` and to `target/<profile>`.
 ///
 /// # Errors
-/// The compiler is there and fails, or the object cannot be copied.
+/// Compilation fails, or the object cannot be copied.
 pub(crate) fn build(profile: &str) -> Result<Built> {
     let toolchain = match Toolchain::find() {
         Ok(toolchain) => toolchain,
         Err(reason) => return Ok(Built::Impossible(reason)),
     };
-    let folder = shell::target().join("bpf");
+    let directory = shell::target().join("bpf");
     let mut cargo = toolchain.cargo();
     cargo.args(["build", "--quiet", "--package", "dwcp-ebpf", "--bin", "dwcp-ebpf", "--profile", "bpf"]);
-    cargo.args(["--target", TARGET, "-Z", "build-std=core", "--target-dir"]).arg(&folder);
-    // Without it the object has no .BTF, and the kernel's complaints no line numbers.
+    cargo.args(["--target", TARGET, "-Z", "build-std=core", "--target-dir"]).arg(&directory);
+    // Without this flag the object has no .BTF section, and verifier errors have no line numbers.
     cargo.env("CARGO_ENCODED_RUSTFLAGS", "-Clink-arg=--btf").env_remove("RUSTFLAGS");
     shell::run(&mut cargo)?;
 
-    let built = folder.join(TARGET).join("bpf/dwcp-ebpf");
-    let object = folder.join("dwcp-ebpf");
-    place(&built, &object)?;
-    let beside = shell::target().join(profile);
-    std::fs::create_dir_all(&beside).with_context(|| beside.display().to_string())?;
-    place(&built, &beside.join("dwcp-ebpf.o"))?;
+    let built = directory.join(TARGET).join("bpf/dwcp-ebpf");
+    let object = directory.join("dwcp-ebpf");
+    copy_object(&built, &object)?;
+    let binaries = shell::target().join(profile);
+    std::fs::create_dir_all(&binaries).with_context(|| binaries.display().to_string())?;
+    copy_object(&built, &binaries.join("dwcp-ebpf.o"))?;
     Ok(Built::Object(object))
 }
 
-fn place(from: &Path, to: &Path) -> Result<()> {
+fn copy_object(from: &Path, to: &Path) -> Result<()> {
     std::fs::copy(from, to).with_context(|| format!("copy {} to {}", from.display(), to.display()))?;
     Ok(())
 }
 
-/// What compiles the kernel programs here.
+/// The toolchain that compiles the eBPF programs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Toolchain {
     /// rustup's nightly with rust-src.
@@ -89,10 +89,10 @@ pub(crate) enum Toolchain {
 }
 
 impl Toolchain {
-    /// Compiler and linker, or what is missing.
+    /// Finds the compiler and checks for the linker.
     ///
     /// # Errors
-    /// What is missing, in words.
+    /// A description of what is missing.
     pub(crate) fn find() -> Result<Self, String> {
         let compiler = Self::find_compiler();
         let linker = shell::find("bpf-linker");
@@ -109,14 +109,14 @@ impl Toolchain {
         if nightly_root().is_some_and(|root| root.join(SOURCE).is_dir()) && nightly_fits_linker() {
             return Some(Self::Nightly);
         }
-        let version = shell::ask(Command::new(DEBIAN_RUSTC).arg("-vV"))?;
-        let source = shell::ask(Command::new(DEBIAN_RUSTC).args(["--print", "sysroot"]))?;
+        let version = shell::try_output(Command::new(DEBIAN_RUSTC).arg("-vV"))?;
+        let source = shell::try_output(Command::new(DEBIAN_RUSTC).args(["--print", "sysroot"]))?;
         let source = Path::new(source.trim()).join(SOURCE);
         let complete = source.is_dir() && Path::new(DEBIAN_CARGO).is_file();
         (complete && fits_linker(&version)).then_some(Self::Debian)
     }
 
-    /// A nightly that would do if it had rust-src.
+    /// Whether a nightly toolchain is suitable except that it lacks rust-src.
     pub(crate) fn nightly_lacks_source() -> bool {
         nightly_root().is_some_and(|root| !root.join(SOURCE).is_dir()) && nightly_fits_linker()
     }
@@ -131,7 +131,7 @@ impl Toolchain {
             }
             Self::Debian => {
                 let mut cargo = shell::command(DEBIAN_CARGO);
-                // A stable compiler: build-std asks for leave.
+                // A stable compiler allows build-std only with RUSTC_BOOTSTRAP.
                 cargo.env("RUSTC", DEBIAN_RUSTC).env("RUSTC_BOOTSTRAP", "1");
                 cargo
             }
@@ -140,14 +140,14 @@ impl Toolchain {
 }
 
 fn nightly_root() -> Option<PathBuf> {
-    let answer =
-        shell::ask(shell::command("rustup").args(["run", "nightly", "rustc", "--print", "sysroot"]))?;
-    Some(PathBuf::from(answer.trim()))
+    let output =
+        shell::try_output(shell::command("rustup").args(["run", "nightly", "rustc", "--print", "sysroot"]))?;
+    Some(PathBuf::from(output.trim()))
 }
 
 fn nightly_fits_linker() -> bool {
-    let answer = shell::ask(shell::command("rustup").args(["run", "nightly", "rustc", "-vV"]));
-    answer.is_some_and(|version| fits_linker(&version))
+    let output = shell::try_output(shell::command("rustup").args(["run", "nightly", "rustc", "-vV"]));
+    output.is_some_and(|version| fits_linker(&version))
 }
 
 /// bpf-linker reads the bitcode of its own LLVM and of older ones only.

@@ -1,12 +1,12 @@
-//! `fuzz [TARGET]... [--seconds N]`: the decoders under libFuzzer, guided by coverage, one after the other. What it has
-//! learned stays in `target/fuzz/corpus` for the next run; an input that breaks a decoder lies beside it.
+//! `fuzz [TARGET]... [--seconds N]`: runs the decoders under libFuzzer, one at a time. The corpus is kept in
+//! `target/fuzz/corpus` for the next run, and crashing inputs are written to `target/fuzz`.
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 
 use crate::{Outcome, shell, suggest};
 
-/// As `fuzz/src/targets.rs` has them.
+/// Must match `fuzz/src/targets.rs`.
 const TARGETS: [&str; 11] = [
     "wire",
     "link",
@@ -21,16 +21,16 @@ const TARGETS: [&str; 11] = [
     "state",
 ];
 
-/// Seconds for each target where nothing is said.
+/// Default duration of each target.
 const SECONDS: u32 = 60;
 
-/// What libFuzzer looks at: which edges were taken, how often, and what was compared. The compiler's own, on any
+/// Coverage instrumentation for libFuzzer: edges, hit counts and comparisons. These flags work on every release
 /// channel.
-const INSTRUMENTS: &str = "-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
+const INSTRUMENTATION: &str = "-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
     -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table \
     -Cllvm-args=-sanitizer-coverage-trace-compares";
 
-/// Entry point of the command; all targets where none is named.
+/// Entry point of the command. Runs all targets if none is named.
 ///
 /// # Errors
 /// The build fails.
@@ -46,7 +46,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     let mut broken = Vec::new();
     for target in named {
         println!("==> fuzz {target}: {seconds} s");
-        let corpus = folder().join("corpus").join(target);
+        let corpus = directory().join("corpus").join(target);
         std::fs::create_dir_all(&corpus).with_context(|| corpus.display().to_string())?;
         let mut fuzzer = shell::command(&program);
         fuzzer
@@ -54,7 +54,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
             .env("DWCP_FUZZ_CORPUS", &corpus)
             .arg(&corpus)
             .arg(format!("-max_total_time={seconds}"));
-        fuzzer.arg(format!("-artifact_prefix={}/{target}-", folder().display()));
+        fuzzer.arg(format!("-artifact_prefix={}/{target}-", directory().display()));
         fuzzer.args(["-max_len=32768", "-timeout=20", "-rss_limit_mb=4096", "-print_final_stats=1"]);
         if let Err(error) = shell::run(&mut fuzzer) {
             println!("fuzz {target}: {error:#}");
@@ -64,14 +64,14 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     if broken.is_empty() {
         return Ok(Outcome::Done);
     }
-    println!("fuzz: broken: {}; the inputs lie in {}", broken.join(", "), folder().display());
+    println!("fuzz: failed: {}; the inputs are in {}", broken.join(", "), directory().display());
     Ok(Outcome::Failed(1))
 }
 
-/// Whether all of it still compiles; part of the lints.
+/// Checks that the fuzz targets compile. Part of the lints.
 ///
 /// # Errors
-/// It does not.
+/// Compilation fails.
 pub(crate) fn check() -> Result<()> {
     shell::run(cargo("check").args(["--quiet", "--locked"]))
 }
@@ -94,28 +94,28 @@ fn wanted(arguments: &[String]) -> Result<(Vec<&'static str>, u32), String> {
 }
 
 fn build() -> Result<PathBuf> {
-    // A target of its own, so that build scripts have no instruments.
+    // An explicit target keeps the instrumentation out of build scripts.
     let host = host()?;
     shell::run(
-        cargo("build").args(["--release", "--locked", "--target", &host]).env("RUSTFLAGS", INSTRUMENTS),
+        cargo("build").args(["--release", "--locked", "--target", &host]).env("RUSTFLAGS", INSTRUMENTATION),
     )?;
-    Ok(folder().join(host).join("release/dwcp-fuzz"))
+    Ok(directory().join(host).join("release/dwcp-fuzz"))
 }
 
 fn host() -> Result<String> {
     let output = shell::command("rustc").arg("-vV").output().context("rustc")?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let host = text.lines().find_map(|line| line.strip_prefix("host: "));
-    Ok(host.context("rustc does not say what it runs on")?.to_owned())
+    Ok(host.context("rustc did not report its host")?.to_owned())
 }
 
 fn cargo(command: &str) -> std::process::Command {
     let mut cargo = shell::cargo([command]);
     cargo.arg("--manifest-path").arg(shell::root().join(Path::new("fuzz/Cargo.toml")));
-    cargo.arg("--target-dir").arg(folder());
+    cargo.arg("--target-dir").arg(directory());
     cargo
 }
 
-fn folder() -> PathBuf {
+fn directory() -> PathBuf {
     shell::target().join("fuzz")
 }

@@ -1,6 +1,6 @@
-//! `lab [WORD…]`: long links in virtual time. The bench `lab` runs with the daemons in a machine that holds all its
-//! files and whose clock counts instructions, so that its figures are the same on a busy machine and can be a gate.
-//! Words are the bench's; variables `DWCP_…` reach it too.
+//! `lab [WORD…]`: emulates long links in virtual time. The `lab` benchmark and the dataplane run in a self-contained
+//! virtual machine whose clock counts instructions, so the results do not depend on host load and can gate CI.
+//! Arguments and `DWCP_…` variables are passed to the benchmark.
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -19,7 +19,7 @@ use crate::{
 /// Entry point of the command.
 ///
 /// # Errors
-/// A build fails, or the machine cannot be made.
+/// A build fails, or the machine's image cannot be created.
 pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     let words: Vec<String> = arguments.iter().filter(|word| *word != "--dev").cloned().collect();
     let is_dev = words.len() < arguments.len();
@@ -35,10 +35,10 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     start("release", &words)
 }
 
-/// Runs the programs that are built in this profile.
+/// Runs the programs that were built in this profile.
 ///
 /// # Errors
-/// The machine cannot be made.
+/// The machine's image cannot be created.
 pub(crate) fn start(profile: &str, words: &[String]) -> Result<Outcome> {
     let Some(tools) = TOOLS.iter().map(|name| find(name)).collect::<Option<Vec<_>>>() else {
         println!("lab: skipped: {} of iproute2 are not installed", TOOLS.join(" and "));
@@ -51,8 +51,8 @@ pub(crate) fn start(profile: &str, words: &[String]) -> Result<Outcome> {
         limit: LIMIT,
         memory_mib: 2048,
     };
-    vm::start(&guest, |kernel, folder| {
-        let root = folder.join("root");
+    vm::start(&guest, |kernel, directory| {
+        let root = directory.join("root");
         let insert = image::foundation(kernel, &root)?;
         for name in PROGRAMS {
             install(&shell::target().join(profile).join(name), &root.join("lab").join(name), &root)?;
@@ -60,11 +60,11 @@ pub(crate) fn start(profile: &str, words: &[String]) -> Result<Outcome> {
         for tool in &tools {
             install(tool, &root.join("lab").join(tool.file_name().context("tool")?), &root)?;
         }
-        image::seal(folder, &init(&insert, words))
+        image::seal(directory, &init(&insert, words))
     })
 }
 
-/// The first and only process beside those that it starts. Programs stand before busybox's namesakes.
+/// The machine's init script. The copied programs precede busybox's applets in `PATH`.
 fn init(insert: &str, words: &[String]) -> String {
     format!(
         "#!/bin/busybox sh\n\
@@ -84,7 +84,7 @@ fn init(insert: &str, words: &[String]) -> String {
     )
 }
 
-/// Assignments before the bench's name.
+/// The `DWCP_…` variables as shell assignments.
 fn environment(variables: impl Iterator<Item = (String, String)>) -> String {
     let ours = variables.filter(|(name, _)| name.starts_with("DWCP_"));
     ours.map(|(name, value)| format!("{name}={} ", image::quoted(&value))).collect()
@@ -106,16 +106,16 @@ fn library(line: &str) -> Option<&Path> {
 }
 
 fn copy(from: &Path, to: &Path) -> Result<()> {
-    if let Some(folder) = to.parent() {
-        fs::create_dir_all(folder).with_context(|| folder.display().to_string())?;
+    if let Some(directory) = to.parent() {
+        fs::create_dir_all(directory).with_context(|| directory.display().to_string())?;
     }
     fs::copy(from, to).with_context(|| format!("{}: is it built?", from.display()))?;
     Ok(())
 }
 
-/// Tools of an administrator are not on everybody's path.
+/// Also searches the sbin directories, which are not in every user's `PATH`.
 fn find(tool: &str) -> Option<PathBuf> {
-    let elsewhere = ["/usr/sbin", "/sbin"].map(|folder| Path::new(folder).join(tool));
+    let elsewhere = ["/usr/sbin", "/sbin"].map(|directory| Path::new(directory).join(tool));
     shell::find(tool).or_else(|| elsewhere.into_iter().find(|path| path.is_file()))
 }
 

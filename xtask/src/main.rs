@@ -1,5 +1,4 @@
-//! `cargo xtask COMMAND`: everything that developers and newcomers run. This file finds the command; each command has
-//! its own file. It ships nowhere.
+//! `cargo xtask COMMAND`: the developer commands. This file dispatches to one module per command. It is not shipped.
 mod bench;
 mod build;
 mod demo;
@@ -51,14 +50,14 @@ fn main() -> ExitCode {
     }
 }
 
-/// How a command ended when nothing unforeseen happened.
+/// The expected outcomes of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     /// Done.
     Done,
     /// This machine cannot do it; the reason has been printed.
     Skipped,
-    /// It was asked for in a way that means nothing; the reason has been printed.
+    /// The arguments were invalid; the reason has been printed.
     Usage,
     /// It ran and failed with this status; the reason has been printed.
     Failed(u8),
@@ -68,7 +67,7 @@ impl Termination for Outcome {
     fn report(self) -> ExitCode {
         match self {
             Self::Done => ExitCode::SUCCESS,
-            // The status by which test runners know "could not run here".
+            // The conventional exit status of a skipped test.
             Self::Skipped => ExitCode::from(77),
             Self::Usage => ExitCode::from(2),
             Self::Failed(status) => ExitCode::from(status.max(1)),
@@ -88,25 +87,25 @@ const COMMANDS: &[Command] = &[
     Command {
         name: "setup",
         arguments: "[--for demo|test|full|vm|bench]...",
-        summary: "install what this machine lacks; asks nothing, the second run does nothing",
+        summary: "install missing tools; non-interactive and idempotent",
         run: setup::run,
     },
     Command {
         name: "build",
         arguments: "",
-        summary: "release build of dwcp, dwcp-control, dwcp-dataplane and the kernel programs",
+        summary: "release build of dwcp, dwcp-control, dwcp-dataplane and the eBPF programs",
         run: build::run,
     },
     Command {
         name: "demo",
         arguments: "[--cluster] [--data DIR] [--programs DIR] [--short] [--keep]",
-        summary: "set up, build, and see two nodes move this machine's files, or four agree; DIR of programs instead of a build",
+        summary: "set up, build, and transfer files between two nodes, or run a cluster of four; --programs uses existing binaries",
         run: demo::run,
     },
     Command {
         name: "build-ebpf",
         arguments: "[--release]",
-        summary: "kernel programs to target/bpf/dwcp-ebpf and beside the debug (release) binaries; 77 = cannot here",
+        summary: "build the eBPF programs into target/bpf and target/debug (or release); exits with 77 without a toolchain",
         run: ebpf::run,
     },
     Command {
@@ -118,7 +117,7 @@ const COMMANDS: &[Command] = &[
     Command {
         name: "ci",
         arguments: "",
-        summary: "test, then licences, origins and known flaws of all dependencies",
+        summary: "test --full, then check the licences, sources and security advisories of all dependencies",
         run: test::run_ci,
     },
     Command {
@@ -142,13 +141,13 @@ const COMMANDS: &[Command] = &[
     Command {
         name: "lab",
         arguments: "[--gate] [--bytes N] [RATE,RTT,LOSS]...",
-        summary: "long links in virtual time (Mbit/s, ms, per cent): figures that do not depend on how busy the machine is",
+        summary: "measure long links (Mbit/s, ms, per cent) in virtual time, independent of host load",
         run: lab::run,
     },
     Command {
         name: "wan",
         arguments: "--there LINK [--back LINK] [--server COMMAND] [-- COMMAND...]",
-        summary: "a long link between two network namespaces, by hand; `cargo xtask wan -- --help` says all of it",
+        summary: "emulate a long link between two network namespaces; see `cargo xtask wan -- --help`",
         run: wan::run,
     },
     Command {
@@ -160,7 +159,7 @@ const COMMANDS: &[Command] = &[
     Command {
         name: "bench",
         arguments: "[NAME [WORD...]]...",
-        summary: "build and run the benches in release; all where none is named; words select rows of a bench",
+        summary: "build and run the named benchmarks, or all; WORD selects rows of a benchmark",
         run: bench::run,
     },
 ];

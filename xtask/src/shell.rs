@@ -1,4 +1,4 @@
-//! Running other programs: where the workspace is, what is on the path, bounded and quiet runs. Used by all commands.
+//! Helpers for running other programs: workspace paths, `PATH` lookup, timeouts and captured output.
 use std::{
     ffi::OsStr,
     io::IsTerminal as _,
@@ -18,13 +18,13 @@ pub(crate) fn root() -> PathBuf {
 /// Cargo's output directory.
 pub(crate) fn target() -> PathBuf {
     match std::env::var_os("CARGO_TARGET_DIR") {
-        Some(folder) => root().join(folder),
+        Some(directory) => root().join(directory),
         None => root().join("target"),
     }
 }
 
-/// A command in the root of the workspace, without the variables that `cargo run` gave this process: they would
-/// pin another toolchain's or another package's build.
+/// A command that runs in the workspace root, without the variables that `cargo run` set for this process. Those would
+/// select the wrong toolchain or package.
 pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     command.current_dir(root());
@@ -47,14 +47,14 @@ pub(crate) fn cargo<'a>(arguments: impl IntoIterator<Item = &'a str>) -> Command
     cargo
 }
 
-/// The same command under `timeout`: past `limit` it and all that it started are ended. In a terminal it stays in
-/// the foreground so that Ctrl-C reaches it, and then only the command itself is ended.
+/// Wraps a command in `timeout`, which kills it and its children after `limit`. In a terminal the command stays in the
+/// foreground so that Ctrl-C reaches it, and the timeout then kills only the command itself.
 pub(crate) fn bounded(command: &Command, limit: Duration) -> Command {
     timed(command, limit, std::io::stdin().is_terminal())
 }
 
-/// The same, always as if in a terminal: whatever interrupts this program interrupts the command.
-pub(crate) fn bounded_with_us(command: &Command, limit: Duration) -> Command {
+/// Like [`bounded`], but always in the foreground, so that interrupting this program also interrupts the command.
+pub(crate) fn bounded_in_foreground(command: &Command, limit: Duration) -> Command {
     timed(command, limit, true)
 }
 
@@ -65,8 +65,8 @@ fn timed(command: &Command, limit: Duration, in_foreground: bool) -> Command {
         bounded.arg("--foreground");
     }
     bounded.arg(limit.as_secs().to_string()).arg(command.get_program()).args(command.get_args());
-    if let Some(folder) = command.get_current_dir() {
-        bounded.current_dir(folder);
+    if let Some(directory) = command.get_current_dir() {
+        bounded.current_dir(directory);
     }
     for (name, value) in command.get_envs() {
         match value {
@@ -77,10 +77,10 @@ fn timed(command: &Command, limit: Duration, in_foreground: bool) -> Command {
     bounded
 }
 
-/// Runs to the end with this process's output.
+/// Runs a command with inherited output.
 ///
 /// # Errors
-/// It cannot be started, or ends with a failure.
+/// It cannot be started or fails.
 pub(crate) fn run(command: &mut Command) -> Result<()> {
     let status = command.stdin(Stdio::null()).status().with_context(|| described(command))?;
     if !status.success() {
@@ -89,48 +89,50 @@ pub(crate) fn run(command: &mut Command) -> Result<()> {
     Ok(())
 }
 
-/// Runs to the end without output; the last lines of what it wrote become part of the error.
+/// Runs a command and returns its stdout.
 ///
 /// # Errors
-/// It cannot be started, or ends with a failure.
+/// It cannot be started or fails. The error includes the last lines of its stderr.
 pub(crate) fn run_quietly(command: &mut Command) -> Result<String> {
     let output = command.stdin(Stdio::null()).output().with_context(|| described(command))?;
     if !output.status.success() {
-        let complaint = String::from_utf8_lossy(&output.stderr);
-        bail!("{} failed: {}: {}", described(command), output.status, last_lines(&complaint));
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        bail!("{} failed: {}: {}", described(command), output.status, last_lines(&stderr));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// What a command has written to both outputs, and whether it liked the world.
+/// A command's success and its combined stdout and stderr.
 #[derive(Debug)]
-pub(crate) struct Said {
+pub(crate) struct Captured {
     pub(crate) is_success: bool,
     pub(crate) text: String,
 }
 
-/// Runs to the end; failing is an answer.
+/// Runs a command and captures its output. A failure status is not an error.
 ///
 /// # Errors
 /// It cannot be started.
-pub(crate) fn ask_all(command: &mut Command) -> Result<Said> {
+pub(crate) fn capture(command: &mut Command) -> Result<Captured> {
     let output = command.stdin(Stdio::null()).output().with_context(|| described(command))?;
     let text = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-    Ok(Said { is_success: output.status.success(), text: text.concat() })
+    Ok(Captured { is_success: output.status.success(), text: text.concat() })
 }
 
-/// What a command writes, or `None` where it cannot run or fails.
-pub(crate) fn ask(command: &mut Command) -> Option<String> {
+/// A command's stdout, or `None` if it cannot be started or fails.
+pub(crate) fn try_output(command: &mut Command) -> Option<String> {
     run_quietly(command).ok()
 }
 
-/// First of the folders on the path that holds this program.
+/// Finds a program in `PATH`.
 pub(crate) fn find(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path).map(|folder| folder.join(program)).find(|candidate| candidate.is_file())
+    std::env::split_paths(&path)
+        .map(|directory| directory.join(program))
+        .find(|candidate| candidate.is_file())
 }
 
-/// Whether this process may do what root may.
+/// Whether the effective UID is 0.
 pub(crate) fn is_root() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("Uid:"));
@@ -145,17 +147,17 @@ fn described(command: &Command) -> String {
 
 fn last_lines(text: &str) -> String {
     let lines: Vec<_> = text.trim().lines().collect();
-    lines[lines.len().saturating_sub(COMPLAINT_LINES_MAX)..].join(" | ")
+    lines[lines.len().saturating_sub(ERROR_LINES_MAX)..].join(" | ")
 }
 
-const COMPLAINT_LINES_MAX: usize = 4;
+const ERROR_LINES_MAX: usize = 4;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn failures_carry_the_complaint() {
+    fn errors_include_stderr() {
         let error =
             run_quietly(Command::new("sh").args(["-c", "echo why >&2; exit 3"])).unwrap_err().to_string();
         assert!(error.contains("why") && error.contains('3'), "{error}");

@@ -1,11 +1,11 @@
-//! The nearest real name to a mistyped one. Used wherever a person types a name.
+//! Suggests the closest valid name for a mistyped argument.
 
-/// `"; did you mean 'x'?"`, or the list of all names where none is near.
+/// `"; did you mean 'x'?"`, or the list of all names if none is close.
 pub(crate) fn hint<'a>(typed: &str, names: impl Iterator<Item = &'a str> + Clone) -> String {
     let nearest = names.clone().map(|name| (strsim::levenshtein(typed, name), name)).min();
     match nearest {
         Some((distance, name)) if distance <= 1 + name.len() / 3 => format!("; did you mean '{name}'?"),
-        Some(_) | None => format!("; there are: {}", names.collect::<Vec<_>>().join(", ")),
+        Some(_) | None => format!("; expected one of: {}", names.collect::<Vec<_>>().join(", ")),
     }
 }
 
@@ -18,6 +18,6 @@ mod tests {
         let names = ["setup", "build-ebpf", "test"];
         assert_eq!(hint("stup", names.into_iter()), "; did you mean 'setup'?");
         assert_eq!(hint("build-epbf", names.into_iter()), "; did you mean 'build-ebpf'?");
-        assert_eq!(hint("xyzzyxyzzy", names.into_iter()), "; there are: setup, build-ebpf, test");
+        assert_eq!(hint("xyzzyxyzzy", names.into_iter()), "; expected one of: setup, build-ebpf, test");
     }
 }

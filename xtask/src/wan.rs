@@ -1,4 +1,4 @@
-//! `wan …`: builds the link emulator and runs it with the given arguments; what they mean is its own business.
+//! `wan …`: builds the link emulator and runs it with the given arguments.
 use anyhow::{Context as _, Result};
 
 use crate::{Outcome, shell};
@@ -10,7 +10,7 @@ use crate::{Outcome, shell};
 pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     shell::run(&mut shell::cargo(["build", "--quiet", "--release", "--package", "dwcp-wan"]))?;
     let program = shell::target().join("release/dwcp-wan");
-    // Behind `--` even `--help` is the program's.
+    // After `--`, even `--help` is passed to the emulator.
     let given = arguments.strip_prefix(&["--".to_owned()]).unwrap_or(arguments);
     let status = shell::command(&program).args(given).status().context("dwcp-wan does not start")?;
     Ok(match status.code() {

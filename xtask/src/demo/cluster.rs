@@ -1,6 +1,6 @@
-//! `demo --cluster`: four nodes that agree with each other, and go on agreeing while one is killed, one is cut off, one
-//! lies, and the protocol changes. In network namespaces of their own where we may, else on loopback addresses, where a
-//! node that is stopped stands for one that is cut off.
+//! `demo --cluster`: four nodes keep reaching consensus while one is killed, one is partitioned, one is Byzantine, and
+//! the protocol changes. They run in network namespaces if permitted. Otherwise they use loopback addresses, and
+//! SIGSTOP simulates the partition.
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -13,62 +13,62 @@ use super::{janitor::Janitor, json::Fields as _, place};
 use crate::shell;
 
 const NAMES: [&str; 4] = ["berlin", "paris", "oslo", "lima"];
-/// Commands that are decided in each situation.
+/// Commands committed in each scenario.
 const COMMANDS: usize = 20;
-/// Longest that one command may take while a member fails.
-const PATIENCE: Duration = Duration::from_secs(120);
-const ROOM_BYTES: u64 = 64 << 20;
+/// Timeout for one command while a member is faulty.
+const TIMEOUT: Duration = Duration::from_secs(120);
+const SPACE_BYTES: u64 = 64 << 20;
 
-/// Everything between the start and the end of the janitor.
+/// Runs the cluster demo, registering everything that it creates with the janitor.
 ///
 /// # Errors
-/// Something is not decided, or not the same everywhere.
+/// A command is not committed, or the nodes disagree.
 pub(super) fn show(programs: &Path, janitor: &mut Janitor) -> Result<()> {
-    let run = place::find(ROOM_BYTES)?;
+    let run = place::find(SPACE_BYTES)?;
     janitor.directory(&run)?;
     fs::create_dir_all(&run).with_context(|| run.display().to_string())?;
-    let road = Road::lay(&run, janitor);
-    println!("\ndemo: four nodes on {}; their files are in {}", road.shown, run.display());
+    let network = Network::create(&run, janitor);
+    println!("\ndemo: four nodes on {}; their files are in {}", network.shown, run.display());
     let mut nodes = Vec::new();
     for number in 0..NAMES.len() {
-        nodes.push(Node::start(number, &road, &run, programs, janitor)?);
+        nodes.push(Node::start(number, &network, &run, programs, janitor)?);
     }
-    let result = agree(&mut nodes, &road, janitor);
+    let result = run_scenarios(&mut nodes, &network, janitor);
     if result.is_err() {
         nodes.iter().for_each(Node::print_log_end);
     }
     result
 }
 
-fn agree(nodes: &mut [Node], road: &Road, janitor: &mut Janitor) -> Result<()> {
+fn run_scenarios(nodes: &mut [Node], network: &Network, janitor: &mut Janitor) -> Result<()> {
     nodes[0].show(&["cluster", "init"])?;
     for number in 1..nodes.len() {
         join(&nodes[0], &nodes[number])?;
     }
     nodes[0].show(&["cluster", "list"])?;
-    let mut story = Story { written: 0 };
-    story.decide(nodes, 0, "all four are there")?;
+    let mut workload = Workload { written: 0 };
+    workload.decide(nodes, 0, "all four are running")?;
 
     nodes[2].kill()?;
-    story.decide(nodes, 1, "oslo was killed (kill -9)")?;
+    workload.decide(nodes, 1, "oslo was killed (kill -9)")?;
     nodes[2].spawn(janitor)?;
-    story.compare(nodes, "oslo is back")?;
+    workload.compare(nodes, "oslo is back")?;
 
     let leader = leader(&nodes[1])?;
     let other = (leader + 1) % nodes.len();
-    road.cut(&nodes[leader])?;
-    story.decide(nodes, other, &format!("{}, who led, {}", nodes[leader].name, road.cut_shown()))?;
-    road.mend(&nodes[leader])?;
-    story.compare(nodes, &format!("{} is back", nodes[leader].name))?;
+    network.cut(&nodes[leader])?;
+    workload.decide(nodes, other, &format!("{}, the leader, {}", nodes[leader].name, network.cut_shown()))?;
+    network.restore(&nodes[leader])?;
+    workload.compare(nodes, &format!("{} is back", nodes[leader].name))?;
 
-    lie(nodes, &mut story, janitor)?;
+    run_byzantine(nodes, &mut workload, janitor)?;
 
     nodes[3].show(&["cluster", "algorithm", "bullshark"])?;
-    story.decide(nodes, 3, "the protocol is another one")?;
+    workload.decide(nodes, 3, "the protocol has changed")?;
     nodes[1].kill()?;
-    story.decide(nodes, 0, "paris was killed (kill -9)")?;
+    workload.decide(nodes, 0, "paris was killed (kill -9)")?;
     nodes[1].spawn(janitor)?;
-    story.compare(nodes, "paris is back")?;
+    workload.compare(nodes, "paris is back")?;
 
     for node in &mut *nodes {
         node.kill()?;
@@ -76,95 +76,95 @@ fn agree(nodes: &mut [Node], road: &Road, janitor: &mut Janitor) -> Result<()> {
     for node in &mut *nodes {
         node.spawn(janitor)?;
     }
-    story.compare(nodes, "the power failed everywhere")?;
+    workload.compare(nodes, "all four were killed and restarted")?;
     nodes[0].wait_until_it_decides()?;
     nodes[0].show(&["debug", "consensus"])
 }
 
-/// Has a node admitted by a member.
+/// Joins `node` to the cluster with a token from `member`.
 fn join(member: &Node, node: &Node) -> Result<()> {
-    let token = member.ask(&["cluster", "token"])?;
+    let token = member.query(&["cluster", "token"])?;
     let (peer, secret) = (token.text("peer"), token.text("token"));
     println!("\n{}$ dwcp cluster join --peer {peer} --token TOKEN", node.name);
     node.run(&["cluster", "join", "--peer", &peer, "--token", &secret])
 }
 
-/// The leader is replaced by a program that has its keys and lies. Afterwards the node is let go, and comes back with
-/// new keys: what was said with the old ones stays said.
-fn lie(nodes: &mut [Node], story: &mut Story, janitor: &mut Janitor) -> Result<()> {
-    let liar = leader(&nodes[1])?;
-    let other = (liar + 1) % nodes.len();
-    nodes[liar].kill()?;
-    if !nodes[liar].lie(janitor)? {
-        println!("demo: nobody lies: {} is not built", Node::LIAR);
-        return nodes[liar].spawn(janitor);
+/// Replaces the leader with a Byzantine program that uses its keys. Afterwards the node is removed and rejoins with new
+/// keys, because the evidence against the old keys remains.
+fn run_byzantine(nodes: &mut [Node], workload: &mut Workload, janitor: &mut Janitor) -> Result<()> {
+    let faulty = leader(&nodes[1])?;
+    let other = (faulty + 1) % nodes.len();
+    nodes[faulty].kill()?;
+    if !nodes[faulty].run_byzantine(janitor)? {
+        println!("demo: no Byzantine member: {} is not built", Node::BYZANTINE);
+        return nodes[faulty].spawn(janitor);
     }
-    let name = nodes[liar].name;
-    story.decide(
+    let name = nodes[faulty].name;
+    workload.decide(
         nodes,
         other,
-        &format!("{name}, who led, lies: one thing here, another there, and false proofs"),
+        &format!("{name}, the leader, is Byzantine: it equivocates and forges proofs"),
     )?;
     nodes[other].show(&["cluster", "list"])?;
-    nodes[liar].kill()?;
-    // Whoever saw it lie seconds it. Where nobody else did, it takes an operator at another member: one alone may be
-    // lying.
+    nodes[faulty].kill()?;
+    // Members that saw the misbehaviour approve the removal automatically. If no other member saw it, a second member
+    // must approve it by hand, because a single member could itself be faulty.
     let arguments = ["cluster", "remove", name];
     nodes[other].show(&arguments).or_else(|_| nodes[(other + 1) % nodes.len()].show(&arguments))?;
-    nodes[liar].spawn(janitor)?;
-    nodes[liar].show(&["cluster", "leave", "--force"])?;
-    join(&nodes[other], &nodes[liar])?;
-    story.compare(nodes, &format!("{name} is back, with new keys"))
+    nodes[faulty].spawn(janitor)?;
+    nodes[faulty].show(&["cluster", "leave", "--force"])?;
+    join(&nodes[other], &nodes[faulty])?;
+    workload.compare(nodes, &format!("{name} is back, with new keys"))
 }
 
-/// Number of the node that leads: the committee's order begins with the view.
+/// The index of the leader, which follows from the view number.
 fn leader(node: &Node) -> Result<usize> {
     node.wait_until_it_decides()?;
-    let status = node.ask(&["debug", "consensus"])?;
+    let status = node.query(&["debug", "consensus"])?;
     let mark: usize = status.text("mark").parse().context("the view")?;
     Ok((mark / 2) % NAMES.len())
 }
 
-/// What was decided so far.
-struct Story {
+/// The keys committed so far.
+struct Workload {
     written: usize,
 }
 
-impl Story {
-    fn decide(&mut self, nodes: &[Node], speaker: usize, situation: &str) -> Result<()> {
+impl Workload {
+    fn decide(&mut self, nodes: &[Node], proposer: usize, scenario: &str) -> Result<()> {
         let mut slowest = Duration::ZERO;
         let begun = Instant::now();
         for _ in 0..COMMANDS {
             let start = Instant::now();
             let (key, value) = (format!("step/{}", self.written), format!("{}", self.written));
-            let set = || nodes[speaker].run(&["cluster", "set", &key, &value]);
+            let set = || nodes[proposer].run(&["cluster", "set", &key, &value]);
             while let Err(error) = set() {
-                if start.elapsed() > PATIENCE {
-                    return Err(error).with_context(|| format!("nothing is decided while {situation}"));
+                if start.elapsed() > TIMEOUT {
+                    return Err(error).with_context(|| format!("nothing was committed after: {scenario}"));
                 }
             }
             self.written += 1;
             slowest = slowest.max(start.elapsed());
         }
         println!(
-            "demo: {situation}: {COMMANDS} commands decided in {:.2} s, the slowest in {:.2} s",
+            "demo: {scenario}: {COMMANDS} commands committed in {:.2} s, the slowest in {:.2} s",
             begun.elapsed().as_secs_f64(),
             slowest.as_secs_f64()
         );
         Ok(())
     }
 
-    /// Every node reads everything that was decided.
-    fn compare(&self, nodes: &[Node], situation: &str) -> Result<()> {
+    /// Checks that every node reads the first, middle and last committed key.
+    fn compare(&self, nodes: &[Node], scenario: &str) -> Result<()> {
         let begun = Instant::now();
         for node in nodes {
             for number in [0, self.written / 2, self.written - 1] {
                 let (key, value) = (format!("step/{number}"), number.to_string());
                 loop {
-                    let found = node.ask(&["cluster", "get", &key]);
+                    let found = node.query(&["cluster", "get", &key]);
                     match &found {
                         Ok(found) if found.text("value") == value => break,
-                        _ if begun.elapsed() > PATIENCE => {
+                        _ if begun.elapsed() > TIMEOUT => {
                             bail!("{} does not read {key} as {value}: {found:?}", node.name)
                         }
                         _ => std::thread::sleep(Duration::from_millis(100)),
@@ -173,34 +173,34 @@ impl Story {
             }
         }
         let seconds = begun.elapsed().as_secs_f64();
-        println!("demo: {situation}: all four read the same {seconds:.2} s later");
+        println!("demo: {scenario}: all four read the same {seconds:.2} s later");
         Ok(())
     }
 }
 
-/// What joins the nodes.
-struct Road {
+/// The network that connects the nodes.
+struct Network {
     /// The namespace of the bridge; `None` on loopback.
     hub: Option<String>,
     shown: String,
 }
 
-impl Road {
-    /// A bridge between namespaces where we may, else loopback.
-    fn lay(run: &Path, janitor: &mut Janitor) -> Self {
+impl Network {
+    /// Creates bridged namespaces if permitted, and otherwise uses loopback.
+    fn create(run: &Path, janitor: &mut Janitor) -> Self {
         match Self::bridge(run, janitor) {
             Ok(hub) => {
                 let shown = "network namespaces, 10.78.0.1 to 10.78.0.4 on a bridge".into();
                 Self { hub: Some(hub), shown }
             }
             Err(error) => {
-                let shown = format!("loopback addresses, without own network namespaces: {error:#}");
+                let shown = format!("loopback addresses, without network namespaces: {error:#}");
                 Self { hub: None, shown }
             }
         }
     }
 
-    /// The namespace of the bridge. All of them have the name of the directory `run`.
+    /// Creates the namespaces, all named after the directory `run`, and returns the one with the bridge.
     fn bridge(run: &Path, janitor: &mut Janitor) -> Result<String> {
         if !shell::is_root() {
             bail!("not root");
@@ -229,7 +229,7 @@ impl Road {
     }
 
     fn cut_shown(&self) -> &'static str {
-        if self.hub.is_some() { "is cut off (its link is down)" } else { "says nothing (SIGSTOP)" }
+        if self.hub.is_some() { "is cut off (its link is down)" } else { "is suspended (SIGSTOP)" }
     }
 
     fn cut(&self, node: &Node) -> Result<()> {
@@ -239,7 +239,7 @@ impl Road {
         }
     }
 
-    fn mend(&self, node: &Node) -> Result<()> {
+    fn restore(&self, node: &Node) -> Result<()> {
         match &self.hub {
             Some(hub) => ip(&["-n", hub, "link", "set", &format!("port{}", node.number), "up"]),
             None => node.signal("CONT"),
@@ -251,7 +251,7 @@ fn ip(arguments: &[&str]) -> Result<()> {
     shell::run_quietly(Command::new("ip").args(arguments)).map(drop)
 }
 
-/// A control that is a member.
+/// A control daemon that acts as a cluster member.
 struct Node {
     name: &'static str,
     number: usize,
@@ -262,11 +262,17 @@ struct Node {
 }
 
 impl Node {
-    fn start(number: usize, road: &Road, run: &Path, programs: &Path, janitor: &mut Janitor) -> Result<Self> {
+    fn start(
+        number: usize,
+        network: &Network,
+        run: &Path,
+        programs: &Path,
+        janitor: &mut Janitor,
+    ) -> Result<Self> {
         let name = NAMES[number];
         let home = run.join(name);
         fs::create_dir_all(&home).with_context(|| home.display().to_string())?;
-        let namespace = road.hub.as_ref().map(|hub| Road::namespace(hub, number));
+        let namespace = network.hub.as_ref().map(|hub| Network::namespace(hub, number));
         let own = number + 1;
         let host = if namespace.is_some() { format!("10.78.0.{own}") } else { format!("127.0.78.{own}") };
         let configuration = format!(
@@ -291,7 +297,7 @@ impl Node {
         self.begin(command, janitor)?;
         let begun = Instant::now();
         while self.run(&["peers"]).is_err() {
-            if begun.elapsed() > PATIENCE {
+            if begun.elapsed() > TIMEOUT {
                 bail!("{} does not answer", self.name);
             }
             std::thread::sleep(Duration::from_millis(50));
@@ -299,33 +305,34 @@ impl Node {
         Ok(())
     }
 
-    /// `debug consensus` fails until a probe of the node itself has come through, which is made every few seconds.
+    /// Waits for `debug consensus`, which fails until one of the node's own probes has committed. Probes run every few
+    /// seconds.
     fn wait_until_it_decides(&self) -> Result<()> {
         let begun = Instant::now();
         while let Err(error) = self.run(&["debug", "consensus"]) {
-            if begun.elapsed() > PATIENCE {
-                return Err(error).with_context(|| format!("{} decides nothing", self.name));
+            if begun.elapsed() > TIMEOUT {
+                return Err(error).with_context(|| format!("{} commits nothing", self.name));
             }
             std::thread::sleep(Duration::from_millis(100));
         }
         Ok(())
     }
 
-    /// The member that lies, beside the other programs.
-    const LIAR: &str = "examples/liar";
+    /// The Byzantine member, relative to the programs' directory.
+    const BYZANTINE: &str = "examples/liar";
 
-    /// Has a liar take its place; false where there is none.
-    fn lie(&mut self, janitor: &mut Janitor) -> Result<bool> {
-        if !self.programs.join(Self::LIAR).is_file() {
+    /// Starts the Byzantine program in this node's place. Returns false if it is not built.
+    fn run_byzantine(&mut self, janitor: &mut Janitor) -> Result<bool> {
+        if !self.programs.join(Self::BYZANTINE).is_file() {
             return Ok(false);
         }
-        let mut command = self.at_home(Self::LIAR);
+        let mut command = self.at_home(Self::BYZANTINE);
         command.arg(self.home.join("state"));
         self.begin(command, janitor)?;
         Ok(true)
     }
 
-    /// One of the programs, where this node's addresses are.
+    /// A command that runs `program` in this node's network namespace.
     fn at_home(&self, program: &str) -> Command {
         let program = self.programs.join(program);
         let Some(namespace) = &self.namespace else { return shell::command(program) };
@@ -361,16 +368,16 @@ impl Node {
     }
 
     fn run(&self, arguments: &[&str]) -> Result<()> {
-        shell::run_quietly(&mut shell::bounded(&self.dwcp(arguments), PATIENCE)).map(drop)
+        shell::run_quietly(&mut shell::bounded(&self.dwcp(arguments), TIMEOUT)).map(drop)
     }
 
-    fn ask(&self, arguments: &[&str]) -> Result<serde_json::Value> {
+    fn query(&self, arguments: &[&str]) -> Result<serde_json::Value> {
         Ok(serde_json::from_str(&shell::run_quietly(self.dwcp(arguments).arg("--json"))?)?)
     }
 
     fn show(&self, arguments: &[&str]) -> Result<()> {
         println!("\n{}$ dwcp {}", self.name, arguments.join(" "));
-        shell::run(&mut shell::bounded(&self.dwcp(arguments), PATIENCE))
+        shell::run(&mut shell::bounded(&self.dwcp(arguments), TIMEOUT))
     }
 
     fn print_log_end(&self) {
@@ -383,7 +390,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // The janitor ends what is left.
+        // The janitor kills the process if this fails.
         drop(self.kill());
     }
 }

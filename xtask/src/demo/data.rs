@@ -1,5 +1,4 @@
-//! What the demo sends: real files of this machine, the same ones on every run. Chooses them and joins the large file;
-//! sends nothing.
+//! Selects the demo's data: real files of this machine, the same on every run. Also builds the large file.
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -7,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 
-/// Directories to send, and what is in them.
+/// The directories to send, with their totals.
 #[derive(Debug, Default)]
 pub(super) struct Choice {
-    /// Directories; their last names differ.
+    /// Directories with distinct base names.
     pub(super) directories: Vec<PathBuf>,
     /// Content of all their files, in bytes.
     pub(super) bytes: u64,
@@ -18,14 +17,14 @@ pub(super) struct Choice {
     pub(super) entries: u64,
 }
 
-/// Directories of `/usr/share` and `/usr/lib`, by name, as long as they fit the bounds.
+/// Selects directories of `/usr/share` and `/usr/lib` in name order, within the size limits.
 pub(super) fn of_the_machine() -> Choice {
     let mut choice = Choice::default();
     let mut names = BTreeSet::new();
     for (root, bytes_max, entries_max) in ROOTS {
         for directory in directories(Path::new(root)) {
             let Some(name) = directory.file_name().map(std::ffi::OsStr::to_owned) else { continue };
-            let room = Size {
+            let limit = Size {
                 bytes: bytes_max.saturating_sub(choice.bytes),
                 entries: entries_max.saturating_sub(choice.entries),
             };
@@ -33,7 +32,7 @@ pub(super) fn of_the_machine() -> Choice {
             if names.contains(&name) {
                 continue;
             }
-            if let Some(size) = measure(&directory, room) {
+            if let Some(size) = measure(&directory, limit) {
                 choice.bytes += size.bytes;
                 choice.entries += size.entries;
                 choice.directories.push(directory);
@@ -44,26 +43,26 @@ pub(super) fn of_the_machine() -> Choice {
     choice
 }
 
-/// The directory that the command line names.
+/// Selects the directory given on the command line.
 ///
 /// # Errors
-/// It is none, is empty, or cannot be read.
+/// It is not a directory or cannot be read.
 pub(super) fn named(directory: &Path) -> Result<Choice> {
     let directory = directory.canonicalize().with_context(|| directory.display().to_string())?;
     let unlimited = Size { bytes: u64::MAX, entries: u64::MAX };
     let Some(size) = measure(&directory, unlimited) else {
-        bail!("{} cannot be read to its end", directory.display());
+        bail!("{} cannot be read completely", directory.display());
     };
     if !directory.is_dir() || directory.file_name().is_none() {
-        bail!("{} is no directory with a name", directory.display());
+        bail!("{} is not a named directory", directory.display());
     }
     Ok(Choice { directories: vec![directory], bytes: size.bytes, entries: size.entries })
 }
 
-/// Joins files of `/usr/lib` to one; its length in bytes.
+/// Concatenates files of `/usr/lib` into one file and returns its length in bytes.
 ///
 /// # Errors
-/// It cannot be written, or there are no such files.
+/// It cannot be written, or there are no suitable files.
 pub(super) fn write_large_file(path: &Path) -> Result<u64> {
     let mut large = File::create(path).with_context(|| path.display().to_string())?;
     let mut length = 0;
@@ -77,7 +76,7 @@ pub(super) fn write_large_file(path: &Path) -> Result<u64> {
                 break;
             }
         }
-        // Round and round until it is long enough: but there must be something.
+        // The sources are repeated until the file is long enough, so each pass must add something.
         if length == before {
             bail!("/usr/lib has no large files to join");
         }
@@ -85,19 +84,19 @@ pub(super) fn write_large_file(path: &Path) -> Result<u64> {
     Ok(length)
 }
 
-/// One of them to fetch back: the first of a handy size, else the first.
+/// Selects a directory to fetch back: the first of moderate size, otherwise the first.
 pub(super) fn small(directories: &[PathBuf]) -> &Path {
-    let room = Size { bytes: SMALL_BYTES_MAX, entries: SMALL_ENTRIES_MAX };
+    let limit = Size { bytes: SMALL_BYTES_MAX, entries: SMALL_ENTRIES_MAX };
     let is_small =
-        |directory: &&PathBuf| measure(directory, room).is_some_and(|size| size.bytes >= SMALL_BYTES_MIN);
+        |directory: &&PathBuf| measure(directory, limit).is_some_and(|size| size.bytes >= SMALL_BYTES_MIN);
     let first = directories.first().map_or(Path::new("/"), PathBuf::as_path);
     directories.iter().find(is_small).map_or(first, PathBuf::as_path)
 }
 
-/// Room that the large file takes, at each end.
+/// Size of the large file, which both nodes store.
 pub(super) const LARGE_FILE_BYTES: u64 = 512 << 20;
 
-/// Shared libraries and the like of at least a mebibyte, by name.
+/// Files of at least 1 MiB in `/usr/lib`, such as shared libraries, sorted by name.
 fn large_files() -> Vec<PathBuf> {
     let mut folders = vec![PathBuf::from("/usr/lib")];
     folders.extend(directories(Path::new("/usr/lib")));
@@ -125,8 +124,8 @@ struct Size {
     entries: u64,
 }
 
-/// What is in a directory; `None` where it is more than the room, or not everything can be read or sent.
-fn measure(directory: &Path, room: Size) -> Option<Size> {
+/// The size of a tree, or `None` if it exceeds `limit` or has an entry that cannot be read or sent.
+fn measure(directory: &Path, limit: Size) -> Option<Size> {
     let mut size = Size { bytes: 0, entries: 1 };
     let mut waiting = vec![directory.to_owned()];
     while let Some(directory) = waiting.pop() {
@@ -142,7 +141,7 @@ fn measure(directory: &Path, room: Size) -> Option<Size> {
             } else if !metadata.is_symlink() {
                 return None;
             }
-            if size.bytes > room.bytes || size.entries > room.entries {
+            if size.bytes > limit.bytes || size.entries > limit.entries {
                 return None;
             }
         }
@@ -150,7 +149,7 @@ fn measure(directory: &Path, room: Size) -> Option<Size> {
     Some(size)
 }
 
-/// Roots, and how many bytes and entries there may be when each is done.
+/// Each root, with the cumulative limits on bytes and entries.
 const ROOTS: [(&str, u64, u64); 2] = [("/usr/share", 160 << 20, 8_000), ("/usr/lib", 400 << 20, 12_000)];
 const SMALL_BYTES_MIN: u64 = 1 << 20;
 const SMALL_BYTES_MAX: u64 = 32 << 20;
@@ -173,12 +172,12 @@ mod tests {
     }
 
     #[test]
-    fn rooms_are_kept() {
-        let room = |bytes, entries| Size { bytes, entries };
+    fn limits_are_enforced() {
+        let limit = |bytes, entries| Size { bytes, entries };
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-        assert!(measure(&directory, room(1, u64::MAX)).is_none());
-        assert!(measure(&directory, room(u64::MAX, 3)).is_none());
-        assert!(measure(&directory, room(u64::MAX, u64::MAX)).is_some_and(|size| size.entries > 3));
+        assert!(measure(&directory, limit(1, u64::MAX)).is_none());
+        assert!(measure(&directory, limit(u64::MAX, 3)).is_none());
+        assert!(measure(&directory, limit(u64::MAX, u64::MAX)).is_some_and(|size| size.entries > 3));
         assert!(named(Path::new("/dev/null")).is_err());
     }
 }

@@ -1,6 +1,6 @@
-//! Cleans up after the demo, however it ends. A second process of this program in a process group of its own, which
-//! Ctrl-C does not reach, holds the list of what was made; when the demo's end of the pipe closes it removes all of
-//! it. So an interrupt, a `kill -9` and a panic leave nothing behind, without a signal handler. Called by the demo.
+//! Cleans up after the demo, however it exits. A second process runs in its own process group, which Ctrl-C does not
+//! reach, and is sent the list of created resources over a pipe. When the pipe closes, it removes them. An interrupt,
+//! `kill -9` or a panic therefore leaves nothing behind, and no signal handler is needed.
 use std::fs::{self, Permissions};
 use std::io::{BufRead as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
@@ -15,14 +15,14 @@ use anyhow::{Context as _, Result, bail};
 use super::process;
 use crate::shell;
 
-/// The demo's end: what is told here is removed at the end.
+/// The demo's handle to the cleanup process.
 pub(super) struct Janitor {
     child: Child,
     orders: Option<ChildStdin>,
 }
 
 impl Janitor {
-    /// Starts the other process.
+    /// Starts the cleanup process.
     ///
     /// # Errors
     /// It cannot be started.
@@ -30,52 +30,52 @@ impl Janitor {
         let program = std::env::current_exe().context("find the program itself")?;
         let mut command = Command::new(program);
         command.args(["demo", ARGUMENT]).process_group(0).stdin(Stdio::piped());
-        let mut child = command.spawn().context("start the process that cleans up")?;
+        let mut child = command.spawn().context("start the cleanup process")?;
         let orders = child.stdin.take();
         Ok(Self { child, orders })
     }
 
-    /// A process to end, with all that it started.
+    /// Registers a process to terminate.
     ///
     /// # Errors
-    /// The other process is gone.
+    /// The cleanup process has exited.
     pub(super) fn process(&mut self, pid: u32) -> Result<()> {
         let start = process::start_ticks(pid).unwrap_or(0);
         self.order(&format!("process {pid} {start}"))
     }
 
-    /// A network namespace to delete; told before it is made.
+    /// Registers a network namespace to delete. Call it before creating the namespace.
     ///
     /// # Errors
-    /// The other process is gone.
+    /// The cleanup process has exited.
     pub(super) fn namespace(&mut self, name: &str) -> Result<()> {
         self.order(&format!("namespace {name}"))
     }
 
-    /// A directory to remove with all that is in it; told before it is made.
+    /// Registers a directory to remove recursively. Call it before creating the directory.
     ///
     /// # Errors
-    /// The other process is gone.
+    /// The cleanup process has exited.
     pub(super) fn directory(&mut self, path: &Path) -> Result<()> {
         self.order(&format!("directory {}", path.display()))
     }
 
-    /// Everything stays.
+    /// Cancels the cleanup.
     ///
     /// # Errors
-    /// The other process is gone.
+    /// The cleanup process has exited.
     pub(super) fn keep(&mut self) -> Result<()> {
         self.order("keep")
     }
 
-    /// Cleans up and waits for it.
+    /// Starts the cleanup and waits for it.
     ///
     /// # Errors
-    /// Something is left; the other process has said what.
+    /// Something could not be removed; the cleanup process has printed what.
     pub(super) fn finish(mut self) -> Result<()> {
         self.order("finish")?;
         drop(self.orders.take());
-        let status = self.child.wait().context("wait for the process that cleans up")?;
+        let status = self.child.wait().context("wait for the cleanup process")?;
         if !status.success() {
             bail!("not everything could be cleaned up");
         }
@@ -83,17 +83,17 @@ impl Janitor {
     }
 
     fn order(&mut self, order: &str) -> Result<()> {
-        let Some(orders) = &mut self.orders else { bail!("nobody cleans up any more") };
-        writeln!(orders, "{order}").context("tell the process that cleans up")
+        let Some(orders) = &mut self.orders else { bail!("the cleanup has already finished") };
+        writeln!(orders, "{order}").context("write to the cleanup process")
     }
 }
 
-/// The hidden argument that makes this program the other process.
+/// The hidden argument that runs this program as the cleanup process.
 pub(super) const ARGUMENT: &str = "--janitor";
 
-/// Life of the other process; whether everything could be removed.
+/// The main function of the cleanup process. Returns whether everything was removed.
 pub(super) fn serve() -> bool {
-    let mut orders = Orders::default();
+    let mut orders = Cleanup::default();
     for line in std::io::stdin().lock().lines().map_while(Result::ok) {
         orders.note(&line);
     }
@@ -101,17 +101,17 @@ pub(super) fn serve() -> bool {
         return true;
     }
     if !orders.finish {
-        say("demo: interrupted; cleaning up");
+        report("demo: interrupted; cleaning up");
     }
-    let complaints = orders.carry_out();
-    for complaint in &complaints {
-        say(&format!("demo: not cleaned up: {complaint}"));
+    let errors = orders.run();
+    for error in &errors {
+        report(&format!("demo: not cleaned up: {error}"));
     }
-    complaints.is_empty()
+    errors.is_empty()
 }
 
 #[derive(Debug, Default)]
-struct Orders {
+struct Cleanup {
     processes: Vec<(u32, u64)>,
     namespaces: Vec<String>,
     directories: Vec<PathBuf>,
@@ -119,7 +119,7 @@ struct Orders {
     finish: bool,
 }
 
-impl Orders {
+impl Cleanup {
     fn note(&mut self, line: &str) {
         let (kind, rest) = line.split_once(' ').unwrap_or((line, ""));
         match kind {
@@ -137,13 +137,13 @@ impl Orders {
         }
     }
 
-    fn carry_out(&self) -> Vec<String> {
-        let mut complaints = Vec::new();
+    fn run(&self) -> Vec<String> {
+        let mut errors = Vec::new();
         self.signal_all("TERM");
         if !self.wait_for_all(TERM_MAX) {
             self.signal_all("KILL");
             if !self.wait_for_all(KILL_MAX) {
-                complaints.push("a process does not end".to_owned());
+                errors.push("a process did not exit".to_owned());
             }
         }
         for name in &self.namespaces {
@@ -151,28 +151,33 @@ impl Orders {
             if known
                 && let Err(error) = shell::run_quietly(Command::new("ip").args(["netns", "delete", name]))
             {
-                complaints.push(error.to_string());
+                errors.push(error.to_string());
             }
         }
         for directory in &self.directories {
             if let Err(error) = remove(directory) {
-                complaints.push(format!("{}: {error}", directory.display()));
+                errors.push(format!("{}: {error}", directory.display()));
             }
         }
-        complaints
+        errors
     }
 
     fn signal_all(&self, signal: &str) {
-        for &(pid, start) in self.processes.iter().filter(|(pid, start)| lives(*pid, *start)) {
+        for &(pid, start) in self.processes.iter().filter(|(pid, start)| is_running(*pid, *start)) {
             debug_assert!(start > 0, "a process that lives has started");
-            // One that ends meanwhile is as good.
-            shell::ask(Command::new("sh").args(["-c", "kill -s \"$0\" \"$1\"", signal, &pid.to_string()]));
+            // A failure means that the process has already exited.
+            shell::try_output(Command::new("sh").args([
+                "-c",
+                "kill -s \"$0\" \"$1\"",
+                signal,
+                &pid.to_string(),
+            ]));
         }
     }
 
     fn wait_for_all(&self, limit: Duration) -> bool {
         let started = Instant::now();
-        while self.processes.iter().any(|(pid, start)| lives(*pid, *start)) {
+        while self.processes.iter().any(|(pid, start)| is_running(*pid, *start)) {
             if started.elapsed() > limit {
                 return false;
             }
@@ -182,37 +187,37 @@ impl Orders {
     }
 }
 
-/// Whether it is still the same process, and has not ended.
-fn lives(pid: u32, start: u64) -> bool {
+/// Whether the process is still running and its PID has not been reused.
+fn is_running(pid: u32, start: u64) -> bool {
     process::start_ticks(pid) == Some(start) && !process::is_zombie(pid)
 }
 
-/// Removes a tree; copies of directories that nobody may write are made writable first.
+/// Removes a tree, making read-only directories writable if necessary.
 fn remove(directory: &Path) -> std::io::Result<()> {
     if fs::remove_dir_all(directory).is_ok() || !directory.exists() {
         return Ok(());
     }
-    open_up(directory)?;
+    make_writable(directory)?;
     fs::remove_dir_all(directory)
 }
 
-fn open_up(directory: &Path) -> std::io::Result<()> {
+fn make_writable(directory: &Path) -> std::io::Result<()> {
     fs::set_permissions(directory, Permissions::from_mode(0o700))?;
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {
-            open_up(&entry.path())?;
+            make_writable(&entry.path())?;
         }
     }
     Ok(())
 }
 
-fn say(text: &str) {
+fn report(text: &str) {
     // The terminal may be gone.
     writeln!(std::io::stderr(), "{text}").unwrap_or_default();
 }
 
-/// `dwcp server` gives each half 10 s.
+/// `dwcp server` gives each daemon 10 s to stop.
 const TERM_MAX: Duration = Duration::from_secs(22);
 const KILL_MAX: Duration = Duration::from_secs(5);
 
@@ -221,8 +226,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn orders_are_understood_and_noise_is_not() {
-        let mut orders = Orders::default();
+    fn valid_lines_are_parsed_and_others_ignored() {
+        let mut orders = Cleanup::default();
         for line in ["process 12 34", "process x y", "namespace a", "directory /a b", "finish", "", "dance"] {
             orders.note(line);
         }
@@ -232,18 +237,18 @@ mod tests {
     }
 
     #[test]
-    fn everything_ordered_is_removed() {
+    fn everything_registered_is_removed() {
         let directory = std::env::temp_dir().join(format!("dwcp-demo-test-{}", std::process::id()));
         fs::create_dir_all(directory.join("a")).unwrap();
         fs::set_permissions(directory.join("a"), Permissions::from_mode(0o500)).unwrap();
         let mut child = Command::new("sleep").arg("60").stdin(Stdio::null()).spawn().unwrap();
         let start = process::start_ticks(child.id()).unwrap();
-        let orders = Orders {
+        let orders = Cleanup {
             processes: vec![(child.id(), start)],
             directories: vec![directory.clone()],
-            ..Orders::default()
+            ..Cleanup::default()
         };
-        assert!(orders.carry_out().is_empty());
+        assert!(orders.run().is_empty());
         assert!(!directory.exists() && !child.wait().unwrap().success());
     }
 }

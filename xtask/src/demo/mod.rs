@@ -1,6 +1,6 @@
-//! `demo`: installs what is missing, builds, starts two nodes, sends real files of this machine from one to the other,
-//! fetches some back, compares everything, and shows the figures. This file is the order of events; nothing that it
-//! makes outlives it unless `--keep` says so.
+//! `demo`: installs missing tools, builds, starts two nodes, sends real files of this machine, fetches some back,
+//! verifies everything and prints statistics. This file holds the sequence of steps. Nothing is left behind unless
+//! `--keep` is given.
 mod cluster;
 mod data;
 mod janitor;
@@ -29,24 +29,24 @@ const SENDER: &str = "berlin";
 /// Entry point of the command.
 ///
 /// # Errors
-/// Anything does not work, or what arrived differs from what was sent.
+/// A step fails, or the received data differs from the source.
 pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     if arguments.first().is_some_and(|argument| argument == janitor::ARGUMENT) {
         return Ok(if janitor::serve() { Outcome::Done } else { Outcome::Failed(1) });
     }
     let options = match Options::parse(arguments) {
         Ok(options) => options,
-        Err(complaint) => {
-            eprintln!("xtask demo: {complaint}");
+        Err(message) => {
+            eprintln!("xtask demo: {message}");
             return Ok(Outcome::Usage);
         }
     };
     let programs = match &options.programs {
-        Some(folder) => folder.canonicalize().with_context(|| folder.display().to_string())?,
+        Some(directory) => directory.canonicalize().with_context(|| directory.display().to_string())?,
         None => {
             setup::prepare(&[setup::Group::Demo]);
             if options.subject == Subject::Cluster {
-                build::liar()?;
+                build::byzantine_member()?;
             }
             build::programs(build::DEMO_PROFILE)?
         }
@@ -65,7 +65,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     cleaned?;
     let shown = match options.subject {
         Subject::Transfers => "everything is equal at both ends",
-        Subject::Cluster => "everything that was decided is the same at all four",
+        Subject::Cluster => "all four nodes have the same committed state",
     };
     println!("\ndemo: {shown} ({:.1} s)", started.elapsed().as_secs_f64());
     Ok(Outcome::Done)
@@ -77,18 +77,18 @@ struct Options {
     programs: Option<PathBuf>,
     afterwards: Afterwards,
     subject: Subject,
-    /// Without the large file, and of a program only its beginning.
+    /// Skip the large file and truncate the versioned file.
     short: bool,
 }
 
-/// What is shown.
+/// Which demo to run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Subject {
     Transfers,
     Cluster,
 }
 
-/// What becomes of the nodes.
+/// What happens to the nodes afterwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Afterwards {
     CleanUp,
@@ -124,7 +124,7 @@ impl Options {
     }
 }
 
-/// Everything between the start and the end of the janitor.
+/// Runs the transfer demo, registering everything that it creates with the janitor.
 fn show(options: &Options, programs: &Path, janitor: &mut Janitor) -> Result<()> {
     let choice = match &options.data {
         Some(directory) => data::named(directory)?,
@@ -138,21 +138,24 @@ fn show(options: &Options, programs: &Path, janitor: &mut Janitor) -> Result<()>
     let large_bytes = if options.data.is_none() && !options.short { data::LARGE_FILE_BYTES } else { 0 };
     let program_bytes = if options.short { versions::SHORT_BYTES } else { u64::MAX };
     // Copies at the receiver, the large file at the sender, and what is fetched back.
-    let run = place::find(choice.bytes.saturating_mul(2).saturating_add(2 * large_bytes + ROOM_BYTES))?;
+    let run = place::find(choice.bytes.saturating_mul(2).saturating_add(2 * large_bytes + SPACE_BYTES))?;
     janitor.directory(&run)?;
     fs::create_dir_all(&run).with_context(|| run.display().to_string())?;
-    let (sites, road) = network::lay(janitor)?;
-    println!("\ndemo: two nodes, berlin and paris, on {road}; their files are in {}", run.display());
+    let (sites, network) = network::create(janitor)?;
+    println!("\ndemo: two nodes, berlin and paris, on {network}; their files are in {}", run.display());
     let [first, second] = sites;
     let berlin = Node::start(SENDER, first, &run, programs, janitor)?;
     let paris = Node::start("paris", second, &run, programs, janitor)?;
-    berlin.meet(&paris)?;
-    paris.meet(&berlin)?;
-    println!("demo: each made its identity and knows the other by it: paris is {}", paris.fingerprint);
+    berlin.add_peer(&paris)?;
+    paris.add_peer(&berlin)?;
+    println!(
+        "demo: each node created an identity and added the other as a peer; paris is {}",
+        paris.fingerprint
+    );
     let nodes = [&berlin, &paris];
     let result = transfer(&choice, (large_bytes, program_bytes), (&run, programs), nodes);
     let (jobs, equal) = result.inspect_err(|_| {
-        eprintln!("demo: the ends of the logs:{}{}", berlin.log_end(), paris.log_end());
+        eprintln!("demo: last log lines:{}{}", berlin.log_end(), paris.log_end());
     })?;
     report::print(&jobs, nodes)?;
     println!(
@@ -162,7 +165,7 @@ fn show(options: &Options, programs: &Path, janitor: &mut Janitor) -> Result<()>
         equal.entries
     );
     if options.afterwards == Afterwards::Keep {
-        print_farewell(&run, programs, nodes);
+        print_keep_instructions(&run, programs, nodes);
     }
     Ok(())
 }
@@ -229,14 +232,14 @@ fn transfer(
     Ok((jobs, equal))
 }
 
-/// Runs one transfer from the first node in the terminal and asks how it was.
+/// Runs one transfer on the first node with visible output, and collects its statistics.
 fn make(title: &str, command: &str, arguments: &[OsString], nodes: [&Node; 2]) -> Result<Job> {
     let cpu = || nodes.map(|node| process::cpu_s(node.dataplane));
     let before = cpu();
     let arguments: Vec<&OsStr> = arguments.iter().map(OsString::as_os_str).collect();
     nodes[0].show(command, &arguments)?;
     let [sender, receiver] = cpu();
-    let newest = nodes[0].ask(&["transfers", "--limit", "1"])?;
+    let newest = nodes[0].query(&["transfers", "--limit", "1"])?;
     let Some(transfer) = newest.list("transfers").first().cloned() else {
         bail!("{title}: no transfer is known")
     };
@@ -246,20 +249,20 @@ fn make(title: &str, command: &str, arguments: &[OsString], nodes: [&Node; 2]) -
     Ok(Job { title: title.to_owned(), transfer, cpu_s: [sender - before[0], receiver - before[1]] })
 }
 
-/// Some of many, for a line in the terminal.
+/// Abbreviates a list of directories for display.
 fn shown(directories: &[PathBuf]) -> String {
     let names: Vec<_> = directories.iter().take(SHOWN_MAX).map(|path| path.display().to_string()).collect();
     let more = if directories.len() > SHOWN_MAX { " …" } else { "" };
     format!("{}{more}", names.join(" "))
 }
 
-fn print_farewell(run: &Path, programs: &Path, nodes: [&Node; 2]) {
-    println!("\nThe nodes stay. Talk to them:");
+fn print_keep_instructions(run: &Path, programs: &Path, nodes: [&Node; 2]) {
+    println!("\nThe nodes are still running. To query them:");
     for node in nodes {
         println!("  {} --socket {} status", programs.join("dwcp").display(), node.socket().display());
         println!("  curl --unix-socket {} http://localhost/metrics", node.socket().display());
     }
-    println!("Take them away:");
+    println!("To remove them:");
     println!("  kill {} {}", nodes[0].supervisor, nodes[1].supervisor);
     for name in nodes.iter().filter_map(|node| node.site.namespace.as_ref()) {
         println!("  ip netns delete {name}");
@@ -267,8 +270,8 @@ fn print_farewell(run: &Path, programs: &Path, nodes: [&Node; 2]) {
     println!("  rm -r {}", run.display());
 }
 
-/// Identities, logs, stores of two nodes, versions of a program, and what file systems need themselves.
-const ROOM_BYTES: u64 = 512 << 20;
+/// Space for both nodes' identities, logs and stores, the versioned file, and file system overhead.
+const SPACE_BYTES: u64 = 512 << 20;
 const SHOWN_MAX: usize = 4;
 
 #[cfg(test)]
@@ -289,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_name_the_way_out() {
+    fn errors_suggest_a_fix() {
         assert!(parse("--kepe").unwrap_err().contains("'--keep'"));
         assert!(parse("--data").unwrap_err().contains("needs a directory"));
     }

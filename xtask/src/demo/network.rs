@@ -1,5 +1,5 @@
-//! The road between the two nodes: two network namespaces of our own joined by a veth pair where we may, else
-//! loopback. Called by the demo; removed by its janitor.
+//! The network between the two demo nodes: two namespaces joined by a veth pair if permitted, otherwise loopback. The
+//! janitor removes it.
 use std::net::TcpListener;
 use std::process::Command;
 
@@ -29,24 +29,24 @@ impl Site {
     }
 }
 
-/// Makes the sites, and says in one line what they are.
+/// Creates both sites and returns them with a one-line description.
 ///
 /// # Errors
-/// There is not even loopback.
-pub(super) fn lay(janitor: &mut Janitor) -> Result<([Site; 2], String)> {
-    let trouble = if !shell::is_root() {
+/// No loopback port can be bound.
+pub(super) fn create(janitor: &mut Janitor) -> Result<([Site; 2], String)> {
+    let reason = if !shell::is_root() {
         "not root".to_owned()
     } else {
         match namespaces(janitor) {
             Ok(sites) => {
-                let road = "two network namespaces, 10.77.0.1 and 10.77.0.2 on a veth pair".to_owned();
-                return Ok((sites, road));
+                let description = "two network namespaces, 10.77.0.1 and 10.77.0.2 on a veth pair".to_owned();
+                return Ok((sites, description));
             }
             Err(error) => format!("{error:#}"),
         }
     };
     let sites = [loopback()?, loopback()?];
-    Ok((sites, format!("loopback of this machine, without own network namespaces: {trouble}")))
+    Ok((sites, format!("loopback of this machine, without network namespaces: {reason}")))
 }
 
 fn namespaces(janitor: &mut Janitor) -> Result<[Site; 2]> {
@@ -56,7 +56,7 @@ fn namespaces(janitor: &mut Janitor) -> Result<[Site; 2]> {
         ip(&["netns", "add", name])?;
     }
     let [first, second] = &names;
-    // Each end is made inside its namespace: nothing appears on the machine's own network.
+    // Both ends are created inside their namespaces, so nothing appears on the host's network.
     ip(&["-n", first, "link", "add", "dwcp0", "type", "veth", "peer", "name", "dwcp0", "netns", second])?;
     for (name, address) in names.iter().zip(ADDRESSES) {
         ip(&["-n", name, "address", "add", &format!("{address}/30"), "dev", "dwcp0"])?;

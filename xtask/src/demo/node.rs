@@ -1,5 +1,4 @@
-//! One of the demo's two nodes: its directories and configuration, its process, and questions to it by `dwcp` and by
-//! HTTP over its socket. Called by the demo.
+//! One of the demo's two nodes: its directories, configuration and process, and queries to it through `dwcp` and HTTP.
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -14,14 +13,14 @@ use anyhow::{Context as _, Result, bail};
 use super::{janitor::Janitor, json::Fields as _, network::Site, process};
 use crate::shell;
 
-/// A node that runs.
+/// A running node.
 #[derive(Debug)]
 pub(super) struct Node {
-    /// As its peer calls it.
+    /// The name that its peer uses for it.
     pub(super) name: &'static str,
     /// Where it runs.
     pub(super) site: Site,
-    /// Where everything of it lies.
+    /// The directory that holds all its files.
     pub(super) home: PathBuf,
     /// Process id of `dwcp server`.
     pub(super) supervisor: u32,
@@ -33,10 +32,10 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// Starts a node without peers and waits until both halves know each other.
+    /// Starts a node without peers and waits until control has attached to the dataplane.
     ///
     /// # Errors
-    /// It cannot be started, or does not become ready in time; then with the end of its log.
+    /// It cannot be started or is not ready in time. The error includes the end of its log.
     pub(super) fn start(
         name: &'static str,
         site: Site,
@@ -59,7 +58,7 @@ impl Node {
             if let Some(status) = child.try_wait()? {
                 bail!("`dwcp server` ended: {status}");
             }
-            let status = node.ask(&["status"]).ok();
+            let status = node.query(&["status"]).ok();
             Ok(status.filter(|status| {
                 status.text("dataplane.connected") == "true" && !status.text("fingerprint").is_empty()
             }))
@@ -69,12 +68,12 @@ impl Node {
         Ok(node)
     }
 
-    /// Makes the other one known, lets it use the node's data directory, and waits until the dataplane knows it too.
+    /// Adds `other` as a peer, exports the data directory to it, and waits until the dataplane has applied the change.
     ///
     /// # Errors
-    /// The configuration cannot be written, or is not taken over in time.
-    pub(super) fn meet(&self, other: &Self) -> Result<()> {
-        let before = self.ask(&["stats"])?.text("node.plan_generation");
+    /// The configuration cannot be written or is not applied in time.
+    pub(super) fn add_peer(&self, other: &Self) -> Result<()> {
+        let before = self.query(&["stats"])?.text("node.plan_generation");
         let (name, address, identity) = (other.name, &other.site.peer_listen, &other.fingerprint);
         let data = self.data();
         let lists = format!(
@@ -87,8 +86,8 @@ impl Node {
             bail!("{} has no dwcp-control", self.name);
         };
         shell::run_quietly(Command::new("sh").args(["-c", "kill -s HUP \"$0\"", &control.to_string()]))?;
-        self.wait_until("to take over its peer", || {
-            let stats = self.ask(&["stats"])?;
+        self.wait_until("to add its peer", || {
+            let stats = self.query(&["stats"])?;
             Ok((stats.text("node.plan_generation") != before).then_some(()))
         })
     }
@@ -103,38 +102,38 @@ impl Node {
         self.home.join("run/control.sock")
     }
 
-    /// What `dwcp ARGUMENTS --json` answers.
+    /// The output of `dwcp ARGUMENTS --json`.
     ///
     /// # Errors
-    /// It fails, or is no JSON.
-    pub(super) fn ask(&self, arguments: &[&str]) -> Result<serde_json::Value> {
+    /// The command fails or prints invalid JSON.
+    pub(super) fn query(&self, arguments: &[&str]) -> Result<serde_json::Value> {
         Ok(serde_json::from_str(&shell::run_quietly(self.dwcp().args(arguments).arg("--json"))?)?)
     }
 
-    /// Runs `dwcp` for this node in the terminal, at most two minutes; it shows the command first.
+    /// Prints a `dwcp` command and runs it for this node with visible output and a two-minute timeout.
     ///
     /// # Errors
-    /// It fails.
+    /// The command fails.
     pub(super) fn show(&self, shown: &str, arguments: &[&std::ffi::OsStr]) -> Result<()> {
         println!("\n{}$ dwcp {shown}", self.name);
         let mut command = self.dwcp();
         command.args(arguments);
-        shell::run(&mut shell::bounded_with_us(&command, COMMAND_MAX))
+        shell::run(&mut shell::bounded_in_foreground(&command, COMMAND_MAX))
     }
 
-    /// What a GET of this path answers over the unix socket.
+    /// The body of a GET request over the unix socket.
     ///
     /// # Errors
-    /// Nobody answers, or not with 200.
+    /// The request fails or the status is not 200.
     pub(super) fn get(&self, path: &str) -> Result<String> {
         let mut socket =
             UnixStream::connect(self.socket()).with_context(|| self.socket().display().to_string())?;
         socket.set_read_timeout(Some(READY_MAX))?;
         write!(socket, "GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n")?;
-        let mut answer = Vec::new();
-        socket.take(ANSWER_BYTES_MAX).read_to_end(&mut answer)?;
-        let answer = String::from_utf8_lossy(&answer);
-        let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
+        let mut response = Vec::new();
+        socket.take(RESPONSE_BYTES_MAX).read_to_end(&mut response)?;
+        let response = String::from_utf8_lossy(&response);
+        let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
         let status = head.lines().next().unwrap_or_default();
         if !status.contains(" 200") {
             bail!("GET {path} answers: {status}");
@@ -153,7 +152,7 @@ impl Node {
         self.home.join("dwcp.yaml")
     }
 
-    /// Both nodes would choose the same core of the one machine that they share: they are given different ones.
+    /// Assigns the nodes different cores, because on one machine both would choose the same.
     fn core(&self) -> String {
         let machine = std::thread::available_parallelism().map_or(1, std::num::NonZeroUsize::get);
         if machine < 2 {
@@ -186,7 +185,7 @@ impl Node {
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("DWCP_")) {
             command.env_remove(name);
         }
-        // A process group of its own: Ctrl-C in the terminal is for the demo, whose janitor stops the nodes.
+        // A separate process group keeps Ctrl-C away from the node. The janitor stops it.
         command.process_group(0).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         command.spawn().with_context(|| format!("start {}", self.program.display()))
     }
@@ -195,22 +194,22 @@ impl Node {
         self.home.join("log")
     }
 
-    /// Changes the configuration by a command, and waits until the dataplane works with it.
+    /// Changes the configuration with a command, and waits until the dataplane has applied it.
     ///
     /// # Errors
-    /// It is refused, or not taken over in time.
+    /// The change is refused or is not applied in time.
     pub(super) fn change(&self, command: &str) -> Result<()> {
-        let generation = || Ok::<_, anyhow::Error>(self.ask(&["stats"])?.text("node.plan_generation"));
+        let generation = || Ok::<_, anyhow::Error>(self.query(&["stats"])?.text("node.plan_generation"));
         let before = generation()?;
         let words: Vec<&std::ffi::OsStr> = command.split(' ').map(std::ffi::OsStr::new).collect();
         self.show(command, &words)?;
-        self.wait_until("to take over a setting", || Ok((generation()? != before).then_some(())))
+        self.wait_until("to apply a setting", || Ok((generation()? != before).then_some(())))
     }
 
-    /// Looks again and again until there is an answer.
+    /// Polls `ready` until it returns a value.
     ///
     /// # Errors
-    /// There is none in time, or looking fails.
+    /// It fails or times out.
     pub(super) fn wait_until<T>(
         &self,
         what: &str,
@@ -229,7 +228,7 @@ impl Node {
         }
     }
 
-    /// The last lines of its log, each on a line.
+    /// The last lines of its log, formatted for an error message.
     pub(super) fn log_end(&self) -> String {
         let log = fs::read(self.log()).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
@@ -245,5 +244,5 @@ impl Node {
 pub(super) const EXPORT: &str = "incoming";
 const READY_MAX: Duration = Duration::from_secs(60);
 const COMMAND_MAX: Duration = Duration::from_secs(120);
-const ANSWER_BYTES_MAX: u64 = 4 << 20;
+const RESPONSE_BYTES_MAX: u64 = 4 << 20;
 const LOG_LINES: usize = 8;

@@ -1,4 +1,4 @@
-//! Where the demo keeps its copies: memory where there is enough of it, else a disk with enough room.
+//! Chooses the demo's working directory: in `/dev/shm` if there is enough memory, otherwise on disk.
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,34 +7,36 @@ use anyhow::{Result, bail};
 
 use crate::shell;
 
-/// A new directory name with room for so many bytes. It is not made yet.
+/// Returns a new path with `needed_bytes` of free space. The directory is not created.
 ///
 /// # Errors
-/// No place has the room.
+/// No location has enough space.
 pub(super) fn find(needed_bytes: u64) -> Result<PathBuf> {
     let name = format!("dwcp-demo-{}", std::process::id());
     let memory = Path::new("/dev/shm");
-    let room = free_bytes(memory).min(available_memory_bytes().saturating_sub(MEMORY_LEFT_BYTES));
-    if room >= needed_bytes {
+    let free_in_memory = free_bytes(memory).min(available_memory_bytes().saturating_sub(MEMORY_LEFT_BYTES));
+    if free_in_memory >= needed_bytes {
         return Ok(memory.join(name));
     }
     let disk = std::env::temp_dir();
-    let room_on_disk = free_bytes(&disk);
-    if room_on_disk >= needed_bytes {
+    let free_on_disk = free_bytes(&disk);
+    if free_on_disk >= needed_bytes {
         return Ok(disk.join(name));
     }
     bail!(
-        "the demo needs {} MiB of room; {} has {} MiB and {} has {} MiB: name a larger place with TMPDIR, or less data with --data DIR",
+        "the demo needs {} MiB of free space; {} has {} MiB and {} has {} MiB: select a larger file system with \
+         TMPDIR, or less data with --data DIR",
         needed_bytes >> 20,
         memory.display(),
-        room >> 20,
+        free_in_memory >> 20,
         disk.display(),
-        room_on_disk >> 20
+        free_on_disk >> 20
     )
 }
 
 fn free_bytes(directory: &Path) -> u64 {
-    let text = shell::ask(Command::new("df").args(["--block-size=1", "--output=avail"]).arg(directory));
+    let text =
+        shell::try_output(Command::new("df").args(["--block-size=1", "--output=avail"]).arg(directory));
     text.and_then(|text| text.lines().nth(1)?.trim().parse().ok()).unwrap_or(0)
 }
 
@@ -45,5 +47,5 @@ fn available_memory_bytes() -> u64 {
     kib.unwrap_or(0) << 10
 }
 
-/// Left to the rest of the machine, and to both nodes.
+/// Memory reserved for both nodes and the rest of the machine.
 const MEMORY_LEFT_BYTES: u64 = 1 << 30;

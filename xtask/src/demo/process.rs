@@ -1,17 +1,17 @@
-//! What `/proc` says of a process: its age, its children, the time it used. Called by the demo and its janitor.
+//! Reads a process's start time, children and CPU time from `/proc`.
 use std::fs;
 
-/// When it started, in ticks since boot: with the id the name of a process for ever. `None` where there is none.
+/// The start time in ticks since boot, which together with the PID identifies a process. `None` if it does not exist.
 pub(super) fn start_ticks(pid: u32) -> Option<u64> {
     field(pid, 22)?.parse().ok()
 }
 
-/// Whether it has ended and only waits for its parent.
+/// Whether the process has exited but has not been reaped.
 pub(super) fn is_zombie(pid: u32) -> bool {
     matches!(field(pid, 3).as_deref(), Some("Z" | "X"))
 }
 
-/// Time on processors of all its threads, in seconds; 0 where there is none.
+/// CPU time of all its threads in seconds, or 0 if it does not exist.
 pub(super) fn cpu_s(pid: u32) -> f64 {
     let ticks = |number| field(pid, number).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
     // USER_HZ is 100 on every architecture that this runs on.
@@ -28,7 +28,7 @@ pub(super) fn child(parent: u32, program: &str) -> Option<u32> {
     })
 }
 
-/// A field of `/proc/PID/stat` by its number in proc_pid_stat(5); those behind the name only.
+/// A field of `/proc/PID/stat` by its number in proc_pid_stat(5). Only fields after the name are supported.
 pub(crate) fn field(pid: u32, number: usize) -> Option<String> {
     field_of(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?, number)
 }

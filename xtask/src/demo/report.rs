@@ -1,5 +1,4 @@
-//! What the demo prints at the end: figures of the jobs, of the cores, what of the kernel is in use, and `/metrics`.
-//! It only asks and prints.
+//! The demo's final report: transfer and worker statistics, the kernel features in use, and a sample of `/metrics`.
 use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
@@ -10,18 +9,18 @@ use super::node::Node;
 /// One transfer that the demo made.
 #[derive(Debug)]
 pub(super) struct Job {
-    /// What it was, in a few words.
+    /// A short description.
     pub(super) title: String,
     /// The transfer as control shows it after its end.
     pub(super) transfer: serde_json::Value,
-    /// Processor time of both dataplanes meanwhile, in seconds.
+    /// CPU time of each dataplane during the transfer, in seconds.
     pub(super) cpu_s: [f64; 2],
 }
 
-/// Prints everything.
+/// Prints the report.
 ///
 /// # Errors
-/// A node does not answer, or `/metrics` holds nothing of ours.
+/// A node does not answer, or `/metrics` has no DWCP metrics.
 pub(super) fn print(jobs: &[Job], nodes: [&Node; 2]) -> Result<()> {
     println!(
         "\nTransfers (CPU: seconds of the dataplanes for each GiB, {} and {})",
@@ -60,7 +59,7 @@ fn job_rows(jobs: &[Job]) -> Vec<Vec<String>> {
 fn core_rows(nodes: [&Node; 2]) -> Result<Vec<Vec<String>>> {
     let mut rows = vec![words("NODE WORKER LANES SENT RECEIVED FRAMES-OUT FRAMES-IN COMPLETIONS BUSY")];
     for node in nodes {
-        for core in node.ask(&["stats"])?.list("cores") {
+        for core in node.query(&["stats"])?.list("cores") {
             let counter = |name: &str| core.number(&format!("counters.{name}"));
             rows.push(vec![
                 node.name.to_owned(),
@@ -79,27 +78,27 @@ fn core_rows(nodes: [&Node; 2]) -> Result<Vec<Vec<String>>> {
 }
 
 fn print_features(node: &Node) -> Result<()> {
-    println!("\nIn use on this machine, and what is not and why");
-    let status = node.ask(&["status"])?;
+    println!("\nKernel features");
+    let status = node.query(&["status"])?;
     for feature in status.list("dataplane.features") {
         let (state, name, reason) = (feature.text("state"), feature.text("name"), feature.text("reason"));
         println!("  {state:<12} {name}{}{reason}", if reason.is_empty() { "" } else { ": " });
     }
-    let peers = node.ask(&["peers"])?;
+    let peers = node.query(&["peers"])?;
     let encrypted = peers.list("peers").iter().map(|peer| peer.text("encrypted")).next().unwrap_or_default();
     match encrypted.as_str() {
         "true" => println!("  on           TLS 1.3 on every lane, both ends known by fingerprint"),
         "false" => println!("  off          TLS: security.enable_tls is false"),
-        _ => println!("  unknown      TLS: no lane stands any more"),
+        _ => println!("  unknown      TLS: no lane is open"),
     }
     Ok(())
 }
 
 fn print_classes(nodes: [&Node; 2]) -> Result<()> {
-    println!("\nPackets by class, as the kernel program counts them");
+    println!("\nPackets by class, counted by eBPF");
     let mut rows = vec![words("NODE CLASS DIRECTION PACKETS BYTES")];
     for node in nodes {
-        let stats = node.ask(&["stats"])?;
+        let stats = node.query(&["stats"])?;
         if stats.text("bpf.loaded") != "true" {
             println!("  none on {}: {}", node.name, stats.text("bpf.reason"));
             continue;
@@ -126,7 +125,11 @@ fn print_metrics(node: &Node) -> Result<()> {
     if ours.is_empty() {
         bail!("/metrics of {} holds no line that begins with dwcp_", node.name);
     }
-    println!("\n/metrics of {}: {} lines of ours, the first {METRICS_SHOWN} of them", node.name, ours.len());
+    println!(
+        "\n/metrics of {}: {} DWCP samples, of which these are the first {METRICS_SHOWN}",
+        node.name,
+        ours.len()
+    );
     for line in ours.iter().take(METRICS_SHOWN) {
         println!("  {line}");
     }
@@ -134,7 +137,7 @@ fn print_metrics(node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// The first row is the head; the first column stands left, all others right.
+/// The first row is the header. The first column is left-aligned and the others are right-aligned.
 fn print_table(rows: &[Vec<String>]) {
     for line in table(rows) {
         println!("{line}");

@@ -1,5 +1,5 @@
-//! Compares two trees without trusting anything of DWCP: names, kinds, modes, times, targets of links, and BLAKE2b-512
-//! of every file as coreutils computes it. Called by the demo.
+//! Compares two trees independently of DWCP: names, types, modes, times, link targets, and each file's BLAKE2b-512 from
+//! coreutils.
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs;
@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, bail};
 
-/// What was found equal.
+/// Totals of the verified data.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Equal {
     /// Files, directories and links.
@@ -23,7 +23,7 @@ pub(super) struct Equal {
 }
 
 impl Equal {
-    /// Both together.
+    /// The sum of both totals.
     pub(super) fn and(self, other: Self) -> Self {
         Self {
             entries: self.entries + other.entries,
@@ -36,7 +36,7 @@ impl Equal {
 /// Compares a file or a tree with its copy.
 ///
 /// # Errors
-/// They differ: the first differences are named. Or one of them cannot be read.
+/// One cannot be read, or they differ. The error lists the first differences.
 pub(super) fn compare(original: &Path, copy: &Path) -> Result<Equal> {
     let (left, right) = std::thread::scope(|scope| {
         let left = scope.spawn(|| Tree::read(original));
@@ -67,8 +67,7 @@ struct Tree {
 #[derive(Debug, PartialEq, Eq)]
 struct Entry {
     kind: Kind,
-    /// Permissions without the set-id bits, which a receiver does not take from a peer. `None` for links: theirs mean
-    /// nothing.
+    /// Permissions without the set-ID bits, which a receiver does not accept from a peer. `None` for symlinks.
     mode: Option<u32>,
     changed: (i64, i64),
 }
@@ -108,9 +107,9 @@ impl Tree {
 
     fn differences(&self, other: &Self) -> Vec<String> {
         let missing = self.entries.keys().filter(|path| !other.entries.contains_key(*path));
-        let strange = other.entries.keys().filter(|path| !self.entries.contains_key(*path));
+        let extra = other.entries.keys().filter(|path| !self.entries.contains_key(*path));
         let mut found: Vec<_> = missing.map(|path| format!("{} is missing", path.display())).collect();
-        found.extend(strange.map(|path| format!("{} is new", path.display())));
+        found.extend(extra.map(|path| format!("{} is new", path.display())));
         for (path, entry) in &self.entries {
             if let Some(copied) = other.entries.get(path)
                 && let Some(what) = entry.difference(copied)
@@ -141,16 +140,16 @@ impl Entry {
                 return Some("could not be read");
             }
             (Kind::File { .. }, Kind::File { .. }) if self.kind != copied.kind => {
-                return Some("other content");
+                return Some("different content");
             }
-            (Kind::Link(_), Kind::Link(_)) if self.kind != copied.kind => return Some("other target"),
-            _ if self.kind != copied.kind => return Some("other kind"),
+            (Kind::Link(_), Kind::Link(_)) if self.kind != copied.kind => return Some("different target"),
+            _ if self.kind != copied.kind => return Some("different type"),
             _ => {}
         }
         if self.mode != copied.mode {
-            return Some("other permissions");
+            return Some("different permissions");
         }
-        (self.changed != copied.changed).then_some("other time of change")
+        (self.changed != copied.changed).then_some("different modification time")
     }
 }
 
@@ -163,7 +162,7 @@ fn digests(root: &Path) -> Result<BTreeMap<PathBuf, String>> {
     hash.args(["--null", "--no-run-if-empty", "b2sum", "--binary", "--zero", "--"]);
     let mut child = hash.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("xargs")?;
     let mut paths = child.stdin.take().context("xargs")?;
-    // Written beside the reading: both pipes are bounded.
+    // Write on a separate thread, because both pipes are bounded and could deadlock.
     let writer = std::thread::spawn(move || paths.write_all(&found.stdout));
     let output = child.wait_with_output().context("b2sum")?;
     let is_written = writer.join().is_ok_and(|written| written.is_ok());
@@ -189,7 +188,7 @@ mod tests {
 
     use super::*;
 
-    /// Two equal trees, and what is to be done to the second.
+    /// Copies a tree, applies `change` to the copy, and compares the two.
     fn compared(name: &str, change: impl Fn(&Path)) -> Result<Equal> {
         let root = std::env::temp_dir().join(format!("dwcp-demo-verify-{}-{name}", std::process::id()));
         for end in ["a", "b"] {
@@ -198,7 +197,7 @@ mod tests {
             fs::write(tree.join("folder/new\nline"), "content").unwrap();
             symlink("target", tree.join("link")).unwrap();
         }
-        // What `cp -a` copies is equal.
+        // `cp -a` preserves everything that is compared.
         let copy = root.join("c");
         crate::shell::run_quietly(Command::new("cp").arg("-a").arg(root.join("a")).arg(&copy)).unwrap();
         change(&copy);
@@ -235,10 +234,10 @@ mod tests {
         };
         type Change<'a> = (&'a str, &'a dyn Fn(&Path));
         let changes: [Change<'_>; 6] = [
-            ("other content", &content),
-            ("other permissions", &mode),
-            ("other time", &time),
-            ("other target", &link),
+            ("different content", &content),
+            ("different permissions", &mode),
+            ("different modification time", &time),
+            ("different target", &link),
             ("missing", &|tree| fs::remove_file(file(tree)).unwrap()),
             ("is new", &|tree| fs::write(tree.join("more"), "").unwrap()),
         ];

@@ -1,5 +1,5 @@
-//! A file and its next version at 200 Mbit/s: of the second only the differences are sent. The file is one of the demo's own
-//! programs; its next version has a kilobyte more near the front, and a byte changed in every hundred thousand.
+//! Demonstrates delta encoding by sending a file and its next version at 200 Mbit/s. The file is one of the demo's
+//! programs. The next version has 1 KiB inserted near the start and every 100,000th byte changed.
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::Read as _;
@@ -12,10 +12,10 @@ use super::node::{EXPORT, Node};
 use super::report::Job;
 use super::verify::{self, Equal};
 
-/// Sends both.
+/// Sends both versions.
 ///
 /// # Errors
-/// One does not arrive as it is.
+/// A transfer fails or its result differs from the source.
 pub(super) fn show(
     run: &Path,
     (programs, bytes_max): (&Path, u64),
@@ -38,8 +38,8 @@ pub(super) fn show(
         let arguments = ["send".into(), source.clone().into_os_string(), destination.into()];
         jobs.push(super::make(title, &command, &arguments, nodes)?);
         equal = equal.and(verify::compare(&source, &paris.data().join("program"))?);
-        berlin.wait_until("to keep what it has sent", || {
-            let stats = berlin.ask(&["stats", "compression"])?;
+        berlin.wait_until("to store the baseline", || {
+            let stats = berlin.query(&["stats", "compression"])?;
             Ok((stats.text("baselines_synced") == jobs.len().to_string()).then_some(()))
         })?;
     }
@@ -48,12 +48,12 @@ pub(super) fn show(
     Ok((jobs, equal))
 }
 
-/// Of the program, where not much time is to be spent.
+/// Length of the file with `--short`.
 pub(super) const SHORT_BYTES: u64 = 4 << 20;
 
 fn next(mut content: Vec<u8>) -> Vec<u8> {
-    let place = content.len() / 10;
-    content.splice(place..place, std::iter::repeat_n(b'+', 1024));
+    let offset = content.len() / 10;
+    content.splice(offset..offset, std::iter::repeat_n(b'+', 1024));
     content.iter_mut().step_by(100_000).for_each(|byte| *byte ^= 1);
     content
 }
@@ -61,7 +61,7 @@ fn next(mut content: Vec<u8>) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_next_version_is_longer_and_hardly_another() {
+    fn the_next_version_is_longer_and_mostly_unchanged() {
         let next = super::next(vec![7; 1_000_000]);
         assert_eq!(next.len(), 1_001_024);
         assert_eq!(next.iter().filter(|byte| **byte == 7).count(), 1_000_000 - 10);

@@ -1,7 +1,7 @@
-//! What is installed where. Read by `install` and by its `--uninstall`.
+//! The list of installed files and their locations, used by `install` and `install --uninstall`.
 use std::path::{Path, PathBuf};
 
-/// Where an installation lies.
+/// The location of an installation.
 #[derive(Debug)]
 pub(super) struct Layout {
     /// Prepended to every path; `/` unless a package or a test is staged.
@@ -16,7 +16,7 @@ impl Layout {
         self.prefix.join("libexec/dwcp")
     }
 
-    /// What belongs to no processor: completions, manual pages, examples.
+    /// Architecture-independent files: completions, manual pages and examples.
     pub(super) fn share(&self) -> PathBuf {
         self.prefix.join("share")
     }
@@ -25,7 +25,7 @@ impl Layout {
         self.share().join("man/man1")
     }
 
-    /// zsh looks there by itself: packages have a folder of their own below /usr.
+    /// A directory in zsh's default search path. Packages under /usr use a separate one.
     fn zsh_completions(&self) -> PathBuf {
         let is_package = self.prefix == Path::new("/usr");
         self.share().join("zsh").join(if is_package { "vendor-completions" } else { "site-functions" })
@@ -36,12 +36,12 @@ impl Layout {
         self.root.join(path.strip_prefix("/").unwrap_or(path))
     }
 
-    /// Whether this is the running system, which then wants to be told.
+    /// Whether this is the running system, in which case systemd must be notified.
     pub(super) fn is_this_system(&self) -> bool {
         self.root == Path::new("/")
     }
 
-    /// The system looks into /usr/lib and /etc; below other prefixes it would not find these.
+    /// systemd searches /usr/lib and /etc, so other prefixes install these files in /etc.
     fn system(&self, kind: &str) -> PathBuf {
         let base = if self.prefix == Path::new("/usr") { "/usr/lib" } else { "/etc" };
         Path::new(base).join(kind)
@@ -51,15 +51,15 @@ impl Layout {
 /// Where a file comes from.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Content {
-    /// Of the release build.
+    /// A file from the release build.
     Built(&'static str),
-    /// Of the release build, where it could be built.
+    /// A file from the release build that may be missing.
     Optional(&'static str),
     /// Written by the command itself.
     Generated(&'static str),
-    /// A name of former versions for the command beside it.
+    /// A symlink that provides an earlier command name.
     Link(&'static str),
-    /// From the workspace, only where there is none.
+    /// From the workspace, unless the file already exists.
     Default(&'static str),
     /// From the workspace, `@libexec@`, `@bin@` and `@share@` replaced.
     Template(&'static str),
@@ -74,7 +74,7 @@ pub(super) struct Piece {
     pub(super) mode: u32,
 }
 
-/// Every file but the manual pages, of which the command knows the names.
+/// Every file except the manual pages, whose names `dwcp` generates.
 pub(super) fn pieces(layout: &Layout) -> Vec<Piece> {
     let share = layout.share();
     let units = layout.system("systemd/system");
@@ -105,7 +105,7 @@ pub(super) fn pieces(layout: &Layout) -> Vec<Piece> {
             0o644,
         ),
     ];
-    for name in FORMER_NAMES {
+    for name in LEGACY_NAMES {
         pieces.push(piece(Content::Link("dwcp"), layout.prefix.join("bin").join(name), 0o777));
     }
     for &source in DOCUMENTS {
@@ -117,8 +117,8 @@ pub(super) fn pieces(layout: &Layout) -> Vec<Piece> {
     pieces
 }
 
-/// Runbooks and scripts call them; `cli/src/multicall.rs` knows what each stands for.
-const FORMER_NAMES: [&str; 3] = ["dwcp-manager", "dwcp-api-server", "dwcp-config-validator"];
+/// Earlier command names that runbooks and scripts still use. `dwcp` dispatches on the name that it is called by.
+const LEGACY_NAMES: [&str; 3] = ["dwcp-manager", "dwcp-api-server", "dwcp-config-validator"];
 
 /// Installed below `share/doc/dwcp` under these same paths, so that links between pages, and references from alerts and
 /// the configuration, still resolve.

@@ -1,5 +1,5 @@
-//! `install` and `--uninstall`: binaries, kernel programs, units, completions and manual pages to a prefix, as a
-//! package would. It never overwrites a configuration and starts nothing.
+//! `install` and `install --uninstall`: installs the binaries, eBPF object, units, completions and manual pages under a
+//! prefix. It never overwrites a configuration and starts nothing.
 mod manifest;
 
 use std::{
@@ -21,8 +21,8 @@ use crate::{Outcome, build, shell, suggest};
 pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     let request = match Request::parse(arguments) {
         Ok(request) => request,
-        Err(complaint) => {
-            eprintln!("xtask install: {complaint}");
+        Err(message) => {
+            eprintln!("xtask install: {message}");
             return Ok(Outcome::Usage);
         }
     };
@@ -78,7 +78,7 @@ impl Request {
     }
 }
 
-/// Fills a staged root as a package wants it: everything below `/usr`, with the programs in the folder `built`.
+/// Fills a staging root for a package, under `/usr`, with the programs in `built`.
 ///
 /// # Errors
 /// A program is missing, or a file cannot be written.
@@ -93,7 +93,7 @@ fn install(layout: &Layout, built: &Path) -> Result<()> {
         match place(&piece, built, &generated, layout, &target)? {
             Placed::Written => println!("install: {}", target.display()),
             Placed::Kept => println!("install: {} kept as it is", target.display()),
-            Placed::Absent => println!("install: {} left out: not built here", target.display()),
+            Placed::Absent => println!("install: {} skipped: not built here", target.display()),
         }
     }
     let pages = layout.on_disk(&layout.manual_pages());
@@ -102,7 +102,7 @@ fn install(layout: &Layout, built: &Path) -> Result<()> {
     }
     println!("install: {}", pages.join("dwcp*.1").display());
     if layout.is_this_system() {
-        tell_system();
+        notify_systemd();
     }
     println!("install: next: systemctl enable --now dwcp; dwcp identity; then `dwcp peers add` at both ends");
     Ok(())
@@ -122,7 +122,7 @@ fn uninstall(layout: &Layout) -> Result<()> {
         }
     }
     if layout.is_this_system() {
-        tell_system();
+        notify_systemd();
     }
     println!("uninstall: {removed} files removed; /etc/dwcp and /var/lib/dwcp are left as they are");
     Ok(())
@@ -130,22 +130,22 @@ fn uninstall(layout: &Layout) -> Result<()> {
 
 /// Completions and manual pages, written by the command itself.
 fn generate(built: &Path) -> Result<PathBuf> {
-    let folder = shell::target().join("install");
-    if folder.exists() {
-        fs::remove_dir_all(&folder).with_context(|| folder.display().to_string())?;
+    let directory = shell::target().join("install");
+    if directory.exists() {
+        fs::remove_dir_all(&directory).with_context(|| directory.display().to_string())?;
     }
-    fs::create_dir_all(folder.join("man")).with_context(|| folder.display().to_string())?;
+    fs::create_dir_all(directory.join("man")).with_context(|| directory.display().to_string())?;
     let dwcp = built.join("dwcp");
     for shell_name in ["bash", "zsh", "fish"] {
         let script = shell::run_quietly(shell::command(&dwcp).args(["completion", shell_name]))?;
-        fs::write(folder.join(shell_name), script).with_context(|| folder.display().to_string())?;
+        fs::write(directory.join(shell_name), script).with_context(|| directory.display().to_string())?;
     }
-    shell::run_quietly(shell::command(&dwcp).arg("man").arg(folder.join("man")))?;
-    Ok(folder)
+    shell::run_quietly(shell::command(&dwcp).arg("man").arg(directory.join("man")))?;
+    Ok(directory)
 }
 
-fn manual_pages(folder: &Path) -> Result<Vec<String>> {
-    let entries = fs::read_dir(folder).with_context(|| folder.display().to_string())?;
+fn manual_pages(directory: &Path) -> Result<Vec<String>> {
+    let entries = fs::read_dir(directory).with_context(|| directory.display().to_string())?;
     let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
     Ok(names.filter(|name| name.starts_with("dwcp") && name.ends_with(".1")).collect())
 }
@@ -186,28 +186,28 @@ fn copy(source: &Path, target: &Path, mode: u32) -> Result<()> {
     write(target, &bytes, mode)
 }
 
-/// Beside the target first, then over it: a running program keeps its file, and a crash leaves the old one.
+/// Writes a temporary file and renames it, so that a running program keeps its binary and a crash leaves the old file.
 fn write(target: &Path, bytes: &[u8], mode: u32) -> Result<()> {
-    let Some((folder, name)) = target.parent().zip(target.file_name()) else {
-        bail!("{} is no file name", target.display());
+    let Some((directory, name)) = target.parent().zip(target.file_name()) else {
+        bail!("{} is not a file name", target.display());
     };
-    fs::create_dir_all(folder).with_context(|| folder.display().to_string())?;
-    let fresh = folder.join(format!(".{}.new", name.to_string_lossy()));
-    fs::write(&fresh, bytes).with_context(|| fresh.display().to_string())?;
-    fs::set_permissions(&fresh, fs::Permissions::from_mode(mode))
-        .with_context(|| fresh.display().to_string())?;
-    fs::rename(&fresh, target).with_context(|| target.display().to_string())
+    fs::create_dir_all(directory).with_context(|| directory.display().to_string())?;
+    let temporary = directory.join(format!(".{}.new", name.to_string_lossy()));
+    fs::write(&temporary, bytes).with_context(|| temporary.display().to_string())?;
+    fs::set_permissions(&temporary, fs::Permissions::from_mode(mode))
+        .with_context(|| temporary.display().to_string())?;
+    fs::rename(&temporary, target).with_context(|| target.display().to_string())
 }
 
-/// A symbolic link to the name beside it; what stood there under this name is replaced.
+/// Creates or replaces a symlink to `name` in the same directory.
 fn link(name: &Path, target: &Path) -> Result<()> {
-    let fresh = target.with_extension("new");
-    remove(&fresh)?;
-    std::os::unix::fs::symlink(name, &fresh).with_context(|| fresh.display().to_string())?;
-    fs::rename(&fresh, target).with_context(|| target.display().to_string())
+    let temporary = target.with_extension("new");
+    remove(&temporary)?;
+    std::os::unix::fs::symlink(name, &temporary).with_context(|| temporary.display().to_string())?;
+    fs::rename(&temporary, target).with_context(|| target.display().to_string())
 }
 
-/// How many files went: one or none.
+/// Removes a file and returns the number removed, 0 or 1.
 fn remove(target: &Path) -> Result<u32> {
     match fs::remove_file(target) {
         Ok(()) => Ok(1),
@@ -216,8 +216,8 @@ fn remove(target: &Path) -> Result<u32> {
     }
 }
 
-/// Makes the user and the folders known, where there is a systemd to tell.
-fn tell_system() {
+/// Creates the user and directories and reloads the units, if systemd is present.
+fn notify_systemd() {
     for (program, arguments) in [
         ("systemd-sysusers", &["dwcp.conf"][..]),
         ("systemd-tmpfiles", &["--create", "dwcp.conf"]),
@@ -225,7 +225,7 @@ fn tell_system() {
     ] {
         let running = program != "systemctl" || Path::new("/run/systemd/system").is_dir();
         if shell::find(program).is_none() || !running {
-            println!("install: {program} {} left out: no systemd here", arguments.join(" "));
+            println!("install: {program} {} skipped: no systemd here", arguments.join(" "));
         } else if let Err(error) = shell::run_quietly(Command::new(program).args(arguments)) {
             println!("install: {error:#}");
         }
@@ -254,8 +254,8 @@ mod tests {
 
     #[test]
     fn a_configuration_is_never_overwritten() {
-        let folder = std::env::temp_dir().join(format!("dwcp-xtask-install-{}", std::process::id()));
-        let layout = Layout { root: folder.clone(), prefix: "/usr".into() };
+        let directory = std::env::temp_dir().join(format!("dwcp-xtask-install-{}", std::process::id()));
+        let layout = Layout { root: directory.clone(), prefix: "/usr".into() };
         let pieces = manifest::pieces(&layout);
         let piece = pieces.iter().find(|piece| matches!(piece.content, Content::Default(_))).unwrap();
         let target = layout.on_disk(&piece.target);
@@ -264,15 +264,15 @@ mod tests {
         fs::write(&target, "mine").unwrap();
         assert!(matches!(place(piece, none, none, &layout, &target).unwrap(), Placed::Kept));
         assert_eq!(fs::read_to_string(&target).unwrap(), "mine");
-        fs::remove_dir_all(&folder).unwrap();
+        fs::remove_dir_all(&directory).unwrap();
     }
 
     #[test]
-    fn former_names_lead_to_the_command() {
-        let folder = std::env::temp_dir().join(format!("dwcp-xtask-links-{}", std::process::id()));
-        let layout = Layout { root: folder.clone(), prefix: "/usr".into() };
-        fs::create_dir_all(folder.join("usr/bin")).unwrap();
-        fs::write(folder.join("usr/bin/dwcp"), "the command").unwrap();
+    fn legacy_names_link_to_the_command() {
+        let directory = std::env::temp_dir().join(format!("dwcp-xtask-links-{}", std::process::id()));
+        let layout = Layout { root: directory.clone(), prefix: "/usr".into() };
+        fs::create_dir_all(directory.join("usr/bin")).unwrap();
+        fs::write(directory.join("usr/bin/dwcp"), "the command").unwrap();
         let none = Path::new("/nonexistent");
         for _ in 0..2 {
             for piece in manifest::pieces(&layout) {
@@ -282,21 +282,21 @@ mod tests {
             }
         }
         for name in ["dwcp-manager", "dwcp-api-server", "dwcp-config-validator"] {
-            assert_eq!(fs::read_to_string(folder.join("usr/bin").join(name)).unwrap(), "the command");
+            assert_eq!(fs::read_to_string(directory.join("usr/bin").join(name)).unwrap(), "the command");
         }
-        assert_eq!(fs::read_dir(folder.join("usr/bin")).unwrap().count(), 4);
-        fs::remove_dir_all(&folder).unwrap();
+        assert_eq!(fs::read_dir(directory.join("usr/bin")).unwrap().count(), 4);
+        fs::remove_dir_all(&directory).unwrap();
     }
 
     #[test]
     fn zsh_finds_its_completions() {
-        for (prefix, folder) in [
+        for (prefix, directory) in [
             ("/usr", "/usr/share/zsh/vendor-completions"),
             ("/usr/local", "/usr/local/share/zsh/site-functions"),
         ] {
             let layout = Layout { root: "/".into(), prefix: prefix.into() };
-            let target = Path::new(folder).join("_dwcp");
-            assert!(manifest::pieces(&layout).iter().any(|piece| piece.target == target), "{folder}");
+            let target = Path::new(directory).join("_dwcp");
+            assert!(manifest::pieces(&layout).iter().any(|piece| piece.target == target), "{directory}");
         }
     }
 
@@ -318,8 +318,8 @@ mod tests {
 
     #[test]
     fn units_name_the_installed_programs() {
-        let folder = std::env::temp_dir().join(format!("dwcp-xtask-units-{}", std::process::id()));
-        let layout = Layout { root: folder.clone(), prefix: "/opt/dwcp".into() };
+        let directory = std::env::temp_dir().join(format!("dwcp-xtask-units-{}", std::process::id()));
+        let layout = Layout { root: directory.clone(), prefix: "/opt/dwcp".into() };
         let none = Path::new("/nonexistent");
         for piece in
             manifest::pieces(&layout).iter().filter(|piece| matches!(piece.content, Content::Template(_)))
@@ -331,12 +331,12 @@ mod tests {
             assert_eq!(left, None, "{}", target.display());
         }
         let example = "/opt/dwcp/share/doc/dwcp/examples/owners.conf";
-        let said = fs::read_to_string(folder.join(example.trim_start_matches('/'))).unwrap();
-        assert!(said.contains(&format!("install -D -m 644 {example} ")), "{said}");
-        let unit = folder.join("etc/systemd/system/dwcp-dataplane.service");
+        let text = fs::read_to_string(directory.join(example.trim_start_matches('/'))).unwrap();
+        assert!(text.contains(&format!("install -D -m 644 {example} ")), "{text}");
+        let unit = directory.join("etc/systemd/system/dwcp-dataplane.service");
         assert!(
             fs::read_to_string(unit).unwrap().contains("ExecStart=/opt/dwcp/libexec/dwcp/dwcp-dataplane ")
         );
-        fs::remove_dir_all(&folder).unwrap();
+        fs::remove_dir_all(&directory).unwrap();
     }
 }

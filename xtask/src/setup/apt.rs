@@ -1,4 +1,4 @@
-//! Debian packages: which are missing, and installing them in one go. Called by `setup` and its parts.
+//! Finds missing Debian packages and installs them with one `apt-get` call.
 use std::{
     process::Command,
     sync::atomic::{AtomicBool, Ordering},
@@ -10,8 +10,7 @@ use anyhow::Result;
 use super::Report;
 use crate::shell;
 
-/// Installs those of `packages` that are missing; says why not in one line where it may not. True when all of them
-/// are there afterwards.
+/// Installs the missing ones of `packages`, and records any failure in `report`. Returns whether all are now installed.
 pub(crate) fn install(packages: &[&str], report: &mut Report) -> bool {
     let missing = missing(packages);
     if missing.is_empty() {
@@ -37,20 +36,20 @@ pub(crate) fn install(packages: &[&str], report: &mut Report) -> bool {
 
 /// Those of `packages` that are not installed.
 pub(crate) fn missing<'a>(packages: &[&'a str]) -> Vec<&'a str> {
-    // It fails as soon as one name is unknown to it, and prints the others all the same.
-    let answer = Command::new("dpkg-query")
+    // dpkg-query fails if a name is unknown but still prints the others, so its status is ignored.
+    let output = Command::new("dpkg-query")
         .args(["-W", "-f=${Package} ${db:Status-Status}\n"])
         .args(packages)
         .output();
-    let Ok(answer) = answer else {
+    let Ok(output) = output else {
         return packages.to_vec();
     };
-    let text = String::from_utf8_lossy(&answer.stdout);
+    let text = String::from_utf8_lossy(&output.stdout);
     let installed = |name: &str| text.lines().any(|line| line == format!("{name} installed"));
     packages.iter().copied().filter(|name| !installed(name)).collect()
 }
 
-/// Why nothing can be installed; `None` where it can.
+/// Why packages cannot be installed, or `None` if they can.
 pub(crate) fn obstacle() -> Option<&'static str> {
     if shell::find("apt-get").is_none() {
         return Some("this system has no apt-get");
@@ -58,7 +57,7 @@ pub(crate) fn obstacle() -> Option<&'static str> {
     (!shell::is_root()).then_some("needs root")
 }
 
-/// Refreshes the package lists, once in the life of this process.
+/// Refreshes the package lists, at most once per process.
 ///
 /// # Errors
 /// apt-get fails.
@@ -73,7 +72,7 @@ pub(crate) fn update() -> Result<()> {
 fn apt_get<const N: usize>(arguments: [&str; N], packages: &[&str]) -> Result<()> {
     let mut command = shell::command("apt-get");
     command.env("DEBIAN_FRONTEND", "noninteractive");
-    // Another apt may be at work on a fresh machine: wait for it.
+    // Wait for the lock, because another apt may be running on a fresh machine.
     command.args(["-o", "DPkg::Lock::Timeout=120"]).args(arguments).args(packages);
     shell::run_quietly(&mut shell::bounded(&command, LIMIT))?;
     Ok(())

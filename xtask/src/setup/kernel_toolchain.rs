@@ -1,5 +1,5 @@
-//! What building the kernel programs needs: a compiler with the source of `core`, and bpf-linker on the same LLVM.
-//! Called by `setup`. A rustup nightly is preferred where there is one; Debian's rustc-web does it otherwise.
+//! Installs the eBPF toolchain: a compiler with the source of `core`, and a bpf-linker for the same LLVM. An existing
+//! rustup nightly is preferred; otherwise Debian's rustc-web is used.
 use std::time::Duration;
 
 use anyhow::Result;
@@ -7,7 +7,7 @@ use anyhow::Result;
 use super::{Report, apt};
 use crate::{ebpf::Toolchain, shell};
 
-/// Installs what is missing of both.
+/// Installs the compiler and linker if they are missing.
 pub(crate) fn install(report: &mut Report) {
     if Toolchain::find().is_err() {
         install_compiler(report);
@@ -45,7 +45,7 @@ fn install_linker(report: &mut Report) {
     }
 }
 
-/// Built without optimisation: it links one small object, and its own build is what a newcomer waits for.
+/// Builds bpf-linker without optimisation, because it links only one small object and its build time dominates setup.
 fn build_linker() -> Result<()> {
     let mut install = shell::cargo(["install", "bpf-linker", "--version", "0.13.0", "--locked", "--quiet"]);
     install.args(["--no-default-features", "--features", "llvm-22"]);

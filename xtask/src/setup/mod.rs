@@ -1,6 +1,5 @@
-//! `setup`: installs what a fresh Debian 12 lacks, says what it did, and says in one line each what it may not do.
-//! Called by people and by the other commands before they need something. It never fails because something could
-//! not be installed: whatever needs that thing says so itself.
+//! `setup`: installs the tools that a fresh Debian 12 lacks, and reports what it installed and what it could not. Other
+//! commands call it as needed. A failed installation is not an error; the step that needs the tool reports it.
 pub(crate) mod apt;
 mod kernel_toolchain;
 mod tools;
@@ -11,16 +10,16 @@ use anyhow::Result;
 
 use crate::{Outcome, suggest};
 
-/// What the machine is wanted for.
+/// A set of tools for one task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Group {
     /// `cargo xtask demo`: build and run everything.
     Demo,
     /// `cargo xtask test`.
     Test,
-    /// `cargo xtask test --full`: what it needs beyond the tests and the virtual machine.
+    /// `cargo xtask test --full`, in addition to `Test` and `Vm`.
     Full,
-    /// `cargo xtask ci`: what it has beyond the tests.
+    /// `cargo xtask ci`, in addition to the test groups.
     Ci,
     /// `cargo xtask vm`.
     Vm,
@@ -44,15 +43,16 @@ impl Group {
             Self::Test => &[
                 "bpftool",
                 "postgresql",
-                // What operators type, and the browser that opens the page.
+                "pgbouncer",
+                "openssl",
+                // Tools that the documented commands use, and a browser for the status page.
                 "apache2-utils",
                 "yamllint",
                 "jq",
                 "curl",
                 "procps",
                 "chromium",
-                // Programs that talk through tunnels. Redis' server is in its tools, too, and no service is started by
-                // them.
+                // Applications for the tunnel tests. redis-tools includes the server binary and starts no service.
                 "python3",
                 "git",
                 "rsync",
@@ -61,7 +61,7 @@ impl Group {
                 "bindfs",
                 "fuse3",
                 "attr",
-                // Judges the units, and runs the package in the virtual machine. Containers come without it.
+                // Verifies the units and runs the package in the virtual machine. Containers usually lack it.
                 "systemd",
             ],
             // schemathesis is installed into a virtual environment.
@@ -72,7 +72,7 @@ impl Group {
                 "cpio",
                 "kmod",
                 "xz-utils",
-                // Inside, RDMA ports are driven and measured against.
+                // RDMA drivers and the reference benchmark for the virtual machine.
                 "ibverbs-providers",
                 "perftest",
             ],
@@ -91,15 +91,15 @@ impl Group {
     }
 }
 
-/// Entry point of the command; all groups where none is named.
+/// Entry point of the command. Installs all groups if none is named.
 ///
 /// # Errors
-/// None today; what cannot be installed is printed.
+/// None. Tools that cannot be installed are printed.
 pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     let groups = match parse(arguments) {
         Ok(groups) => groups,
-        Err(complaint) => {
-            eprintln!("xtask setup: {complaint}");
+        Err(message) => {
+            eprintln!("xtask setup: {message}");
             return Ok(Outcome::Usage);
         }
     };
@@ -107,7 +107,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     Ok(Outcome::Done)
 }
 
-/// Installs what these groups need and is missing, and prints what was done.
+/// Installs the missing tools of these groups and prints a report.
 pub(crate) fn prepare(groups: &[Group]) {
     let started = Instant::now();
     let mut report = Report::default();
@@ -133,24 +133,25 @@ pub(crate) fn prepare(groups: &[Group]) {
     report.print(started.elapsed().as_secs_f64());
 }
 
-/// Installs what every build needs, and says nothing where that is there.
+/// Installs the base packages. Prints nothing if they are present.
 pub(crate) fn prepare_build() {
     let started = Instant::now();
     let mut report = Report::default();
     apt::install(BASE_PACKAGES, &mut report);
-    report.print_news(started);
+    report.print_if_any(started);
 }
 
-/// Installs what the virtual machine alone needs. Quiet where everything is there: its output is the command's.
+/// Installs only the virtual machine's tools. Prints nothing if they are present, so that only the command's output
+/// appears.
 pub(crate) fn prepare_vm() {
     let started = Instant::now();
     let mut report = Report::default();
     apt::install(Group::Vm.packages(), &mut report);
     crate::vm::fetch_kernel(&mut report);
-    report.print_news(started);
+    report.print_if_any(started);
 }
 
-/// What happened, line by line.
+/// The results of a setup run.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     done: Vec<String>,
@@ -163,12 +164,12 @@ impl Report {
         self.done.push(what.into());
     }
 
-    /// Something is missing and stays so; `why` says what that costs.
+    /// Records something that could not be installed, with the reason.
     pub(crate) fn lacks(&mut self, why: impl Into<String>) {
         self.missing.push(why.into());
     }
 
-    fn print_news(&self, started: Instant) {
+    fn print_if_any(&self, started: Instant) {
         if !(self.done.is_empty() && self.missing.is_empty()) {
             self.print(started.elapsed().as_secs_f64());
         }
@@ -182,7 +183,7 @@ impl Report {
             println!("setup: not installed: {line}");
         }
         match (self.done.is_empty(), self.missing.is_empty()) {
-            (true, true) => println!("setup: nothing to do, everything is there ({elapsed_s:.1} s)"),
+            (true, true) => println!("setup: nothing to do, everything is installed ({elapsed_s:.1} s)"),
             (true, false) => println!("setup: nothing more could be installed ({elapsed_s:.1} s)"),
             (false, _) => println!("setup: done in {elapsed_s:.1} s"),
         }
@@ -196,7 +197,7 @@ fn parse(arguments: &[String]) -> Result<Vec<Group>, String> {
         let names = match (word.strip_prefix("--for="), word.as_str()) {
             (Some(names), _) => names,
             (None, "--for") => words.next().ok_or("--for needs a group")?,
-            (None, other) => return Err(format!("unknown argument '{other}'; there is: --for GROUP")),
+            (None, other) => return Err(format!("unknown argument '{other}'; expected --for GROUP")),
         };
         for name in names.split(',') {
             let known = Group::ALL.iter().find(|(known, _)| *known == name);
@@ -215,8 +216,8 @@ fn parse(arguments: &[String]) -> Result<Vec<Group>, String> {
     Ok(groups)
 }
 
-/// What every build and every test needs: a C compiler for the vendored libraries, namespaces and file systems for
-/// tests, the topology library for pinning.
+/// Needed by every build and test: a C compiler for vendored libraries, tools for namespaces and file systems, and
+/// libhwloc for pinning.
 const BASE_PACKAGES: &[&str] = &[
     "gcc",
     "g++",
@@ -249,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_name_the_way_out() {
+    fn errors_suggest_a_fix() {
         assert!(parse(&words("--for tets")).unwrap_err().contains("'test'"));
         assert!(parse(&words("--for")).unwrap_err().contains("needs a group"));
         assert!(parse(&words("--with demo")).unwrap_err().contains("--for GROUP"));

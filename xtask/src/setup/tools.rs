@@ -14,10 +14,10 @@ use crate::shell;
 /// Package, and the program in it that is wanted.
 const TOOLS: &[(&str, &str)] = &[("prometheus", "promtool"), ("sslscan", "sslscan")];
 
-/// Downloads and unpacks what is missing; says why not in one line where it cannot.
+/// Downloads and unpacks the missing tools, and records any failure in `report`.
 pub(super) fn fetch(report: &mut Report) {
     for (package, program) in TOOLS {
-        if shell::find(program).is_some() || place(program).is_file() {
+        if shell::find(program).is_some() || location(program).is_file() {
             continue;
         }
         if shell::find("apt-get").is_none() || shell::find("dpkg-deb").is_none() {
@@ -32,29 +32,32 @@ pub(super) fn fetch(report: &mut Report) {
     }
 }
 
-/// Puts schemathesis into an environment of its own; it is no Debian package.
+/// Installs schemathesis into a virtual environment, because Debian does not package it.
 pub(super) fn fetch_schemathesis(report: &mut Report) {
-    let place = shell::target().join("tools/schemathesis");
-    if shell::find("schemathesis").is_some() || place.join("bin/schemathesis").is_file() {
+    let location = shell::target().join("tools/schemathesis");
+    if shell::find("schemathesis").is_some() || location.join("bin/schemathesis").is_file() {
         return;
     }
     println!("setup: installing {SCHEMATHESIS} from PyPI into target/tools");
-    match install_python(&place) {
+    match install_python(&location) {
         Ok(()) => report.did(format!("{SCHEMATHESIS}, in target/tools")),
         Err(error) => report.lacks(format!("{SCHEMATHESIS} ({error:#})")),
     }
 }
 
-fn install_python(place: &Path) -> Result<()> {
+fn install_python(location: &Path) -> Result<()> {
     let mut venv = shell::command("python3");
-    shell::run_quietly(&mut shell::bounded(venv.args(["-m", "venv", "--clear"]).arg(place), PYTHON_LIMIT))?;
-    let mut pip = shell::command(place.join("bin/pip"));
+    shell::run_quietly(&mut shell::bounded(
+        venv.args(["-m", "venv", "--clear"]).arg(location),
+        PYTHON_LIMIT,
+    ))?;
+    let mut pip = shell::command(location.join("bin/pip"));
     pip.args(["install", "--quiet", "--disable-pip-version-check", SCHEMATHESIS]);
     shell::run_quietly(&mut shell::bounded(&pip, PYTHON_LIMIT))?;
     Ok(())
 }
 
-/// Builds cargo-deny, which no Debian package has. Without optimisation: it reads one lock file.
+/// Builds cargo-deny, which Debian does not package. A debug build is enough to check one lock file.
 pub(super) fn install_deny(report: &mut Report) {
     if shell::find("cargo-deny").is_some() {
         return;
@@ -68,8 +71,8 @@ pub(super) fn install_deny(report: &mut Report) {
     }
 }
 
-/// Where tests look for it, beside the path.
-fn place(program: &str) -> PathBuf {
+/// The location that tests search in addition to `PATH`.
+fn location(program: &str) -> PathBuf {
     shell::target().join("tools").join(program)
 }
 
@@ -77,24 +80,26 @@ fn download(package: &str, program: &str) -> Result<()> {
     if shell::is_root() {
         apt::update()?;
     }
-    let folder = shell::target().join("tools/download");
-    if folder.exists() {
-        fs::remove_dir_all(&folder).with_context(|| folder.display().to_string())?;
+    let directory = shell::target().join("tools/download");
+    if directory.exists() {
+        fs::remove_dir_all(&directory).with_context(|| directory.display().to_string())?;
     }
-    fs::create_dir_all(&folder).with_context(|| folder.display().to_string())?;
+    fs::create_dir_all(&directory).with_context(|| directory.display().to_string())?;
     shell::run_quietly(
-        shell::command("apt-get").args(["download", "-q", "-q", package]).current_dir(&folder),
+        shell::command("apt-get").args(["download", "-q", "-q", package]).current_dir(&directory),
     )?;
-    let archive =
-        fs::read_dir(&folder).context("downloaded package")?.next().context("nothing was downloaded")??;
-    let unpacked = folder.join("unpacked");
+    let archive = fs::read_dir(&directory)
+        .context("downloaded package")?
+        .next()
+        .context("nothing was downloaded")??;
+    let unpacked = directory.join("unpacked");
     shell::run_quietly(shell::command("dpkg-deb").arg("-x").arg(archive.path()).arg(&unpacked))?;
-    fs::rename(unpacked.join("usr/bin").join(program), place(program))
+    fs::rename(unpacked.join("usr/bin").join(program), location(program))
         .with_context(|| format!("{program} in {package}"))?;
-    fs::remove_dir_all(&folder).context("downloaded package")
+    fs::remove_dir_all(&directory).context("downloaded package")
 }
 
-/// The version that the interface was last compared with.
+/// The pinned version that the API is checked with.
 const SCHEMATHESIS: &str = "schemathesis==4.32.5";
 const PYTHON_LIMIT: Duration = Duration::from_secs(1800);
 const CARGO_DENY: &str = "0.20.2";

@@ -1,4 +1,4 @@
-//! Steps that run beside others: this program once more, whose output is shown when its turn comes. Called by `test`.
+//! Runs test steps concurrently in child xtask processes. Their output is logged and printed when they are awaited.
 use std::{
     fs::File,
     path::PathBuf,
@@ -10,14 +10,14 @@ use anyhow::{Context as _, Result};
 use super::{FAILED, tally::Tally};
 use crate::{processes::ProcessTree, shell};
 
-/// A run that has begun. Ended when dropped.
+/// A running child. Dropping it kills the child.
 pub(super) struct Run {
     child: Child,
     log: PathBuf,
 }
 
 impl Run {
-    /// Begins `cargo xtask` with these words; what it says goes to a file of the target folder.
+    /// Starts `cargo xtask` with these arguments, logging to the file `log` in the target directory.
     ///
     /// # Errors
     /// The file cannot be written, or this program cannot be started.
@@ -45,30 +45,30 @@ impl Run {
         Ok(Self { child: command.spawn().context("this program")?, log })
     }
 
-    /// Waits for its end, shows what it said and counts what it counted.
+    /// Waits for the child, prints its output and returns its tally.
     ///
     /// # Errors
-    /// It ended without having counted.
+    /// It exited without printing a tally.
     pub(super) fn end(self) -> Result<Tally> {
-        let (status, said) = self.wait()?;
-        // One summary is enough, at the very end.
-        for line in said.lines().filter(|line| Tally::parse(line).is_none()) {
+        let (status, output) = self.wait()?;
+        // Omit the child's summary, because the parent prints the total.
+        for line in output.lines().filter(|line| Tally::parse(line).is_none()) {
             println!("{line}");
         }
-        let counted = said.lines().rev().find_map(Tally::parse);
+        let counted = output.lines().rev().find_map(Tally::parse);
         let counted = counted.with_context(|| format!("it ended with {status}"))?;
-        let failures = said.lines().skip_while(|line| !line.starts_with(FAILED)).skip(1);
+        let failures = output.lines().skip_while(|line| !line.starts_with(FAILED)).skip(1);
         let failures = failures.take_while(|line| Tally::parse(line).is_none()).map(String::from);
         Ok(Tally { failures: failures.collect(), ..counted })
     }
 
-    /// Waits for the end of one that counts nothing, and shows what it said.
+    /// Waits for a child that has no tally, and prints its output.
     ///
     /// # Errors
-    /// What it said cannot be read.
+    /// The log cannot be read.
     pub(super) fn show(self) -> Result<()> {
-        let (_, said) = self.wait()?;
-        print!("{said}");
+        let (_, output) = self.wait()?;
+        print!("{output}");
         Ok(())
     }
 
@@ -79,14 +79,14 @@ impl Run {
             drop(restore.args(["--all-tasks", "--other", "--pid", "0", &pid.to_string()]).output());
         }
         let status = self.child.wait().context("this program")?;
-        let said = std::fs::read_to_string(&self.log).with_context(|| self.log.display().to_string())?;
-        Ok((status, said))
+        let output = std::fs::read_to_string(&self.log).with_context(|| self.log.display().to_string())?;
+        Ok((status, output))
     }
 }
 
 impl Drop for Run {
     fn drop(&mut self) {
-        // Both fail where it has ended, which is the rule.
+        // Normally the child has already exited, so errors are ignored.
         drop(self.child.kill());
         drop(self.child.wait());
     }

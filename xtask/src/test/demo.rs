@@ -1,5 +1,5 @@
-//! The demo as a newcomer runs it, with little data and the programs that the tests have built: once to its end, and
-//! once until Ctrl-C; and once with members of a cluster. None may leave anything behind. Called by `test`.
+//! Runs the demo with little data and the test binaries: to completion, interrupted by Ctrl-C, and as a cluster. No run
+//! may leave anything behind.
 use std::fs;
 use std::io::{BufRead as _, BufReader, PipeReader};
 use std::os::unix::process::CommandExt as _;
@@ -12,44 +12,44 @@ use anyhow::{Context as _, Result, bail};
 use super::tally::Tally;
 use crate::shell;
 
-/// Runs it to its end.
+/// Runs the demo to completion.
 ///
 /// # Errors
-/// It fails, or something of it is left.
+/// It fails or leaves something behind.
 pub(super) fn whole() -> Result<Tally> {
     Demo::start("--short")?.finished()
 }
 
-/// The same with four nodes that agree, one of which lies.
+/// Runs the cluster demo, which must include a Byzantine member.
 ///
 /// # Errors
-/// It fails, nobody lies, or something of it is left.
+/// It fails, runs no Byzantine member, or leaves something behind.
 pub(super) fn cluster() -> Result<Tally> {
     let mut demo = Demo::start("--cluster")?;
     let tally = demo.finished()?;
-    if !demo.lines.iter().any(|line| line.contains(", who led, lies: ")) {
-        bail!("nobody lied in the demo{}", demo.said());
+    if !demo.lines.iter().any(|line| line.contains(", the leader, is Byzantine: ")) {
+        bail!("the demo ran no Byzantine member{}", demo.transcript());
     }
     Ok(tally)
 }
 
-/// Interrupts it while both nodes run, as a terminal does.
+/// Sends SIGINT while both nodes run, as a terminal would.
 ///
 /// # Errors
-/// It goes on all the same, or something of it is left.
+/// The demo completes anyway or leaves something behind.
 pub(super) fn interrupted() -> Result<Tally> {
     let mut demo = Demo::start("--short")?;
     demo.read_until(|line| line.contains("$ dwcp send"))?;
     let running = demo.leftovers()?;
     if running.len() < RUNNING_MIN {
-        bail!("of a demo that runs only this is seen: {running:?}{}", demo.said());
+        bail!("too few resources for a running demo: {running:?}{}", demo.transcript());
     }
     let group = format!("-{}", demo.child.id());
     shell::run_quietly(Command::new("sh").args(["-c", "kill -s INT -- \"$0\"", &group]))?;
-    // The process that cleans up has the other end of the pipe as well.
+    // The cleanup process also holds the pipe, so this waits for it.
     demo.read_until(|_| false)?;
     if demo.child.wait().context("wait for the demo")?.success() {
-        bail!("the demo came to its end before it was interrupted{}", demo.said());
+        bail!("the demo finished before it was interrupted{}", demo.transcript());
     }
     demo.is_gone()
 }
@@ -64,7 +64,7 @@ impl Demo {
     /// With the programs that the tests have built.
     fn start(option: &str) -> Result<Self> {
         let program = std::env::current_exe().context("find the program itself")?;
-        // Whoever starts the tests in the background may have them ignore interrupts, and the demo would inherit that.
+        // Background jobs may ignore SIGINT, and the demo would inherit that.
         let mut demo = shell::command("env");
         demo.arg("--default-signal=INT").arg(program).args(["demo", option, "--data"]);
         demo.arg(shell::root().join("docs")).arg("--programs").arg(shell::target().join("debug"));
@@ -79,32 +79,34 @@ impl Demo {
         self.read_until(|_| false)?;
         let status = self.child.wait().context("wait for the demo")?;
         if !status.success() {
-            bail!("the demo failed: {status}{}", self.said());
+            bail!("the demo failed: {status}{}", self.transcript());
         }
         self.is_gone()
     }
 
-    /// Takes lines until one is so, or until nobody can write any more.
-    fn read_until(&mut self, so: impl Fn(&str) -> bool) -> Result<()> {
+    /// Reads lines until one matches or all writers have closed the pipe.
+    fn read_until(&mut self, is_match: impl Fn(&str) -> bool) -> Result<()> {
         let mut line = Vec::new();
         while self.output.read_until(b'\n', &mut line).context("output of the demo")? > 0 {
             self.lines.push(String::from_utf8_lossy(&line).trim_end().to_owned());
             line.clear();
-            if self.lines.last().is_some_and(|line| so(line)) {
+            if self.lines.last().is_some_and(|line| is_match(line)) {
                 break;
             }
         }
         Ok(())
     }
 
-    /// Processes, network namespaces and files of it that are there now.
+    /// The demo's processes, network namespaces and files that currently exist.
     fn leftovers(&self) -> Result<Vec<String>> {
-        let place = self.lines.iter().find_map(|line| line.split_once("their files are in "));
-        let Some((_, place)) = place else { bail!("the demo did not get far{}", self.said()) };
-        let place = PathBuf::from(place);
-        let name = place.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let directory = self.lines.iter().find_map(|line| line.split_once("their files are in "));
+        let Some((_, directory)) = directory else {
+            bail!("the demo did not print its directory{}", self.transcript())
+        };
+        let directory = PathBuf::from(directory);
+        let name = directory.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let mut found: Vec<String> =
-            place.exists().then(|| place.display().to_string()).into_iter().collect();
+            directory.exists().then(|| directory.display().to_string()).into_iter().collect();
         let names = |folder| fs::read_dir(folder).into_iter().flatten().filter_map(Result::ok);
         let namespaces = names("/run/netns").map(|entry| entry.path().display().to_string());
         found.extend(namespaces.filter(|path| path.contains(&name)));
@@ -119,18 +121,18 @@ impl Demo {
     fn is_gone(&self) -> Result<Tally> {
         let left = self.leftovers()?;
         if !left.is_empty() {
-            bail!("the demo has left behind: {}{}", left.join(", "), self.said());
+            bail!("the demo has left behind: {}{}", left.join(", "), self.transcript());
         }
         Ok(Tally::passed())
     }
 
-    /// What it said, for whoever must find out why.
-    fn said(&self) -> String {
+    /// The demo's output, for an error message.
+    fn transcript(&self) -> String {
         self.lines.iter().map(|line| format!("\n  {line}")).collect()
     }
 }
 
-/// The files of a demo, and the three processes of each node.
+/// The demo's directory, and the three processes of each node.
 const RUNNING_MIN: usize = 7;
-/// It takes a quarter of a minute on a busy machine.
+/// The demo takes about 15 s on a busy machine.
 const LIMIT: Duration = Duration::from_secs(900);

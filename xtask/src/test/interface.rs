@@ -1,5 +1,5 @@
-//! Two steps that need a running control and foreign programs: schemathesis makes requests of the description of the
-//! HTTP interface and compares the answers with it; sslscan says what the HTTPS interface speaks. Called by `test`.
+//! Two steps that run third-party tools against a live node. schemathesis checks the HTTP API against its OpenAPI
+//! description, and sslscan checks the TLS versions and cipher suites of the HTTPS interface.
 use std::{
     fs::File,
     io::{BufRead as _, BufReader},
@@ -13,33 +13,33 @@ use anyhow::{Context as _, Result, bail, ensure};
 use super::tally::Tally;
 use crate::shell;
 
-/// Requests made of the description, answers compared with it.
+/// Generates requests from the OpenAPI description and validates the responses.
 pub(super) fn described() -> Result<Tally> {
     let Some(schemathesis) = tool("schemathesis/bin/schemathesis", "schemathesis") else {
         return Ok(Tally::skipped("schemathesis is not installed (cargo xtask setup --for full says why)"));
     };
     let node = Node::start("interface")?;
-    // Its number is 1, and it waits: the requests about a transfer have one to speak of.
+    // Queue a transfer with ID 1 that never starts, so that requests about a transfer have a target.
     node.dwcp(&["send", "--detach", "/etc/hostname", "away:incoming"])?;
     let description = format!("http://{}/openapi.json", node.address);
     let mut command = shell::command(schemathesis);
     command.arg("--config-file").arg(shell::root().join("xtask/src/test/schemathesis.toml"));
-    // Without a time to fill: what it asks would depend on how fast the machine is.
+    // No time budget is set, because the generated requests would then depend on the machine's speed.
     command.args(["run", &description, "--no-color"]);
-    let said = shell::ask_all(&mut shell::bounded(&command, LIMIT))?;
-    // How many requests were made, or everything that is wrong.
-    let is_clean = said.is_success;
-    let lines = said.text.lines().filter(|line| !is_clean || line.contains("generated"));
+    let output = shell::capture(&mut shell::bounded(&command, LIMIT))?;
+    // Print the request count on success, and the whole output on failure.
+    let is_clean = output.is_success;
+    let lines = output.text.lines().filter(|line| !is_clean || line.contains("generated"));
     lines.for_each(|line| println!("{line}"));
-    ensure!(said.text.contains("generated"), "schemathesis made no requests: {}", said.text);
-    if let Some(complaint) = unreached(&said.text) {
-        println!("{complaint}");
+    ensure!(output.text.contains("generated"), "schemathesis made no requests: {}", output.text);
+    if let Some(problem) = unreached(&output.text) {
+        println!("{problem}");
         return Ok(Tally::failed());
     }
     Ok(if is_clean { Tally::passed() } else { Tally::failed() })
 }
 
-/// What schemathesis says of operations that it was to test and has not.
+/// An error message if schemathesis did not reach every selected operation.
 fn unreached(text: &str) -> Option<String> {
     let number = |label: &str| {
         let line = text.lines().find_map(|line| line.trim_start().strip_prefix(label))?;
@@ -54,7 +54,7 @@ fn unreached(text: &str) -> Option<String> {
     }
 }
 
-/// TLS 1.3 and nothing older, with the cipher suites of the configuration.
+/// Checks that only TLS 1.3 and the configured cipher suites are offered.
 pub(super) fn tls() -> Result<Tally> {
     let Some(sslscan) = tool("sslscan", "sslscan") else {
         return Ok(Tally::skipped("sslscan is not installed (cargo xtask setup --for test says why)"));
@@ -63,17 +63,17 @@ pub(super) fn tls() -> Result<Tally> {
     let mut command = shell::command(sslscan);
     command.args(["--no-colour", "--timeout=20", &node.tls_address]);
     let text = shell::run_quietly(&mut shell::bounded(&command, LIMIT))?;
-    match complaint(&text) {
+    match problem(&text) {
         None => Ok(Tally::passed()),
-        Some(complaint) => {
-            println!("{text}{complaint}");
+        Some(problem) => {
+            println!("{text}{problem}");
             Ok(Tally::failed())
         }
     }
 }
 
-/// What sslscan saw that it should not have, or the other way round.
-fn complaint(text: &str) -> Option<String> {
+/// The first difference between sslscan's output and the expected one.
+fn problem(text: &str) -> Option<String> {
     let line = |start: &str| text.lines().find(|line| line.starts_with(start));
     for (protocol, state) in PROTOCOLS {
         if !line(protocol).is_some_and(|line| line.ends_with(state)) {
@@ -82,9 +82,9 @@ fn complaint(text: &str) -> Option<String> {
     }
     let suites = text.lines().filter(|line| line.starts_with("Preferred") || line.starts_with("Accepted"));
     let suites: Vec<&str> = suites.collect();
-    let strange = suites.iter().find(|line| !SUITES.iter().any(|suite| line.contains(suite)));
-    match (suites.len() == SUITES.len(), strange) {
-        (_, Some(line)) => Some(format!("a strange cipher suite: {line}")),
+    let unexpected = suites.iter().find(|line| !SUITES.iter().any(|suite| line.contains(suite)));
+    match (suites.len() == SUITES.len(), unexpected) {
+        (_, Some(line)) => Some(format!("an unexpected cipher suite: {line}")),
         (false, None) => Some(format!("{} cipher suites instead of {}", suites.len(), SUITES.len())),
         (true, None) => None,
     }
@@ -92,25 +92,25 @@ fn complaint(text: &str) -> Option<String> {
 
 /// Under `target/tools`, or on the path.
 fn tool(unpacked: &str, program: &str) -> Option<PathBuf> {
-    let place = shell::target().join("tools").join(unpacked);
-    if place.is_file() { Some(place) } else { shell::find(program) }
+    let path = shell::target().join("tools").join(unpacked);
+    if path.is_file() { Some(path) } else { shell::find(program) }
 }
 
-/// A node of its own, with a certificate that the command has made. Ended and removed with the value.
+/// A temporary node with a certificate from `dwcp cert renew`. Dropping it stops the node and removes its files.
 struct Node {
     control: Child,
     dataplane: Child,
-    folder: PathBuf,
+    directory: PathBuf,
     address: String,
     tls_address: String,
 }
 
 impl Node {
     fn start(name: &str) -> Result<Self> {
-        let folder = shell::target().join("tools").join(format!("control-{name}-{}", std::process::id()));
-        std::fs::create_dir_all(&folder).with_context(|| folder.display().to_string())?;
-        let config = folder.join("dwcp.yaml");
-        let file = |name: &str| folder.join(name).display().to_string();
+        let directory = shell::target().join("tools").join(format!("control-{name}-{}", std::process::id()));
+        std::fs::create_dir_all(&directory).with_context(|| directory.display().to_string())?;
+        let config = directory.join("dwcp.yaml");
+        let file = |name: &str| directory.join(name).display().to_string();
         let text = format!(
             "monitoring: {{metrics_port: 0}}\nsecurity: {{tls: {{cert_file: '{}', key_file: '{}'}}}}\n\
              peer: {{listen: '127.0.0.1:0'}}\ndataplane: {{workers: 1, buffer_memory: 16MiB}}\nebpf: {{enabled: false}}\n\
@@ -123,33 +123,33 @@ impl Node {
         let programs = shell::target().join("debug");
         let mut renew = shell::command(programs.join("dwcp"));
         shell::run_quietly(renew.args(["cert", "renew", "--name", "localhost", "--config"]).arg(&config))?;
-        let log = File::create(folder.join("log")).context("log")?;
-        let half = |program: &str| {
+        let log = File::create(directory.join("log")).context("log")?;
+        let daemon = |program: &str| {
             let mut command = shell::command(programs.join(program));
-            command.arg("--config").arg(&config).arg("--state-dir").arg(folder.join("state"));
-            command.arg("--runtime-dir").arg(folder.join("run")).stdin(Stdio::null());
+            command.arg("--config").arg(&config).arg("--state-dir").arg(directory.join("state"));
+            command.arg("--runtime-dir").arg(directory.join("run")).stdin(Stdio::null());
             command
         };
-        let mut dataplane = half("dwcp-dataplane");
+        let mut dataplane = daemon("dwcp-dataplane");
         dataplane.stdout(log.try_clone()?).stderr(log.try_clone()?);
         let dataplane = dataplane.spawn().context("dwcp-dataplane")?;
-        let mut control = half("dwcp-control");
+        let mut control = daemon("dwcp-control");
         control.args(["--listen", "127.0.0.1:0", "--tls-listen", "127.0.0.1:0"]);
         let control = control.stdout(Stdio::piped()).stderr(log).spawn().context("dwcp-control")?;
         let (address, tls_address) = (String::new(), String::new());
-        let mut node = Self { control, dataplane, folder, address, tls_address };
+        let mut node = Self { control, dataplane, directory, address, tls_address };
         node.listen()?;
         node.dwcp(&["wait", "ready", "--timeout", "60s"])?;
         Ok(node)
     }
 
-    /// The command, for this node.
+    /// Runs `dwcp` against this node.
     fn dwcp(&self, words: &[&str]) -> Result<String> {
         let mut command = shell::command(shell::target().join("debug/dwcp"));
-        shell::run_quietly(command.arg("--socket").arg(self.folder.join("run/control.sock")).args(words))
+        shell::run_quietly(command.arg("--socket").arg(self.directory.join("run/control.sock")).args(words))
     }
 
-    /// Reads its log until it listens, and the rest away from here, or it would block.
+    /// Reads control's log until it is listening, then drains the rest on a thread so that control does not block.
     fn listen(&mut self) -> Result<()> {
         let output = self.control.stdout.take().context("output of dwcp-control")?;
         let mut lines = BufReader::new(output).lines();
@@ -171,12 +171,12 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // They are being thrown away; that one has ended already is fine.
-        for half in [&mut self.control, &mut self.dataplane] {
-            drop(half.kill());
-            drop(half.wait());
+        // Errors are ignored, because a daemon may already have exited.
+        for daemon in [&mut self.control, &mut self.dataplane] {
+            drop(daemon.kill());
+            drop(daemon.wait());
         }
-        drop(std::fs::remove_dir_all(&self.folder));
+        drop(std::fs::remove_dir_all(&self.directory));
     }
 }
 
@@ -208,7 +208,7 @@ mod tests {
 
     #[test]
     fn older_protocols_and_other_suites_are_seen() {
-        assert_eq!(complaint(GOOD), None);
+        assert_eq!(problem(GOOD), None);
         for (from, to) in [
             ("TLSv1.2   disabled", "TLSv1.2   enabled"),
             ("TLSv1.3   enabled", "TLSv1.3   disabled"),
@@ -216,16 +216,16 @@ mod tests {
             ("TLS_AES_128_GCM_SHA256", "TLS_CHACHA20_POLY1305_SHA256"),
             ("Accepted ", "Rejected "),
         ] {
-            assert!(complaint(&GOOD.replace(from, to)).is_some(), "{from} → {to}");
+            assert!(problem(&GOOD.replace(from, to)).is_some(), "{from} → {to}");
         }
-        assert!(complaint("").is_some());
+        assert!(problem("").is_some());
     }
 
     #[test]
     fn operations_that_were_not_reached_are_seen() {
-        let said = |tested| format!("API Operations:\n  Selected: 67/69\n  Tested: {tested}\n");
-        assert_eq!(unreached(&said(67)), None);
-        assert!(unreached(&said(60)).is_some_and(|complaint| complaint.contains("60 of 67")));
+        let output = |tested| format!("API Operations:\n  Selected: 67/69\n  Tested: {tested}\n");
+        assert_eq!(unreached(&output(67)), None);
+        assert!(unreached(&output(60)).is_some_and(|problem| problem.contains("60 of 67")));
         assert!(unreached("").is_some());
     }
 

@@ -1,6 +1,5 @@
-//! The steps that need another machine: tests of the kernel programs and of RDMA inside the virtual one, whose kernel
-//! has `fq` and RDMA ports and is older than tcx, in one boot; and of the package and its units under a systemd that
-//! boots there. Called by `test`.
+//! The test steps that need the virtual machine. Its kernel has `fq` and RDMA ports and predates tcx. The eBPF and RDMA
+//! tests share one boot; the package and its units are tested under systemd in another.
 use std::{path::Path, process::Stdio};
 
 use anyhow::{Context as _, Result, ensure};
@@ -8,24 +7,24 @@ use anyhow::{Context as _, Result, ensure};
 use super::tally::Tally;
 use crate::{Outcome, build::hwloc_features, dist, lab, shell, vm};
 
-/// The tests that every run has: they take minutes, because the machine is emulated. Of what lasts, this machine's kernel
-/// says the rest.
+/// The subset for `test --full` and CI. It takes minutes because the machine is emulated. The other persistence tests
+/// run on the host's kernel.
 pub(super) fn essential() -> Result<Tally> {
     run(&["departure", "guard", "lasting::filters"], &["rdma::rdma_carries_a_tree", "rdma::rdma_whose"])
 }
 
-/// All of them.
+/// All eBPF and RDMA tests.
 pub(super) fn all() -> Result<Tally> {
     run(&["departure", "guard", "lasting"], &["rdma::"])
 }
 
 /// Builds the tests on the host and runs those that match the filters in the virtual machine.
-fn run(kernel_programs: &[&str], transfers: &[&str]) -> Result<Tally> {
+fn run(ebpf_tests: &[&str], transfers: &[&str]) -> Result<Tally> {
     let mut total = Tally::default();
     let mut suites =
         vec![Suite { program: "rdma", filters: &[] }, Suite { program: "pair", filters: transfers }];
     if shell::target().join("bpf/dwcp-ebpf").is_file() {
-        suites.insert(0, Suite { program: "bpf", filters: kernel_programs });
+        suites.insert(0, Suite { program: "bpf", filters: ebpf_tests });
     } else {
         total.add(Tally::skipped("the eBPF programs are not built"));
     }
@@ -66,9 +65,9 @@ fn script_without_skips(commands: &[String]) -> String {
     format!("log=$(mktemp)\n{{\n{runs}}} | tee $log\n! grep -qE '^(skipped: |failed: status)' $log\n")
 }
 
-/// A stream over a queue pair beside perftest's. Instructions are counted, so that the ratio is the same on a busy
-/// machine. Wants the binaries to be built.
-pub(super) fn beside_perftest() -> Result<Tally> {
+/// Compares an RDMA stream with perftest. The clock counts instructions, so the ratio does not depend on host load. The
+/// binaries must already be built.
+pub(super) fn against_perftest() -> Result<Tally> {
     let program = shell::target().join("debug/rdma").display().to_string();
     let machine = ["--rdma", "--counted", "--timeout", "600", "--"];
     let bench = ["env", "DWCP_BENCH_ROUNDS=3", "DWCP_BENCH_MIB=16", &program];
@@ -76,13 +75,13 @@ pub(super) fn beside_perftest() -> Result<Tally> {
     in_machine(&arguments)
 }
 
-/// What a first transfer makes of each long link that the bench `lab` has, against its target. Wants the binaries to be
+/// Checks a first transfer over each link of the `lab` benchmark against its target. The binaries must already be
 /// built.
 pub(super) fn long_links() -> Result<Tally> {
     Ok(tally(lab::start("debug", &["--first", "--gate"].map(String::from))?))
 }
 
-/// Makes a package of the programs that the other tests use, and has it installed, run and purged in there.
+/// Packages the test binaries, then installs, runs and purges the package in the virtual machine.
 pub(super) fn package_tests() -> Result<Tally> {
     if shell::find("dpkg-deb").is_none() || !Path::new("/lib/systemd/systemd").exists() {
         return Ok(Tally::skipped("this system has no dpkg-deb or no systemd"));
@@ -112,12 +111,12 @@ fn tally(outcome: Outcome) -> Tally {
 /// Tests of one program.
 struct Suite<'a> {
     program: &'a str,
-    /// Parts of their names; all of them where there is none.
+    /// Substrings of test names; empty selects all tests.
     filters: &'a [&'a str],
 }
 
-/// Path of the compiled tests, as cargo says it in its messages. They are those that `tests` has built: with one
-/// package alone, dependencies would have other features and be built again.
+/// The path of a test binary, from cargo's JSON messages. It builds the whole workspace, as the `tests` step does,
+/// because a single package would select other features and cause a rebuild.
 fn test_program(test: &str) -> Result<String> {
     let mut cargo = shell::cargo(["test", "--quiet", "--workspace", "--test", test, "--no-run"]);
     cargo.args(hwloc_features());
@@ -125,7 +124,7 @@ fn test_program(test: &str) -> Result<String> {
         cargo.arg("--message-format=json").stderr(Stdio::inherit()).output().context("cargo test")?;
     let text = String::from_utf8_lossy(&output.stdout);
     let named = text.lines().filter_map(executable).rfind(|path| path.contains(test));
-    named.map(String::from).context("cargo names no program of the tests")
+    named.map(String::from).context("cargo reported no test binary")
 }
 
 fn executable(line: &str) -> Option<&str> {

@@ -27,14 +27,14 @@ use crate::{
 /// Entry point of `test`.
 ///
 /// # Errors
-/// None today: what fails is counted and printed.
+/// None. Failures are counted and printed.
 pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     let mut filter = None;
-    let mut pace = Pace::Default;
+    let mut scope = Scope::Default;
     for argument in arguments {
         match argument.as_str() {
-            "--full" => pace = Pace::Full,
-            "--quick" => pace = Pace::Quick,
+            "--full" => scope = Scope::Full,
+            "--quick" => scope = Scope::Quick,
             "--interface" => return Ok(interface_alone()),
             "--demo" => {
                 let mut session = Session::default();
@@ -42,13 +42,14 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
                 session.demo();
                 return Ok(session.finish());
             }
-            "--checks" => pace = Pace::Checks,
-            "--machine" => pace = Pace::Machine,
-            "--package" => pace = Pace::Package,
-            "--links" => pace = Pace::Links,
+            "--checks" => scope = Scope::Checks,
+            "--machine" => scope = Scope::Machine,
+            "--package" => scope = Scope::Package,
+            "--links" => scope = Scope::Links,
             flag if flag.starts_with('-') => {
                 eprintln!(
-                    "xtask test: unknown argument '{flag}'; there are: FILTER, --full, --quick, --checks, --demo, --interface, --links, --machine, --package"
+                    "xtask test: unknown argument '{flag}'; expected one of: FILTER, --full, --quick, --checks, \
+                     --demo, --interface, --links, --machine, --package"
                 );
                 return Ok(Outcome::Usage);
             }
@@ -58,11 +59,11 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     let mut session = Session::default();
     match filter {
         Some(filter) => session.step("tests", || cargo_tests(&["--workspace"], Some(filter))),
-        None if pace == Pace::Checks => session.checks(),
-        None if pace == Pace::Machine => session.machine(),
-        None if pace == Pace::Package => session.package(),
-        None if pace == Pace::Links => session.links(),
-        None => session.everything(pace),
+        None if scope == Scope::Checks => session.checks(),
+        None if scope == Scope::Machine => session.machine(),
+        None if scope == Scope::Package => session.package(),
+        None if scope == Scope::Links => session.links(),
+        None => session.everything(scope),
     }
     Ok(session.finish())
 }
@@ -70,21 +71,21 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
 /// Entry point of `ci`.
 ///
 /// # Errors
-/// None today: what fails is counted and printed.
+/// None. Failures are counted and printed.
 pub(crate) fn run_ci(arguments: &[String]) -> Result<Outcome> {
     if let Some(argument) = arguments.first() {
         eprintln!("xtask ci: unknown argument '{argument}'; it takes none");
         return Ok(Outcome::Usage);
     }
     let mut session = Session::default();
-    session.everything(Pace::Full);
+    session.everything(Scope::Full);
     setup::prepare(&[Group::Ci]);
-    session.step("licences and origins of dependencies", dependencies::terms);
-    session.step("known flaws of dependencies", dependencies::advisories);
+    session.step("licences and sources of dependencies", dependencies::terms);
+    session.step("security advisories of dependencies", dependencies::advisories);
     Ok(session.finish())
 }
 
-/// The steps that foreign programs take, for whoever changes the interface.
+/// Runs only the API checks that use third-party tools.
 fn interface_alone() -> Outcome {
     setup::prepare(&[Group::Test, Group::Full]);
     let mut session = Session::default();
@@ -93,21 +94,21 @@ fn interface_alone() -> Outcome {
     session.finish()
 }
 
-/// How much is wanted.
+/// Which steps to run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Pace {
+enum Scope {
     /// Format, lints, and the unit, simulation and namespace tests.
     Default,
     /// Also the demos, the API conformance checks, the virtual machine, loom, the fuzz targets and the aarch64 check.
     Full,
     /// Only the format check and the tests, without set-up or the eBPF build.
     Quick,
-    /// What measures none of this machine's time: lints, the fuzzer's targets, models of memory order, and what counts
-    /// instructions in the virtual one.
+    /// The steps that do not depend on host timing: lints, fuzz target builds, loom, and the instruction-counted
+    /// benchmarks.
     Checks,
-    /// What runs in the virtual machine, and nothing else.
+    /// Only the steps in the virtual machine.
     Machine,
-    /// Of that, the package under systemd.
+    /// Only the package test under systemd.
     Package,
     /// Long links in virtual time.
     Links,
@@ -120,11 +121,11 @@ struct Session {
 }
 
 impl Session {
-    fn everything(&mut self, pace: Pace) {
-        // Downloads wait for others, and compilers for nobody: a fresh machine gets what tests need while it builds.
-        let rest = (pace != Pace::Quick).then(|| {
+    fn everything(&mut self, scope: Scope) {
+        // Downloads use the network and the build uses the CPU, so the rest of setup runs concurrently with the build.
+        let rest = (scope != Scope::Quick).then(|| {
             setup::prepare_build();
-            let groups = if pace == Pace::Full { "--for=test,full,vm" } else { "--for=test" };
+            let groups = if scope == Scope::Full { "--for=test,full,vm" } else { "--for=test" };
             beside::Run::begin(&["setup", groups], "setup.log")
         });
         self.step("format", || checked(&mut shell::cargo(["fmt", "--all", "--check"])));
@@ -132,22 +133,22 @@ impl Session {
         self.step("binaries", binaries);
         if let Some(rest) = rest {
             println!("==> the rest of setup");
-            // What is missing is said by whoever needs it.
+            // A step that needs a missing tool reports it itself.
             if let Err(error) = rest.and_then(beside::Run::show) {
                 println!("setup: {error:#}");
             }
-            self.step("kernel programs", kernel_programs);
+            self.step("eBPF programs", ebpf_programs);
         }
-        // Many tests wait for clocks and disks, and leave a third of the processors.
-        let checks = (pace == Pace::Full)
+        // Many tests wait for timers and disks, which leaves about a third of the CPU for these checks.
+        let checks = (scope == Scope::Full)
             .then(|| beside::Run::begin_in_background(&["test", "--checks"], "checks.log"));
         self.step("tests", || cargo_tests(&["--workspace"], None));
-        if pace == Pace::Default {
+        if scope == Scope::Default {
             self.step("lints", lints);
         }
-        if pace == Pace::Full {
-            // Its machine is emulated and waits for itself most of the time; the other one measures rates and wants to
-            // be alone.
+        if scope == Scope::Full {
+            // The package test mostly waits, so it runs concurrently. The other virtual machine measures rates and must
+            // run alone.
             let package = beside::Run::begin(&["test", "--package"], "package.log");
             self.demo();
             self.interface();
@@ -167,24 +168,24 @@ impl Session {
 
     fn interface(&mut self) {
         self.step("HTTP interface against its description", interface::described);
-        self.step("what HTTPS speaks", interface::tls);
+        self.step("TLS versions and cipher suites", interface::tls);
     }
 
     fn checks(&mut self) {
-        // One processor for minutes, whose clock counts instructions: the other one is for the rest.
+        // This takes one CPU for minutes and counts instructions, so the other steps can run concurrently.
         let links = beside::Run::begin(&["test", "--links"], "links.log");
         self.step("lints", lints);
         self.step("aarch64", aarch64::check);
         self.step("fuzz targets", || fuzz::check().map(|()| Tally::passed()));
         self.step("memory-order models", loom);
-        self.step(PERFTEST_STEP, machine::beside_perftest);
+        self.step(PERFTEST_STEP, machine::against_perftest);
         self.step(LINKS_STEP, || links?.end());
     }
 
     fn machine(&mut self) {
         self.step(MACHINE_STEP, machine::all);
         self.package();
-        self.step(PERFTEST_STEP, machine::beside_perftest);
+        self.step(PERFTEST_STEP, machine::against_perftest);
     }
 
     fn links(&mut self) {
@@ -216,7 +217,7 @@ impl Session {
     fn finish(self) -> Outcome {
         if !self.failed_steps.is_empty() {
             println!("{FAILED}{}", self.failed_steps.join(", "));
-            // Again, and last: of a long output often only the end is kept.
+            // Repeat the failures at the end, because long logs are often truncated to their tail.
             self.total.failures.iter().for_each(|failure| println!("{failure}"));
         }
         println!("{}", self.total);
@@ -235,23 +236,24 @@ fn lints() -> Result<Tally> {
     checked(clippy.args(hwloc_features()).args(["--", "-D", "warnings"]))
 }
 
-/// With all features that the tests have, so that nothing is built twice: cargo gives them where examples are wanted.
-/// One of those is the member that lies.
+/// Includes the examples, so that cargo selects the same features as for the tests and builds nothing twice. One
+/// example is the demo's Byzantine member.
 fn binaries() -> Result<Tally> {
     checked(shell::cargo(["build", "--workspace", "--bins", "--examples"]).args(hwloc_features()))
 }
 
-fn kernel_programs() -> Result<Tally> {
+fn ebpf_programs() -> Result<Tally> {
     match ebpf::build("debug")? {
         ebpf::Built::Object(_) => Ok(Tally::passed()),
         ebpf::Built::Impossible(reason) => Ok(Tally::skipped(&reason)),
     }
 }
 
-/// Loom replaces the atomics of `abi` and `sys` and tries every order of the threads: its own build, its own folder.
+/// Runs the loom models, which replace the atomics of `abi` and `sys` and explore thread interleavings. They need a
+/// separate target directory.
 fn loom() -> Result<Tally> {
     let mut cargo = shell::cargo(["test", "--package", "dwcp-abi", "--package", "dwcp-sys", "--lib"]);
-    // What is modelled and what models it is optimised, and nothing else that it is built with.
+    // Optimise only the modelled crates and loom itself.
     for package in ["dwcp-abi", "dwcp-sys", "loom", "generator"] {
         cargo.arg("--config").arg(format!("profile.dev.package.{package}.opt-level = 3"));
     }
@@ -271,6 +273,6 @@ fn cargo_tests(packages: &[&str], filter: Option<&str>) -> Result<Tally> {
 /// Begins the line that names the failed steps; what failed in them follows.
 const FAILED: &str = "failed: ";
 const PACKAGE_STEP: &str = "package and units in the virtual machine";
-const MACHINE_STEP: &str = "kernel programs and RDMA in the virtual machine";
+const MACHINE_STEP: &str = "eBPF programs and RDMA in the virtual machine";
 const LINKS_STEP: &str = "long links in virtual time";
-const PERFTEST_STEP: &str = "RDMA beside perftest in the virtual machine";
+const PERFTEST_STEP: &str = "RDMA against perftest in the virtual machine";

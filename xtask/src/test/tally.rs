@@ -1,13 +1,13 @@
-//! Counts test results from the output of `cargo test`. A test that this machine cannot run prints a line
-//! `skipped: reason` and returns; libtest calls that passed, this file calls it skipped.
+//! Counts test results in the output of `cargo test`. A test that cannot run on this machine prints `skipped: reason`
+//! and returns. libtest counts it as passed; this module counts it as skipped.
 
-/// How many of each.
+/// Counts of test results.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Tally {
     pub(super) passed: u64,
     pub(super) failed: u64,
     pub(super) skipped: u64,
-    /// Which failed and how, a few lines each.
+    /// The name and first error lines of each failure.
     pub(super) failures: Vec<String>,
     /// The skips whose reason is known. A tally parsed from a child's summary has none.
     pub(super) skips: Vec<Skip>,
@@ -71,22 +71,22 @@ impl std::fmt::Display for Tally {
     }
 }
 
-/// Whether a person wants to see a line.
+/// Whether to print a line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Shown {
     Yes,
     No,
 }
 
-/// What a program of tests is telling.
+/// The section of a test binary's output.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 enum Part {
-    /// How each test ends.
+    /// One result line per test.
     #[default]
-    Ends,
-    /// What those said that passed.
+    Results,
+    /// Captured output of passed tests.
     Successes,
-    /// What those said that failed.
+    /// Captured output of failed tests.
     Failures,
 }
 
@@ -95,17 +95,17 @@ enum Part {
 pub(super) struct Reader {
     tally: Tally,
     part: Part,
-    /// A program has begun and not said its result.
+    /// Whether a binary has started and not yet printed its result.
     is_running: bool,
-    /// Of its tests those that have failed so far.
-    fallen: Vec<String>,
+    /// The tests of this binary that have failed so far.
+    failed_tests: Vec<String>,
     /// The test whose captured output is being read.
     test: String,
     /// The tests of this binary that printed `skipped:`, once each.
     skipped_tests: Vec<Skip>,
-    /// Names of tests that libtest says to run for long.
-    lasting: Vec<String>,
-    /// Lines of the latest failure that are still of interest.
+    /// The tests that libtest reports as long-running.
+    long_running: Vec<String>,
+    /// How many more lines of the latest failure to record.
     reason_lines: usize,
 }
 
@@ -114,7 +114,7 @@ impl Reader {
     pub(super) fn read(&mut self, line: &str) -> Shown {
         if let Some(result) = line.strip_prefix("test result: ") {
             self.close_binary(result);
-            // Documentation and binaries without tests.
+            // Hide empty doc-test runs and binaries without tests.
             return if result.starts_with("ok. 0 passed; 0 failed; 0 ignored") {
                 Shown::No
             } else {
@@ -126,7 +126,7 @@ impl Reader {
             "failures:" => self.part = Part::Failures,
             _ => {}
         }
-        if self.part == Part::Ends && line.starts_with("running ") {
+        if self.part == Part::Results && line.starts_with("running ") {
             self.end_early();
             self.is_running = true;
         }
@@ -145,38 +145,38 @@ impl Reader {
         Shown::Yes
     }
 
-    /// The program that wrote this was ended.
+    /// Records that the current binary hung and was killed.
     pub(super) fn hung(&mut self, program: &str) {
-        let lasting = std::mem::take(&mut self.lasting);
-        let names = if lasting.is_empty() { "a test".to_owned() } else { lasting.join(", ") };
-        self.break_off(format!("{program}: {names} hung"));
+        let long_running = std::mem::take(&mut self.long_running);
+        let names = if long_running.is_empty() { "a test".to_owned() } else { long_running.join(", ") };
+        self.abort_binary(format!("{program}: {names} hung"));
     }
 
-    /// The counts in the end.
+    /// The final counts.
     pub(super) fn tally(mut self) -> Tally {
         self.end_early();
         self.tally
     }
 
-    /// A program that says no result has crashed.
+    /// A binary that printed no result has crashed.
     fn end_early(&mut self) {
         if self.is_running {
-            self.break_off("a program of tests ended before its result".to_owned());
+            self.abort_binary("a test binary exited without a result".to_owned());
         }
     }
 
-    /// Counts a program that says no result, and those of its tests that had failed by then.
-    fn break_off(&mut self, why: String) {
-        self.tally.failed += 1 + self.fallen.len() as u64;
+    /// Counts a binary without a result as failed, plus its tests that had already failed.
+    fn abort_binary(&mut self, why: String) {
+        self.tally.failed += 1 + self.failed_tests.len() as u64;
         self.tally.failures.push(why);
-        self.tally.failures.append(&mut self.fallen);
-        self.forget_program();
+        self.tally.failures.append(&mut self.failed_tests);
+        self.reset_binary();
     }
 
-    fn forget_program(&mut self) {
-        (self.part, self.is_running, self.reason_lines) = (Part::Ends, false, 0);
-        self.fallen.clear();
-        self.lasting.clear();
+    fn reset_binary(&mut self) {
+        (self.part, self.is_running, self.reason_lines) = (Part::Results, false, 0);
+        self.failed_tests.clear();
+        self.long_running.clear();
         self.skipped_tests.clear();
     }
 
@@ -184,11 +184,11 @@ impl Reader {
     fn note_failure(&mut self, line: &str) {
         if let Some(rest) = line.strip_prefix("test ") {
             let (name, state) = rest.split_once(' ').unwrap_or((rest, ""));
-            self.lasting.retain(|lasting| lasting != name);
+            self.long_running.retain(|long_running| long_running != name);
             if state.starts_with("has been running") {
-                self.lasting.push(name.to_owned());
+                self.long_running.push(name.to_owned());
             } else if state.ends_with("... FAILED") {
-                self.fallen.push(name.to_owned());
+                self.failed_tests.push(name.to_owned());
             }
         } else if let Some(name) =
             line.strip_prefix("---- ").and_then(|rest| rest.strip_suffix(" stdout ----"))
@@ -222,7 +222,7 @@ impl Reader {
         let skipped = skips.len() as u64;
         let ignored = Skip { test: String::new(), reason: "a test is marked as ignored".to_owned() };
         skips.extend((0..count("ignored").unwrap_or(0)).map(|_| ignored.clone()));
-        self.forget_program();
+        self.reset_binary();
         self.tally.add(Tally {
             passed: count("passed").unwrap_or(0).saturating_sub(skipped),
             failed: count("failed").unwrap_or(0),
@@ -233,7 +233,7 @@ impl Reader {
     }
 }
 
-/// Thousands of tests pass: their names say nothing.
+/// Hides the lines of passed tests, of which there are thousands.
 fn is_noise(line: &str) -> bool {
     line.is_empty()
         || (line.starts_with("test ") && line.ends_with(" ... ok"))
@@ -292,7 +292,7 @@ mod tests {
             "test result: ok. 1 passed; 0 failed; 0 ignored; 0 measured; 0 filtered out; finished in 0.00s\n",
             "running 1 test\n",
         ));
-        let why = "a program of tests ended before its result";
+        let why = "a test binary exited without a result";
         assert_eq!(
             (tally.passed, tally.failed, &tally.failures[..]),
             (1, 3, &[why, "a", why].map(String::from)[..])
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn what_hung_is_named() {
+    fn hung_tests_are_named() {
         let mut reader = Reader::default();
         for line in ["a", "b"].map(|name| format!("test {name} has been running for over 60 seconds")) {
             reader.read(&line);

@@ -87,12 +87,12 @@ mod tests {
     use crate::shell;
 
     #[test]
-    fn a_program_of_tests_is_ended_with_what_it_started() {
-        let folder = shell::target().join("tmp/hung/deps");
-        fs::create_dir_all(&folder).unwrap();
-        fs::copy(shell::find("sleep").unwrap(), folder.join("hung-1")).unwrap();
-        // The shell stands for cargo.
-        let script = format!("'{}' 1000 & wait; echo went on", folder.join("hung-1").display());
+    fn a_hung_test_binary_is_killed() {
+        let directory = shell::target().join("tmp/hung/deps");
+        fs::create_dir_all(&directory).unwrap();
+        fs::copy(shell::find("sleep").unwrap(), directory.join("hung-1")).unwrap();
+        // The shell stands in for cargo.
+        let script = format!("'{}' 1000 & wait; echo went on", directory.join("hung-1").display());
         let mut cargo = Command::new("sh").args(["-c", &script]).stdout(Stdio::piped()).spawn().unwrap();
         let ended = loop {
             if let Some(name) = kill_test_binary(cargo.id()) {
@@ -101,9 +101,9 @@ mod tests {
             thread::sleep(Duration::from_millis(10));
         };
         assert_eq!(ended, "hung-1");
-        let mut said = String::new();
-        std::io::Read::read_to_string(&mut cargo.stdout.take().unwrap(), &mut said).unwrap();
-        assert_eq!(said, "went on\n");
+        let mut output = String::new();
+        std::io::Read::read_to_string(&mut cargo.stdout.take().unwrap(), &mut output).unwrap();
+        assert_eq!(output, "went on\n");
         cargo.wait().unwrap();
     }
 }

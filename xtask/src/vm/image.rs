@@ -1,5 +1,5 @@
-//! The initial file system of the virtual machine: busybox, modules, and an `init` that overlays this machine's files
-//! and runs the command. Called by `vm`.
+//! Builds the virtual machine's initramfs: busybox, kernel modules, and an `init` that overlays the host's files and
+//! runs the command.
 use std::{
     fs,
     os::unix::fs::PermissionsExt as _,
@@ -12,14 +12,14 @@ use anyhow::{Context as _, Result, bail};
 use super::{First, Kernel, Request, systemd};
 use crate::shell;
 
-/// A folder for one run, removed when dropped.
-pub(super) struct Folder(PathBuf);
+/// A directory for one run, removed when dropped.
+pub(super) struct RunDirectory(PathBuf);
 
-impl Folder {
-    /// Named after this process.
+impl RunDirectory {
+    /// Creates the directory, named after this process.
     ///
     /// # Errors
-    /// It cannot be made.
+    /// It cannot be created.
     pub(super) fn new() -> Result<Self> {
         let path = shell::target().join(format!("vm/run-{}", std::process::id()));
         fs::create_dir_all(path.join("root")).with_context(|| path.display().to_string())?;
@@ -31,7 +31,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for RunDirectory {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.0) {
             eprintln!("vm: {}: {error}", self.0.display());
@@ -39,21 +39,21 @@ impl Drop for Folder {
     }
 }
 
-/// Writes the image into `folder`; its path.
+/// Writes the image into `directory` and returns its path.
 ///
 /// # Errors
 /// A part is missing or cannot be written.
-pub(super) fn make(kernel: &Kernel, folder: &Path, request: &Request) -> Result<PathBuf> {
-    let root = folder.join("root");
+pub(super) fn make(kernel: &Kernel, directory: &Path, request: &Request) -> Result<PathBuf> {
+    let root = directory.join("root");
     let modules = foundation(kernel, &root)?;
     for name in ["host", "upper", "new"] {
         fs::create_dir_all(root.join(name)).with_context(|| name.to_owned())?;
     }
     executable(&root.join("command"), &script(request))?;
-    seal(folder, &init(&modules, request.first))
+    seal(directory, &init(&modules, request.first))
 }
 
-/// Busybox and the modules below `root`; the lines of a script that insert these.
+/// Copies busybox and the modules into `root`, and returns the script lines that load the modules.
 ///
 /// # Errors
 /// A part is missing or cannot be written.
@@ -66,26 +66,26 @@ pub(crate) fn foundation(kernel: &Kernel, root: &Path) -> Result<String> {
     Ok(modules(kernel, root)?.iter().map(|name| format!("insmod /modules/{name}\n")).collect())
 }
 
-/// Makes the image of `folder/root` with this `init`; its path.
+/// Archives `directory/root` with this `init` and returns the image's path.
 ///
 /// # Errors
 /// A part cannot be written.
-pub(crate) fn seal(folder: &Path, init: &str) -> Result<PathBuf> {
-    let root = folder.join("root");
+pub(crate) fn seal(directory: &Path, init: &str) -> Result<PathBuf> {
+    let root = directory.join("root");
     executable(&root.join("init"), init)?;
-    let image = folder.join("initial.cpio");
+    let image = directory.join("initial.cpio");
     archive(&root, &image)?;
     Ok(image)
 }
 
-/// Copies the wanted modules with all that they need; their file names in the order of insertion.
+/// Copies the modules with their dependencies, and returns their file names in load order.
 fn modules(kernel: &Kernel, root: &Path) -> Result<Vec<String>> {
     let mut order = Vec::new();
     for wanted in MODULES {
         let mut query = shell::command("modprobe");
         query.arg("-d").arg(&kernel.tree).args(["-S", &kernel.version, "--show-depends", wanted]);
-        let answer = shell::run_quietly(&mut query)?;
-        let paths = answer.lines().filter_map(|line| line.strip_prefix("insmod ")?.split_whitespace().next());
+        let output = shell::run_quietly(&mut query)?;
+        let paths = output.lines().filter_map(|line| line.strip_prefix("insmod ")?.split_whitespace().next());
         for path in paths.map(Path::new) {
             let name = path.file_name().context("module without a name")?.to_string_lossy().into_owned();
             if !order.contains(&name) {
@@ -98,7 +98,7 @@ fn modules(kernel: &Kernel, root: &Path) -> Result<Vec<String>> {
     Ok(order)
 }
 
-/// What the kernel starts. The status port (`ttyS1`) says `booted` before the command and `exit N` after it.
+/// The init script. It writes `booted` to the status port (`ttyS1`) before the command and `exit N` after it.
 fn init(insert: &str, first: First) -> String {
     let rest = match first {
         First::Script => script_first(),
@@ -117,13 +117,13 @@ fn init(insert: &str, first: First) -> String {
     )
 }
 
-/// The script goes on as the first process, and runs the command itself.
+/// The rest of the init script if it stays PID 1 and runs the command itself.
 fn script_first() -> String {
-    let own_folders = own_folders();
+    let private_mounts = private_mounts();
     format!(
         "mount -t proc proc /new/proc; mount -t sysfs sys /new/sys; mount -o bind /dev /new/dev\n\
          mkdir -p /new/dev/shm /new/dev/pts; mount -t tmpfs shm /new/dev/shm; mount -t devpts pts /new/dev/pts\n\
-         {own_folders}\
+         {private_mounts}\
          chmod 1777 /new/dev/shm\n\
          mount -t bpf bpf /new/sys/fs/bpf; mount -t cgroup2 none /new/sys/fs/cgroup\n\
          ip link set lo up\n\
@@ -136,8 +136,8 @@ fn script_first() -> String {
     )
 }
 
-/// `/run` and `/tmp` of the machine's own, with this workspace in its place where it lies below one of them.
-pub(super) fn own_folders() -> String {
+/// Mounts a private `/run` and `/tmp`, and keeps the workspace visible if it is under one of them.
+pub(super) fn private_mounts() -> String {
     let tree = quoted(&shell::root().to_string_lossy());
     format!(
         "mkdir /tree; mount -o bind /new{tree} /tree\n\
@@ -146,7 +146,7 @@ pub(super) fn own_folders() -> String {
     )
 }
 
-/// What runs inside: the command in this workspace, with this process's path and terminal width.
+/// The guest script, which runs the command in the workspace with this process's `PATH` and `HOME`.
 fn script(request: &Request) -> String {
     let words: Vec<String> = request.command.iter().map(|word| quoted(word)).collect();
     let path = std::env::var("PATH").unwrap_or_default();
@@ -161,7 +161,7 @@ fn script(request: &Request) -> String {
     )
 }
 
-/// As one word of a shell.
+/// Quotes a word for the shell.
 pub(crate) fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
@@ -185,8 +185,8 @@ fn archive(root: &Path, image: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Two ports of soft-RoCE with a wire between them, in one namespace (this kernel's soft-RoCE knows only the first
-/// one): so each end must take packets from an address that is this host's own.
+/// Creates two soft-RoCE ports on a veth pair. This kernel's soft-RoCE supports only the initial namespace, so both
+/// ends must accept packets from local addresses.
 const RDMA_PORTS: &str = "\
     ip link add wire0 type veth peer name wire1\n\
     for n in all default wire0 wire1; do for k in accept_local=1 rp_filter=0; do \
@@ -195,7 +195,7 @@ const RDMA_PORTS: &str = "\
     ip link set wire0 up; ip link set wire1 up\n\
     rdma link add rxe0 type rxe netdev wire0; rdma link add rxe1 type rxe netdev wire1\n";
 
-/// The first two are what soft-RoCE asks for by name and depends on silently: `rdma link add` fails without them.
+/// The first two are undeclared dependencies of soft-RoCE; `rdma link add` fails without them.
 const MODULES: &[&str] = &[
     "crc32_generic",
     "crc32c_generic",
@@ -243,15 +243,15 @@ mod tests {
     #[test]
     fn init_inserts_in_order_and_reports() {
         let text = init("insmod /modules/a.ko\ninsmod /modules/b.ko\n", First::Script);
-        let place = |part: &str| text.find(part).unwrap();
-        assert!(place("insmod /modules/a.ko") < place("insmod /modules/b.ko"));
-        assert!(place("echo booted") < place("chroot") && place("chroot") < place("exit $?"));
+        let position = |part: &str| text.find(part).unwrap();
+        assert!(position("insmod /modules/a.ko") < position("insmod /modules/b.ko"));
+        assert!(position("echo booted") < position("chroot") && position("chroot") < position("exit $?"));
         let text = init("insmod /modules/a.ko\n", First::Systemd);
-        let place = |part: &str| text.find(part).unwrap();
-        assert!(place("insmod /modules/a.ko") < place("echo booted"));
+        let position = |part: &str| text.find(part).unwrap();
+        assert!(position("insmod /modules/a.ko") < position("echo booted"));
         assert!(
-            place("echo booted") < place("exit $EXIT_STATUS")
-                && place("exit $EXIT_STATUS") < place("switch_root")
+            position("echo booted") < position("exit $EXIT_STATUS")
+                && position("exit $EXIT_STATUS") < position("switch_root")
         );
     }
 }

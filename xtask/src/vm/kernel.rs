@@ -9,7 +9,7 @@ use crate::{
     shell,
 };
 
-/// Downloads and unpacks it where it is missing; says why not in one line where it cannot.
+/// Downloads and unpacks the kernel if it is missing, and records any failure in `report`.
 pub(crate) fn fetch(report: &mut Report) {
     if unpacked().is_some() {
         return;
@@ -45,34 +45,38 @@ fn download() -> Result<String> {
         apt::update()?;
     }
     let name = package()?;
-    let folder = shell::target().join("vm/download");
-    empty(&folder)?;
-    shell::run_quietly(shell::command("apt-get").args(["download", "-q", "-q", &name]).current_dir(&folder))?;
-    let package =
-        fs::read_dir(&folder).context("downloaded package")?.next().context("nothing was downloaded")??;
-    // Unpacked aside and renamed: an interrupted run leaves no half kernel.
-    let aside = shell::target().join("vm/kernel.new");
-    empty(&aside)?;
-    shell::run_quietly(shell::command("dpkg-deb").arg("-x").arg(package.path()).arg(&aside))?;
-    for version in fs::read_dir(aside.join("lib/modules")).context("modules of the package")? {
+    let directory = shell::target().join("vm/download");
+    empty(&directory)?;
+    shell::run_quietly(
+        shell::command("apt-get").args(["download", "-q", "-q", &name]).current_dir(&directory),
+    )?;
+    let package = fs::read_dir(&directory)
+        .context("downloaded package")?
+        .next()
+        .context("nothing was downloaded")??;
+    // Unpack into a temporary directory and rename it, so that an interrupted run leaves no partial kernel.
+    let temporary = shell::target().join("vm/kernel.new");
+    empty(&temporary)?;
+    shell::run_quietly(shell::command("dpkg-deb").arg("-x").arg(package.path()).arg(&temporary))?;
+    for version in fs::read_dir(temporary.join("lib/modules")).context("modules of the package")? {
         let version = version?.file_name();
-        shell::run_quietly(shell::command("depmod").arg("-b").arg(&aside).arg(version))?;
+        shell::run_quietly(shell::command("depmod").arg("-b").arg(&temporary).arg(version))?;
     }
-    fs::rename(&aside, tree()).context("target/vm/kernel")?;
-    fs::remove_dir_all(&folder).context("downloaded package")?;
+    fs::rename(&temporary, tree()).context("target/vm/kernel")?;
+    fs::remove_dir_all(&directory).context("downloaded package")?;
     Ok(name)
 }
 
-/// What the metapackage stands for today.
+/// The package that the kernel metapackage currently depends on.
 fn package() -> Result<String> {
-    let answer = shell::run_quietly(shell::command("apt-cache").args(["depends", "linux-image-amd64"]))?;
-    let name = answer.lines().find_map(|line| line.trim().strip_prefix("Depends: linux-image-"));
+    let output = shell::run_quietly(shell::command("apt-cache").args(["depends", "linux-image-amd64"]))?;
+    let name = output.lines().find_map(|line| line.trim().strip_prefix("Depends: linux-image-"));
     Ok(format!("linux-image-{}", name.context("linux-image-amd64 depends on no image")?))
 }
 
-fn empty(folder: &Path) -> Result<()> {
-    if folder.exists() {
-        fs::remove_dir_all(folder).with_context(|| folder.display().to_string())?;
+fn empty(directory: &Path) -> Result<()> {
+    if directory.exists() {
+        fs::remove_dir_all(directory).with_context(|| directory.display().to_string())?;
     }
-    fs::create_dir_all(folder).with_context(|| folder.display().to_string())
+    fs::create_dir_all(directory).with_context(|| directory.display().to_string())
 }

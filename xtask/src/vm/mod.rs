@@ -1,7 +1,7 @@
-//! `vm -- COMMAND…`: boots Debian's kernel under QEMU with this machine's files read-only, runs the command as root in
-//! there and passes its exit status out. For what this kernel lacks: RDMA, fq, netem. A boot that fails is tried again;
-//! the command never is. With `--systemd` that is the first process in there, and the command one of its services. With `--counted`
-//! time is the number of instructions, so that rates in there can be compared on a machine that is busy.
+//! `vm -- COMMAND…`: boots Debian's kernel under QEMU with the host's files read-only, runs the command as root and
+//! returns its exit status. It provides features that the host's kernel may lack: RDMA, fq and netem. A failed boot is
+//! retried, but the command never is. With `--systemd`, the command runs as a systemd service. With `--counted`, the
+//! guest's clock counts instructions, so measured rates do not depend on host load.
 pub(crate) mod image;
 mod kernel;
 mod systemd;
@@ -26,18 +26,19 @@ use crate::{Outcome, processes::WorkClock, setup, shell};
 pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     let request = match Request::parse(arguments) {
         Ok(request) => request,
-        Err(complaint) => {
+        Err(message) => {
             eprintln!(
-                "xtask vm: {complaint}; use: cargo xtask vm [--systemd] [--rdma] [--counted] [--timeout SECONDS] [--memory MIB] -- COMMAND…"
+                "xtask vm: {message}; use: cargo xtask vm [--systemd] [--rdma] [--counted] [--timeout SECONDS] \
+                 [--memory MIB] -- COMMAND…"
             );
             return Ok(Outcome::Usage);
         }
     };
     let guest = request.guest();
-    start(&guest, |kernel, folder| image::make(kernel, folder, &request))
+    start(&guest, |kernel, directory| image::make(kernel, directory, &request))
 }
 
-/// A machine to be started.
+/// The configuration of a virtual machine.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Guest {
     /// Where its files come from.
@@ -54,53 +55,55 @@ pub(crate) struct Guest {
 /// Where a machine's files come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Files {
-    /// This machine's, read-only.
+    /// The host's files, read-only.
     Host,
     /// All are in its image.
     Image,
 }
 
-/// What a machine's time is.
+/// The guest's time source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Clock {
-    /// The wall's. Two cores.
+    /// Wall-clock time, with two cores.
     Wall,
-    /// One core counts instructions, a nanosecond each, and leaps over idle time: what is measured inside depends on nothing
-    /// outside. Waiting for files of the host counts as no time at all.
+    /// One core, on which each instruction takes a nanosecond and idle time is skipped. Measurements do not depend on
+    /// the host, and waiting for host files takes no time.
     Instructions,
 }
 
-/// Starts a machine from the image that `make` writes into a folder, and waits until its command has ended.
+/// Boots the image that `make` writes into a directory, and waits until its command has finished.
 ///
 /// # Errors
-/// The image cannot be made, or QEMU cannot be started.
+/// The image cannot be created, or QEMU cannot be started.
 pub(crate) fn start(guest: &Guest, make: impl FnOnce(&Kernel, &Path) -> Result<PathBuf>) -> Result<Outcome> {
     setup::prepare_vm();
     let missing = PROGRAMS.into_iter().find(|program| shell::find(program).is_none());
     if let Some(missing) = missing {
         println!(
-            "vm: skipped: {missing} is not installed; `cargo xtask setup --for vm` installs it where it may"
+            "vm: skipped: {missing} is not installed; `cargo xtask setup --for vm` installs it if it has permission"
         );
         return Ok(Outcome::Skipped);
     }
     let Some(kernel) = kernel::unpacked() else {
-        println!("vm: skipped: no kernel package; `cargo xtask setup --for vm` downloads it where it may");
+        println!(
+            "vm: skipped: no kernel package; `cargo xtask setup --for vm` downloads it if it has permission"
+        );
         return Ok(Outcome::Skipped);
     };
-    let folder = image::Folder::new()?;
-    let initial = make(&kernel, folder.path())?;
+    let directory = image::RunDirectory::new()?;
+    let initial = make(&kernel, directory.path())?;
     for attempt in 1..=BOOTS_MAX {
-        match boot(guest, &kernel.image, &initial, folder.path())? {
+        match boot(guest, &kernel.image, &initial, directory.path())? {
             Ended::Command(0) => return Ok(Outcome::Done),
             Ended::Command(status) => return Ok(Outcome::Failed(status)),
             Ended::Timeout => {
-                eprintln!("vm: ended after {} s", guest.limit.as_secs());
+                eprintln!("vm: timed out after {} s", guest.limit.as_secs());
                 return Ok(Outcome::Failed(TIMEOUT_STATUS));
             }
             Ended::NoBoot => {
-                let messages = std::fs::read_to_string(folder.path().join(MESSAGES)).unwrap_or_default();
+                let messages = std::fs::read_to_string(directory.path().join(MESSAGES)).unwrap_or_default();
                 let last = messages.lines().last().unwrap_or("nothing");
-                eprintln!("vm: boot {attempt} of {BOOTS_MAX} failed; the kernel's last words: {last}");
+                eprintln!("vm: boot {attempt} of {BOOTS_MAX} failed; last kernel message: {last}");
             }
         }
     }
@@ -112,7 +115,7 @@ struct Request {
     command: Vec<String>,
     limit: Duration,
     memory_mib: u32,
-    /// Whether there are to be RDMA ports: `rxe0` and `rxe1`, at the ends of a veth pair.
+    /// Whether to create the RDMA ports `rxe0` and `rxe1` on a veth pair.
     rdma: bool,
     clock: Clock,
     first: First,
@@ -188,42 +191,42 @@ enum Ended {
     NoBoot,
 }
 
-fn boot(guest: &Guest, kernel: &Path, initial: &Path, folder: &Path) -> Result<Ended> {
-    let status = folder.join(STATUS);
+fn boot(guest: &Guest, kernel: &Path, initial: &Path, directory: &Path) -> Result<Ended> {
+    let status = directory.join(STATUS);
     File::create(&status).with_context(|| status.display().to_string())?;
-    let mut machine = Machine(qemu(guest, kernel, initial, folder).spawn().context("qemu-system-x86_64")?);
+    let mut machine = Machine(qemu(guest, kernel, initial, directory).spawn().context("qemu-system-x86_64")?);
     let mut clock = WorkClock::start();
     loop {
-        let said = std::fs::read_to_string(&status).unwrap_or_default();
+        let output = std::fs::read_to_string(&status).unwrap_or_default();
         let off = machine.0.try_wait().context("qemu-system-x86_64")?.is_some();
-        if let Some(ended) = judge(&said, off, clock.sample(&[machine.0.id()]), guest) {
+        if let Some(ended) = evaluate(&output, off, clock.sample(&[machine.0.id()]), guest) {
             return Ok(ended);
         }
         sleep(POLL);
     }
 }
 
-/// What the lines on the status port mean; `None` while it is not over.
-fn judge(said: &str, off: bool, elapsed: Duration, guest: &Guest) -> Option<Ended> {
+/// Interprets the status port's output. Returns `None` while the run is in progress.
+fn evaluate(output: &str, off: bool, elapsed: Duration, guest: &Guest) -> Option<Ended> {
     let limit = guest.limit;
-    let ended = said.lines().find_map(|line| line.trim().strip_prefix("exit ")?.parse().ok());
+    let ended = output.lines().find_map(|line| line.trim().strip_prefix("exit ")?.parse().ok());
     if let (Some(status), true) = (ended, off || elapsed > limit) {
         return Some(Ended::Command(status));
     }
-    let booted = said.lines().any(|line| line.trim() == "booted");
+    let booted = output.lines().any(|line| line.trim() == "booted");
     match (booted, off) {
         (false, true) => Some(Ended::NoBoot),
         (false, false) => (elapsed > guest.boot_limit).then_some(Ended::NoBoot),
-        // It went down in the middle of the command: a panic, which is the command's failure.
+        // The guest stopped during the command. That is a kernel panic, which counts as the command's failure.
         (true, true) => Some(Ended::Command(1)),
         (true, false) => (elapsed > limit).then_some(Ended::Timeout),
     }
 }
 
-fn qemu(guest: &Guest, kernel: &Path, initial: &Path, folder: &Path) -> Command {
-    let status = folder.join(STATUS);
+fn qemu(guest: &Guest, kernel: &Path, initial: &Path, directory: &Path) -> Command {
+    let status = directory.join(STATUS);
     let mut qemu = Command::new("qemu-system-x86_64");
-    // Software emulation: the device node of KVM is there on some hosts that then do not run this kernel.
+    // Use software emulation, because some hosts expose /dev/kvm but cannot run this kernel with it.
     qemu.args(match guest.clock {
         Clock::Wall => ["-accel", "tcg,thread=multi", "-smp", "2"],
         Clock::Instructions => ["-accel", "tcg,thread=single", "-icount", "shift=0,sleep=off"],
@@ -232,7 +235,7 @@ fn qemu(guest: &Guest, kernel: &Path, initial: &Path, folder: &Path) -> Command 
     qemu.args(["-display", "none", "-monitor", "none", "-no-reboot", "-nic", "none"]);
     // Three ports: the command's output, the status of the run, the kernel's own messages.
     qemu.args(["-serial", "stdio", "-serial"]).arg(format!("file:{}", status.display()));
-    qemu.arg("-serial").arg(format!("file:{}", folder.join(MESSAGES).display()));
+    qemu.arg("-serial").arg(format!("file:{}", directory.join(MESSAGES).display()));
     if guest.files == Files::Host {
         let host = "local,path=/,mount_tag=host,security_model=none,readonly=on,multidevs=remap";
         qemu.args(["-virtfs", host]);
@@ -243,12 +246,12 @@ fn qemu(guest: &Guest, kernel: &Path, initial: &Path, folder: &Path) -> Command 
     qemu
 }
 
-/// Switched off when dropped.
+/// A QEMU process, killed when dropped.
 struct Machine(Child);
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        // It fails where the machine has gone by itself, which is the rule.
+        // Normally QEMU has already exited, so the error is ignored.
         self.0.kill().unwrap_or_default();
         if let Err(error) = self.0.wait() {
             eprintln!("vm: {error}");
@@ -260,7 +263,7 @@ impl Drop for Machine {
 #[derive(Debug)]
 pub(crate) struct Kernel {
     image: PathBuf,
-    /// The folder above `lib/modules`.
+    /// The directory that contains `lib/modules`.
     tree: PathBuf,
     version: String,
 }
@@ -271,7 +274,7 @@ pub(crate) const BOOT_LIMIT: Duration = Duration::from_secs(120);
 const STATUS: &str = "status";
 const MESSAGES: &str = "messages";
 const POLL: Duration = Duration::from_millis(100);
-/// As `timeout(1)` says it.
+/// The exit status that `timeout(1)` uses.
 const TIMEOUT_STATUS: u8 = 124;
 
 #[cfg(test)]
@@ -285,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_stands_behind_two_dashes() {
+    fn the_command_follows_two_dashes() {
         let request = parse("--timeout 5 -- ls --memory").unwrap();
         assert_eq!(
             (request.command, request.limit),
@@ -300,16 +303,16 @@ mod tests {
     }
 
     #[test]
-    fn only_boots_are_tried_again() {
+    fn only_boots_are_retried() {
         let now = Duration::from_secs(1);
         let request = parse("--timeout 600 -- ls").unwrap().guest();
-        assert_eq!(judge("", false, now, &request), None);
-        assert_eq!(judge("", true, now, &request), Some(Ended::NoBoot));
-        assert_eq!(judge("", false, BOOT_LIMIT * 2, &request), Some(Ended::NoBoot));
-        assert_eq!(judge("booted\n", false, now, &request), None);
-        assert_eq!(judge("booted\n", true, now, &request), Some(Ended::Command(1)));
-        assert_eq!(judge("booted\n", false, LIMIT * 2, &request), Some(Ended::Timeout));
-        assert_eq!(judge("booted\r\nexit 7\r\n", true, now, &request), Some(Ended::Command(7)));
-        assert_eq!(judge("booted\nexit 0\n", true, now, &request), Some(Ended::Command(0)));
+        assert_eq!(evaluate("", false, now, &request), None);
+        assert_eq!(evaluate("", true, now, &request), Some(Ended::NoBoot));
+        assert_eq!(evaluate("", false, BOOT_LIMIT * 2, &request), Some(Ended::NoBoot));
+        assert_eq!(evaluate("booted\n", false, now, &request), None);
+        assert_eq!(evaluate("booted\n", true, now, &request), Some(Ended::Command(1)));
+        assert_eq!(evaluate("booted\n", false, LIMIT * 2, &request), Some(Ended::Timeout));
+        assert_eq!(evaluate("booted\r\nexit 7\r\n", true, now, &request), Some(Ended::Command(7)));
+        assert_eq!(evaluate("booted\nexit 0\n", true, now, &request), Some(Ended::Command(0)));
     }
 }

@@ -1,14 +1,13 @@
-//! systemd as the first process of the virtual machine: what the script in the initial file system does before it gives
-//! way to it. The command is a service that everything else waits for; its end switches the machine off. Part of `vm`.
+//! The part of the init script that starts systemd as PID 1 of the virtual machine. The command runs as a service, and
+//! the machine powers off when it exits.
 
-/// Moves into the overlay and becomes systemd there.
+/// Switches to the overlay root and executes systemd.
 pub(super) fn first() -> String {
-    let own_folders = super::image::own_folders();
+    let own_folders = super::image::private_mounts();
     let masks: String = MASKED.iter().map(|unit| format!("ln -sf /dev/null $units/{unit}\n")).collect();
-    // A host that is a container says so in a file, and systemd would then leave file systems of the kernel alone.
-    // Generators make units of what the host has (fstab, init.d, clusters of databases): none of it is wanted here.
-    // systemd mounts /proc, /sys and control groups itself. Only a state file says that the machine was set up before,
-    // so that no unit is enabled by a preset.
+    // `/.dockerenv` is removed because systemd would otherwise not mount /proc, /sys and cgroups. Generators are
+    // disabled so that the host's fstab, init.d scripts and database clusters produce no units. A machine ID marks this
+    // as a later boot, so that presets enable no units.
     format!(
         "mount --move /dev /new/dev\n\
          {own_folders}\
@@ -27,7 +26,7 @@ pub(super) fn first() -> String {
     )
 }
 
-/// Its status goes to the status port, as that of a plain command does.
+/// Reports the command's status on the status port, as the plain init script does.
 const COMMAND_UNIT: &str = "\
 [Unit]
 Description=The command of this machine
@@ -52,7 +51,7 @@ Requires=xtask.service
 AllowIsolate=yes
 ";
 
-/// Slow under emulation, or of no use without devices, disks and a clock to set.
+/// Units that are slow under emulation or useless without devices, disks and a real-time clock.
 const MASKED: &[&str] = &[
     "apparmor.service",
     "binfmt-support.service",
