@@ -42,7 +42,7 @@ use axum::middleware::from_fn_with_state;
 use axum::routing::get;
 use axum::{Extension, Router};
 use dwcp_api::paths;
-use tokio::net::{TcpListener, UnixListener};
+use tokio::net::UnixListener;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
@@ -60,7 +60,7 @@ pub(crate) async fn start(app: &Arc<App>, places: &Places) -> anyhow::Result<Soc
     let place = Place { address: places.listen, what: "HTTP", key: "api.listen" };
     let tcp = place.bind(app).await;
     let (address, socket) = (listeners::address_of(tcp.as_ref()), file.0.display().to_string());
-    start_metrics(app, places).await;
+    start_metrics(app, places);
     start_tls(app, places, &router).await;
     tracing::info!(component = "http", address, socket, "listening");
     tokio::spawn(connection::serve_unix(unix, router.clone(), Arc::clone(app)));
@@ -94,7 +94,7 @@ async fn serve_tls(app: Arc<App>, place: Place, tls: tls::Tls, router: Router) {
 }
 
 /// The second listener is a convenience: Prometheus itself often has its port.
-async fn start_metrics(app: &Arc<App>, places: &Places) {
+fn start_metrics(app: &Arc<App>, places: &Places) {
     let settings = app.settings();
     let monitoring = &settings.config.monitoring;
     let port = monitoring.metrics_port;
@@ -104,7 +104,7 @@ async fn start_metrics(app: &Arc<App>, places: &Places) {
         return;
     }
     let address = SocketAddr::new(places.listen.ip(), port);
-    let result = bind_tcp(address).await;
+    let result = listeners::bind_tcp(address);
     app.lock().metrics_listener = Some((port, result.is_ok()));
     match result {
         Ok(listener) => {
@@ -120,10 +120,6 @@ async fn start_metrics(app: &Arc<App>, places: &Places) {
             app.note_error("control", "metrics_listener", &format!("{address}: {error}"));
         }
     }
-}
-
-async fn bind_tcp(address: SocketAddr) -> std::io::Result<TcpListener> {
-    TcpListener::bind(address).await
 }
 
 /// Every route; each is described where its handler stands, and [`openapi`] is made of those descriptions.

@@ -7,8 +7,11 @@ use super::cipher::{Key, Library};
 use super::*;
 use crate::door::tls::testing::{carry, connected, hear};
 
-const SUITES: [CipherSuite; 2] =
-    [CipherSuite::TLS13_AES_128_GCM_SHA256, CipherSuite::TLS13_AES_256_GCM_SHA384];
+const SUITES: [CipherSuite; 3] = [
+    CipherSuite::TLS13_AES_128_GCM_SHA256,
+    CipherSuite::TLS13_AES_256_GCM_SHA384,
+    CipherSuite::TLS13_CHACHA20_POLY1305_SHA256,
+];
 const LIBRARIES: [Library; 2] = [Library::Ring, Library::AwsLc];
 const LENGTHS: [usize; 14] =
     [0, 1, 2, 15, 16, 17, 255, 256, 1500, 16_383, 16_384, 16_385, 50_000, 3 * PLAIN_MAX];
@@ -151,7 +154,7 @@ fn lane_of(library: Library, suite: Suite) -> (Sealer, Opener) {
 /// Whichever of them this processor takes is compared with rustls.
 #[test]
 fn both_libraries_make_and_read_the_same_records() {
-    for suite in [Suite::Aes128Gcm, Suite::Aes256Gcm] {
+    for suite in [Suite::Aes128Gcm, Suite::Aes256Gcm, Suite::ChaCha20Poly1305] {
         let mut lanes = LIBRARIES.map(|library| lane_of(library, suite));
         for length in LENGTHS {
             let plain = pattern(length);
