@@ -168,6 +168,7 @@ mod tests {
         let node = Node::alone(directory);
         let log = OwnLog::new(&node, job, b"in");
         Store {
+            watch: crate::stalls::Stalls::default().watch_thread(job),
             node,
             worker: 0,
             job,
