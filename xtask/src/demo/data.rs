@@ -146,7 +146,8 @@ fn measure(directory: &Path, limit: Size) -> Option<Size> {
             }
         }
     }
-    Some(size)
+    // An empty directory never reaches the check above, but still counts as one entry.
+    (size.entries <= limit.entries).then_some(size)
 }
 
 /// Each root, with the cumulative limits on bytes and entries.
@@ -179,5 +180,10 @@ mod tests {
         assert!(measure(&directory, limit(u64::MAX, 3)).is_none());
         assert!(measure(&directory, limit(u64::MAX, u64::MAX)).is_some_and(|size| size.entries > 3));
         assert!(named(Path::new("/dev/null")).is_err());
+        let empty = std::env::temp_dir().join(format!("dwcp-demo-empty-{}", std::process::id()));
+        fs::create_dir_all(&empty).unwrap();
+        let fits = [0, 1].map(|entries| measure(&empty, limit(0, entries)).is_some());
+        fs::remove_dir(&empty).unwrap();
+        assert_eq!(fits, [false, true]);
     }
 }
