@@ -21,7 +21,7 @@ use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag};
 use nix::sys::stat::{FchmodatFlags, FileStat, Mode, SFlag, fchmodat, fstat, fstatat};
 use nix::unistd::{AccessFlags, UnlinkatFlags, faccessat, unlinkat};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
 
 /// Whether names go, or are only named.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,7 +83,14 @@ impl Sweep<'_> {
         depth: usize,
     ) -> Result<bool, Errno> {
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
-        let mut listing = Dir::openat(directory.as_fd(), c".", flags, Mode::empty())?;
+        let mut listing = match Dir::openat(directory.as_fd(), c".", flags, Mode::empty()) {
+            // Opening `.` needs search permission, which only a real run grants itself. Reading is enough for a listing.
+            Err(Errno::EACCES) if self.sweeping == Sweeping::Rehearse => {
+                let link = format!("/proc/self/fd/{}", directory.as_fd().as_raw_fd());
+                Dir::open(link.as_str(), flags, Mode::empty())?
+            }
+            opened => opened?,
+        };
         let (mut is_empty, length) = (true, path.len());
         let mut names = listing.iter();
         loop {
@@ -205,7 +212,9 @@ impl Sweep<'_> {
             return Err(Problem::new(
                 Code::Io,
                 path,
-                "too many directories inside each other to delete them",
+                &format!(
+                    "cannot delete it: directories are nested deeper than the limit of {COMPONENTS_MAX} levels"
+                ),
             ));
         }
         if is_another_spelling(&parent, name, stat) {

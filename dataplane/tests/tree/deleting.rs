@@ -233,8 +233,7 @@ fn what_protects_itself_is_named_and_what_is_only_closed_goes() {
 
 #[test]
 fn directories_that_their_owner_may_not_enter_are_emptied() {
-    if is_root() {
-        println!("skipped: root enters everything");
+    if crate::as_nobody::ran_as_nobody("deleting::directories_that_their_owner_may_not_enter_are_emptied") {
         return;
     }
     let space = tempfile::tempdir().unwrap();

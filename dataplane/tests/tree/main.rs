@@ -1,5 +1,6 @@
 //! Trees go through scanner and receiver and come out equal; hostile packs and unlucky file systems do no harm.
 //! Everything runs in temporary directories of its own.
+mod as_nobody;
 mod attacks;
 mod contents;
 mod deleting;

@@ -1,7 +1,5 @@
 //! A receiver on file systems that fail, in jobs that end early.
-use crate::support::{
-    handle, header, inline, is_root, link, names, object, pack, receiver, receiver_with, seal,
-};
+use crate::support::{handle, header, inline, link, names, object, pack, receiver, receiver_with, seal};
 use dwcp_abi::wire::{CHUNK_BYTES, Code, EntryHeader, EntryKind};
 use dwcp_dataplane::tree::{BYTES_PER_FLUSH_MAX, Opening, Options, Partly, TreeError, Unpacked};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
@@ -331,8 +329,7 @@ fn a_bounded_number_of_bytes_waits_for_a_flush() {
 
 #[test]
 fn a_directory_without_rights_is_this_users_to_open() {
-    if is_root() {
-        println!("skipped: root may do everything");
+    if crate::as_nobody::ran_as_nobody("receiving::a_directory_without_rights_is_this_users_to_open") {
         return;
     }
     let space = tempfile::tempdir().unwrap();

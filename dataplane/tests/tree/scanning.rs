@@ -1,6 +1,6 @@
 //! A scanner on trees that it cannot read, or not all of.
 use crate::filtering::list;
-use crate::support::{drain, entries, is_root, scan, source};
+use crate::support::{drain, entries, scan, source};
 use dwcp_abi::wire::{Code, EntryKind, FLAG_LEFT_OUT, FLAG_MOUNTED, TreeOptions};
 use dwcp_dataplane::tree::{Filters, Limits, Scanner, verify_unchanged};
 use std::fs::{self, File, Permissions};
@@ -183,8 +183,7 @@ fn links_are_sent_as_they_are() {
 
 #[test]
 fn unreadable_files_are_reported_and_the_rest_is_sent() {
-    if is_root() {
-        println!("skipped: root reads everything");
+    if crate::as_nobody::ran_as_nobody("scanning::unreadable_files_are_reported_and_the_rest_is_sent") {
         return;
     }
     let space = tempfile::tempdir().unwrap();
