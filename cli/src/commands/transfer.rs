@@ -3,7 +3,9 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
 use dwcp_api::client::ClientError;
-use dwcp_api::{Direction, PathText, SOURCES_MAX, STREAM_PATH, Safeguards, TransferOptions, TransferRequest};
+use dwcp_api::{
+    Direction, FILTERS_MAX, PathText, SOURCES_MAX, STREAM_PATH, Safeguards, TransferOptions, TransferRequest,
+};
 
 use super::stream::{self, Source};
 use crate::arguments::{Fetch, Job, Send};
@@ -113,6 +115,13 @@ fn checked(request: TransferRequest) -> Result<TransferRequest, Failure> {
             "{count} sources are more than the {SOURCES_MAX} of one transfer"
         ))
         .with_hint("name their directory, or split them over several commands"));
+    }
+    let count = request.options.filters.len();
+    if count > FILTERS_MAX {
+        let message = format!(
+            "{count} --include and --exclude patterns exceed the limit of {FILTERS_MAX} per transfer"
+        );
+        return Err(Failure::usage(message).with_hint("use fewer, more general patterns"));
     }
     Ok(request)
 }
@@ -270,6 +279,20 @@ mod tests {
         assert_eq!(
             request(&line).unwrap().options.filters,
             [Filter::Exclude(objects), Filter::Include(keep), Filter::Exclude(all)]
+        );
+    }
+
+    #[test]
+    fn too_many_patterns_are_refused_with_their_count_and_the_limit() {
+        let pattern = dwcp_api::Filter::Exclude(PathText::new("*.o").unwrap());
+        let options = TransferOptions { filters: vec![pattern; 300], ..TransferOptions::default() };
+        let (sources, destination) = (vec![PathText::stream()], PathText::stream());
+        let request =
+            TransferRequest { direction: Direction::Send, peer: "b".into(), sources, destination, options };
+        let message = format!("{:?}", checked(request).unwrap_err());
+        assert!(
+            message.contains("300 --include and --exclude patterns exceed the limit of 256"),
+            "{message}"
         );
     }
 

@@ -197,9 +197,9 @@ fn check_patterns(filters: &[Filter]) -> Result<(), Failure> {
 
 fn check_filters(list: &[u8]) -> Result<(), Failure> {
     match filter_rules(list).find_map(Result::err) {
-        Some(error) => Err(Failure::impossible(format!(
+        Some(_) => Err(Failure::impossible(format!(
             "options.filters must be at most {FILTERS_MAX} patterns of at most {FILTER_PATTERN_BYTES_MAX} bytes, and \
-             {FILTER_LIST_BYTES_MAX} together: {error}"
+             {FILTER_LIST_BYTES_MAX} bytes together; use fewer, more general patterns"
         ))),
         None => Ok(()),
     }

@@ -89,6 +89,7 @@ pub use config::{
     ConfigChange, ConfigChangeQuery, ConfigDocument, ConfigQuery, ConfigSection, ConfigText, ConfigVerdict,
     KeyChange,
 };
+pub use dwcp_abi::wire::FILTERS_MAX;
 pub use health::{
     BreakerState, ComponentHealth, ComponentState, Components, ConfigurationStatus, Health, HealthStatus,
     LatencyMs, Live, PartHealth, Performance, Ready, RecentError,

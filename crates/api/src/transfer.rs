@@ -247,7 +247,7 @@ pub struct Transfer {
     pub elapsed_seconds: f64,
     /// Why it failed, was interrupted or is partial, and the way out.
     pub error: Option<String>,
-    /// The first [`FAILURES_MAX`] entries that failed.
+    /// The first 100 entries that failed.
     pub failures: Vec<TransferFailure>,
     /// What was or would be changed, once a transfer with `delete` or `dry_run` has ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -290,7 +290,7 @@ pub struct TransferQuery {
     /// Only those with this peer.
     #[serde(default)]
     pub peer: Option<String>,
-    /// At most so many, 1 to [`TransferQuery::LIMIT_MAX`]; [`TransferQuery::LIMIT_DEFAULT`] when left out.
+    /// Page size, from 1 to 500; the default is 50.
     #[serde(default)]
     pub limit: Option<u16>,
     /// `next_cursor` of the page before.

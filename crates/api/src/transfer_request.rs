@@ -41,7 +41,7 @@ pub struct TransferRequest {
     pub direction: Direction,
     /// Name of the peer.
     pub peer: String,
-    /// 1 to [`SOURCES_MAX`] paths: absolute local ones to send; of the peer (absolute or `export/below`) to fetch. `-` alone
+    /// 1 to 256 paths: absolute local ones to send; of the peer (absolute or `export/below`) to fetch. `-` alone
     /// sends a stream that a program of this host brings.
     pub sources: Vec<PathText>,
     /// Where they go: of the peer to send, an absolute local one to fetch. `-` gives one fetched file to a program of this host.

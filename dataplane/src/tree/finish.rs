@@ -46,7 +46,8 @@ impl Receiver {
         if self.finals.dropped > 0 {
             let dropped = self.finals.dropped;
             let text = format!(
-                "too many directories for the receiver's state directory: {dropped} keep a provisional mode"
+                "{dropped} directories keep a provisional mode: their metadata exceeds the limit of 1 GiB, or the free \
+                 space, in the receiver's state directory"
             );
             failures.push(Problem::new(Code::Busy, b"tree", &text).of(b"", None));
             self.totals.failed += self.finals.dropped;

@@ -279,7 +279,9 @@ impl Store<'_> {
             return opened(Opening::Unchanged);
         }
         if self.objects.count() >= self.options.objects_max {
-            return Err(Problem::new(Code::Busy, entry.name, "too many objects are open at once"));
+            let text =
+                format!("the limit of {} open large files per transfer is reached", self.options.objects_max);
+            return Err(Problem::new(Code::Busy, entry.name, &text));
         }
         let volume = parent.volume;
         let spool = self.objects.spool.for_destination(&parent, self.volumes);

@@ -88,4 +88,4 @@ const BYTES_MAX: usize = 16 << 20;
 /// About what one takes beside its path.
 const FILE_BYTES: usize = 128;
 const TOO_MANY: &str =
-    "too many directories that are not empty are in the way: send the job's parts one by one";
+    "the list of non-empty directories to replace exceeds its limit of 16 MiB; send the tree in parts";
