@@ -140,7 +140,7 @@ fn keys_are_explained_without_a_daemon() {
     assert!(unknown.stderr.contains("did you mean 'transport.max_streams'?"), "{}", unknown.stderr);
     let idle = run(&["config", "explain", "compression.enable_pruning"]);
     assert!(
-        idle.stderr.contains("it has no effect: `compression.baseline_store_size` bounds"),
+        idle.stderr.contains("it has no effect: `compression.baseline_store_size` limits"),
         "{}",
         idle.stderr
     );
@@ -370,7 +370,7 @@ fn a_sealed_copy_opens_with_its_passphrase_alone() {
     let verify =
         |passphrase: &str| daemon.run(&["backup", "verify", &copy, "--passphrase-file", &file(passphrase)]);
     assert!(verify("right").stdout.contains("whole, layout 2"));
-    assert!(verify("wrong").stderr.contains("passphrase is another one"));
+    assert!(verify("wrong").stderr.contains("passphrase is wrong"));
     assert!(daemon.run(&["backup", "verify", &copy]).stderr.contains("--passphrase-file"));
     assert_eq!(daemon.run(&["backup", "state", "--output", &plain]).code, 0);
     let listed = daemon.run(&["backup", "list", directory.path().to_str().unwrap()]).stdout;
