@@ -38,6 +38,7 @@ use std::time::SystemTime;
 use anyhow::Context;
 use clap::Parser;
 use dwcp_sys::service::Notifier;
+use nix::sys::signal::{SigSet, Signal};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::app::App;
@@ -51,13 +52,21 @@ fn main() -> ExitCode {
     if let Some(order) = arguments.copy {
         return judge_copy(order, &arguments);
     }
+    if !arguments.validate {
+        dwcp_log::report_panics(log::COMPONENT);
+        // SIGHUP stays pending until `serve` handles it. Blocking a valid signal cannot fail.
+        let _blocked = SigSet::from(Signal::SIGHUP).thread_block();
+    }
     let path =
         dwcp_config::locate(arguments.config.as_deref(), std::env::var_os("DWCP_CONFIG").map(PathBuf::from));
     let sources = Sources::new(path, &arguments.state_dir);
     let loaded = settings::load(&sources).or_else(|findings| {
-        eprintln!("{findings}");
-        let last_good = if arguments.validate { None } else { settings::load_last_good(&sources, findings) };
-        last_good.ok_or(ExitCode::from(EXIT_CONFIG))
+        if arguments.validate {
+            eprintln!("{findings}");
+            return Err(ExitCode::from(EXIT_CONFIG));
+        }
+        dwcp_log::report_error(log::COMPONENT, "invalid configuration", &[("error", &findings.to_string())]);
+        settings::load_last_good(&sources, findings).ok_or(ExitCode::from(EXIT_CONFIG))
     });
     let settings = match loaded {
         Ok(settings) => settings,
@@ -75,8 +84,7 @@ fn main() -> ExitCode {
     match run(&arguments, start) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            tracing::error!(component = "control", error = format!("{error:#}"), "cannot run");
-            eprintln!("dwcp-control: {error:#}");
+            dwcp_log::report_error(log::COMPONENT, "cannot run", &[("error", &format!("{error:#}"))]);
             ExitCode::FAILURE
         }
     }
@@ -188,6 +196,7 @@ fn store_place(state: &dwcp_config::State, places: &Places) -> anyhow::Result<st
 async fn serve(app: &Arc<App>, places: &Places) -> anyhow::Result<()> {
     // Before anybody can know that this process runs: an unhandled signal would kill it.
     let mut hangup = signal(SignalKind::hangup())?;
+    SigSet::from(Signal::SIGHUP).thread_unblock()?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let notifier = Arc::new(Notifier::from_environment());

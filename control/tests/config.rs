@@ -258,6 +258,7 @@ fn damaged_overrides_keep_control_from_starting_and_are_named() {
     let output = site.command().output().unwrap();
     let text = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.code() == Some(78) && text.contains("overrides.yaml:"), "{text}");
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&text).unwrap()["level"], "error");
 }
 
 #[test]

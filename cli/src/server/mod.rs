@@ -17,7 +17,7 @@ use std::time::Duration;
 use dwcp_config::Config;
 use dwcp_sys::claim::Claim;
 use dwcp_sys::directory::{self, RUNTIME_MODE, STATE_MODE};
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::Pid;
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{self, SignalKind, signal};
@@ -178,7 +178,7 @@ impl Driver {
         }
         let process = self.process(half);
         command.args(&process.command);
-        match command.spawn() {
+        match spawn(&mut command) {
             Ok(child) => {
                 let pid = child.id().unwrap_or_default();
                 process.child = Some(child);
@@ -222,6 +222,16 @@ impl Driver {
             Half::Control => &mut self.control,
         }
     }
+}
+
+/// Starts a process with SIGHUP blocked. The mask survives `execve`, so a signal that arrives before the process has
+/// installed its handler stays pending instead of killing it.
+fn spawn(command: &mut Command) -> std::io::Result<Child> {
+    let hangup = SigSet::from(Signal::SIGHUP);
+    hangup.thread_block()?;
+    let child = command.spawn();
+    hangup.thread_unblock()?;
+    child
 }
 
 /// Waits for the end of a half; for ever where none runs.

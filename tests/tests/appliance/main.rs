@@ -3,6 +3,7 @@
 //!
 //! The programs are those beside the test in the target directory: `cargo build` comes first.
 mod classes;
+mod dual_stack;
 mod incoming;
 mod members;
 mod node;
@@ -10,6 +11,7 @@ mod path;
 mod ports;
 mod programs;
 mod safeguards;
+mod signals;
 mod slots;
 mod streams;
 #[path = "../../../dataplane/tests/pair/valve.rs"]

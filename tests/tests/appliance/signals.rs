@@ -1,0 +1,50 @@
+//! SIGHUP reloads a node and never ends one of its processes, and all three processes write the same log format.
+use std::collections::BTreeSet;
+
+use nix::sys::signal::Signal;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::node::{Node, address};
+
+fn wait_for_line(node: &Node, text: &str) {
+    node.until(text, || node.log().contains(text).then_some(()));
+}
+
+#[test]
+fn sighup_reloads_control_and_restarts_nothing() {
+    let home = TempDir::new().unwrap();
+    let node = Node::start("oslo", home.path(), &address());
+    let pids = [node.control(), node.dataplane()];
+    node.signal(node.dataplane(), Signal::SIGHUP);
+    wait_for_line(&node, "SIGHUP ignored");
+    node.signal(node.supervisor(), Signal::SIGHUP);
+    wait_for_line(&node, "configuration loaded again");
+    assert_eq!([node.control(), node.dataplane()], pids);
+
+    drop(node);
+    let mut components = BTreeSet::new();
+    for line in std::fs::read_to_string(home.path().join("log")).unwrap().lines() {
+        let event: Value = serde_json::from_str(line).expect(line);
+        assert!(event["timestamp"].is_string() && event["message"].is_string(), "{line}");
+        assert!(matches!(event["level"].as_str(), Some("info" | "warn" | "error")), "{line}");
+        components.insert(event["component"].as_str().expect(line).to_owned());
+    }
+    assert!(
+        ["supervisor", "control", "dataplane"].iter().all(|name| components.contains(*name)),
+        "{components:?}"
+    );
+}
+
+#[test]
+fn sighup_does_not_kill_a_control_that_is_starting() {
+    let home = TempDir::new().unwrap();
+    let node = Node::start("oslo", home.path(), &address());
+    node.kill(node.control());
+    wait_for_line(&node, "dwcp-control was ended by signal 9");
+    node.until("the next control has reloaded", || {
+        node.signal(node.supervisor(), Signal::SIGHUP);
+        node.log().contains("configuration loaded again").then_some(())
+    });
+    assert!(!node.log().contains("ended by signal 1"), "{}", node.log());
+}
