@@ -1,5 +1,5 @@
-//! What of the kernel is in use and what is not, with reasons: said once in the log, shown by `dwcp doctor`, and for
-//! the programs in the kernel kept up to date.
+//! Reports which kernel features are in use, and why others are not, in the log and to `dwcp doctor`. Also manages the
+//! lifecycle of the eBPF programs.
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -14,23 +14,23 @@ use dwcp_sys::proactor::Backend;
 use crate::bpf::{Interfaces, Loading, Options, Policy, Programs, Report, Unavailable};
 use crate::worker::WorkerUp;
 
-/// Programs in the kernel.
+/// Manages the eBPF programs.
 pub struct Kernel {
     objects: Vec<PathBuf>,
     node: String,
     programs: Option<Programs>,
-    /// Programs that are being loaded, for the policy that is wanted by then.
+    /// A load in progress. The policy that is current when it finishes is applied.
     loading: Option<Loading>,
     policy: Policy,
-    /// Of what could not be loaded.
+    /// The report to show while no programs are active.
     trouble: Option<Report>,
-    /// Since when the programs only give connections back what they had.
+    /// When the policy was disabled and the programs began restoring the connections' original rates.
     leaving: Option<Instant>,
     read: Option<Instant>,
 }
 
 impl Kernel {
-    /// Nothing is loaded yet; the programs will come from the first of these files that is there.
+    /// Loads nothing yet. The programs will come from the first of these files that exists.
     #[must_use]
     pub fn new(objects: Vec<PathBuf>) -> Self {
         let policy = Policy::default();
@@ -39,10 +39,10 @@ impl Kernel {
         Self { objects, node, programs, loading, policy, trouble, leaving: None, read: None }
     }
 
-    /// Puts the policy in force, now or when what the rights allow is loaded: see [`Kernel::settle`]. The lanes of a
-    /// door that listens at these ports are bulk. What outlives this process is pinned under the name of the `node`.
+    /// Applies the policy now, or once loading finishes (see [`Kernel::poll_load`]). Lanes on the listening `ports` are
+    /// classified as bulk. Pins are stored under the name `node`.
     ///
-    /// The text for operators comes back.
+    /// Returns the status line for operators.
     pub fn apply(&mut self, policy: &Policy, ports: &[u16], node: &str) -> String {
         let is_same = self.policy == *policy;
         self.policy = policy.clone();
@@ -51,7 +51,7 @@ impl Kernel {
             self.trouble = Some(Report::off(OFF));
             match self.programs.take() {
                 Some(programs) => self.leave(Ok(programs)),
-                // Connections are held by what an earlier life left: only programs can give them back what they had.
+                // A previous process's pins still limit connections, and only loaded programs can restore their rates.
                 None if crate::bpf::is_pinned(&pins(node)) => drop(self.load(ports)),
                 None => {}
             }
@@ -67,8 +67,7 @@ impl Kernel {
         }
     }
 
-    /// Takes over what has been loaded meanwhile; then the text for operators comes back. Call it often: it costs
-    /// nothing.
+    /// Adopts the programs if loading has finished, and returns the status line. This is cheap, so call it often.
     pub fn settle(&mut self) -> Option<String> {
         let loaded = self.loading.as_ref()?.finished()?;
         self.loading = None;
@@ -79,24 +78,24 @@ impl Kernel {
         Some(self.put_in_force(loaded))
     }
 
-    /// Takes the policy out of force. The programs stay for as long as connections wait for what they had: see
-    /// [`Kernel::publish`].
+    /// Disables the policy. The programs stay loaded until all rates are restored; see [`Kernel::publish`].
     fn leave(&mut self, loaded: Result<Programs, Unavailable>) {
         let left = loaded.and_then(|mut programs| programs.apply(&self.policy).map(|()| programs));
         self.programs = left.ok();
         self.end_if_done();
     }
 
-    /// Ends the programs of a policy that is off, once no connection waits for them.
+    /// Unloads the programs of a disabled policy once no connection is still rate-limited.
     fn end_if_done(&mut self) {
         let held = self.programs.as_ref().and_then(|programs| programs.held().ok());
         let waited = self.leaving.get_or_insert_with(Instant::now).elapsed();
         self.trouble = Some(match held {
-            Some(held @ 1..) if waited < LEAVING_MAX => Report::off(&format!(
-                "{OFF}; {held} connections get their own rates back with the next answer"
+            Some(held @ 1..) if waited < UNLOAD_DELAY_MAX => Report::off(&format!(
+                "{OFF}; {held} connections get their original rates back at the next ACK"
             )),
-            // The table of flows forgets. What is in use and was forgotten answers meanwhile.
-            Some(_) if waited < LEAVING_MIN => Report::off(OFF),
+            // The flow table evicts entries. This delay lets active connections that it no longer lists get an RTT
+            // sample.
+            Some(_) if waited < UNLOAD_DELAY_MIN => Report::off(OFF),
             Some(_) | None => {
                 (self.programs, self.leaving) = (None, None);
                 crate::bpf::forget(&pins(&self.node));
@@ -143,21 +142,21 @@ impl Kernel {
         format!("ebpf classifier\ton\tcount on {}\n", interfaces.join(", "))
     }
 
-    /// Says which addresses are peers'.
+    /// Sets the peers' addresses.
     pub fn know(&mut self, addresses: BTreeSet<IpAddr>) {
         let Some(programs) = &mut self.programs else { return };
         if let Err(error) = programs.set_known(addresses) {
-            tracing::warn!(%error, "the kernel programs do not know the peers' addresses");
+            tracing::warn!(%error, "cannot write the peers' addresses to the eBPF maps");
         }
     }
 
-    /// Adds what the programs counted; about once a second shows flows and the state of the programs.
-    pub fn publish(&mut self, figures: &mut NodeFigures, region: &NodeRegion, now_ns: u64) {
+    /// Adds the programs' counters to `stats`. About once a second, also publishes flows and program state.
+    pub fn publish(&mut self, stats: &mut NodeFigures, region: &NodeRegion, now_ns: u64) {
         let is_off = self.policy.is_off;
         if let Some(programs) = self.programs.as_ref().filter(|_| !is_off)
-            && let Err(error) = count(programs, figures)
+            && let Err(error) = count(programs, stats)
         {
-            tracing::warn!(%error, "the programs' counters cannot be read; they are unloaded");
+            tracing::warn!(%error, "cannot read the eBPF counters; unloading the programs");
             self.trouble = Some(error.report());
             self.programs = None;
         }
@@ -189,19 +188,19 @@ impl Kernel {
                 });
                 region.flows_writer().publish(records, flows.len() as u64, now_ns);
             }
-            Err(error) => tracing::debug!(%error, "flows cannot be read"),
+            Err(error) => tracing::debug!(%error, "cannot read flows"),
         }
     }
 }
 
-fn count(programs: &Programs, figures: &mut NodeFigures) -> Result<(), Unavailable> {
+fn count(programs: &Programs, stats: &mut NodeFigures) -> Result<(), Unavailable> {
     let snapshot = programs.read()?;
-    figures.set(NodeCounter::OddPackets, snapshot.odd());
-    figures.set(NodeCounter::Fragments, snapshot.fragments());
+    stats.set(NodeCounter::OddPackets, snapshot.odd());
+    stats.set(NodeCounter::Fragments, snapshot.fragments());
     for (core, counters) in snapshot.cores.iter().enumerate() {
         for direction in Direction::ALL {
             for class in Class::ALL {
-                figures.set_flow(core, direction, class, counters.counter(direction, class));
+                stats.set_flow(core, direction, class, counters.counter(direction, class));
             }
         }
     }
@@ -212,20 +211,20 @@ fn count(programs: &Programs, figures: &mut NodeFigures) -> Result<(), Unavailab
     if programs.guards() {
         flags |= ProgramFlag::Guard.bit();
     }
-    figures.set(NodeCounter::Programs, flags);
+    stats.set(NodeCounter::Programs, flags);
     let guarded = programs.guarded()?;
     let sum = |which: [Guarded; 2]| which.iter().map(|&one| guarded[one as usize]).sum();
-    figures.set(NodeCounter::GuardPassed, sum([Guarded::Known, Guarded::Stranger]));
-    figures.set(NodeCounter::GuardDropped, sum([Guarded::SourceRate, Guarded::TotalRate]));
+    stats.set(NodeCounter::GuardPassed, sum([Guarded::Known, Guarded::Stranger]));
+    stats.set(NodeCounter::GuardDropped, sum([Guarded::SourceRate, Guarded::TotalRate]));
     let [delayed, dropped] = programs.departures()?;
-    figures.set(NodeCounter::DeparturesDelayed, delayed);
-    figures.set(NodeCounter::DeparturesDropped, dropped);
+    stats.set(NodeCounter::DeparturesDelayed, delayed);
+    stats.set(NodeCounter::DeparturesDropped, dropped);
     Ok(())
 }
 
-/// Shows the features of the workers and `rest` (lines of the kernel's programs and of RDMA) to control, and in the log
-/// what is new since they were last `said`.
-pub fn publish(link: &Link, workers: &[WorkerUp], rest: &str, said: &mut String) {
+/// Publishes the workers' features and `rest` (the eBPF and RDMA lines) to control. Logs the lines that are not in
+/// `published`, the previous text.
+pub fn publish(link: &Link, workers: &[WorkerUp], rest: &str, published: &mut String) {
     let mut text = String::new();
     let cores: Vec<String> =
         workers.iter().map(|worker| worker.core.map_or("any".to_owned(), |core| core.to_string())).collect();
@@ -246,84 +245,84 @@ pub fn publish(link: &Link, workers: &[WorkerUp], rest: &str, said: &mut String)
         }
     }
     text.push_str(rest);
-    if text == *said {
+    if text == *published {
         return;
     }
-    for line in news(&text, said) {
+    for line in new_lines(&text, published) {
         let mut fields = line.splitn(3, '\t');
         let (name, state, reason) = (fields.next(), fields.next(), fields.next());
         tracing::info!(feature = name, state, reason, "probe");
     }
     link.node.features_writer().publish(&text);
-    *said = text;
+    *published = text;
 }
 
-/// Lines that were not said yet. What will be known in a moment is not worth one.
-fn news<'a>(text: &'a str, said: &str) -> Vec<&'a str> {
-    let is_known = |line: &str| said.lines().any(|known| known == line);
-    let is_passing = |line: &str| [NO_PLAN, LOADING].iter().any(|reason| line.ends_with(*reason));
-    text.lines().filter(|line| !is_known(line) && !is_passing(line)).collect()
+/// Returns the lines that have not been logged yet, except for transient start-up states.
+fn new_lines<'a>(text: &'a str, published: &str) -> Vec<&'a str> {
+    let is_known = |line: &str| published.lines().any(|known| known == line);
+    let is_transient = |line: &str| [NO_PLAN, LOADING].iter().any(|reason| line.ends_with(*reason));
+    text.lines().filter(|line| !is_known(line) && !is_transient(line)).collect()
 }
 
-/// Where the pins of a node are.
+/// The pin directory and name of a node.
 fn pins(node: &str) -> (PathBuf, String) {
     let root = PINS_ROOTS.into_iter().map(PathBuf::from).find(|root| root.exists());
     (root.unwrap_or_else(|| PathBuf::from(PINS_ROOTS[1])), node.to_owned())
 }
 
-/// Why something is off that the first plan decides.
-pub(crate) const NO_PLAN: &str = "no plan came yet";
+/// The reason shown for a feature until the first configuration arrives.
+pub(crate) const NO_PLAN: &str = "no configuration received yet";
 const OFF: &str = "ebpf.enabled is false";
-const LOADING: &str = "the kernel still checks the programs";
-/// Flows and the state of the programs are read so often; each reading costs a system call or two per flow.
+const LOADING: &str = "the kernel is still verifying the programs";
+/// Interval for reading flows and program state. Each reading costs one or two system calls per flow.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
-/// The programs stay at least so long behind a policy that is off.
-const LEAVING_MIN: Duration = Duration::from_secs(2);
-/// A connection that hears nothing for so long is not waited for.
-const LEAVING_MAX: Duration = Duration::from_secs(600);
-/// Where the unit shows the node's folder, as the user dwcp may not look where it is; then where it is.
+/// Minimum time for which the programs stay loaded after the policy is disabled.
+const UNLOAD_DELAY_MIN: Duration = Duration::from_secs(2);
+/// Maximum time to wait for idle connections to get their rates back.
+const UNLOAD_DELAY_MAX: Duration = Duration::from_secs(600);
+/// The systemd unit's bind mount, because the user dwcp cannot traverse the real path; then the real path.
 const PINS_ROOTS: [&str; 2] = ["/run/dwcp-bpf", "/sys/fs/bpf/dwcp"];
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     fn settled(kernel: &mut Kernel) -> String {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             if let Some(text) = kernel.settle() {
                 return text;
             }
-            assert!(Instant::now() < deadline, "loading does not end");
+            assert!(Instant::now() < deadline, "loading timed out");
             std::thread::yield_now();
         }
     }
 
     #[test]
     fn a_line_is_logged_once_and_not_before_it_is_decided() {
-        let said = format!("workers\ton\t2\nebpf classifier\toff\t{NO_PLAN}\nrdma\toff\t{NO_PLAN}\n");
-        assert_eq!(news(&said, ""), ["workers\ton\t2"]);
+        let published = format!("workers\ton\t2\nebpf classifier\toff\t{NO_PLAN}\nrdma\toff\t{NO_PLAN}\n");
+        assert_eq!(new_lines(&published, ""), ["workers\ton\t2"]);
         let text = format!("workers\ton\t2\nebpf classifier\toff\t{LOADING}\nrdma\toff\tno device\n");
-        assert_eq!(news(&text, &said), ["rdma\toff\tno device"]);
+        assert_eq!(new_lines(&text, &published), ["rdma\toff\tno device"]);
     }
 
     #[test]
-    fn what_is_loaded_is_said_when_it_is_done_and_only_where_it_is_still_wanted() {
+    fn the_load_result_is_reported_only_if_ebpf_is_still_enabled() {
         let mut kernel = Kernel::new(vec![PathBuf::from("/nonexistent/object")]);
         let (on, off) = (Policy::default(), Policy { is_off: true, ..Policy::default() });
         assert!(kernel.apply(&on, &[], "features-test").contains(LOADING));
-        // Another plan begins no second thread.
+        // Another configuration does not start a second thread.
         assert!(kernel.apply(&on, &[], "features-test").contains(LOADING));
         assert!(settled(&mut kernel).contains("/nonexistent/object"));
         assert_eq!(kernel.settle(), None);
         assert!(kernel.apply(&on, &[], "features-test").contains(LOADING));
         assert!(kernel.apply(&off, &[], "features-test").contains("ebpf.enabled"));
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while kernel.loading.is_some() {
             assert_eq!(kernel.settle(), None);
-            assert!(Instant::now() < deadline, "loading does not end");
+            assert!(Instant::now() < deadline, "loading timed out");
         }
         assert!(kernel.apply(&on, &[], "features-test").contains(LOADING));
         assert!(settled(&mut kernel).contains("/nonexistent/object"));

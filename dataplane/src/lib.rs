@@ -1,8 +1,15 @@
-//! The dataplane: moves bytes. One pinned thread per core ([`worker`]), each with its own ring, engine and buffers;
-//! helper threads for what blocks ([`jobs`] with their [`tree`]s, the [`door`] for new lanes); [`baselines`] that
-//! differences are sent to; one thread for [`tunnel`]s; [`link`] to control; [`listeners`] that outlive the process;
-//! programs' ends of [`streams`]; [`bpf`] programs in the kernel; [`dictionaries`] for small files; [`ways`] chooses how
-//! bytes come in; a [`steady`] clock says what is old. [`node`] is what the threads share, [`logging`] what they say.
+//! The dataplane, which moves all data.
+//!
+//! - [`worker`]: one pinned thread per core, each with its own proactor, engine and buffers.
+//! - [`jobs`] and [`tree`]: helper threads for blocking file system work. [`streams`] connects jobs to clients' pipes.
+//! - [`door`]: the connector, which establishes lanes. Its [`listeners`] survive a restart.
+//! - [`baselines`] and [`dictionaries`]: reference data for deltas and for compressing small files.
+//! - [`tunnel`]: one thread for all tunnelled connections.
+//! - [`link`]: IPC with control.
+//! - [`bpf`]: the eBPF programs.
+//! - [`ways`]: selects the receive mode.
+//! - [`steady`]: a clock for expiry that tolerates wall-clock jumps.
+//! - [`node`]: the state that threads share. [`logging`] sets up their log.
 pub mod baselines;
 pub mod bpf;
 pub mod dictionaries;

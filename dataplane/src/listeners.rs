@@ -1,6 +1,6 @@
-//! Listening sockets that outlive this process: the service manager keeps them while it is started anew, so that who
-//! connects meanwhile waits in the socket's queue instead of being refused. Asked by the door and by tunnels for every
-//! address; filled by `main` with what the former life left.
+//! Listening sockets that survive a restart. The service manager holds them meanwhile, so clients wait in the backlog
+//! instead of being refused. `main` supplies the inherited sockets, and the connector and tunnels request their
+//! listeners here.
 use std::collections::HashMap;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -11,7 +11,7 @@ use dwcp_sys::service::Notifier;
 use dwcp_sys::socket::listen::{bind_dual_stack, refuses_ipv4, with_ipv4_fallback};
 use nix::sys::socket::{Shutdown, getsockopt, shutdown, sockopt};
 
-/// What was kept, and the way to the manager. The default keeps nothing.
+/// The inherited listeners and the connection to the service manager. The default preserves nothing.
 #[derive(Debug, Default)]
 pub struct Listeners {
     notifier: Arc<Notifier>,
@@ -19,7 +19,7 @@ pub struct Listeners {
 }
 
 impl Listeners {
-    /// With what the former life left.
+    /// Takes the descriptors inherited from the previous process.
     #[must_use]
     pub fn new(notifier: Arc<Notifier>, former: Vec<(String, OwnedFd)>) -> Self {
         Self { notifier, former: Mutex::new(former.into_iter().collect()) }
@@ -54,7 +54,7 @@ impl Listeners {
         let former = self.lock().remove(&name).and_then(|descriptor| usable(descriptor, address));
         let listener = match former {
             Some(listener) if is_suitable(&listener) => {
-                tracing::info!(%address, "listening socket taken over from the former life");
+                tracing::info!(%address, "listening socket inherited from the previous process");
                 listener
             }
             Some(listener) => {
@@ -82,7 +82,7 @@ impl Listeners {
         if is_taken && self.release_port(address.port()) { bind(address) } else { bound }
     }
 
-    /// Closes what the former life had at a port. Says whether there was anything.
+    /// Closes the inherited listeners on a port. Returns whether there were any.
     fn release_port(&self, port: u16) -> bool {
         let end = format!("_{port}");
         let mut former = self.lock();
@@ -98,7 +98,7 @@ impl Listeners {
         former.len() < before
     }
 
-    /// A listener goes for good: its port is free at once.
+    /// Removes a listener permanently and frees its port immediately.
     pub fn forget(&self, listener: &TcpListener) {
         if let Ok(address) = listener.local_addr() {
             self.notifier.forget(&name(address));
@@ -106,10 +106,10 @@ impl Listeners {
         free_port(listener.as_fd());
     }
 
-    /// Closes what nobody asked for: the configuration has changed between two lives.
+    /// Closes inherited listeners that were not requested, because the configuration changed across the restart.
     pub fn release_rest(&self) {
         for (name, descriptor) in self.lock().drain() {
-            tracing::info!(name, "a listening socket of the former life is not needed any more");
+            tracing::info!(name, "closing an inherited listening socket that is no longer needed");
             self.notifier.forget(&name);
             drop(descriptor);
         }
@@ -122,39 +122,40 @@ impl Listeners {
 
 /// The service manager closes its copy a moment later, which would hold the port until then.
 fn free_port(socket: BorrowedFd<'_>) {
-    // This fails only where nobody listens any more.
+    // This fails only if the socket is no longer listening.
     let _ = shutdown(socket.as_raw_fd(), Shutdown::Both);
 }
 
-/// Names of kept descriptors have no colons.
+/// Names of stored descriptors must not contain colons.
 fn name(address: SocketAddr) -> String {
     format!("listen {address}").replace(':', "_")
 }
 
-/// What a manager hands over is looked at: it may be of another program's making.
+/// Validates an inherited descriptor, which another application may have created.
 fn usable(descriptor: OwnedFd, address: SocketAddr) -> Option<TcpListener> {
     let listens = getsockopt(&descriptor, sockopt::AcceptConn).unwrap_or(false);
     let listener = TcpListener::from(descriptor);
     (listens && listener.local_addr().ok() == Some(address)).then_some(listener)
 }
 
-/// Why an address cannot be listened at, with the way out.
+/// Explains why listening on an address failed, and how to fix it.
 pub(crate) fn explain(listen: &impl ToString, error: &io::Error) -> String {
     let listen = listen.to_string();
     let port = listen.rsplit_once(':').map_or("", |(_, port)| port);
     match error.kind() {
         io::ErrorKind::AddrInUse => format!(
-            "{listen} is taken by another program: stop it (`ss -ltnp 'sport = :{port}'` names it), or choose another address"
+            "{listen} is taken by another program: stop it (`ss -ltnp 'sport = :{port}'` shows it), or choose \
+             another address"
         ),
         io::ErrorKind::AddrNotAvailable => {
-            format!("{listen} is no address of this host: `ip address` lists them")
+            format!("{listen} is not an address of this host: `ip address` lists them")
         }
         io::ErrorKind::PermissionDenied => {
             format!(
-                "{listen} may not be listened at by this user: ports below 1024 need CAP_NET_BIND_SERVICE"
+                "this user may not listen on {listen}: ports below 1024 need CAP_NET_BIND_SERVICE"
             )
         }
-        _ => format!("{listen} cannot be listened at: {error}"),
+        _ => format!("cannot listen on {listen}: {error}"),
     }
 }
 
@@ -164,13 +165,13 @@ mod tests {
     use std::net::TcpStream;
 
     #[test]
-    fn a_former_listener_comes_with_who_waits_at_it() {
+    fn an_inherited_listener_keeps_its_queued_connections() {
         let before = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = before.local_addr().unwrap();
         let waiting = TcpStream::connect(address).unwrap();
         let listeners = Listeners::new(Arc::default(), vec![(name(address), before.into())]);
         let listener = listeners.listen(address).unwrap();
-        // The kernel may show who connected a moment after they think so.
+        // The connection may reach the accept queue shortly after `connect` returns.
         listener.set_nonblocking(false).unwrap();
         let (_, remote) = listener.accept().unwrap();
         assert_eq!(remote, waiting.local_addr().unwrap());
@@ -178,8 +179,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_listener_of_the_address_is_not_used() {
-        // Nobody else is at this address, who could take the port.
+    fn a_descriptor_that_does_not_listen_on_the_address_is_not_used() {
+        // No other test uses this address, so the port stays free.
         let address = TcpListener::bind("127.0.9.1:0").unwrap().local_addr().unwrap();
         let other = TcpListener::bind("127.0.0.1:0").unwrap();
         let file = tempfile::tempfile().unwrap();
@@ -190,11 +191,11 @@ mod tests {
     }
 
     #[test]
-    fn a_former_listener_at_every_address_leaves_its_port_to_one_though_the_service_manager_has_a_copy() {
+    fn an_inherited_wildcard_listener_frees_its_port_despite_the_managers_copy() {
         let before = TcpListener::bind("0.0.0.0:0").unwrap();
         let (copy, every) = (before.try_clone().unwrap(), before.local_addr().unwrap());
         let listeners = Listeners::new(Arc::default(), vec![(name(every), before.into())]);
-        // Nobody else is at this address, who could take the port.
+        // No other test uses this address, so the port stays free.
         let address = SocketAddr::from(([127, 0, 9, 4], every.port()));
         assert_eq!(listeners.listen(address).unwrap().local_addr().unwrap(), address);
         drop(copy);
@@ -238,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_asks_for_is_closed() {
+    fn unused_inherited_listeners_are_closed() {
         let before = TcpListener::bind("127.0.9.2:0").unwrap();
         let address = before.local_addr().unwrap();
         let listeners = Listeners::new(Arc::default(), vec![(name(address), before.into())]);

@@ -1,5 +1,5 @@
 //! The dataplane's log, on standard error and in the format that all three processes share. The level is
-//! `monitoring.log_level`, which control sends with each plan, unless `DWCP_LOG_LEVEL` is set.
+//! `monitoring.log_level`, which control sends with each configuration, unless `DWCP_LOG_LEVEL` is set.
 use std::sync::OnceLock;
 
 use dwcp_abi::link::LogLevel;
@@ -8,7 +8,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Registry, reload};
 
-/// Of the process, once it logs; none where the environment decides.
+/// The handle for changing the level. Unset if the environment fixes the level.
 static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 
 /// Starts logging. Called once, before any other thread is started.
@@ -26,7 +26,7 @@ pub fn start() {
 
 const COMPONENT: &str = "dataplane";
 
-/// Control wants this much from now on.
+/// Applies the log level from control.
 pub(crate) fn follow(level: LogLevel) {
     let Some(filter) = FILTER.get() else { return };
     let is_new = filter.with_current(|filter| filter.to_string() != name(level)).unwrap_or(false);

@@ -15,18 +15,18 @@ use nix::sys::signal::{SigSet, Signal};
 const USAGE: &str = "\
 usage: dwcp-dataplane [--state-dir DIR] [--runtime-dir DIR]
 
-Moves bytes between nodes, as dwcp-control tells it. `dwcp server` starts both.
+Transfers data between nodes on behalf of dwcp-control. `dwcp server` starts both.
 
   --state-dir DIR    identity of the node            (default /var/lib/dwcp/state)
   --runtime-dir DIR  dataplane.sock, for control     (default /run/dwcp)
-  --config FILE      accepted and left to dwcp-control, so that both can be started alike
+  --config FILE      ignored; accepted so that both daemons take the same flags
   --version          print the version
 
-DWCP_LOG_LEVEL: error, warn, info, debug or trace; without it `monitoring.log_level`, as control says it.";
+DWCP_LOG_LEVEL: error, warn, info, debug or trace; defaults to `monitoring.log_level`, which control sends.";
 
 fn main() -> ExitCode {
-    // Before anything is opened.
-    let former = inherited();
+    // This must run before any descriptor is opened.
+    let descriptors = inherited();
     let paths = match parse(std::env::args_os().skip(1)) {
         Ok(Some(paths)) => paths,
         Ok(None) => return ExitCode::SUCCESS,
@@ -36,19 +36,20 @@ fn main() -> ExitCode {
         }
     };
     logging::start();
-    // Baselines and what is read of them; rooms of packs are smaller, and used again.
+    // Return large allocations, such as baselines, to the kernel when they are freed. Pack buffers are smaller and
+    // reused.
     return_allocations_from(2 << 20);
     let stop = Arc::new(AtomicBool::new(false));
     if let Err(error) = catch_signals(&stop) {
-        tracing::error!(%error, "signals cannot be caught");
+        tracing::error!(%error, "cannot install signal handling");
         return ExitCode::FAILURE;
     }
     let notifier = Arc::new(Notifier::from_environment());
-    let listeners = Arc::new(Listeners::new(Arc::clone(&notifier), former));
+    let listeners = Arc::new(Listeners::new(Arc::clone(&notifier), descriptors));
     match serve(&paths, Manager { notifier, listeners }, &|| stop.load(Ordering::Relaxed)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            tracing::error!(%error, "dataplane ends");
+            tracing::error!(%error, "dataplane is exiting");
             ExitCode::FAILURE
         }
     }

@@ -1,5 +1,5 @@
-//! What the threads of a dataplane share: the plan, open files, receiving trees, the way into each worker. Nothing
-//! here is touched per chunk but the file table, once per file and worker.
+//! State shared by the dataplane's threads: the runtime configuration, open files, receiving trees and each worker's
+//! inbox. Nothing here is accessed per chunk; a worker reads the file table once per file.
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -39,85 +39,86 @@ pub struct Node {
     pub files: FileTable,
     /// Filled packs by number.
     pub packs: PackTable,
-    /// When jobs were first heard of.
+    /// When each job was first seen.
     pub first_seen: FirstSeen,
-    /// What is so old that nobody comes back for it.
+    /// The clock used to expire abandoned data.
     pub clock: SteadyClock,
-    /// What was sent before.
+    /// Baselines of previously sent data.
     pub kept: Kept,
-    /// What files here consist of.
+    /// Cached content hashes of local files.
     pub contents: Contents,
-    /// Files that were received, for those that come under other names.
+    /// Received files, used as baselines for files with other names.
     pub stock: Stock,
-    /// What small files that are sent have in common.
+    /// Compression dictionaries for small files.
     pub dictionaries: Dictionaries,
     /// Sockets that outlive the process.
     pub listeners: Arc<Listeners>,
-    /// Where jobs meet the programs whose streams they carry.
+    /// Connects stream jobs to their clients.
     pub streams: Arc<Streams>,
     /// Threads of streams that may outlive an attempt.
     pub streamers: Streamers,
-    /// Flushes what is received, now and then.
+    /// Periodically flushes received data.
     pub flusher: Flusher,
     /// Which storage is stalled.
     pub stalls: Stalls,
     /// Threads of receiving jobs.
     pub receive_trees: ReceiveTrees,
-    /// How many lanes each peer should have, and has.
+    /// The wanted and established lanes of each peer.
     pub keeper: Mutex<Keeper>,
-    /// The way to the tunnels' thread, once it is there.
+    /// The handle of the tunnel thread, once it has started.
     pub tunnels: OnceLock<crate::tunnel::Tunnels>,
-    /// How fast each peer may be sent to.
+    /// The pacing state of each peer.
     pub paths: Mutex<Paths>,
     /// Whether lanes go over RDMA.
     pub rdma: Arc<Rdma>,
-    /// Addresses that peers were dialled at, or have had lanes from.
+    /// Addresses at which peers were dialled or from which they connected.
     known: Mutex<BTreeSet<IpAddr>>,
     /// This node's identity.
     own: Fingerprint,
     serials: AtomicU64,
     plan: RwLock<Arc<Plan>>,
-    /// Number of the plan in force. Relaxed: whoever goes by a plan has heard of it from a message or an order, which
-    /// come after it.
+    /// Generation of the current configuration. Relaxed ordering is enough, because a thread that depends on a
+    /// configuration learns of it from a later message or command.
     plan_generation: AtomicU64,
-    /// By their numbers.
+    /// Peer names, indexed by `PeerId`.
     peers: RwLock<Vec<PeerName>>,
-    /// Bytes of a peer's frames that wait for the workers of their jobs, by its number: one word a frame, and no lock.
-    waiting: [AtomicU64; WAITING_PLACES],
+    /// Bytes of each peer's frames that are queued for their home workers. This costs one atomic operation per frame
+    /// and no lock.
+    waiting: [AtomicU64; QUEUED_COUNTERS],
     /// Feature bits of the latest lane to each peer.
     features: Mutex<BTreeMap<PeerId, u64>>,
     workers: RwLock<Vec<(Sender<Inbox>, Waker)>>,
-    /// The same once all of them have started: workers speak to each other per chunk, without a lock.
+    /// A copy of `workers` once all have started, so that per-chunk messages between workers need no lock.
     all_workers: OnceLock<Vec<(Sender<Inbox>, Waker)>>,
 }
 
-/// What other threads say to a worker.
-#[expect(missing_docs, reason = "fields have the names of what the variant's sentence speaks of")]
+/// A message from another thread to a worker.
+#[expect(missing_docs, reason = "each variant's comment describes its fields")]
 pub enum Inbox {
-    /// Another worker.
+    /// A message from another worker.
     Tell { worker: u16, tell: Tell },
-    /// A job's tree, by the number of its thread.
+    /// A reply from a job's tree thread, identified by its serial number.
     Tree { serial: u64, reply: TreeReply },
-    /// A lane stands and is this worker's now.
+    /// A new lane for this worker.
     Lane(Box<LaneReady>),
     /// A peer cannot be reached.
     DialFailed { peer: PeerName, text: Arc<str> },
-    /// A peer does not answer, and may yet: for control.
+    /// A peer has not responded yet. Forwarded to control.
     Unanswered { peer: PeerName, text: String },
-    /// What became of a ping, for control.
+    /// The result of a ping. Forwarded to control.
     Pong { token: u64, rtt_ns: u64, text: String },
-    /// What is kept of what was sent, for control.
+    /// A response about stored baselines. Forwarded to control.
     Baselines { token: u64, answer: Box<Answer> },
-    /// Figures of tunnels, for control.
+    /// Tunnel statistics. Forwarded to control.
     Tunnels(Box<crate::tunnel::Report>),
-    /// A job is over: let go of files that were removed.
+    /// A job has finished: close the files that were removed from the table.
     CloseFiles,
-    /// Finish what is in hand and end.
+    /// Finish the current work and exit.
     Stop,
 }
 
 impl Node {
-    /// A node without workers and with an empty plan.
+    /// Creates the state with no workers and an empty configuration.
     #[must_use]
     pub fn new(
         (instance, own): (u64, Fingerprint),
@@ -152,32 +153,32 @@ impl Node {
             plan: RwLock::new(Arc::new(Plan::default())),
             plan_generation: AtomicU64::new(0),
             peers: RwLock::new(Vec::new()),
-            waiting: [const { AtomicU64::new(0) }; WAITING_PLACES],
+            waiting: [const { AtomicU64::new(0) }; QUEUED_COUNTERS],
             features: Mutex::new(BTreeMap::new()),
             workers: RwLock::new(Vec::new()),
             all_workers: OnceLock::new(),
         }
     }
 
-    /// A number for a tree's thread.
+    /// Allocates a serial number for a tree thread.
     #[must_use]
     pub fn next_serial(&self) -> u64 {
         self.serials.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// The plan in force.
+    /// The current runtime configuration.
     #[must_use]
     pub fn plan(&self) -> Arc<Plan> {
         Arc::clone(&self.plan.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Its number: workers ask in each turn, without a lock.
+    /// The configuration's generation. Workers poll it in each iteration, without a lock.
     #[must_use]
     pub fn plan_generation(&self) -> u64 {
         self.plan_generation.load(Ordering::Relaxed)
     }
 
-    /// Puts a plan in force.
+    /// Installs a new runtime configuration.
     pub fn set_plan(&self, plan: Arc<Plan>) {
         let transport = &plan.transport;
         self.kept.limit(VersionRules {
@@ -185,29 +186,28 @@ impl Node {
             interval: Duration::from_secs(u64::from(transport.baseline_interval_s)),
             bytes_max: transport.baseline_store_bytes,
         });
-        let mut in_force = self.plan.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.plan.write().unwrap_or_else(PoisonError::into_inner);
         self.plan_generation.store(plan.generation, Ordering::Relaxed);
-        *in_force = plan;
+        *current = plan;
     }
 
-    /// Notes an address of a peer. Says whether it is a new one.
+    /// Records a peer address. Returns whether it is new.
     pub fn know_address(&self, address: IpAddr) -> bool {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         known.len() < KNOWN_MAX && known.insert(address.to_canonical())
     }
 
-    /// Addresses of peers: those that they were dialled at or have had lanes from, and those that the plan names by
-    /// number.
+    /// All peer addresses: those seen on lanes, and the IP literals in the configuration.
     #[must_use]
     pub fn known_addresses(&self) -> BTreeSet<IpAddr> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let plan = self.plan();
-        let numbers = plan.peers.iter().filter_map(|peer| peer.address.parse::<SocketAddr>().ok());
-        known.extend(numbers.map(|address| address.ip().to_canonical()));
+        let literals = plan.peers.iter().filter_map(|peer| peer.address.parse::<SocketAddr>().ok());
+        known.extend(literals.map(|address| address.ip().to_canonical()));
         known
     }
 
-    /// The number of a peer; the same for as long as the process lives.
+    /// The ID of a peer, which is stable for the lifetime of the process.
     #[must_use]
     pub fn peer_id(&self, name: &PeerName) -> PeerId {
         let known = |peers: &[PeerName]| {
@@ -230,59 +230,60 @@ impl Node {
         peers.get(usize::from(id.0)).cloned().unwrap_or_else(|| PeerName(Arc::from(&b""[..])))
     }
 
-    /// A frame of a peer waits for another worker than it came to. False when more of that peer's wait than may: it
-    /// could fill the memory otherwise.
+    /// Accounts for a frame that is forwarded to another worker. Returns false if the peer exceeds its limit, which
+    /// keeps it from exhausting memory.
     #[must_use]
     pub fn frame_waits(&self, peer: PeerId, bytes: u64) -> bool {
-        self.waiting_of(peer).fetch_add(bytes, Ordering::Relaxed) + bytes <= WAITING_BYTES_MAX
+        self.waiting_of(peer).fetch_add(bytes, Ordering::Relaxed) + bytes <= QUEUED_BYTES_MAX
     }
 
-    /// Its worker has taken it.
+    /// Accounts for a forwarded frame that its worker has received.
     pub fn frame_taken(&self, peer: PeerId, bytes: u64) {
         self.waiting_of(peer).fetch_sub(bytes, Ordering::Relaxed);
     }
 
     fn waiting_of(&self, peer: PeerId) -> &AtomicU64 {
-        &self.waiting[usize::from(peer.0) % WAITING_PLACES]
+        &self.waiting[usize::from(peer.0) % QUEUED_COUNTERS]
     }
 
-    /// Who has a peer's name in the plan; none = nobody any more. What was sent to a peer is known by that, because its
-    /// name may be another's later.
+    /// The fingerprint that is configured for a peer's name; `None` if the peer was removed. Sent data is recorded by
+    /// fingerprint, because a name can be reassigned.
     #[must_use]
     pub fn identity(&self, id: PeerId) -> Option<Fingerprint> {
         self.plan().peer(&self.peer_name(id)).map(|peer| peer.fingerprint)
     }
 
-    /// Notes what a peer has greeted with: it may have been replaced by another version.
+    /// Records the feature bits from a peer's handshake. They can change if it is upgraded.
     pub fn greeted(&self, peer: PeerId, features: u64) {
         self.features.lock().unwrap_or_else(PoisonError::into_inner).insert(peer, features);
     }
 
-    /// Whether a peer says which of the files that it is offered it wants. False until it was met.
+    /// Whether a peer replies to offers with the files that it needs. False before the first handshake.
     #[must_use]
     pub fn answers_offers(&self, peer: PeerId) -> bool {
         self.has(peer, FEATURE_OFFERS)
     }
 
-    /// Whether chunks may leave before a peer has answered that it has a place for them. False until it was met.
+    /// Whether a peer accepts speculative chunks, sent before it has accepted their object. False before the first
+    /// handshake.
     #[must_use]
     pub fn takes_ahead(&self, peer: PeerId) -> bool {
         self.has(peer, FEATURE_AHEAD)
     }
 
-    /// Whether a peer understands what it is told of former versions of small files. False until it was met.
+    /// Whether a peer supports deltas against previous versions of small files. False before the first handshake.
     #[must_use]
     pub fn takes_patches(&self, peer: PeerId) -> bool {
         self.has(peer, FEATURE_PATCHES)
     }
 
-    /// Whether a peer goes on with a stream whose attempt was interrupted. False until it was met.
+    /// Whether a peer can resume an interrupted stream. False before the first handshake.
     #[must_use]
     pub fn goes_on_with_streams(&self, peer: PeerId) -> bool {
         self.has(peer, FEATURE_LASTING)
     }
 
-    /// Whether a peer was met and cannot honour `--max-delete` and `--backup-dir`.
+    /// Whether a peer's handshake showed that it cannot honour `--max-delete` and `--backup-dir`.
     #[must_use]
     pub fn lacks_safeguards(&self, peer: PeerId) -> bool {
         let features = self.features.lock().unwrap_or_else(PoisonError::into_inner);
@@ -294,19 +295,19 @@ impl Node {
         features.get(&peer).is_some_and(|features| features & feature != 0)
     }
 
-    /// Adds the next worker's way in.
+    /// Registers the next worker's inbox.
     pub fn add_worker(&self, inbox: Sender<Inbox>, waker: Waker) {
         self.workers.write().unwrap_or_else(PoisonError::into_inner).push((inbox, waker));
     }
 
-    /// No more workers come.
+    /// Marks the list of workers as complete.
     pub fn close_workers(&self) {
         let workers = self.workers.read().unwrap_or_else(PoisonError::into_inner).clone();
-        // The first to say so has said it.
+        // Only the first call has an effect.
         drop(self.all_workers.set(workers));
     }
 
-    /// Says something to a worker, and wakes it if it sleeps.
+    /// Sends a message to a worker and wakes it.
     pub fn post(&self, worker: u16, message: Inbox) {
         if let Some(workers) = self.all_workers.get() {
             return post_to(workers, worker, message);
@@ -314,24 +315,26 @@ impl Node {
         post_to(&self.workers.read().unwrap_or_else(PoisonError::into_inner), worker, message);
     }
 
-    /// Has all workers let go of files that were removed from the table: a file that is deleted now gives its room back.
+    /// Makes all workers close the files that were removed from the table, so that deleted files release their disk
+    /// space.
     pub fn close_files(&self) {
         for worker in 0..self.worker_count() {
             self.post(worker, Inbox::CloseFiles);
         }
     }
 
-    /// Workers that can be spoken to.
+    /// The number of registered workers.
     #[must_use]
     pub fn worker_count(&self) -> u16 {
         self.workers.read().unwrap_or_else(PoisonError::into_inner).len() as u16
     }
 
-    /// Names the temporary files of a job: the same for each attempt, so that what a crash left is used or removed.
+    /// The tag in a job's temporary file names. It is the same for every attempt, so files left by a crash are reused
+    /// or removed.
     #[must_use]
     pub fn job_tag(&self, job: JobKey) -> [u8; 8] {
         let mut hasher = blake3::Hasher::new();
-        // Several nodes may fill one directory, each with jobs of its own numbers.
+        // Several nodes may write to one directory, and their job IDs can collide.
         hasher.update(&self.own.0);
         hasher.update(&self.peer_name(job.peer).0);
         hasher.update(&[u8::from(job.owner == Owner::Local)]);
@@ -344,13 +347,13 @@ impl Node {
 
 fn post_to(workers: &[(Sender<Inbox>, Waker)], worker: u16, message: Inbox) {
     let Some((inbox, waker)) = workers.get(usize::from(worker)) else { return };
-    // A worker that is gone needs to hear nothing.
+    // Sending fails only if the worker has exited.
     if inbox.send(message).is_ok() {
         waker.wake();
     }
 }
 
-/// Lanes that came up go to the workers in turn, per peer.
+/// Assigns each peer's new lanes to the workers in round-robin order.
 #[derive(Debug, Default)]
 pub struct Turns {
     next: HashMap<PeerName, u16>,
@@ -366,17 +369,18 @@ impl Turns {
     }
 }
 
-/// Addresses that are remembered: peers that move about are authenticated each time, but not kept for ever.
+/// Limit on remembered peer addresses. A peer with changing addresses is still authenticated, but not recorded
+/// indefinitely.
 const KNOWN_MAX: usize = 2048;
-/// Most bytes of one peer's frames that wait. An honest one says no more at once than signatures of files, which it
-/// bounds likewise; and workers take in what comes within a millisecond.
-const WAITING_BYTES_MAX: u64 = 32 << 20;
-/// Peers that are counted each for itself. Where a node has met more, some of them are counted together.
-const WAITING_PLACES: usize = 1024;
+/// Limit on one peer's queued frames, in bytes. A correct peer's largest burst is its file signatures, which have the
+/// same limit, and workers drain their inboxes within a millisecond.
+const QUEUED_BYTES_MAX: u64 = 32 << 20;
+/// Number of per-peer counters. Beyond this, peers share counters.
+const QUEUED_COUNTERS: usize = 1024;
 
 #[cfg(test)]
 impl Node {
-    /// A node for unit tests, whose state lies in this directory.
+    /// Creates state for unit tests in `directory`.
     pub(crate) fn alone(directory: &std::path::Path) -> Arc<Self> {
         let parts =
             (Kept::open(directory).unwrap(), Stock::default(), Dictionaries::open(directory).unwrap());
@@ -385,7 +389,7 @@ impl Node {
     }
 }
 
-/// Bytes for unit tests that have nothing in common with those of another seed.
+/// Pseudo-random bytes for unit tests. Different seeds give unrelated data.
 #[cfg(test)]
 pub(crate) fn noise(length: usize, seed: u8) -> Vec<u8> {
     let mut bytes = vec![0; length];
@@ -398,17 +402,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_whose_frames_wait_in_masses_is_noticed_and_nobody_else() {
+    fn the_limit_on_queued_frames_applies_per_peer() {
         let directory = tempfile::TempDir::new().unwrap();
         let node = Node::alone(directory.path());
         let [loud, quiet] = ["loud", "quiet"].map(|name| node.peer_id(&PeerName::from(name)));
         let frame = 16 << 10;
         let frames = (1..).find(|_| !node.frame_waits(loud, frame)).unwrap();
-        assert_eq!(frames, WAITING_BYTES_MAX / frame + 1);
+        assert_eq!(frames, QUEUED_BYTES_MAX / frame + 1);
         assert!(node.frame_waits(quiet, frame));
         for _ in 0..frames {
             node.frame_taken(loud, frame);
         }
-        assert!(node.frame_waits(loud, WAITING_BYTES_MAX), "all of its frames were taken");
+        assert!(node.frame_waits(loud, QUEUED_BYTES_MAX), "all of its frames were taken");
     }
 }

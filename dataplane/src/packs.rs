@@ -1,5 +1,5 @@
-//! Filled packs that wait to be sent or acknowledged. Whichever worker has a lane sends them, so they are the
-//! process's; a worker looks here twice a pack, not per chunk.
+//! Filled packs that wait to be sent or acknowledged. Any worker with a lane may send them, so the table is shared. It
+//! is locked twice per pack, not per chunk.
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -8,11 +8,11 @@ use dwcp_engine::PackId;
 /// Packs of the process by number.
 #[derive(Debug, Default)]
 pub struct PackTable {
-    kept: Mutex<Kept>,
+    kept: Mutex<Table>,
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct Table {
     last: u64,
     packs: HashMap<PackId, Pack>,
 }
@@ -24,7 +24,7 @@ struct Pack {
 }
 
 impl PackTable {
-    /// Takes a pack in.
+    /// Adds a pack and returns its ID.
     pub fn insert(&self, pack: Vec<u8>) -> PackId {
         let mut kept = self.lock();
         kept.last += 1;
@@ -33,20 +33,20 @@ impl PackTable {
         id
     }
 
-    /// The pack, while nobody removed it, to be sent; and whether that was done before.
+    /// Returns the pack for sending, unless it was removed, and whether it has been sent before.
     pub fn to_send(&self, id: PackId) -> Option<(Arc<Vec<u8>>, bool)> {
         let mut kept = self.lock();
         let pack = kept.packs.get_mut(&id)?;
         Some((Arc::clone(&pack.bytes), std::mem::replace(&mut pack.is_sent, true)))
     }
 
-    /// Forgets the pack, and gives its room back unless somebody reads it at this moment.
+    /// Removes the pack. Returns its buffer for reuse, unless another thread is reading it.
     pub fn remove(&self, id: PackId) -> Option<Vec<u8>> {
         let pack = self.lock().packs.remove(&id)?;
         Arc::into_inner(pack.bytes)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Kept> {
+    fn lock(&self) -> MutexGuard<'_, Table> {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

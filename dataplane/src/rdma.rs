@@ -1,5 +1,5 @@
-//! Whether lanes may go over RDMA: what the plan wants, the device that there is, and the peers towards whom it has
-//! failed. The door asks before each greeting and makes queue pairs here; workers say what broke.
+//! Decides whether lanes use RDMA, from the configuration, the available devices and recent failures per peer. The
+//! connector consults it before each handshake and creates queue pairs here. Workers report failures.
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -11,24 +11,24 @@ use dwcp_sys::rdma::{Device, PathOptions, PortRequest, Prepared, RdmaError, Shar
 
 use crate::door::PeerName;
 
-/// What the plan says of RDMA.
+/// The RDMA configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Wanted {
-    /// Whether it may be used; or why not.
+    /// Why RDMA must not be used; `None` if it may.
     pub refusal: Option<&'static str>,
-    /// Name of the device; empty = chosen for each lane.
+    /// Name of the device; empty to choose one for each lane.
     pub device: String,
-    /// Number of the port; 0 = one that is active.
+    /// Port number; 0 selects an active port.
     pub port: u8,
     /// Traffic class, service level and partition.
     pub path: PathOptions,
 }
 
-/// Of a plan that does not ask for it.
+/// The reason shown if the configuration disables RDMA.
 pub const NOT_WANTED: &str = "transport.enable_rdma is false";
 
 impl Wanted {
-    /// From a message of control.
+    /// Converts an IPC message.
     #[must_use]
     pub fn from_message(message: &dwcp_abi::link::Rdma<'_>) -> Self {
         let device = String::from_utf8_lossy(message.device).into_owned();
@@ -37,7 +37,7 @@ impl Wanted {
         Self { refusal, device, port, path: PathOptions { traffic_class, service_level, pkey_index } }
     }
 
-    /// It is not wanted, and why.
+    /// A configuration that disables RDMA for this reason.
     #[must_use]
     pub fn not(refusal: &'static str) -> Self {
         Self { refusal: Some(refusal), ..Self::default() }
@@ -53,11 +53,11 @@ struct State {
     wanted: Wanted,
     /// The ports that are open.
     devices: Vec<Arc<Device>>,
-    /// Memory nodes of the workers.
+    /// NUMA nodes of the workers.
     near: Vec<usize>,
-    /// What the lanes of each peer share, while there are any.
+    /// The shared receive queue of each peer, while it has lanes.
     receives: HashMap<Fingerprint, Weak<SharedReceives>>,
-    trust: Trust,
+    trust: PeerBackoff,
 }
 
 impl Default for Rdma {
@@ -68,18 +68,18 @@ impl Default for Rdma {
             devices: Vec::new(),
             near: Vec::new(),
             receives: HashMap::new(),
-            trust: Trust::default(),
+            trust: PeerBackoff::default(),
         }))
     }
 }
 
 impl Rdma {
-    /// Where the workers run: devices at these memory nodes are preferred.
+    /// Sets the workers' NUMA nodes. Devices on these nodes are preferred.
     pub fn run_at(&self, nodes: Vec<usize>) {
         self.state().near = nodes;
     }
 
-    /// Applies a new plan. Existing lanes keep their queue pairs.
+    /// Applies a new configuration. Existing lanes keep their queue pairs.
     pub fn want(&self, wanted: Wanted) {
         let mut state = self.state();
         if state.wanted != wanted {
@@ -111,27 +111,27 @@ impl Rdma {
         device.prepare(near, theirs, receives).inspect_err(|_| device.retire())
     }
 
-    /// A queue pair to this peer broke: its next lanes are TCP connections for a while.
+    /// Records that a queue pair to this peer failed. Its new lanes use TCP for a while.
     pub fn broke(&self, peer: &PeerName, why: &str, now: Instant) {
         let pause = self.state().trust.broke(peer, now);
         if let Some(pause) = pause {
-            tracing::warn!(%peer, why, pause_s = pause.as_secs(), "RDMA failed: lanes to this peer are TCP connections meanwhile");
+            tracing::warn!(%peer, why, pause_s = pause.as_secs(), "RDMA failed; lanes to this peer use TCP until it is retried");
         }
     }
 
-    /// A lane over a queue pair has done its work.
+    /// Records that an RDMA lane to this peer worked, which resets the backoff.
     pub fn worked(&self, peer: &PeerName) {
         self.state().trust.worked(peer);
     }
 
-    /// Whether a lane to this peer that is a TCP connection should make way for one over RDMA: RDMA had failed, and may be
-    /// tried again.
+    /// Whether a TCP lane to this peer should be replaced by an RDMA lane, because the backoff after a failure has
+    /// expired.
     #[must_use]
     pub fn is_due(&self, peer: &PeerName, now: Instant) -> bool {
         self.state().trust.is_due(peer, now)
     }
 
-    /// The line of the probe: what it is, `on` or `off`, and the device or the reason.
+    /// The line for the feature report: name, state, and the device or the reason.
     #[must_use]
     pub fn line(&self) -> String {
         let mut state = self.state();
@@ -198,9 +198,9 @@ impl State {
     }
 }
 
-/// Peers towards whom RDMA has failed. No clock of its own.
+/// Per-peer backoff after RDMA failures. The caller supplies the time.
 #[derive(Debug, Default)]
-struct Trust {
+struct PeerBackoff {
     peers: HashMap<PeerName, Failed>,
 }
 
@@ -210,11 +210,11 @@ struct Failed {
     pause: Duration,
 }
 
-/// First pause after a failure; doubles up to the last.
-const PAUSE_FIRST: Duration = Duration::from_secs(5);
-const PAUSE_LAST: Duration = Duration::from_secs(600);
+/// Initial delay after a failure. It doubles up to `BACKOFF_MAX`.
+const BACKOFF_MIN: Duration = Duration::from_secs(5);
+const BACKOFF_MAX: Duration = Duration::from_secs(600);
 
-impl Trust {
+impl PeerBackoff {
     fn allows(&self, peer: &PeerName, now: Instant) -> bool {
         self.peers.get(peer).is_none_or(|failed| now >= failed.until)
     }
@@ -223,12 +223,12 @@ impl Trust {
         self.peers.get(peer).is_some_and(|failed| now >= failed.until)
     }
 
-    /// All lanes of a path break together: that is one failure. Says the pause that begins.
+    /// Returns the new delay. All lanes of a path fail together, so failures during a delay are ignored.
     fn broke(&mut self, peer: &PeerName, now: Instant) -> Option<Duration> {
         if !self.allows(peer, now) {
             return None;
         }
-        let pause = self.peers.get(peer).map_or(PAUSE_FIRST, |failed| (failed.pause * 2).min(PAUSE_LAST));
+        let pause = self.peers.get(peer).map_or(BACKOFF_MIN, |failed| (failed.pause * 2).min(BACKOFF_MAX));
         self.peers.insert(peer.clone(), Failed { until: now + pause, pause });
         Some(pause)
     }
@@ -243,32 +243,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_is_left_alone_for_longer_and_longer() {
-        let (mut trust, start) = (Trust::default(), Instant::now());
+    fn failures_back_off_exponentially_per_peer() {
+        let (mut trust, start) = (PeerBackoff::default(), Instant::now());
         let (peer, other) = (PeerName::from("b"), PeerName::from("c"));
         assert!(trust.allows(&peer, start));
-        assert_eq!(trust.broke(&peer, start), Some(PAUSE_FIRST));
+        assert_eq!(trust.broke(&peer, start), Some(BACKOFF_MIN));
         assert_eq!(trust.broke(&peer, start), None, "its other lanes broke with it");
         assert!(!trust.allows(&peer, start) && trust.allows(&other, start));
-        let again = start + PAUSE_FIRST;
+        let again = start + BACKOFF_MIN;
         assert!(trust.allows(&peer, again));
         assert!(trust.is_due(&peer, again) && !trust.is_due(&peer, start) && !trust.is_due(&other, again));
-        assert_eq!(trust.broke(&peer, again), Some(PAUSE_FIRST * 2));
+        assert_eq!(trust.broke(&peer, again), Some(BACKOFF_MIN * 2));
         let mut now = again;
         for _ in 0..20 {
-            now += PAUSE_LAST;
+            now += BACKOFF_MAX;
             trust.broke(&peer, now);
         }
-        assert!(!trust.allows(&peer, now) && trust.allows(&peer, now + PAUSE_LAST));
+        assert!(!trust.allows(&peer, now) && trust.allows(&peer, now + BACKOFF_MAX));
         trust.worked(&peer);
         assert!(trust.allows(&peer, now));
-        assert_eq!(trust.broke(&peer, now), Some(PAUSE_FIRST));
+        assert_eq!(trust.broke(&peer, now), Some(BACKOFF_MIN));
     }
 
     #[test]
-    fn the_probe_says_why_there_is_none() {
+    fn the_feature_report_gives_the_reason_for_no_rdma() {
         let rdma = Rdma::default();
-        assert_eq!(rdma.line(), "rdma\toff\tno plan came yet\n");
+        assert_eq!(rdma.line(), "rdma\toff\tno configuration received yet\n");
         rdma.want(Wanted { refusal: None, device: "no-such-device".into(), port: 1, ..Wanted::default() });
         assert!(rdma.line().starts_with("rdma\tunavailable\t"), "{}", rdma.line());
         assert!(!rdma.offers(&PeerName::from("b"), Instant::now()));

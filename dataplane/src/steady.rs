@@ -1,11 +1,11 @@
-//! What is so old that nobody comes back for it. Only the clock that people read knows how old a file is, and it may
-//! jump by years: where a machine starts without a battery, and where somebody sets it. So nothing is old for an hour
-//! after the start, and for a week after a jump: then what was changed before it is old by the machine's own clock,
-//! too. Asked by receiving jobs before they remove what others have left.
+//! Decides when leftover files count as abandoned. File ages depend on the wall clock, which can jump by years if a
+//! machine has no RTC battery or the time is set manually. Nothing therefore expires for an hour after start-up, or for
+//! a week after a jump; by then, files from before the jump are also old by the monotonic clock. Receiving jobs consult
+//! this before they remove the leftovers of other jobs.
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-/// The clock that people read, watched since the process began.
+/// The wall clock, monitored for jumps since the process started.
 #[derive(Debug)]
 pub struct SteadyClock(Mutex<Watch>);
 
@@ -16,15 +16,15 @@ impl Default for SteadyClock {
 }
 
 impl SteadyClock {
-    /// What was last changed before this time waits for nobody any more; `None` while the clock cannot say so.
+    /// Files last modified before this time are abandoned. Returns `None` while the wall clock is not trusted.
     pub fn abandoned_before(&self) -> Option<SystemTime> {
         let now = now();
         let is_steady = self.0.lock().unwrap_or_else(PoisonError::into_inner).look(now);
-        is_steady.then(|| now.told.checked_sub(WAIT_MAX)).flatten()
+        is_steady.then(|| now.told.checked_sub(RETENTION)).flatten()
     }
 }
 
-/// One moment by both clocks.
+/// A reading of both clocks.
 #[derive(Debug, Clone, Copy)]
 struct Moment {
     passed: Instant,
@@ -37,7 +37,7 @@ fn now() -> Moment {
 
 #[derive(Debug)]
 struct Watch {
-    /// From then on what it says counts.
+    /// When the wall clock becomes trusted.
     trusted_from: Instant,
     looked: Moment,
 }
@@ -47,24 +47,24 @@ impl Watch {
         Self { trusted_from: now.passed + STEADY_MIN, looked: now }
     }
 
-    /// Whether both clocks have gone alike for long enough that what is old by one is so by the other.
+    /// Checks for a jump, and returns whether the wall clock has been steady for long enough.
     fn look(&mut self, now: Moment) -> bool {
         let expected = self.looked.told + now.passed.saturating_duration_since(self.looked.passed);
         let difference = now.told.duration_since(expected).unwrap_or_else(|error| error.duration());
         if difference > JUMP_MAX {
-            tracing::warn!("the clock has jumped: nothing counts as old for a week");
-            self.trusted_from = now.passed + WAIT_MAX;
+            tracing::warn!("the wall clock jumped; abandoned files are not removed for a week");
+            self.trusted_from = now.passed + RETENTION;
         }
         self.looked = now;
         now.passed >= self.trusted_from
     }
 }
 
-/// How long partial files, and what is known of their job, wait for the next attempt of it.
-const WAIT_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
-/// A clock that is not set yet when the machine starts is set by then.
+/// How long partial files and job records are kept for the job's next attempt.
+const RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
+/// A clock that is wrong at boot is expected to be synchronised within this time.
 const STEADY_MIN: Duration = Duration::from_secs(3600);
-/// A time service that slews a clock sets it by less.
+/// Larger differences are jumps. A time service that slews the clock causes smaller ones.
 const JUMP_MAX: Duration = Duration::from_secs(600);
 
 #[cfg(test)]
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_was_just_set_makes_nothing_old() {
+    fn nothing_expires_soon_after_a_clock_jump() {
         let start = now();
         let minutes = |passed: u64| Duration::from_secs(60 * passed);
         let at = |passed, ahead| Moment {

@@ -1,6 +1,5 @@
-//! How large spans come in on this host: measured once for each kernel, some seconds after the first start, and
-//! remembered. The workers begin with what is never wrong and take the choice over while they run; nothing waits for
-//! it.
+//! Selects the receive mode for large frames. It is measured once per kernel, shortly after the first start, and
+//! cached. Workers start with a safe default and adopt the result while running, so nothing waits for the measurement.
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
@@ -9,39 +8,39 @@ use std::time::Duration;
 use dwcp_sys::proactor::{Paths, ReceivePath, SendPath};
 use dwcp_sys::{scheduling, trial};
 
-/// The choice, shared by all workers.
+/// The selected mode, shared by all workers.
 #[derive(Debug, Default)]
 pub struct Ways {
     paths: Paths,
-    /// Why it is as it is, in words.
+    /// The reason for the selection, for the feature report.
     reason: Arc<Mutex<String>>,
 }
 
 impl Ways {
-    /// Takes over what was remembered below `state`, or has it measured soon.
+    /// Uses the result cached in `state`, or schedules a measurement.
     #[must_use]
     pub fn open(state: &Path) -> Self {
-        let ways = Self::default();
+        let mode = Self::default();
         if let Some(receive) = trial::remembered(state) {
-            ways.choice().take(receive);
-            return ways;
+            mode.choice().take(receive);
+            return mode;
         }
-        say(&ways.reason, "not measured yet");
-        let (choice, state) = (ways.choice(), state.to_owned());
+        set_reason(&mode.reason, "not measured yet");
+        let (choice, state) = (mode.choice(), state.to_owned());
         let measuring = thread::Builder::new().name("trial".into()).spawn(move || measure(&state, &choice));
         if let Err(error) = measuring {
-            tracing::debug!(%error, "the ways of receiving are not measured");
+            tracing::debug!(%error, "cannot start measuring the receive mode");
         }
-        ways
+        mode
     }
 
-    /// What proactors are opened with.
+    /// The I/O modes to open proactors with.
     #[must_use]
     pub fn paths(&self) -> Paths {
         self.paths.clone()
     }
 
-    /// The line of the probe: what it is, `on` or `off`, and why.
+    /// The line for the feature report: name, `on` or `off`, and the reason.
     #[must_use]
     pub fn line(&self) -> String {
         let state = if self.paths.receive() == ReceivePath::LowWater { "on" } else { "off" };
@@ -63,41 +62,41 @@ impl Choice {
     fn take(&self, receive: ReceivePath) {
         self.paths.set(SendPath::Measured, receive);
         let reason = match receive {
-            ReceivePath::LowWater => "measured: large frames cost less when they are waited for",
+            ReceivePath::LowWater => "measured: waiting for large frames saves CPU time",
             ReceivePath::WaitAll => "measured: waiting for large frames saves nothing",
         };
-        say(&self.reason, reason);
+        set_reason(&self.reason, reason);
     }
 }
 
-fn say(reason: &Mutex<String>, text: &str) {
+fn set_reason(reason: &Mutex<String>, text: &str) {
     text.clone_into(&mut reason.lock().unwrap_or_else(PoisonError::into_inner));
 }
 
-/// Leaves the cores to the workers, and gives up where the host never has two cores to spare.
+/// Measures at low priority, and gives up if the host never has two idle CPUs.
 fn measure(state: &Path, choice: &Choice) {
-    for pause in PAUSES {
+    for pause in DELAYS {
         thread::sleep(pause);
         if let Err(error) = scheduling::run_behind() {
-            tracing::debug!(%error, "the trial runs beside the workers");
+            tracing::debug!(%error, "cannot lower the priority of the measurement");
         }
         match trial::choose_receive_path() {
             Ok(Some(receive)) => {
                 choice.take(receive);
-                tracing::info!(?receive, "measured how large frames come in");
+                tracing::info!(?receive, "measured the receive mode for large frames");
                 if let Err(error) = trial::remember(state, receive) {
-                    tracing::warn!(%error, "it is measured again after the next start");
+                    tracing::warn!(%error, "cannot cache the receive mode; it is measured again at the next start");
                 }
                 return;
             }
-            Ok(None) => say(&choice.reason, "not measured: the host was busy"),
-            Err(error) => return say(&choice.reason, &format!("not measured: {error}")),
+            Ok(None) => set_reason(&choice.reason, "not measured: the host was busy"),
+            Err(error) => return set_reason(&choice.reason, &format!("not measured: {error}")),
         }
     }
 }
 
-/// Before each try: the first leaves the start alone.
-const PAUSES: [Duration; 4] = [
+/// Delays before each attempt. The first keeps the measurement out of start-up.
+const DELAYS: [Duration; 4] = [
     Duration::from_secs(20),
     Duration::from_secs(300),
     Duration::from_secs(3600),
@@ -110,14 +109,14 @@ mod tests {
     use crate::jobs::FirstSeen;
 
     #[test]
-    fn a_choice_that_was_remembered_is_taken_beside_everything_else_in_the_state() {
+    fn a_cached_mode_is_loaded_from_the_shared_state_directory() {
         let state = tempfile::tempdir().unwrap();
         let _jobs = FirstSeen::open(state.path()).unwrap();
         for receive in [ReceivePath::LowWater, ReceivePath::WaitAll] {
             trial::remember(state.path(), receive).unwrap();
-            let ways = Ways::open(state.path());
-            assert_eq!(ways.paths().receive(), receive);
-            assert!(ways.line().contains("measured: "), "{}", ways.line());
+            let mode = Ways::open(state.path());
+            assert_eq!(mode.paths().receive(), receive);
+            assert!(mode.line().contains("measured: "), "{}", mode.line());
         }
     }
 }

@@ -1,45 +1,46 @@
-//! Control groups: where cgroup2 is mounted, which group is the node's own, and their ids.
+//! Finds the cgroup2 mount point, the node's cgroup, and cgroup ids.
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 
-/// Files that say where control groups are; replaced in tests.
+/// Contents of the `/proc` files that locate cgroups. Tests supply their own.
 #[derive(Debug)]
-pub(super) struct Places<'a> {
+pub(super) struct ProcFiles<'a> {
     /// `/proc/self/mounts`.
     pub(super) mounts: &'a str,
     /// `/proc/self/cgroup`.
     pub(super) own: &'a str,
 }
 
-/// The directory of `wanted` (below the mount point), or of the node's own group.
+/// Returns the directory of `wanted` (relative to the mount point), or of the node's cgroup.
 ///
 /// # Errors
-/// One line for people.
+/// A one-line message for the operator.
 pub(super) fn directory(wanted: Option<&Path>) -> Result<PathBuf, String> {
     let mounts =
         fs::read_to_string("/proc/self/mounts").map_err(|error| format!("/proc/self/mounts: {error}"))?;
     let own =
         fs::read_to_string("/proc/self/cgroup").map_err(|error| format!("/proc/self/cgroup: {error}"))?;
-    choose(&Places { mounts: &mounts, own: &own }, wanted)
+    choose(&ProcFiles { mounts: &mounts, own: &own }, wanted)
 }
 
-fn choose(places: &Places<'_>, wanted: Option<&Path>) -> Result<PathBuf, String> {
-    let mounted = places.mounts.lines().find_map(|line| {
+fn choose(files: &ProcFiles<'_>, wanted: Option<&Path>) -> Result<PathBuf, String> {
+    let mounted = files.mounts.lines().find_map(|line| {
         let mut fields = line.split_whitespace().skip(1);
-        let (place, kind) = (fields.next()?, fields.next()?);
-        (kind == "cgroup2").then(|| PathBuf::from(place))
+        let (mount_point, kind) = (fields.next()?, fields.next()?);
+        (kind == "cgroup2").then(|| PathBuf::from(mount_point))
     });
     let mounted = mounted.ok_or("cgroup2 is not mounted: `mount -t cgroup2 none /sys/fs/cgroup`")?;
     let path = match wanted {
         Some(path) => path.to_owned(),
-        None => own(places.own).ok_or("this process is in no group of cgroup2")?,
+        None => own(files.own).ok_or("this process is not in a cgroup2 group")?,
     };
-    below(&mounted, &path).ok_or_else(|| format!("{}: no path of a control group", path.display()))
+    below(&mounted, &path).ok_or_else(|| format!("{}: not a valid cgroup path", path.display()))
 }
 
-/// The node's slice where it runs in one: the slice stays when one half is started anew. Else the process's group.
+/// The node's slice if the process runs in it, because the slice survives a daemon restart. Otherwise the process's
+/// cgroup.
 fn own(text: &str) -> Option<PathBuf> {
     let path = text.lines().find_map(|line| line.strip_prefix("0::"))?;
     let path = Path::new(path);
@@ -48,26 +49,26 @@ fn own(text: &str) -> Option<PathBuf> {
 }
 
 fn below(mounted: &Path, path: &Path) -> Option<PathBuf> {
-    let mut whole = mounted.to_owned();
+    let mut joined = mounted.to_owned();
     for component in path.components() {
         match component {
-            Component::Normal(name) => whole.push(name),
+            Component::Normal(name) => joined.push(name),
             Component::RootDir | Component::CurDir => {}
             Component::ParentDir | Component::Prefix(_) => return None,
         }
     }
-    Some(whole)
+    Some(joined)
 }
 
-/// What the kernel calls the group: the inode of its directory (`cgroup_id`, include/linux/cgroup.h).
+/// Returns the kernel's cgroup id, which is the inode of its directory (`cgroup_id`, include/linux/cgroup.h).
 ///
 /// # Errors
-/// It does not exist.
+/// Fails if the cgroup does not exist.
 pub(super) fn id(directory: &Path) -> io::Result<u64> {
     fs::metadata(directory).map(|metadata| metadata.ino())
 }
 
-/// What the units call the node's slice.
+/// The slice that the systemd units use.
 const SLICE: &str = "dwcp.slice";
 
 #[cfg(test)]
@@ -77,7 +78,7 @@ mod tests {
     const MOUNTS: &str = "proc /proc proc rw 0 0\ncgroup2 /sys/fs/cgroup cgroup2 rw 0 0\n";
 
     fn chosen(own: &str, wanted: Option<&str>) -> Result<PathBuf, String> {
-        choose(&Places { mounts: MOUNTS, own }, wanted.map(Path::new))
+        choose(&ProcFiles { mounts: MOUNTS, own }, wanted.map(Path::new))
     }
 
     #[test]
@@ -95,8 +96,8 @@ mod tests {
     }
 
     #[test]
-    fn without_cgroup2_there_is_one_line() {
-        let error = choose(&Places { mounts: "proc /proc proc rw 0 0\n", own: "0::/" }, None).unwrap_err();
+    fn missing_cgroup2_gives_a_one_line_error() {
+        let error = choose(&ProcFiles { mounts: "proc /proc proc rw 0 0\n", own: "0::/" }, None).unwrap_err();
         assert_eq!(error.lines().count(), 1);
         assert!(chosen("9:name=systemd:/\n", None).is_err());
     }

@@ -1,4 +1,4 @@
-//! Reads the flow table and works out rates from two readings.
+//! Reads the flow table and computes rates from consecutive readings.
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::Instant;
@@ -10,14 +10,14 @@ use dwcp_abi::bpf::{
 
 use super::{Unavailable, tables::open};
 
-/// One connection, read.
+/// A sample of one connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FlowReading {
-    /// Its ends.
+    /// Addresses, ports and protocol.
     pub key: FlowKey,
-    /// What the kernel knows of it.
+    /// The flow table's entry.
     pub flow: Flow,
-    /// Bytes per second sent and received since the reading before; 0 at the first.
+    /// Bytes per second sent and received since the previous reading; 0 for the first reading.
     pub bytes_per_s: u64,
 }
 
@@ -28,14 +28,14 @@ impl FlowReading {
         IpAddr::from(address_bytes(self.key.local)).to_canonical()
     }
 
-    /// Address of the other.
+    /// Address of the remote host.
     #[must_use]
     pub fn remote(&self) -> IpAddr {
         IpAddr::from(address_bytes(self.key.remote)).to_canonical()
     }
 }
 
-/// What the last reading found, for rates.
+/// The previous reading, from which rates are computed.
 #[derive(Debug, Default)]
 pub(super) struct Meter {
     before: HashMap<FlowKey, u64>,
@@ -78,13 +78,13 @@ impl Meter {
     }
 }
 
-/// The table's entries, each for two system calls. Those that the kernel replaces meanwhile are left out.
+/// Reads all entries, at two system calls each. Entries that the kernel replaces meanwhile are skipped.
 ///
 /// # Errors
 /// [`Unavailable::Map`].
 pub(super) fn read(map: Option<&maps::Map>) -> Result<Vec<(FlowKey, Flow)>, Unavailable> {
     let table: maps::HashMap<_, FlowKeyWords, FlowWords> = open(FLOWS_MAP, map)?;
-    // Keys may come twice while others are replaced: there is an end all the same.
+    // Concurrent evictions can make the iterator repeat keys, so the loop is bounded.
     let found = table.iter().take(FLOWS_LENGTH_MAX as usize).filter_map(Result::ok);
     Ok(found.map(|(key, flow)| (key.into(), flow.into())).collect())
 }
@@ -114,13 +114,13 @@ mod tests {
             (key(4), flow(0, FlowState::Closed)),
         ];
         let read = meter.observe(second.into_iter(), start + Duration::from_secs(2));
-        let told: Vec<_> =
+        let rates: Vec<_> =
             read.iter().map(|reading| (reading.key.local_port(), reading.bytes_per_s)).collect();
-        assert_eq!(told, [(2, 2500), (1, 100), (3, 0), (4, 0)]);
+        assert_eq!(rates, [(2, 2500), (1, 100), (3, 0), (4, 0)]);
     }
 
     #[test]
-    fn a_port_that_is_used_again_counts_from_nothing() {
+    fn a_reused_port_restarts_at_rate_zero() {
         let (mut meter, start) = (Meter::default(), Instant::now());
         meter.observe([(key(1), flow(1 << 40, FlowState::Open))].into_iter(), start);
         let read =

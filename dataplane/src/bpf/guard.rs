@@ -1,38 +1,38 @@
-//! Whether the guard may be attached: not where somebody else answers at the port that it would guard.
+//! Decides whether the guard may be attached. It must not rate-limit a port that another service uses.
 use std::collections::HashSet;
 use std::fs;
 
 use nix::sys::time::TimeValLike as _;
 use nix::time::ClockId;
 
-/// Why the guard does not attach to `port`, if it does not; one line.
+/// Returns a one-line reason if the guard must not attach to `port`.
 pub(super) fn refusal(port: u16) -> Option<String> {
     let tables = ["/proc/self/net/tcp", "/proc/self/net/tcp6"]
         .map(|path| fs::read_to_string(path).unwrap_or_default());
-    judge(port, tables.iter().flat_map(|table| table.lines().skip(1)), &own_sockets())
+    check_port(port, tables.iter().flat_map(|table| table.lines().skip(1)), &own_sockets())
 }
 
 /// Length of the kernel's tick in nanoseconds: the resolution of its coarse clocks (clock_getres(2)).
 pub fn tick_ns() -> u64 {
     let resolution = ClockId::CLOCK_MONOTONIC_COARSE.res();
     let found = resolution.ok().and_then(|tick| u64::try_from(tick.num_nanoseconds()).ok());
-    // Every kernel since 2.6.32 knows it; a shorter tick than the real one would only make the rates lower.
+    // Every kernel since 2.6.32 has this clock. A fallback shorter than the real tick would only lower the rates.
     found.filter(|&tick| tick > 0).unwrap_or(1_000_000)
 }
 
-fn judge<'a>(port: u16, lines: impl Iterator<Item = &'a str>, own: &HashSet<u64>) -> Option<String> {
-    let way = "say `guard.mode: force` if that is meant";
+fn check_port<'a>(port: u16, lines: impl Iterator<Item = &'a str>, own: &HashSet<u64>) -> Option<String> {
+    let hint = "set `guard.mode: force` if this is intended";
     if port == SSH_PORT {
-        return Some(format!("port {port} is how operators log in: {way}"));
+        return Some(format!("port {port} is used to log in over SSH: {hint}"));
     }
     let foreign =
         lines.filter_map(socket).find(|&(local, inode)| local == port && inode != 0 && !own.contains(&inode));
     foreign.map(|_| {
-        format!("another process has sockets at port {port}, which the guard would hold back: {way}")
+        format!("another process has sockets on port {port}, which the guard would rate-limit: {hint}")
     })
 }
 
-/// Local port and inode of a line of /proc/net/tcp; connections that are only waited out have inode 0.
+/// Parses the local port and inode from a line of /proc/net/tcp. TIME_WAIT connections have inode 0.
 fn socket(line: &str) -> Option<(u16, u64)> {
     let fields: Vec<&str> = line.split_whitespace().take(10).collect();
     let port = u16::from_str_radix(fields.get(1)?.rsplit_once(':')?.1, 16).ok()?;
@@ -59,20 +59,20 @@ mod tests {
     ];
 
     #[test]
-    fn own_sockets_and_old_connections_are_no_reason() {
-        assert_eq!(judge(9000, LINES.into_iter(), &HashSet::from([111])), None);
-        assert_eq!(judge(9001, LINES.into_iter(), &HashSet::new()), None);
+    fn own_sockets_and_time_wait_connections_are_allowed() {
+        assert_eq!(check_port(9000, LINES.into_iter(), &HashSet::from([111])), None);
+        assert_eq!(check_port(9001, LINES.into_iter(), &HashSet::new()), None);
     }
 
     #[test]
-    fn somebody_elses_port_and_ssh_are() {
-        let reason = judge(9000, LINES.into_iter(), &HashSet::new()).unwrap();
+    fn foreign_sockets_and_the_ssh_port_are_refused() {
+        let reason = check_port(9000, LINES.into_iter(), &HashSet::new()).unwrap();
         assert!(reason.contains("guard.mode: force") && reason.lines().count() == 1, "{reason}");
-        assert!(judge(22, std::iter::empty(), &HashSet::new()).unwrap().contains("log in"));
+        assert!(check_port(22, std::iter::empty(), &HashSet::new()).unwrap().contains("log in"));
     }
 
     #[test]
-    fn garbage_is_passed_over() {
-        assert_eq!(judge(9000, ["", "x", "a b:zz c d"].into_iter(), &HashSet::new()), None);
+    fn malformed_lines_are_skipped() {
+        assert_eq!(check_port(9000, ["", "x", "a b:zz c d"].into_iter(), &HashSet::new()), None);
     }
 }

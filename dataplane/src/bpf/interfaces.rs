@@ -1,5 +1,5 @@
-//! Which interfaces there are in this network namespace, which of them can be counted, and which addresses are this
-//! host's. Called by [`super::Programs::refresh`].
+//! Lists this network namespace's addresses and the interfaces that the classifier can attach to. Called by
+//! [`super::Programs::refresh`].
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::IpAddr;
@@ -10,21 +10,21 @@ use nix::{ifaddrs::getifaddrs, libc, net::if_::InterfaceFlags};
 
 use super::Interfaces;
 
-/// What the kernel says of its interfaces.
+/// A snapshot of the host's interfaces.
 #[derive(Debug, Default)]
 pub(super) struct Host {
-    /// Names of the interfaces that are wanted, up and have Ethernet headers, by their index. The index is the
-    /// identity: a name comes back when an interface is made anew.
+    /// Names of the selected interfaces that are up and use Ethernet framing, by index. The index identifies an
+    /// interface, because a recreated one reuses its name.
     pub(super) eligible: BTreeMap<u32, String>,
     /// Addresses of all interfaces.
     pub(super) addresses: BTreeSet<IpAddr>,
 }
 
 impl Host {
-    /// As it is now.
+    /// Takes a snapshot.
     ///
     /// # Errors
-    /// The kernel does not list interfaces.
+    /// Fails if `getifaddrs` fails.
     pub(super) fn look(wanted: &Interfaces) -> Result<Self, nix::Error> {
         let mut host = Self::default();
         for entry in getifaddrs()? {
@@ -34,7 +34,7 @@ impl Host {
             }
             let Some(link) = address.as_link_addr() else { continue };
             let Ok(index) = u32::try_from(link.ifindex()) else { continue };
-            let found = Found { name: &entry.interface_name, flags: entry.flags, hardware: link.hatype() };
+            let found = Interface { name: &entry.interface_name, flags: entry.flags, hardware: link.hatype() };
             if host.eligible.len() < INTERFACES_MAX && found.is_eligible(wanted) {
                 host.eligible.insert(index, entry.interface_name.clone());
             }
@@ -43,15 +43,15 @@ impl Host {
     }
 }
 
-struct Found<'a> {
+struct Interface<'a> {
     name: &'a str,
     flags: InterfaceFlags,
     hardware: u16,
 }
 
-impl Found<'_> {
-    /// Tunnels without link-layer headers are left out: their packets start with the IP header, and the classifier
-    /// would read addresses as types.
+impl Interface<'_> {
+    /// Excludes tunnels without link-layer headers. Their packets start with the IP header, so the classifier would
+    /// read an address as the EtherType.
     fn is_eligible(&self, wanted: &Interfaces) -> bool {
         let framed = matches!(self.hardware, libc::ARPHRD_ETHER | libc::ARPHRD_LOOPBACK);
         let up = self.flags.contains(InterfaceFlags::IFF_UP);
@@ -67,27 +67,27 @@ impl Found<'_> {
     }
 }
 
-/// Whether its packets pass another interface of this namespace as well, and are counted there: a bond's, a bridge's
-/// and a VLAN's below them; those of a card that another one with hardware of its own takes for a shortcut (Hyper-V,
-/// virtio) at that one, as some go without it. What wraps packets up hides them from the one below.
+/// Whether the interface's packets are already counted on another interface of this namespace. Bonds, bridges and VLANs
+/// are counted on their lower devices. A virtual function that accelerates another NIC (Hyper-V, virtio) is counted on
+/// that NIC, because some packets bypass it. Encapsulating interfaces are counted themselves.
 fn is_seen_elsewhere(root: &str, name: &str) -> bool {
-    let place = Path::new(root).join(name);
-    if place.join("device").exists() {
-        return place.join("master/device").exists();
+    let directory = Path::new(root).join(name);
+    if directory.join("device").exists() {
+        return directory.join("master/device").exists();
     }
-    let Ok(entries) = fs::read_dir(&place) else { return false };
+    let Ok(entries) = fs::read_dir(&directory) else { return false };
     let has_lower =
         entries.flatten().any(|entry| entry.file_name().as_encoded_bytes().starts_with(b"lower_"));
     has_lower && {
-        let facts = fs::read_to_string(place.join("uevent")).unwrap_or_default();
-        !facts.lines().any(|line| WRAPPING.contains(&line))
+        let uevent = fs::read_to_string(directory.join("uevent")).unwrap_or_default();
+        !uevent.lines().any(|line| ENCAPSULATING.contains(&line))
     }
 }
 
 const ROOT: &str = "/sys/class/net";
-/// Kinds of interfaces whose packets cannot be read below them.
-const WRAPPING: [&str; 2] = ["DEVTYPE=vxlan", "DEVTYPE=macsec"];
-/// Hosts of containers have hundreds of interfaces; beyond this the rest is not counted.
+/// Interface types whose packets cannot be classified on the lower device.
+const ENCAPSULATING: [&str; 2] = ["DEVTYPE=vxlan", "DEVTYPE=macsec"];
+/// Container hosts have hundreds of interfaces. Any beyond this limit are not counted.
 const INTERFACES_MAX: usize = 1024;
 
 #[cfg(test)]
@@ -95,22 +95,22 @@ mod tests {
     use super::*;
     use std::os::unix::fs::symlink;
 
-    fn eth(flags: InterfaceFlags) -> Found<'static> {
-        Found { name: "eth0", flags, hardware: libc::ARPHRD_ETHER }
+    fn eth(flags: InterfaceFlags) -> Interface<'static> {
+        Interface { name: "eth0", flags, hardware: libc::ARPHRD_ETHER }
     }
 
     #[test]
-    fn only_what_is_up_and_framed() {
+    fn only_ethernet_interfaces_that_are_up_are_eligible() {
         assert!(eth(InterfaceFlags::IFF_UP).is_eligible(&Interfaces::External));
         assert!(!eth(InterfaceFlags::empty()).is_eligible(&Interfaces::All));
-        let tunnel = Found { name: "tun0", flags: InterfaceFlags::IFF_UP, hardware: libc::ARPHRD_NONE };
+        let tunnel = Interface { name: "tun0", flags: InterfaceFlags::IFF_UP, hardware: libc::ARPHRD_NONE };
         assert!(!tunnel.is_eligible(&Interfaces::Named(vec!["tun0".into()])));
     }
 
     #[test]
-    fn loopback_is_asked_for() {
+    fn loopback_is_eligible_only_on_request() {
         let flags = InterfaceFlags::IFF_UP | InterfaceFlags::IFF_LOOPBACK;
-        let lo = Found { name: "lo", flags, hardware: libc::ARPHRD_LOOPBACK };
+        let lo = Interface { name: "lo", flags, hardware: libc::ARPHRD_LOOPBACK };
         assert!(!lo.is_eligible(&Interfaces::External));
         assert!(lo.is_eligible(&Interfaces::All));
         assert!(lo.is_eligible(&Interfaces::Named(vec!["lo".into()])));
@@ -119,9 +119,9 @@ mod tests {
 
     #[test]
     fn every_packet_is_counted_at_one_interface() {
-        let folder = tempfile::tempdir().unwrap();
-        let root = folder.path();
-        // A bond of a card, with a VLAN and a VXLAN; a card with a shortcut.
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path();
+        // A bond over a NIC, with a VLAN and a VXLAN on top; and a NIC with a virtual function.
         for path in ["card/device", "bond/lower_card", "vlan/lower_bond", "vxlan/lower_bond"] {
             fs::create_dir_all(root.join(path)).unwrap();
         }

@@ -1,6 +1,6 @@
-//! Attachments to interfaces: follows the interfaces that come and go, and keeps the classifier and, where it is
-//! wanted, the guard on each. What has to last outlives this process, and the next one takes it over: links by their pins,
-//! the filters of older kernels by the place that each program has among them.
+//! Keeps the classifier and, if enabled, the guard attached as interfaces appear and disappear. Persistent attachments
+//! survive this process and the next one adopts them: BPF links by their pins, and the tc filters of older kernels by
+//! their priority.
 use std::collections::{BTreeMap, BTreeSet};
 
 use aya::{
@@ -21,11 +21,11 @@ use super::pins::{Held, Pins};
 /// A program that is attached to interfaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Hook {
-    /// Counts what arrives.
+    /// Counts incoming packets.
     Ingress,
-    /// Counts what leaves, and says when.
+    /// Counts outgoing packets and sets their departure time.
     Egress,
-    /// Drops what strangers send too fast.
+    /// Rate-limits packets from unknown sources.
     Guard,
 }
 
@@ -52,7 +52,7 @@ impl Hook {
         order::attach_type(self.side())
     }
 
-    /// The priority among an interface's filters, by which the next life finds it. Low ones come first.
+    /// The tc filter priority, by which the next process finds the filter. Lower values run first.
     fn priority(self) -> u16 {
         match self {
             Self::Guard => 7,
@@ -70,13 +70,13 @@ impl Hook {
     }
 }
 
-/// What is attached where.
+/// The attachments of all interfaces.
 #[derive(Debug, Default)]
 pub(super) struct Interfaces {
     attached: BTreeMap<u32, Attached>,
-    /// Interfaces that refused, by index: complained about once.
+    /// Indices of interfaces on which attaching failed, so that each is logged once.
     refused: BTreeSet<u32>,
-    /// By filters of clsact, and not by links.
+    /// Whether to use clsact filters instead of BPF links.
     by_filters: bool,
     /// The result of the last [`Self::check_order`].
     order_warnings: Vec<String>,
@@ -90,13 +90,13 @@ struct Attached {
 
 #[derive(Debug)]
 enum Link {
-    /// By tcx.
+    /// A tcx link.
     Held(Held),
-    /// By a filter of clsact (kernels before 6.6).
+    /// A clsact filter (kernels before 6.6).
     Filter(Filter),
 }
 
-/// A filter has no pin: it stays until somebody removes it, and dropping this does so unless it has to last.
+/// A tc filter stays attached without a pin. Dropping this value removes it, unless it is persistent.
 #[derive(Debug)]
 struct Filter {
     link: Option<SchedClassifierLink>,
@@ -107,19 +107,19 @@ impl Drop for Filter {
     fn drop(&mut self) {
         let link = self.link.take();
         if self.is_lasting {
-            // Its destructor would detach it; it holds nothing of this process.
+            // The destructor would detach the filter. It owns no resource of this process, so nothing leaks.
             std::mem::forget(link);
         }
     }
 }
 
 impl Interfaces {
-    /// None yet. Where the kernel has no links for traffic control (tcx, 6.6), or by wish, filters are used.
+    /// Starts with no attachments. Uses tc filters on request, or if the kernel lacks tcx (6.6).
     pub(super) fn new(by_filters: bool) -> Self {
         Self { by_filters: by_filters || !has_tcx(), ..Self::default() }
     }
 
-    /// Names, in the order of the indices.
+    /// Interface names in index order.
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
         self.attached.values().map(|attached| attached.name.as_str())
     }
@@ -128,21 +128,22 @@ impl Interfaces {
         self.attached.keys().copied()
     }
 
-    /// For each interface the hooks, and what keeps them beyond this process.
+    /// Lists each attachment's interface and hook, and how it persists beyond this process, if it does.
     pub(super) fn attachments(&self) -> impl Iterator<Item = (&str, Hook, Option<&'static str>)> {
         self.attached.values().flat_map(|attached| {
             attached.links.iter().map(|(&hook, link)| {
-                let kept = match link {
+                let persistence = match link {
                     Link::Held(Held::Pinned(_)) => Some("pinned"),
-                    Link::Filter(Filter { is_lasting: true, .. }) => Some("a filter that stays"),
+                    Link::Filter(Filter { is_lasting: true, .. }) => Some("persistent tc filter"),
                     Link::Held(Held::Open(_)) | Link::Filter(_) => None,
                 };
-                (attached.name.as_str(), hook, kept)
+                (attached.name.as_str(), hook, persistence)
             })
         })
     }
 
-    /// Makes the attachments be those of `eligible` interfaces and `hooks`, pinned where there are `pins`.
+    /// Attaches `hooks` to the `eligible` interfaces and detaches everything else. Pins the attachments if `pins` is
+    /// given.
     pub(super) fn follow(
         &mut self,
         ebpf: &mut Ebpf,
@@ -178,14 +179,14 @@ impl Interfaces {
             if attached.links.contains_key(&hook) || self.refused.contains(&index) {
                 continue;
             }
-            let place = Place { index, name: &attached.name, by_filters: self.by_filters };
-            match attach(ebpf, hook, place, pins) {
+            let target = Target { index, name: &attached.name, by_filters: self.by_filters };
+            match attach(ebpf, hook, target, pins) {
                 Ok(link) => {
                     attached.links.insert(hook, link);
                 }
                 Err(error) => {
                     let error = super::first_line(&*error);
-                    tracing::warn!(interface = attached.name, error, "packets are not counted here");
+                    tracing::warn!(interface = attached.name, error, "cannot attach to the interface; its packets are not counted");
                     self.refused.insert(index);
                 }
             }
@@ -231,7 +232,7 @@ impl Interfaces {
         &self.order_warnings
     }
 
-    /// Pins what is attached, or takes the pins away.
+    /// Pins all attachments, or unpins them if `pins` is `None`.
     pub(super) fn set_pins(&mut self, pins: Option<&Pins>) {
         for (&index, attached) in &mut self.attached {
             let links = std::mem::take(&mut attached.links);
@@ -254,7 +255,7 @@ impl Interfaces {
         }
     }
 
-    /// Pins of attachments that are not wanted any more.
+    /// Removes the pins of attachments that are no longer needed.
     pub(super) fn sweep(&self, pins: &Pins) {
         let wanted: BTreeSet<String> = self
             .attached
@@ -268,46 +269,46 @@ impl Interfaces {
         }
     }
 
-    /// Filters of an earlier life that are not wanted any more.
+    /// Removes a previous process's filters that are no longer needed.
     pub(super) fn sweep_filters(&self) {
         for attached in self.attached.values().filter(|_| self.by_filters) {
             let unwanted = Hook::ALL.into_iter().filter(|hook| !attached.links.contains_key(hook));
-            unwanted.for_each(|hook| forget_filter(&attached.name, hook));
+            unwanted.for_each(|hook| remove_filter(&attached.name, hook));
         }
     }
 }
 
-/// Removes the filters of every life from all interfaces.
+/// Removes DWCP's filters from all interfaces, including those of previous processes.
 pub(super) fn forget_filters() {
     let interfaces = match nix::net::if_::if_nameindex() {
         Ok(interfaces) => interfaces,
         Err(error) => {
-            return tracing::warn!(%error, "interfaces cannot be listed; filters stay where they are");
+            return tracing::warn!(%error, "cannot list interfaces; tc filters stay attached");
         }
     };
     for interface in &interfaces {
         let name = interface.name().to_string_lossy();
-        Hook::ALL.into_iter().for_each(|hook| forget_filter(&name, hook));
+        Hook::ALL.into_iter().for_each(|hook| remove_filter(&name, hook));
     }
 }
 
-fn forget_filter(interface: &str, hook: Hook) {
+fn remove_filter(interface: &str, hook: Hook) {
     if tc::qdisc_detach_program(interface, hook.attach_type(), hook.program()).is_ok() {
-        tracing::debug!(interface, program = hook.program(), "an earlier filter was removed");
+        tracing::debug!(interface, program = hook.program(), "removed a stale tc filter");
     }
 }
 
 /// An interface, and how programs are attached to it.
 #[derive(Debug, Clone, Copy)]
-struct Place<'a> {
+struct Target<'a> {
     index: u32,
     name: &'a str,
     by_filters: bool,
 }
 
-fn attach(ebpf: &mut Ebpf, hook: Hook, place: Place<'_>, pins: Option<&Pins>) -> Result<Link, Refused> {
+fn attach(ebpf: &mut Ebpf, hook: Hook, target: Target<'_>, pins: Option<&Pins>) -> Result<Link, AttachError> {
     let program = program(ebpf, hook)?;
-    let Place { index, name, by_filters } = place;
+    let Target { index, name, by_filters } = target;
     if by_filters {
         let link = Some(attach_filter(program, hook, name)?);
         return Ok(Link::Filter(Filter { link, is_lasting: pins.is_some() }));
@@ -320,7 +321,7 @@ fn attach(ebpf: &mut Ebpf, hook: Hook, place: Place<'_>, pins: Option<&Pins>) ->
     let taken = earlier.and_then(|earlier| match take_over(program, earlier) {
         Ok(id) => Some(id),
         Err(error) => {
-            tracing::debug!(interface = name, %error, "pinned attachment is of no use any more");
+            tracing::debug!(interface = name, %error, "cannot reuse the pinned attachment");
             None
         }
     });
@@ -335,7 +336,7 @@ fn attach(ebpf: &mut Ebpf, hook: Hook, place: Place<'_>, pins: Option<&Pins>) ->
     };
     let held = Held::Open(FdLink::try_from(program.take_link(id)?)?);
     match &pin {
-        Some(pin) => Ok(Link::Held(held.pinned(pin).ok_or("its pin was refused")?)),
+        Some(pin) => Ok(Link::Held(held.pinned(pin).ok_or("cannot pin the attachment")?)),
         None => Ok(Link::Held(held)),
     }
 }
@@ -344,19 +345,19 @@ fn attach_filter(
     program: &mut SchedClassifier,
     hook: Hook,
     name: &str,
-) -> Result<SchedClassifierLink, Refused> {
-    // Filters need a place of their own; it stays, being shared, and harms nobody.
+) -> Result<SchedClassifierLink, AttachError> {
+    // Filters need a clsact qdisc. It is never removed, because it is shared and harmless.
     if let Err(error) = tc::qdisc_add_clsact(name) {
-        tracing::debug!(interface = name, %error, "clsact was not added, or is there already");
+        tracing::debug!(interface = name, %error, "cannot add the clsact qdisc; it may already exist");
     }
     let (side, priority, handle) = (hook.attach_type(), hook.priority(), TcHandle::new(0, 1));
-    // An earlier life's filter gets the new program: not one packet goes uncounted, unpaced or counted twice.
+    // Replace the program of a previous process's filter atomically, so that no packet is missed or counted twice.
     let earlier = SchedClassifierLink::attached(name, side, priority, handle, None)?;
     let id = match program.attach_to_link(earlier) {
         Ok(id) => id,
         Err(error) => {
-            tracing::debug!(interface = name, %error, "no earlier filter is there to be replaced");
-            forget_filter(name, hook);
+            tracing::debug!(interface = name, %error, "no existing tc filter to replace");
+            remove_filter(name, hook);
             let options = NlOptions { priority, handle, classid: None };
             program.attach_with_options(name, side, TcAttachOptions::Netlink(options))?
         }
@@ -374,7 +375,7 @@ fn is_preceded(link: &FdLink, hook: Hook, index: u32, pins: Option<&Pins>) -> bo
         .is_some_and(|earlier| !earlier.is_empty())
 }
 
-fn take_over(program: &mut SchedClassifier, earlier: FdLink) -> Result<SchedClassifierLinkId, Refused> {
+fn take_over(program: &mut SchedClassifier, earlier: FdLink) -> Result<SchedClassifierLinkId, AttachError> {
     let link = SchedClassifierLink::try_from(earlier)?;
     Ok(program.attach_to_link(link)?)
 }
@@ -382,7 +383,7 @@ fn take_over(program: &mut SchedClassifier, earlier: FdLink) -> Result<SchedClas
 const TCX_REMEDY: &str = "restart the dataplane to attach it first again";
 const FILTER_REMEDY: &str = "give the other filters a priority above 49000, or use Linux 6.6 or later";
 
-type Refused = Box<dyn std::error::Error>;
+type AttachError = Box<dyn std::error::Error>;
 
 fn detach(link: Link) {
     match link {
@@ -395,7 +396,7 @@ pub(super) fn program(ebpf: &mut Ebpf, hook: Hook) -> Result<&mut SchedClassifie
     ebpf.program_mut(hook.program()).ok_or(ProgramError::NotLoaded)?.try_into()
 }
 
-/// Whether the kernel has links for traffic control (tcx, 6.6); aya decides by the same number.
+/// Whether the kernel has tcx links (6.6). aya uses the same version check.
 fn has_tcx() -> bool {
     KernelVersion::current().is_ok_and(|version| version >= KernelVersion::new(6, 6, 0))
 }

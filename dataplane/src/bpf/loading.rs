@@ -1,23 +1,23 @@
-//! Loading in a thread of its own: on a machine that has no time the verifier may take a minute, and the thread that asks
-//! for the programs feeds the service manager's watchdog meanwhile.
+//! Loads the eBPF programs on a helper thread. On an overloaded machine the verifier can take a minute, and the calling
+//! thread must keep feeding the systemd watchdog.
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 use std::thread;
 
 use super::{Options, Programs, Unavailable};
 
-/// Programs on their way into the kernel. Dropping it lets the thread end by itself, and what it loaded goes.
+/// A load in progress. If it is dropped, the thread runs to completion and unloads the programs.
 #[derive(Debug)]
 pub struct Loading(Receiver<Result<Programs, Unavailable>>);
 
 impl Loading {
-    /// Begins.
+    /// Starts the thread.
     ///
     /// # Errors
     /// [`Unavailable::NoThread`].
     pub fn start(options: Options) -> Result<Self, Unavailable> {
         let (sender, receiver) = sync_channel(1);
         let load = move || {
-            // Nobody listens where the programs are not wanted any more: they are dropped here.
+            // If the receiver is gone, the programs are no longer needed and are dropped here.
             drop(sender.send(Programs::load(options)));
         };
         thread::Builder::new()
@@ -27,14 +27,14 @@ impl Loading {
         Ok(Self(receiver))
     }
 
-    /// What came of it, once; `None` while it goes on.
+    /// Returns the result once, or `None` while loading is in progress.
     #[must_use]
     pub fn finished(&self) -> Option<Result<Programs, Unavailable>> {
         match self.0.try_recv() {
             Ok(result) => Some(result),
             Err(TryRecvError::Empty) => None,
             Err(TryRecvError::Disconnected) => {
-                Some(Err(Unavailable::NoThread { detail: "it ended by itself".to_owned() }))
+                Some(Err(Unavailable::NoThread { detail: "it exited without a result".to_owned() }))
             }
         }
     }

@@ -1,7 +1,7 @@
-//! Carries the lines of the kernel programs (aya-log) into tracing. Used by the classifier only.
+//! Forwards log records of the eBPF programs (aya-log) to tracing. Only the classifier logs.
 use log::{Level, Log, Metadata, Record};
 
-/// Writes each record as an event of target `dwcp::ebpf`, level by level.
+/// Emits each record at its own level, with target `dwcp::ebpf`.
 #[derive(Debug)]
 pub(super) struct ToTracing;
 

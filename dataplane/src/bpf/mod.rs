@@ -1,7 +1,7 @@
-//! Loading the kernel programs, following the interfaces, writing the policy, reading counters and flows. One thread
-//! loads ([`Loading`]), the main thread does the rest, a few times a second at most; no worker does. Without the
-//! rights, the object or the kernel for it there is one line that says why ([`Unavailable`]), and everything else
-//! works.
+//! Loads the eBPF programs, attaches them to interfaces, writes the policy, and reads counters and flows. A helper
+//! thread loads them ([`Loading`]). The main thread does the rest, at most a few times a second; workers are not
+//! involved. If capabilities, the object file or kernel support are missing, [`Unavailable`] gives a one-line reason
+//! and the rest of the dataplane works.
 mod cgroup;
 mod flows;
 mod guard;
@@ -33,72 +33,72 @@ pub use report::Report;
 /// What to load and where to attach it.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Where the object may be, best first; [`object_candidates`] for the usual places.
+    /// Candidate paths of the object file, in order of preference. See [`object_candidates`].
     pub objects: Vec<PathBuf>,
-    /// Where to count.
+    /// Interfaces to attach to.
     pub interfaces: Interfaces,
-    /// TCP ports that the node's own lanes use and what they carry. The first is guarded.
+    /// TCP ports of the node's lanes, with their classes. The guard protects the first.
     pub ports: Vec<(u16, Class)>,
-    /// Folder on a bpf file system for what has to outlive this process, and the name of this node in it.
+    /// Directory on a bpffs for pins, and this node's name in it.
     pub pins: Option<(PathBuf, String)>,
-    /// Attach to interfaces by filters, as kernels before 6.6 need it, also where there is something better.
+    /// Use tc filters, as on kernels before 6.6, even if tcx is available.
     pub by_filters: bool,
 }
 
-/// Which interfaces are counted. Only those with Ethernet headers can be, and only while they are up.
+/// Selects the interfaces to count on. Only Ethernet interfaces that are up are eligible.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Interfaces {
     /// All but loopback.
     External,
-    /// All and loopback, where every packet is counted once as egress and once as ingress.
+    /// All, including loopback, on which each packet is counted once as egress and once as ingress.
     All,
-    /// These.
+    /// The listed interfaces.
     Named(Vec<String>),
 }
 
-/// Why packets are not counted. One line each.
+/// Why the eBPF programs are unavailable. Each message is one line.
 #[derive(Debug, thiserror::Error)]
 pub enum Unavailable {
-    /// No object in any of the places.
-    #[error("no kernel object at {tried}; `cargo xtask build-ebpf` makes it")]
+    /// The object file was not found.
+    #[error("no eBPF object at {tried}; build it with `cargo xtask build-ebpf`")]
     NoObject {
-        /// The places.
+        /// The paths that were tried.
         tried: String,
     },
-    /// The kernel says that we may not.
+    /// The process lacks a capability.
     #[error("not permitted: needs CAP_BPF, CAP_PERFMON and CAP_NET_ADMIN ({detail})")]
     NotPermitted {
-        /// Which step.
+        /// The step that failed.
         detail: String,
     },
-    /// The kernel refuses the object, or the object is not ours.
+    /// The kernel rejected the object, or it is not DWCP's.
     #[error("kernel refused {object}: {detail}")]
     Refused {
-        /// The object.
+        /// Path of the object file.
         object: String,
-        /// First line of the complaint.
+        /// First line of the error.
         detail: String,
-        /// The end of what the verifier said; empty where it was not asked.
+        /// The tail of the verifier log; empty if the verifier did not run.
         verifier: String,
     },
-    /// The thread that loads could not.
-    #[error("the thread that loads the kernel programs: {detail}")]
+    /// The loader thread failed.
+    #[error("eBPF loader thread failed: {detail}")]
     NoThread {
-        /// The complaint.
+        /// The error.
         detail: String,
     },
-    /// A map that was there cannot be read or written.
+    /// A map cannot be read or written.
     #[error("map {map}: {detail}")]
     Map {
-        /// The map.
+        /// Name of the map.
         map: &'static str,
-        /// The complaint.
+        /// The error.
         detail: String,
     },
 }
 
 impl Unavailable {
-    /// The same for `dwcp debug ebpf`, with what the verifier said.
+    /// Formats the error for `dwcp debug ebpf`, with the verifier log.
     #[must_use]
     pub fn report(&self) -> Report {
         let mut report = Report::default();
@@ -110,25 +110,25 @@ impl Unavailable {
     }
 }
 
-/// Removes what an earlier life of this node left in the kernel, and so takes its policy out of force.
+/// Removes the pins and filters of this node's previous process, which disables its policy.
 pub fn forget((root, node): &(PathBuf, String)) {
     let Ok(pins) = pins::Pins::new(root, node) else { return };
-    // Filters last only beside pins. Where this node has none, they are another's.
+    // Filters persist only together with pins. If this node has no pins, any filters belong to another node.
     if pins.remove() {
         links::forget_filters();
     }
 }
 
-/// Whether an earlier life of this node left anything in the kernel.
+/// Whether a previous process of this node left pins.
 #[must_use]
 pub fn is_pinned((root, node): &(PathBuf, String)) -> bool {
     pins::Pins::new(root, node).is_ok_and(|pins| pins.exist())
 }
 
-/// All counters at one moment (not at one instant: cores go on counting meanwhile).
+/// All counters. The snapshot is not atomic, because CPUs keep counting while it is read.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Snapshot {
-    /// One entry for each core that the kernel can have, by its number.
+    /// One entry for each possible CPU, indexed by CPU number.
     pub cores: Vec<CoreCounters>,
 }
 
@@ -137,9 +137,9 @@ pub struct Snapshot {
 pub struct CoreCounters {
     /// By direction, then by class, both by number.
     pub traffic: [[Counter; Class::COUNT]; Direction::ALL.len()],
-    /// Packets with damaged headers, counted as [`Class::Other`] too.
+    /// Packets with malformed headers, also counted as [`Class::Other`].
     pub odd: u64,
-    /// Parts of IP packets, counted as [`Class::Other`] too.
+    /// IP fragments, also counted as [`Class::Other`].
     pub fragments: u64,
 }
 
@@ -164,36 +164,36 @@ impl Snapshot {
         )
     }
 
-    /// Parts of IP packets on all cores.
+    /// IP fragments on all cores.
     #[must_use]
     pub fn fragments(&self) -> u64 {
         self.cores.iter().fold(0, |sum, core| sum.wrapping_add(core.fragments))
     }
 
-    /// Packets with damaged headers on all cores.
+    /// Packets with malformed headers on all cores.
     #[must_use]
     pub fn odd(&self) -> u64 {
         self.cores.iter().fold(0, |sum, core| sum.wrapping_add(core.odd))
     }
 }
 
-/// The usual places of the object: `DWCP_EBPF_OBJECT` alone where it is set, else beside this program, else where
-/// packages put it.
+/// Default paths of the object file: only `DWCP_EBPF_OBJECT` if it is set, otherwise next to this executable and then
+/// the packaged path.
 #[must_use]
 pub fn object_candidates() -> Vec<PathBuf> {
     if let Some(chosen) = std::env::var_os("DWCP_EBPF_OBJECT") {
         return vec![chosen.into()];
     }
-    let beside = std::env::current_exe().ok().map(|program| program.with_file_name("dwcp-ebpf.o"));
-    beside.into_iter().chain([PathBuf::from(PACKAGED_OBJECT)]).collect()
+    let adjacent = std::env::current_exe().ok().map(|program| program.with_file_name("dwcp-ebpf.o"));
+    adjacent.into_iter().chain([PathBuf::from(PACKAGED_OBJECT)]).collect()
 }
 
-fn refusal(object: &str, error: &(dyn Error + 'static)) -> Unavailable {
-    tracing::debug!(%error, object, "kernel programs were refused");
-    let whole = error.to_string();
-    let tail = whole.len().saturating_sub(VERIFIER_BYTES_MAX);
-    let verifier = match whole.contains('\n') {
-        true => whole[whole.ceil_char_boundary(tail)..].to_owned(),
+fn load_error(object: &str, error: &(dyn Error + 'static)) -> Unavailable {
+    tracing::debug!(%error, object, "cannot load the eBPF programs");
+    let message = error.to_string();
+    let tail = message.len().saturating_sub(VERIFIER_BYTES_MAX);
+    let verifier = match message.contains('\n') {
+        true => message[message.ceil_char_boundary(tail)..].to_owned(),
         false => String::new(),
     };
     if verifier.is_empty() && is_permission(error) {
@@ -202,24 +202,24 @@ fn refusal(object: &str, error: &(dyn Error + 'static)) -> Unavailable {
     Unavailable::Refused { object: object.to_owned(), detail: first_line(error), verifier }
 }
 
-/// Whether the kernel's answer at the root of this error is "not permitted". The verifier says so as well, of what a
-/// program does, but at length.
+/// Whether a permission error caused this error. Verifier rejections use the same errno, but come with a multi-line
+/// log.
 fn is_permission(error: &(dyn Error + 'static)) -> bool {
     causes(error)
         .filter_map(|error| error.downcast_ref::<io::Error>())
         .any(|error| error.kind() == io::ErrorKind::PermissionDenied)
 }
 
-/// The error and what caused it, outermost first.
+/// The error and its sources, outermost first.
 fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
     std::iter::successors(Some(error), |&error| error.source())
 }
 
-/// The verifier's complaints are pages long; people get the first line.
+/// Summarises an error in one line, because verifier logs are pages long.
 fn first_line(error: &(dyn Error + 'static)) -> String {
     let last = causes(error).last().map(ToString::to_string).unwrap_or_default();
-    let whole = error.to_string();
-    let first = whole.lines().next().unwrap_or_default().to_owned();
+    let message = error.to_string();
+    let first = message.lines().next().unwrap_or_default().to_owned();
     if last.is_empty() || first.contains(&last) || last.contains('\n') {
         first
     } else {
@@ -231,7 +231,7 @@ fn listed(paths: &[PathBuf]) -> String {
     paths.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ")
 }
 
-/// How much of the verifier's words is kept: the reason stands at the end.
+/// Length of the verifier log's tail to keep. The reason is at the end.
 const VERIFIER_BYTES_MAX: usize = 2048;
 const PACKAGED_OBJECT: &str = "/usr/libexec/dwcp/dwcp-ebpf.o";
 

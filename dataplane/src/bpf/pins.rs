@@ -1,12 +1,9 @@
-//! Pins: what keeps a policy in force while no dataplane runs. One folder for each node and layout on a bpf file system:
+//! Pins keep a policy in force while no dataplane runs. Each node and layout version has a directory on a bpffs:
 //!
 //! ```text
 //! /sys/fs/bpf/dwcp/NODE/v1/maps/DWCP_POLICY …   maps, by name
-//!                         /links/egress-7 …      attachments: program and interface index, or `socket`
-//! ```
-//!
-//! A policy that asks for nothing lasting has no pins. A new dataplane takes over the maps as they are and replaces the
-//! programs behind the links; those of another layout go once the new ones work.
+//!                         /links/egress-7 …      attachments: program and interface index, or `socket`\n```\n
+//! A policy with nothing to persist has no pins. A new dataplane adopts the maps unchanged and replaces the programs behind the links. Pins of another layout are removed once the new programs work.
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,23 +12,23 @@ use aya::programs::links::{FdLink, PinnedLink};
 use dwcp_abi::bpf::LAYOUT_VERSION;
 use nix::sys::statfs::{FsType, statfs};
 
-/// The folder of one node.
+/// The pin directory of one node.
 #[derive(Debug, Clone)]
 pub(super) struct Pins {
     node: PathBuf,
 }
 
 impl Pins {
-    /// Pins below `root`, which has to be on a bpf file system.
+    /// Uses pins under `root`, which must be on a bpffs.
     ///
     /// # Errors
-    /// Why there can be none, in one line.
+    /// A one-line reason why pinning is unavailable.
     pub(super) fn new(root: &Path, node: &str) -> Result<Self, String> {
         let existing = root.ancestors().find(|ancestor| ancestor.exists());
         let kind = existing.and_then(|existing| statfs(existing).ok()).map(|found| found.filesystem_type());
         if kind != Some(BPF_FS_MAGIC) {
             let text =
-                "is no bpf file system: pacing ends with the dataplane; `mount -t bpf bpf /sys/fs/bpf`";
+                "is not on a bpf file system, so pacing stops when the dataplane exits; run `mount -t bpf bpf /sys/fs/bpf`";
             return Err(format!("{} {text}", root.display()));
         }
         Ok(Self { node: root.join(node) })
@@ -41,25 +38,25 @@ impl Pins {
         self.node.join(format!("v{LAYOUT_VERSION}"))
     }
 
-    /// Where a map is pinned.
+    /// Path of a map's pin.
     pub(super) fn map(&self, name: &str) -> PathBuf {
         self.folder().join("maps").join(name)
     }
 
-    /// Where a link is pinned.
+    /// Path of a link's pin.
     pub(super) fn link(&self, name: &str) -> PathBuf {
         self.folder().join("links").join(name)
     }
 
-    /// Whether an earlier life left any of this layout.
+    /// Whether pins of this layout version exist.
     pub(super) fn exist(&self) -> bool {
         self.folder().join("maps").is_dir()
     }
 
-    /// Makes the folders.
+    /// Creates the directories.
     ///
     /// # Errors
-    /// No rights.
+    /// Fails without permission.
     pub(super) fn create(&self) -> io::Result<()> {
         fs::create_dir_all(self.folder().join("maps"))?;
         fs::create_dir_all(self.folder().join("links"))
@@ -71,21 +68,21 @@ impl Pins {
         entries.take(LINKS_MAX).flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect()
     }
 
-    /// Removes one link's pin; without a process that holds it, its program is detached.
+    /// Removes a link's pin. The program is detached unless a process still holds the link.
     pub(super) fn forget_link(&self, name: &str) {
-        drop_file(&self.link(name));
+        remove_pin(&self.link(name));
     }
 
-    /// Removes what other layouts left.
+    /// Removes the pins of other layout versions.
     pub(super) fn sweep_other_layouts(&self) {
         let Ok(entries) = fs::read_dir(&self.node) else { return };
         for entry in entries.flatten().filter(|entry| entry.path() != self.folder()) {
-            tracing::info!(folder = %entry.path().display(), "pins of another version are removed");
+            tracing::info!(folder = %entry.path().display(), "removing the pins of another version");
             remove_tree(&entry.path());
         }
     }
 
-    /// Removes everything of this node. Says whether there was anything.
+    /// Removes all pins of this node. Returns whether there were any.
     pub(super) fn remove(&self) -> bool {
         let existed = self.node.exists();
         remove_tree(&self.node);
@@ -96,27 +93,27 @@ impl Pins {
 /// An attachment that this process holds.
 #[derive(Debug)]
 pub(super) enum Held {
-    /// Ends with this process.
+    /// Detached when this process exits.
     Open(FdLink),
     /// Stays until its pin is removed.
     Pinned(PinnedLink),
 }
 
 impl Held {
-    /// Pins it, over what has that name; it stays as it is where that does not work.
+    /// Pins the link, replacing any pin at `path`. On failure the link is dropped and `None` is returned.
     pub(super) fn pinned(self, path: &Path) -> Option<Self> {
         let Self::Open(link) = self else { return Some(self) };
-        drop_file(path);
+        remove_pin(path);
         match link.pin(path) {
             Ok(link) => Some(Self::Pinned(link)),
             Err(error) => {
-                tracing::warn!(pin = %path.display(), %error, "attachment cannot be pinned");
+                tracing::warn!(pin = %path.display(), %error, "cannot pin the attachment");
                 None
             }
         }
     }
 
-    /// Takes its pin away; it goes on while this process holds it.
+    /// Unpins the link. It stays attached while this process holds it.
     pub(super) fn unpinned(self) -> Option<Self> {
         match self {
             Self::Open(_) => Some(self),
@@ -131,20 +128,20 @@ impl Held {
     }
 }
 
-/// bpffs removes no tree by itself, and holds only files and folders.
+/// Removes a pin directory recursively. A bpffs holds only files and directories.
 fn remove_tree(path: &Path) {
     if let Err(error) = fs::remove_dir_all(path)
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::warn!(folder = %path.display(), %error, "pins cannot be removed");
+        tracing::warn!(folder = %path.display(), %error, "cannot remove pins");
     }
 }
 
-fn drop_file(path: &Path) {
+fn remove_pin(path: &Path) {
     if let Err(error) = fs::remove_file(path)
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::warn!(pin = %path.display(), %error, "pin cannot be removed");
+        tracing::warn!(pin = %path.display(), %error, "cannot remove a pin");
     }
 }
 

@@ -1,5 +1,4 @@
-//! What control wants of the kernel programs, as the plan says it. Built by the link, carried out by
-//! [`super::Programs`].
+//! The eBPF part of the runtime configuration. Built from IPC messages and applied by [`super::Programs`].
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
@@ -9,32 +8,32 @@ use dwcp_abi::bpf::{Class, ClassPolicy, FlowKey, address_words};
 use dwcp_abi::codec::CodecError;
 use dwcp_abi::link;
 
-/// Classes, what belongs to them, and the guard.
+/// Traffic classes, their selectors, and the guard.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Policy {
-    /// The programs are not wanted at all.
+    /// The eBPF programs are disabled.
     pub is_off: bool,
-    /// By class number; that of [`Class::Other`] holds for what has no class.
+    /// Indexed by class number. The entry of [`Class::Other`] applies to unclassified traffic.
     pub classes: [ClassPolicy; Class::COUNT],
-    /// What belongs to which class, beside the ports that the node listens at.
+    /// Selectors for each class, in addition to the node's listening ports.
     pub selectors: Vec<(Class, Selector)>,
-    /// Ports that peers listen at: at their addresses they are those of lanes.
+    /// Listening ports of peers. They identify lanes only together with a peer's address.
     pub peer_ports: BTreeSet<u16>,
-    /// The control group whose sockets are paced; `None` = the node's own.
+    /// The cgroup whose sockets are paced; `None` means the node's cgroup.
     pub cgroup: Option<PathBuf>,
     /// The guard of the peer port.
     pub guard: GuardPolicy,
 }
 
 impl Policy {
-    /// Whether it holds anything in force that has to outlive this process.
+    /// Whether the policy has settings that must outlive this process.
     #[must_use]
     pub fn is_lasting(&self) -> bool {
         !self.is_off
             && (self.classes.iter().any(|class| !class.is_empty()) || self.guard.mode != GuardMode::Off)
     }
 
-    /// The same; of one that is off nothing but whose connections get back what was taken from them.
+    /// The effective policy. A disabled policy keeps only its cgroup, whose connections get their original rates back.
     #[must_use]
     pub(super) fn in_force(&self) -> Self {
         if !self.is_off {
@@ -43,7 +42,7 @@ impl Policy {
         Self { is_off: true, cgroup: self.cgroup.clone(), ..Self::default() }
     }
 
-    /// Takes the message that begins the kernel's part of a plan.
+    /// Handles the first eBPF message of a configuration.
     pub fn begin(&mut self, message: &link::Kernel<'_>) {
         self.is_off = !message.enabled;
         self.cgroup = (!message.cgroup.is_empty()).then(|| path(message.cgroup));
@@ -58,10 +57,10 @@ impl Policy {
         };
     }
 
-    /// Takes what holds for a class.
+    /// Sets the policy of one class.
     ///
     /// # Errors
-    /// A class that this version does not know.
+    /// Fails if the class is unknown.
     pub fn set_class(&mut self, message: &link::Class) -> Result<(), CodecError> {
         self.classes[class(message.class)? as usize] = ClassPolicy {
             flow_bytes_per_s: message.flow_bytes_per_s,
@@ -72,10 +71,10 @@ impl Policy {
         Ok(())
     }
 
-    /// Takes something that belongs to a class.
+    /// Adds a selector to a class.
     ///
     /// # Errors
-    /// A class that this version does not know, a number that its kind does not have.
+    /// Fails if the class is unknown or the value is out of range.
     pub fn add_selector(&mut self, message: &link::Selector<'_>) -> Result<(), CodecError> {
         let selector = match message.kind {
             link::SelectorKind::Port => {
@@ -109,30 +108,30 @@ fn path(bytes: &[u8]) -> PathBuf {
     PathBuf::from(OsStr::from_bytes(bytes))
 }
 
-/// One thing that packets are told by.
+/// A rule that assigns packets to a class.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Selector {
-    /// A port of TCP (6) or UDP (17), at either end.
+    /// A local or remote port of TCP (6) or UDP (17).
     Port {
         /// IP protocol number.
         protocol: u8,
         /// The port.
         port: u16,
     },
-    /// A differentiated services code point, where nothing else says so.
+    /// A DSCP value. It applies if no other selector matches.
     Dscp(u8),
-    /// A mark of the firewall.
+    /// A firewall mark.
     Mark(u32),
-    /// Sockets of a control group, by its path below the mount point of cgroup2.
+    /// Sockets of a cgroup, by its path relative to the cgroup2 mount point.
     Cgroup(PathBuf),
     /// One connection.
     Connection(FlowKey),
 }
 
-/// What the guard may do.
+/// The guard's settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct GuardPolicy {
-    /// Whether it is wanted.
+    /// Whether the guard is enabled.
     pub mode: GuardMode,
     /// Packets per second from one unknown address.
     pub source_per_s: u32,
@@ -140,14 +139,14 @@ pub struct GuardPolicy {
     pub total_per_s: u32,
 }
 
-/// Whether the guard is wanted.
+/// Whether the guard is enabled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum GuardMode {
-    /// No.
+    /// Disabled.
     #[default]
     Off,
-    /// Yes, unless it could cut somebody else off.
+    /// Enabled, unless it could affect another service.
     On,
-    /// Yes.
+    /// Always enabled.
     Forced,
 }

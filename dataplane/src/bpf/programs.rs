@@ -1,5 +1,4 @@
-//! The loaded programs: on the interfaces, on the control group, their maps, their log. Dropping it detaches
-//! everything that is not pinned.
+//! The loaded eBPF programs with their attachments, maps and log. Dropping them detaches everything that is not pinned.
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Instant;
@@ -31,7 +30,7 @@ use super::{
 /// The programs in the kernel.
 pub struct Programs {
     ebpf: Ebpf,
-    /// `None` where the object logs nothing.
+    /// `None` if the object has no logging.
     logger: Option<EbpfLogger<ToTracing>>,
     options: Options,
     interfaces: Interfaces,
@@ -43,7 +42,7 @@ pub struct Programs {
     policy: Policy,
     /// Until the first policy has been applied, the previous process's guard may still be attached.
     has_policy: bool,
-    /// Ids of the control groups that it names.
+    /// Ids of the cgroups in the policy's selectors.
     groups: Vec<Option<u64>>,
     known: BTreeSet<IpAddr>,
     rules: GuardRules,
@@ -54,25 +53,25 @@ pub struct Programs {
 }
 
 impl Programs {
-    /// Loads the first object that is there and attaches it, with what an earlier life pinned. Classes and rates come
-    /// with [`Programs::apply`].
+    /// Loads and attaches the first object file that exists, adopting a previous process's pins. [`Programs::apply`]
+    /// sets classes and rates.
     ///
     /// # Errors
-    /// [`Unavailable`], of which the text is meant for the operator. That one interface refuses is logged instead.
+    /// [`Unavailable`], with a message for the operator. A failure on a single interface is only logged.
     pub fn load(options: Options) -> Result<Self, Unavailable> {
         let pins = match &options.pins {
             Some((root, node)) => Pins::new(root, node),
-            None => Err("not asked for".to_owned()),
+            None => Err("pinning is not requested".to_owned()),
         };
-        let earlier = pins.as_ref().ok().filter(|pins| pins.exist() && takes_over(&options, pins));
+        let earlier = pins.as_ref().ok().filter(|pins| pins.exist() && pins_are_compatible(&options, pins));
         let (mut ebpf, is_lasting) = match load_object(&options, earlier) {
             Ok(ebpf) => (ebpf, earlier.is_some()),
             Err(error) => {
-                // The verifier sees more than sizes.
+                // The verifier can reject pinned maps even if their sizes match.
                 let Some(pins) = earlier.filter(|_| matches!(error, Unavailable::Refused { .. })) else {
                     return Err(error);
                 };
-                tracing::warn!(%error, "what an earlier life pinned is of no use: it is removed");
+                tracing::warn!(%error, "cannot reuse the previous process's pins; removing them");
                 pins.remove();
                 (load_object(&options, None)?, false)
             }
@@ -80,7 +79,7 @@ impl Programs {
         let logger = match EbpfLogger::init_with_logger(&mut ebpf, ToTracing) {
             Ok(logger) => Some(logger),
             Err(error) => {
-                tracing::debug!(%error, "kernel programs log nothing");
+                tracing::debug!(%error, "the eBPF programs have no log");
                 None
             }
         };
@@ -88,7 +87,7 @@ impl Programs {
             ebpf,
             logger,
             interfaces: Interfaces::new(options.by_filters),
-            socket: Attachment::Off("no policy came yet".to_owned()),
+            socket: Attachment::Off("no policy received yet".to_owned()),
             pins,
             is_lasting,
             wants_lasting: is_lasting,
@@ -105,17 +104,17 @@ impl Programs {
             options,
         };
         if !is_lasting {
-            // What was pinned is in force as it is until the policy comes.
+            // Pinned maps keep their contents until the first policy arrives.
             programs.write_tables()?;
         }
         programs.refresh();
         Ok(programs)
     }
 
-    /// Puts a policy in force, for flows that run too. What cannot be done is in [`Programs::report`].
+    /// Applies a policy, also to open flows. [`Programs::report`] lists anything that could not be applied.
     ///
-    /// One that is off takes everything out of force: interfaces are left at once, and connections get back their
-    /// owners' rates at the next answer that they hear. The programs have to stay until [`Programs::held`] says 0.
+    /// A disabled policy detaches from interfaces immediately. Each connection gets its original rate back at its next
+    /// RTT sample, so the programs must stay loaded until [`Programs::rate_limited_flows`] returns 0.
     ///
     /// # Errors
     /// [`Unavailable::Map`].
@@ -133,7 +132,7 @@ impl Programs {
                 pins.sweep_other_layouts();
             }
             Ok(pins) => {
-                // A former life may have left filters where this one has attached nothing.
+                // A previous process may have left filters on interfaces that this one never attached to.
                 if pins.remove() && self.policy.is_off {
                     forget_filters();
                 }
@@ -145,18 +144,18 @@ impl Programs {
         Ok(())
     }
 
-    /// Connections that the policy holds to a rate.
+    /// Counts the open connections that the policy rate-limits.
     ///
     /// # Errors
     /// [`Unavailable::Map`].
     pub fn held(&self) -> Result<usize, Unavailable> {
         let flows = flows::read(self.ebpf.map(dwcp_abi::bpf::FLOWS_MAP))?;
-        let is_held =
+        let is_limited =
             |flow: &Flow| FlowState::from_number(flow.state) == FlowState::Open && flow.rate_bytes_per_s != 0;
-        Ok(flows.iter().filter(|(_, flow)| is_held(flow)).count())
+        Ok(flows.iter().filter(|(_, flow)| is_limited(flow)).count())
     }
 
-    /// Says which addresses are peers': the guard never holds them back, and lanes lead there.
+    /// Sets the peers' addresses. The guard exempts them, and the classifier uses them to recognise lanes.
     ///
     /// # Errors
     /// [`Unavailable::Map`].
@@ -169,8 +168,8 @@ impl Programs {
         tables::write_guard(&mut self.ebpf, &self.rules)
     }
 
-    /// Attaches to interfaces that have come, forgets those that have gone, follows this host's addresses and control
-    /// groups, passes the programs' lines to the log. Call it every few seconds.
+    /// Tracks changes of interfaces, local addresses and cgroups, and flushes the programs' log. Call it every few
+    /// seconds.
     pub fn refresh(&mut self) {
         if let Some(logger) = &mut self.logger {
             logger.flush();
@@ -178,7 +177,7 @@ impl Programs {
         let host = match Host::look(&self.options.interfaces) {
             Ok(host) => host,
             Err(error) => {
-                tracing::warn!(%error, "interfaces cannot be listed; counting goes on where it is");
+                tracing::warn!(%error, "cannot list interfaces; keeping the current attachments");
                 return;
             }
         };
@@ -194,7 +193,7 @@ impl Programs {
             self.attach_socket();
         }
         if let Err(error) = self.follow(&host.addresses) {
-            tracing::warn!(%error, "the kernel programs know this host as it was");
+            tracing::warn!(%error, "cannot update the host's addresses and interfaces in the eBPF maps");
         }
     }
 
@@ -203,10 +202,10 @@ impl Programs {
         self.interfaces.names()
     }
 
-    /// All counters, per core, direction and class.
+    /// Reads all counters, by core, direction and class.
     ///
     /// # Errors
-    /// [`Unavailable::Map`], which says that the object is of another version.
+    /// [`Unavailable::Map`] if the object is from another version.
     pub fn read(&self) -> Result<Snapshot, Unavailable> {
         let counters: PerCpuArray<_, [u64; 2]> = open(COUNTERS_MAP, self.ebpf.map(COUNTERS_MAP))?;
         let (odd, fragments) = (self.per_core(ODD_MAP, 0)?, self.per_core(FRAGMENTS_MAP, 0)?);
@@ -234,7 +233,7 @@ impl Programs {
         self.meter.read(self.ebpf.map(dwcp_abi::bpf::FLOWS_MAP), now)
     }
 
-    /// What the guard decided so far, by [`Guarded`].
+    /// The guard's counters, indexed by [`Guarded`].
     ///
     /// # Errors
     /// [`Unavailable::Map`].
@@ -242,7 +241,7 @@ impl Programs {
         self.totals(GUARD_COUNTS_MAP)
     }
 
-    /// Packets that were given a later departure, and packets that were dropped for it.
+    /// Counts of packets that were delayed, and that were dropped beyond the horizon.
     ///
     /// # Errors
     /// [`Unavailable::Map`].
@@ -250,7 +249,7 @@ impl Programs {
         self.totals(DEPARTURE_COUNTS_MAP)
     }
 
-    /// Whether connections are followed.
+    /// Whether the socket program is attached.
     #[must_use]
     pub fn paces(&self) -> bool {
         matches!(self.socket, Attachment::On { .. })
@@ -262,7 +261,7 @@ impl Programs {
         matches!(self.guard, Ok(true))
     }
 
-    /// Programs, maps, attachments and what is not as it was asked for.
+    /// Lists programs, maps, attachments and problems.
     #[must_use]
     pub fn report(&self) -> Report {
         let uses_departure = self.switch().is_ok_and(|[uses, _]| uses & USES_DEPARTURE != 0);
@@ -296,7 +295,7 @@ impl Programs {
         Ok(totals)
     }
 
-    /// One counter of every core.
+    /// Reads one per-CPU counter.
     fn per_core(&self, name: &'static str, index: u32) -> Result<PerCpuValues<u64>, Unavailable> {
         let map: PerCpuArray<_, u64> = open(name, self.ebpf.map(name))?;
         map.get(&index, 0).map_err(|error| map_error(name, &error))
@@ -308,12 +307,12 @@ impl Programs {
     }
 
     fn write_tables(&mut self) -> Result<(), Unavailable> {
-        // Looked up before they are written: what changes meanwhile is seen the next time.
+        // Resolve the ids before writing the tables, so that the next refresh detects a concurrent change.
         self.groups = tables::groups(&self.policy);
         let (policy, ports) = (&self.policy, &self.options.ports);
         self.complaints = tables::write(&mut self.ebpf, policy, ports, &mut self.arrays)?;
         for complaint in &self.complaints {
-            tracing::warn!(complaint, "a selector does not do all that it says");
+            tracing::warn!(complaint, "a selector is not fully applied");
         }
         Ok(())
     }
@@ -322,7 +321,7 @@ impl Programs {
         let port = self.options.ports.first().map(|&(port, _)| port);
         self.guard = match (policy.mode, port) {
             (GuardMode::Off, _) => Ok(false),
-            (_, None) => Err("this node listens at no port".to_owned()),
+            (_, None) => Err("this node has no listening port".to_owned()),
             (GuardMode::On, Some(port)) => guard::refusal(port).map_or(Ok(true), Err),
             (GuardMode::Forced, Some(_)) => Ok(true),
         };
@@ -344,7 +343,7 @@ impl Programs {
         tables::write_guard(&mut self.ebpf, &self.rules)
     }
 
-    /// Pins everything, or takes the pins away.
+    /// Pins or unpins everything.
     fn set_lasting(&mut self, is_lasting: bool) {
         let Ok(pins) = &self.pins else { return };
         if is_lasting == self.is_lasting {
@@ -357,7 +356,7 @@ impl Programs {
                 })
             });
             if let Err(reason) = pinned {
-                tracing::warn!(reason, "nothing is pinned: pacing ends with the dataplane");
+                tracing::warn!(reason, "cannot pin the eBPF maps; pacing stops when the dataplane exits");
                 pins.remove();
                 self.pins = Err(reason);
                 return;
@@ -369,7 +368,7 @@ impl Programs {
         self.socket.set_pins(pins);
     }
 
-    /// Writes what of this host has changed: its addresses, its control groups, where it has `fq`.
+    /// Updates the maps with the host's addresses, cgroups and `fq` interfaces.
     fn follow(&mut self, addresses: &BTreeSet<IpAddr>) -> Result<(), Unavailable> {
         self.arrays.set_local(&mut self.ebpf, addresses)?;
         if tables::groups(&self.policy) != self.groups {
@@ -378,7 +377,7 @@ impl Programs {
         let disciplines = match dwcp_sys::queueing::disciplines() {
             Ok(disciplines) => disciplines,
             Err(error) => {
-                tracing::debug!(%error, "queueing disciplines cannot be listed");
+                tracing::debug!(%error, "cannot list queueing disciplines");
                 return Ok(());
             }
         };
@@ -394,25 +393,24 @@ impl std::fmt::Debug for Programs {
     }
 }
 
-/// Whether an earlier life's maps have the shape that this version's programs and tables want: nothing of a former life
-/// is believed. What has another shape is removed.
-fn takes_over(options: &Options, pins: &Pins) -> bool {
-    // Without its programs: only maps are made, and go again.
+/// Whether the pinned maps have the sizes that this version expects. If not, all pins are removed.
+fn pins_are_compatible(options: &Options, pins: &Pins) -> bool {
+    // This only creates temporary maps; it loads no programs.
     let fresh =
         options.objects.iter().find(|path| path.is_file()).and_then(|path| Ebpf::load_file(path).ok());
     let Some(fresh) = fresh else { return true };
     let fits = |name: &str| {
         let Some(wanted) = fresh.map(name).and_then(shape) else { return false };
-        // One that is missing is made.
+        // The loader creates missing maps.
         MapInfo::from_pin(pins.map(name)).map_or(true, |found| shape_of(&found) == wanted)
     };
     let Some(name) = SHARED_MAPS.into_iter().find(|name| !fits(name)) else { return true };
-    tracing::warn!(map = name, "what an earlier life pinned has another shape: it is removed");
+    tracing::warn!(map = name, "a pinned map has a different layout; removing the pins");
     pins.remove();
     false
 }
 
-/// Sizes of key and value, and how many there may be.
+/// Key size, value size and maximum number of entries.
 fn shape(map: &Map) -> Option<[u32; 3]> {
     let data = match map {
         Map::Array(data)
@@ -429,20 +427,20 @@ fn shape_of(info: &MapInfo) -> [u32; 3] {
     [info.key_size(), info.value_size(), info.max_entries()]
 }
 
-/// The object with all programs in the kernel, on an earlier life's maps where there are some.
+/// Loads the object and all its programs, reusing the maps pinned in `earlier`.
 fn load_object(options: &Options, earlier: Option<&Pins>) -> Result<Ebpf, Unavailable> {
     let object = options.objects.iter().find(|path| path.is_file());
     let object = object.ok_or_else(|| Unavailable::NoObject { tried: super::listed(&options.objects) })?;
-    let place = object.display().to_string();
+    let path = object.display().to_string();
     let mut loader = EbpfLoader::new();
     if let Some(pins) = earlier {
         for name in SHARED_MAPS {
             loader.map_pin_path(name, pins.map(name));
         }
     }
-    let mut ebpf = loader.load_file(object).map_err(|error| super::refusal(&place, &error))?;
+    let mut ebpf = loader.load_file(object).map_err(|error| super::load_error(&path, &error))?;
     for (_, program) in ebpf.programs_mut() {
-        load_program(program).map_err(|error| super::refusal(&place, &error))?;
+        load_program(program).map_err(|error| super::load_error(&path, &error))?;
     }
     Ok(ebpf)
 }
@@ -451,7 +449,7 @@ fn load_program(program: &mut Program) -> Result<(), EbpfError> {
     let loaded = match program {
         Program::SchedClassifier(program) => program.load(),
         Program::SockOps(program) => program.load(),
-        // The object holds nothing else; one that does is another's.
+        // DWCP's object has no other program types.
         _ => Err(ProgramError::UnexpectedProgramType),
     };
     Ok(loaded?)
@@ -461,8 +459,7 @@ fn is_shared(name: &str) -> bool {
     SHARED_MAPS.contains(&name)
 }
 
-/// Maps that a policy lives in, which the next dataplane takes over. The rest (counters, the log's buffer) is new in
-/// each life.
+/// Maps that hold the policy, which the next dataplane adopts. Counters and the log buffer are recreated at each start.
 const SHARED_MAPS: [&str; 17] = [
     dwcp_abi::bpf::PORTS_MAP,
     dwcp_abi::bpf::DSCP_MAP,

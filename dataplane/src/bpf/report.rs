@@ -1,5 +1,4 @@
-//! What is in the kernel, for `dwcp debug ebpf`: a line for each program, map, attachment and pin, and for each thing
-//! that is not as it was asked for.
+//! The output of `dwcp debug ebpf`: one line for each program, map, attachment, pin and problem.
 use std::fmt::Write as _;
 
 use aya::{
@@ -21,14 +20,14 @@ pub struct Report {
     text: String,
 }
 
-/// What the report is made of.
+/// The inputs of a report.
 pub(super) struct State<'a> {
     pub(super) ebpf: &'a Ebpf,
     pub(super) interfaces: &'a Interfaces,
     pub(super) socket: &'a Attachment,
     pub(super) pins: Result<&'a Pins, &'a str>,
     pub(super) is_lasting: bool,
-    /// The policy asks for something that should last.
+    /// The policy has settings that should outlive this process.
     pub(super) wants_lasting: bool,
     pub(super) guard: Result<&'a bool, &'a str>,
     pub(super) guarded: [u64; Guarded::COUNT as usize],
@@ -45,7 +44,7 @@ impl Report {
         &self.text
     }
 
-    /// Nothing is loaded, for a reason.
+    /// A report that no programs are loaded, with the reason.
     #[must_use]
     pub fn off(reason: &str) -> Self {
         let mut report = Self::default();
@@ -53,7 +52,7 @@ impl Report {
         report
     }
 
-    /// Adds a line; what would break it is taken out.
+    /// Adds a line. Tabs and newlines in `detail` become spaces.
     pub fn line(&mut self, kind: &str, name: &str, detail: &str) {
         let detail = detail.replace(['\n', '\t'], " ");
         // Writing to a string cannot fail.
@@ -103,21 +102,21 @@ impl Report {
     }
 
     fn attachments(&mut self, state: &State<'_>) {
-        for (interface, hook, kept) in state.interfaces.attachments() {
-            let kept = kept.map(|kept| format!(", {kept}")).unwrap_or_default();
-            self.line("attached", hook.program(), &format!("interface {interface}{kept}"));
+        for (interface, hook, persistence) in state.interfaces.attachments() {
+            let persistence = persistence.map(|persistence| format!(", {persistence}")).unwrap_or_default();
+            self.line("attached", hook.program(), &format!("interface {interface}{persistence}"));
         }
         for warning in state.interfaces.order_warnings() {
             self.line("trouble", "order", warning);
         }
         match state.socket {
             Attachment::On { cgroup, link, .. } => {
-                let kept = if matches!(link, Held::Pinned(_)) { ", pinned" } else { "" };
-                let detail = format!("cgroup {}{kept}", cgroup.display());
+                let persistence = if matches!(link, Held::Pinned(_)) { ", pinned" } else { "" };
+                let detail = format!("cgroup {}{persistence}", cgroup.display());
                 self.line("attached", dwcp_abi::bpf::SOCKET_PROGRAM, &detail);
             }
             Attachment::Missing(cgroup) => {
-                let detail = format!("cgroup {} does not exist; it is looked for", cgroup.display());
+                let detail = format!("cgroup {} does not exist; waiting for it", cgroup.display());
                 self.line("trouble", dwcp_abi::bpf::SOCKET_PROGRAM, &detail);
             }
             Attachment::Off(reason) => self.line("trouble", dwcp_abi::bpf::SOCKET_PROGRAM, reason),
@@ -131,11 +130,11 @@ impl Report {
             state.fq
         );
         match (state.uses_departure, state.fq) {
-            (false, _) => self.line("departure", "off", "no class has a rate for each peer"),
+            (false, _) => self.line("departure", "off", "no class has a per-peer rate"),
             (true, 0) => self.line(
                 "trouble",
                 "departure",
-                "no interface has fq, so that rates for each peer hold nothing back: `dwcp tune --plan`",
+                "no interface has fq, so per-peer rates have no effect: run `dwcp tune --plan`",
             ),
             (true, _) => self.line("departure", "on", &detail),
         }
@@ -157,7 +156,7 @@ impl Report {
     fn pins(&mut self, state: &State<'_>) {
         match (state.pins, state.is_lasting) {
             (Ok(pins), true) => self.line("pins", "yes", &pins.folder().display().to_string()),
-            (Ok(_), false) => self.line("pins", "none", "nothing is asked for that would have to last"),
+            (Ok(_), false) => self.line("pins", "none", "the policy has nothing to persist"),
             (Err(reason), _) if state.wants_lasting => self.line("trouble", "pins", reason),
             (Err(reason), _) => self.line("pins", "none", reason),
         }

@@ -1,4 +1,4 @@
-//! Arrays of which few places are in use: what does not change is not written again. Used by [`super::tables`].
+//! Sparse eBPF array maps. Only changed entries are written. Used by [`super::tables`].
 use std::collections::BTreeMap;
 
 use aya::{Ebpf, Pod, maps::Array};
@@ -8,21 +8,21 @@ use super::{
     tables::{map_error, open},
 };
 
-/// One array.
+/// One array map.
 #[derive(Debug)]
 pub(super) struct Slots<V> {
     map: &'static str,
     length: u32,
-    /// What is in use, as it was last written; `None` = an earlier life's, or half of ours: unknown.
+    /// The entries last written; `None` if the contents are unknown, after adopting the map or a failed write.
     written: Option<BTreeMap<u32, V>>,
 }
 
-/// Whose maps are written.
+/// The origin of the maps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Maps {
-    /// New ones, which hold nothing.
+    /// Newly created and empty.
     New,
-    /// An earlier life's.
+    /// Adopted from a previous process.
     TakenOver,
 }
 
@@ -31,7 +31,7 @@ impl<V: Pod + Default + PartialEq> Slots<V> {
         Self { map, length, written: (maps == Maps::New).then(BTreeMap::new) }
     }
 
-    /// Makes it hold exactly `wanted`, and zero elsewhere.
+    /// Writes `wanted` and zeroes all other entries.
     ///
     /// # Errors
     /// [`Unavailable::Map`].
@@ -39,14 +39,14 @@ impl<V: Pod + Default + PartialEq> Slots<V> {
         if self.written.as_ref() == Some(&wanted) {
             return Ok(());
         }
-        let places: Vec<u32> = match self.written.take() {
+        let indices: Vec<u32> = match self.written.take() {
             Some(before) => changes(&before, &wanted).collect(),
             None => (0..self.length).collect(),
         };
         let mut table: Array<_, V> = open(self.map, ebpf.map_mut(self.map))?;
-        for place in places {
-            let value = wanted.get(&place).copied().unwrap_or_default();
-            table.set(place, value, 0).map_err(|error| map_error(self.map, &error))?;
+        for index in indices {
+            let value = wanted.get(&index).copied().unwrap_or_default();
+            table.set(index, value, 0).map_err(|error| map_error(self.map, &error))?;
         }
         self.written = Some(wanted);
         Ok(())
@@ -57,9 +57,9 @@ fn changes<'a, V: PartialEq>(
     before: &'a BTreeMap<u32, V>,
     after: &'a BTreeMap<u32, V>,
 ) -> impl Iterator<Item = u32> + 'a {
-    let gone = before.keys().filter(|place| !after.contains_key(place));
-    let others = after.iter().filter(|&(place, value)| before.get(place) != Some(value));
-    gone.chain(others.map(|(place, _)| place)).copied()
+    let gone = before.keys().filter(|index| !after.contains_key(index));
+    let changed = after.iter().filter(|&(index, value)| before.get(index) != Some(value));
+    gone.chain(changed.map(|(index, _)| index)).copied()
 }
 
 #[cfg(test)]
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_another_is_written() {
+    fn only_changed_entries_are_written() {
         let (before, after) =
             (BTreeMap::from([(1, 1), (2, 2), (3, 3)]), BTreeMap::from([(2, 2), (3, 4), (5, 5)]));
         assert_eq!(changes(&before, &after).collect::<Vec<_>>(), [1, 3, 5]);

@@ -1,4 +1,4 @@
-//! The program of the control group's sockets: attached by a link, which replaces that of an earlier life.
+//! Attaches the socket program to a cgroup with a BPF link, which replaces that of a previous process.
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
@@ -13,25 +13,25 @@ use super::{
     pins::{Held, Pins},
 };
 
-/// Where the program is, or why it is nowhere.
+/// The socket program's attachment state.
 #[derive(Debug)]
 pub(super) enum Attachment {
-    /// On this control group.
+    /// Attached to this cgroup.
     On {
         /// Its directory.
         cgroup: PathBuf,
-        /// What the kernel calls it: another one where it was made anew.
+        /// The cgroup id, which changes if the cgroup is recreated.
         id: u64,
         link: Held,
     },
-    /// This control group does not exist.
+    /// This cgroup does not exist.
     Missing(PathBuf),
-    /// For this reason.
+    /// Not attached, for this reason.
     Off(String),
 }
 
 impl Attachment {
-    /// Whether the control group has gone, come, or been made anew, as a unit's is at each start.
+    /// Whether the cgroup was removed, created or recreated. systemd recreates a unit's cgroup at each start.
     pub(super) fn is_stale(&self) -> bool {
         match self {
             Self::On { cgroup, id, .. } => cgroup::id(cgroup).ok() != Some(*id),
@@ -40,14 +40,14 @@ impl Attachment {
         }
     }
 
-    /// Attaches to `wanted`, or to the node's own group. What was attached before goes once the new one works.
+    /// Attaches to `wanted`, or to the node's cgroup. The old attachment is removed once the new one works.
     pub(super) fn set(&mut self, ebpf: &mut Ebpf, wanted: Option<&Path>, pins: Option<&Pins>) {
         let directory = match cgroup::directory(wanted) {
             Ok(directory) => directory,
             Err(reason) => return self.off(reason),
         };
         let Ok(id) = cgroup::id(&directory) else {
-            tracing::warn!(cgroup = %directory.display(), "does not exist: connections are not paced per class until it does");
+            tracing::warn!(cgroup = %directory.display(), "the cgroup does not exist; connections are not paced per class until it does");
             *self = Self::Missing(directory);
             return;
         };
@@ -56,7 +56,7 @@ impl Attachment {
         }
         match attach(ebpf, &directory) {
             Ok(link) => {
-                tracing::info!(cgroup = %directory.display(), "connections are followed and paced per class");
+                tracing::info!(cgroup = %directory.display(), "connections are tracked and paced per class");
                 *self = Self::On { cgroup: directory, id, link: Held::Open(link) };
                 self.set_pins(pins);
             }
@@ -78,7 +78,7 @@ impl Attachment {
         };
         *self = match link {
             Some(link) => Self::On { cgroup, id, link },
-            None => Self::Off("its link was lost; start the dataplane again".to_owned()),
+            None => Self::Off("its BPF link was lost; restart the dataplane".to_owned()),
         };
     }
 
@@ -92,7 +92,7 @@ fn attach(ebpf: &mut Ebpf, directory: &Path) -> Result<FdLink, Box<dyn std::erro
     let cgroup = File::open(directory)?;
     let program: &mut SockOps =
         ebpf.program_mut(SOCKET_PROGRAM).ok_or(ProgramError::NotLoaded)?.try_into()?;
-    // A link never displaces others' programs, and takes no flag that says so (cgroup_bpf_link_attach).
+    // A link never displaces other programs, and accepts no flag to request that (cgroup_bpf_link_attach).
     let id = program.attach(cgroup, CgroupAttachMode::Single)?;
     Ok(FdLink::try_from(program.take_link(id)?)?)
 }

@@ -1,5 +1,5 @@
-//! Writes the tables that classes are chosen by, the policy of each class, and the guard's rules. Flows run meanwhile:
-//! entries are changed one by one, and the generation is raised at the end.
+//! Writes the classification tables, the class policies and the guard's rules. Traffic flows meanwhile, so entries are
+//! updated one by one and the generation is incremented last.
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hash;
 use std::net::IpAddr;
@@ -31,10 +31,10 @@ pub(super) struct Arrays {
     fq: Slots<u32>,
 }
 
-/// What the tables are to hold.
+/// The desired contents of the tables.
 #[derive(Debug, Default)]
-struct Wanted {
-    /// Words of eight ports.
+struct Tables {
+    /// Each word holds eight ports.
     ports: BTreeMap<u32, u64>,
     marks: BTreeMap<u32, u32>,
     cgroups: BTreeMap<u64, u32>,
@@ -42,7 +42,7 @@ struct Wanted {
     dscp: BTreeMap<u32, u32>,
 }
 
-impl Wanted {
+impl Tables {
     fn set_port(&mut self, protocol: u8, port: u16, value: u8) {
         let (word, shift) = port_place(protocol, port);
         let word = self.ports.entry(word).or_default();
@@ -60,7 +60,7 @@ impl Arrays {
         }
     }
 
-    /// Writes the addresses of peers; how many of them have to be looked for in the second table.
+    /// Writes the peers' addresses. Returns how many went to the overflow table.
     ///
     /// # Errors
     /// [`Unavailable::Map`].
@@ -69,12 +69,12 @@ impl Arrays {
         ebpf: &mut Ebpf,
         known: &BTreeSet<IpAddr>,
     ) -> Result<u64, Unavailable> {
-        let (slots, more) = place(known, known_slots);
-        let more: BTreeMap<_, u32> = more.into_iter().map(|address| (address, 1)).collect();
-        // First the second table: no address is in neither for a moment.
-        replace(ebpf, MORE_KNOWN_MAP, &more, MORE_KNOWN_LENGTH_MAX)?;
+        let (slots, overflow) = assign_slots(known, known_slots);
+        let overflow: BTreeMap<_, u32> = overflow.into_iter().map(|address| (address, 1)).collect();
+        // Write the overflow table first, so that an address that moves into it is never missing from both.
+        replace(ebpf, MORE_KNOWN_MAP, &overflow, MORE_KNOWN_LENGTH_MAX)?;
         self.known.set(ebpf, slots)?;
-        Ok(more.len() as u64)
+        Ok(overflow.len() as u64)
     }
 
     /// Writes the addresses of this host.
@@ -82,14 +82,14 @@ impl Arrays {
     /// # Errors
     /// [`Unavailable::Map`].
     pub(super) fn set_local(&mut self, ebpf: &mut Ebpf, local: &BTreeSet<IpAddr>) -> Result<(), Unavailable> {
-        let (slots, more) = place(local, local_slots);
-        if !more.is_empty() {
-            tracing::debug!(addresses = more.len(), "more addresses of this host than the guard can know");
+        let (slots, overflow) = assign_slots(local, local_slots);
+        if !overflow.is_empty() {
+            tracing::debug!(addresses = overflow.len(), "too many local addresses for the guard's table");
         }
         self.local.set(ebpf, slots)
     }
 
-    /// Writes which interfaces keep departure times.
+    /// Writes the set of interfaces that honour departure times.
     ///
     /// # Errors
     /// [`Unavailable::Map`].
@@ -98,18 +98,18 @@ impl Arrays {
     }
 }
 
-/// Writes everything that `policy` says; `own` are the ports that the node's lanes use. Gives back what could not be
-/// taken, one line each.
+/// Writes `policy`; `own` lists the ports of the node's lanes. Returns a one-line warning for each selector that could
+/// not be fully applied.
 ///
 /// # Errors
-/// [`Unavailable::Map`], which says that the object is of another version.
+/// [`Unavailable::Map`] if the object is from another version.
 pub(super) fn write(
     ebpf: &mut Ebpf,
     policy: &Policy,
     own: &[(u16, Class)],
     arrays: &mut Arrays,
 ) -> Result<Vec<String>, Unavailable> {
-    let (mut wanted, complaints) = gather(policy, own);
+    let (mut wanted, warnings) = gather(policy, own);
     arrays.ports.set(ebpf, std::mem::take(&mut wanted.ports))?;
     replace(ebpf, MARKS_MAP, &wanted.marks, SELECTORS_LENGTH_MAX)?;
     replace(ebpf, CGROUPS_MAP, &wanted.cgroups, SELECTORS_LENGTH_MAX)?;
@@ -125,10 +125,10 @@ pub(super) fn write(
     let table: Array<_, SwitchWords> = open(SWITCH_MAP, ebpf.map(SWITCH_MAP))?;
     let [_, generation] = table.get(&0, 0).map_err(|error| map_error(SWITCH_MAP, &error))?;
     set::<SwitchWords>(ebpf, SWITCH_MAP, 0, [uses, generation.wrapping_add(1)])?;
-    Ok(complaints)
+    Ok(warnings)
 }
 
-/// Writes what the guard is to do; a port of 0 switches it off.
+/// Writes the guard's rules. Port 0 disables the guard.
 ///
 /// # Errors
 /// [`Unavailable::Map`].
@@ -137,8 +137,8 @@ pub(super) fn write_guard(ebpf: &mut Ebpf, rules: &GuardRules) -> Result<(), Una
     set(ebpf, GUARD_MAP, 0, words)
 }
 
-/// Ids of the control groups that `policy` names, in its order: a group that is made anew, as a unit's is at each
-/// start, has another one.
+/// Ids of the cgroups in the policy's selectors, in order. An id changes if the cgroup is recreated, as when a unit
+/// starts.
 pub(super) fn groups(policy: &Policy) -> Vec<Option<u64>> {
     let id = |selector: &Selector| {
         let Selector::Cgroup(path) = selector else { return None };
@@ -147,22 +147,22 @@ pub(super) fn groups(policy: &Policy) -> Vec<Option<u64>> {
     policy.selectors.iter().filter_map(|(_, selector)| id(selector)).collect()
 }
 
-/// Each address in one of its two slots while there is room, and the rest.
-fn place(
+/// Puts each address in one of its two slots. Also returns the addresses that did not fit.
+fn assign_slots(
     addresses: &BTreeSet<IpAddr>,
     slots_of: fn(&[u32; 4]) -> [u32; 2],
 ) -> (BTreeMap<u32, [u32; 4]>, Vec<[u32; 4]>) {
-    let (mut slots, mut more) = (BTreeMap::new(), Vec::new());
+    let (mut slots, mut overflow) = (BTreeMap::new(), Vec::new());
     for address in addresses.iter().copied().map(words).filter(|address| *address != [0; 4]) {
         match slots_of(&address).into_iter().find(|slot| !slots.contains_key(slot)) {
             Some(slot) => drop(slots.insert(slot, address)),
-            None => more.push(address),
+            None => overflow.push(address),
         }
     }
-    (slots, more)
+    (slots, overflow)
 }
 
-/// An address as the tables hold it.
+/// Converts an address to the format of the maps.
 pub(super) fn words(address: IpAddr) -> [u32; 4] {
     match address.to_canonical() {
         IpAddr::V4(address) => mapped(u32::from_ne_bytes(address.octets())),
@@ -170,9 +170,9 @@ pub(super) fn words(address: IpAddr) -> [u32; 4] {
     }
 }
 
-fn gather(policy: &Policy, own: &[(u16, Class)]) -> (Wanted, Vec<String>) {
-    let (mut wanted, mut complaints) = (Wanted::default(), Vec::new());
-    // What operators say of the same ports counts more, and our own port is always ours.
+fn gather(policy: &Policy, own: &[(u16, Class)]) -> (Tables, Vec<String>) {
+    let (mut wanted, mut warnings) = (Tables::default(), Vec::new());
+    // Later entries win: configured selectors override peer ports, and the node's own ports override both.
     for &port in &policy.peer_ports {
         wanted.set_port(PROTOCOL_TCP, port, Class::Bulk.number() as u8 | PORT_OWN | PORT_PEER);
     }
@@ -192,23 +192,24 @@ fn gather(policy: &Policy, own: &[(u16, Class)]) -> (Wanted, Vec<String>) {
             Selector::Cgroup(path) => match cgroup_id(path) {
                 Ok(id) => {
                     wanted.cgroups.insert(id, number);
-                    let held = &policy.classes[*class as usize];
-                    if held.flow_bytes_per_s != 0 || held.congestion != 0 {
-                        complaints.push(format!(
-                            "cgroup/{}: holds for packets, and not for flow_rate and congestion of {}: name a port, a mark or a DSCP",
+                    let settings = &policy.classes[*class as usize];
+                    if settings.flow_bytes_per_s != 0 || settings.congestion != 0 {
+                        warnings.push(format!(
+                            "cgroup/{}: classifies packets, but cannot apply flow_rate and congestion of {}: \
+                             select by a port, a mark or a DSCP",
                             path.display(),
                             class.name()
                         ));
                     }
                 }
-                Err(complaint) => complaints.push(complaint),
+                Err(warning) => warnings.push(warning),
             },
         }
     }
     for &(port, class) in own {
         wanted.set_port(PROTOCOL_TCP, port, class.number() as u8 | PORT_OWN);
     }
-    (wanted, complaints)
+    (wanted, warnings)
 }
 
 fn cgroup_id(path: &Path) -> Result<u64, String> {
@@ -216,7 +217,7 @@ fn cgroup_id(path: &Path) -> Result<u64, String> {
     cgroup::id(&directory).map_err(|error| format!("cgroup {}: {error}", directory.display()))
 }
 
-fn uses(wanted: &Wanted, policy: &Policy) -> u64 {
+fn uses(wanted: &Tables, policy: &Policy) -> u64 {
     let departure = policy.classes.iter().any(|class| class.peer_bytes_per_s > 0);
     [
         (!wanted.tuples.is_empty(), USES_TUPLES),
@@ -230,7 +231,7 @@ fn uses(wanted: &Wanted, policy: &Policy) -> u64 {
     .sum()
 }
 
-/// Makes a hash hold exactly `wanted`; what lies beyond `max` is left out, with a warning.
+/// Replaces the contents of a hash map with `wanted`. Entries beyond `max` are skipped with a warning.
 fn replace<K: Pod + Ord + Hash, V: Pod>(
     ebpf: &mut Ebpf,
     name: &'static str,
@@ -257,7 +258,7 @@ fn set<V: Pod>(ebpf: &mut Ebpf, name: &'static str, index: u32, value: V) -> Res
     table.set(index, value, 0).map_err(|error| map_error(name, &error))
 }
 
-/// A map as its type, or why not.
+/// Converts a map to its typed form.
 pub(super) fn open<M, T>(name: &'static str, map: Option<M>) -> Result<T, Unavailable>
 where
     T: TryFrom<M, Error = MapError>,
@@ -282,28 +283,28 @@ mod tests {
     fn own_ports_keep_their_mark_whatever_the_policy_says() {
         let port = Selector::Port { protocol: 6, port: 9000 };
         let policy = Policy { selectors: vec![(Class::Control, port)], ..Policy::default() };
-        let (wanted, complaints) = gather(&policy, &[(9000, Class::Bulk)]);
+        let (wanted, warnings) = gather(&policy, &[(9000, Class::Bulk)]);
         let (word, shift) = port_place(6, 9000);
         assert_eq!(wanted.ports[&word] >> shift & 0xff, u64::from(Class::Bulk.number() as u8 | PORT_OWN));
-        assert!(complaints.is_empty());
+        assert!(warnings.is_empty());
     }
 
     #[test]
-    fn a_control_group_does_not_pace_and_says_so() {
+    fn a_cgroup_selector_warns_that_it_cannot_pace() {
         let mut policy =
             Policy { selectors: vec![(Class::Tunnel, Selector::Cgroup("/".into()))], ..Policy::default() };
-        let complaints = |policy: &Policy| gather(policy, &[]).1;
+        let warnings = |policy: &Policy| gather(policy, &[]).1;
         if cgroup::directory(None).is_err() {
             return println!("skipped: no cgroup2");
         }
-        assert!(complaints(&policy).is_empty());
+        assert!(warnings(&policy).is_empty());
         policy.classes[Class::Tunnel as usize].flow_bytes_per_s = 1;
-        let said = complaints(&policy);
-        assert!(said.len() == 1 && said[0].contains("flow_rate and congestion of tunnel"), "{said:?}");
+        let messages = warnings(&policy);
+        assert!(messages.len() == 1 && messages[0].contains("flow_rate and congestion of tunnel"), "{messages:?}");
     }
 
     #[test]
-    fn only_tables_in_use_are_asked() {
+    fn only_tables_in_use_are_enabled() {
         let mut policy = Policy::default();
         let bits = |policy: &Policy| uses(&gather(policy, &[]).0, policy);
         assert_eq!(bits(&policy), 0);
@@ -314,20 +315,20 @@ mod tests {
     }
 
     #[test]
-    fn every_known_address_has_a_place() {
+    fn every_known_address_is_in_a_slot_or_the_overflow() {
         let numbers = 0x0a00_0000..0x0a00_0000 + 3000_u32;
         let addresses: BTreeSet<IpAddr> = numbers.map(|number| Ipv4Addr::from(number).into()).collect();
-        let (slots, more) = place(&addresses, known_slots);
-        assert_eq!(slots.len() + more.len(), 3000);
-        assert!(more.len() < 600, "{} of 3000 did not find room in 8192 slots", more.len());
+        let (slots, overflow) = assign_slots(&addresses, known_slots);
+        assert_eq!(slots.len() + overflow.len(), 3000);
+        assert!(overflow.len() < 600, "{} of 3000 did not find room in 8192 slots", overflow.len());
         for address in addresses.into_iter().map(words) {
-            let is_there = known_slots(&address).iter().any(|slot| slots.get(slot) == Some(&address));
-            assert!(is_there || more.contains(&address));
+            let is_present = known_slots(&address).iter().any(|slot| slots.get(slot) == Some(&address));
+            assert!(is_present || overflow.contains(&address));
         }
     }
 
     #[test]
-    fn ports_of_peers_give_way_to_what_is_said_of_them() {
+    fn selectors_and_own_ports_override_peer_ports() {
         let policy = Policy {
             peer_ports: BTreeSet::from([9443, 443, 9000]),
             selectors: vec![(Class::Tunnel, Selector::Port { protocol: 6, port: 443 })],

@@ -1,5 +1,5 @@
-//! Where connections come in: a listener that backs off when the process has no descriptors left, and the rule that
-//! says what counts as one source. Used by [`super::turn`].
+//! A listener that backs off when the process runs out of file descriptors, and the definition of a source for
+//! per-source limits. Used by [`super::turn`].
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -25,15 +25,15 @@ struct Pause {
     length: Duration,
 }
 
-/// What a turn at a gate came to.
+/// The result of one `accept` call.
 #[derive(Debug)]
 pub(super) enum Arrival {
     Connection(TcpStream, SocketAddr),
-    /// Nobody waits.
+    /// No connection is pending.
     Nobody,
-    /// One came and went, or its socket could not be prepared.
+    /// The connection was aborted, or its socket could not be configured.
     Lost(io::Error),
-    /// The process cannot take connections at present; the gate is closed for a while.
+    /// The process is out of resources, so the listener is paused.
     Paused(io::Error),
 }
 
@@ -50,7 +50,7 @@ impl Gate {
         socket::set_buffers(&self.listener, options);
     }
 
-    /// Until when nothing is accepted.
+    /// The end of the current pause, if there is one.
     pub(super) fn paused_until(&self, now: Instant) -> Option<Instant> {
         self.pause.map(|pause| pause.until).filter(|until| *until > now)
     }
@@ -70,7 +70,7 @@ impl Gate {
                 self.pause = Some(Pause { until: now + length, length });
                 Arrival::Paused(error)
             }
-            // accept(2): errors of the connection itself are reported here, and the next one may be well.
+            // accept(2) also reports errors of the new connection; the next one may succeed.
             Err(error) => Arrival::Lost(error),
         }
     }
@@ -82,7 +82,8 @@ impl AsFd for Gate {
     }
 }
 
-/// Whom a remote address counts as: an IPv4 address, or an IPv6 /64, all of which one host may have.
+/// The source that a remote address counts against: an IPv4 address, or an IPv6 /64, since one host can own a whole
+/// /64.
 pub(super) fn source_of(remote: SocketAddr) -> IpAddr {
     match remote.ip().to_canonical() {
         IpAddr::V4(address) => address.into(),
@@ -90,7 +91,7 @@ pub(super) fn source_of(remote: SocketAddr) -> IpAddr {
     }
 }
 
-/// Whether the process or the host lacks something for another connection.
+/// Whether the error means that the process or the host is out of file descriptors or memory.
 pub(crate) fn is_shortage(error: &io::Error) -> bool {
     let shortages = [Errno::EMFILE, Errno::ENFILE, Errno::ENOBUFS, Errno::ENOMEM];
     error.raw_os_error().is_some_and(|code| shortages.contains(&Errno::from_raw(code)))

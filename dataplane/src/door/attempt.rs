@@ -1,5 +1,4 @@
-//! One connection on its way to a finished greeting: whose it is, how far it is, and what it waits for. A record
-//! for [`super::turn`], which does everything with it.
+//! The state of a connection whose handshake is incomplete. [`super::turn`] drives it.
 use std::net::{SocketAddr, TcpStream};
 use std::time::Instant;
 
@@ -11,10 +10,10 @@ use super::handshake::{Handshake, Progress};
 use super::parting::Parting;
 use super::plan::PeerName;
 
-/// A socket that connects, and where.
+/// A connecting socket and its remote address.
 pub(super) type Connecting = (SocketAddr, TcpStream);
 
-/// One connection without a finished greeting.
+/// A connection whose handshake is incomplete.
 pub(super) struct Attempt {
     pub(super) stream: TcpStream,
     pub(super) remote: SocketAddr,
@@ -27,12 +26,12 @@ pub(super) struct Attempt {
 pub(super) enum Origin {
     Dialled(Dial),
     Accepted,
-    /// Its end has been reported.
+    /// The failure has already been reported.
     Over(Direction),
 }
 
 pub(super) enum Phase {
-    /// Then the next address is tried beside those that have not answered yet.
+    /// At `until`, the next address is tried in parallel with those still pending.
     Connecting {
         until: Instant,
         others: Vec<Connecting>,
@@ -40,7 +39,7 @@ pub(super) enum Phase {
     Greeting {
         handshake: Box<Handshake>,
         wanted: Progress,
-        /// When it is said that nobody has answered yet; none = it was, or nobody waits for that.
+        /// When to report that the peer has not responded; `None` if that was already reported or is not needed.
         silent: Option<Instant>,
     },
     Parting(Parting),
@@ -51,7 +50,7 @@ impl Attempt {
         self.origin.direction()
     }
 
-    /// When it will have taken too long, for its end or for a word.
+    /// The time of the next timeout.
     pub(super) fn due(&self) -> Instant {
         match self.phase {
             Phase::Connecting { until, .. } => until.min(self.deadline),
@@ -60,7 +59,7 @@ impl Attempt {
         }
     }
 
-    /// It was said already that this peer does not answer.
+    /// Suppresses the no-response report, because another connection to this peer has made it.
     pub(super) fn forget_silence(&mut self, of: &PeerName) {
         if let (Origin::Dialled(dial), Phase::Greeting { silent, .. }) = (&self.origin, &mut self.phase)
             && dial.peer.name == *of
@@ -69,7 +68,7 @@ impl Attempt {
         }
     }
 
-    /// Its sockets: several while it connects.
+    /// The sockets. There can be several while connecting.
     pub(super) fn streams(&self) -> impl Iterator<Item = &TcpStream> {
         self.others().iter().map(|(_, stream)| stream).chain([&self.stream])
     }
@@ -79,7 +78,7 @@ impl Attempt {
         matches!(self.phase, Phase::Greeting { wanted: Progress::Task, .. })
     }
 
-    /// Where they lead to.
+    /// The remote addresses of the sockets.
     pub(super) fn remotes(&self) -> Vec<String> {
         let remotes = self.others().iter().map(|(remote, _)| remote).chain([&self.remote]);
         remotes.map(ToString::to_string).collect()

@@ -1,5 +1,5 @@
-//! Figures of the door: written by its thread, read by anybody (the statistics page). Every value stands alone, so
-//! that relaxed order is enough.
+//! The connector's counters. Its thread writes them and any thread may read them. They are independent of each other,
+//! so relaxed ordering is enough.
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use dwcp_sys::clock::monotonic_ns;
@@ -21,25 +21,25 @@ pub struct Counters {
 /// A copy of the [`Counters`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Figures {
-    /// Greetings that came to a lane.
+    /// Handshakes that established a lane.
     pub succeeded: u64,
-    /// Connections that failed in any other way than the following.
+    /// Connections that failed for a reason not counted below.
     pub failed: u64,
-    /// Connections whose greeting was not complete in time.
+    /// Connections whose handshake timed out.
     pub timed_out: u64,
-    /// Connections that either end refused: unknown identity, or no version in common.
+    /// Connections that either side refused, for an unknown identity or incompatible versions.
     pub refused: u64,
-    /// Connections closed at once, because their source had too many.
+    /// Connections closed immediately because of the per-source limit.
     pub turned_away: u64,
     /// Times that a listener paused, because the process had no descriptors or memory left.
     pub pauses: u64,
-    /// The last of those times on the clock of heartbeats; 0 = never.
+    /// Monotonic time of the latest pause; 0 means never.
     pub paused_ns: u64,
-    /// Connections without a finished greeting, now.
+    /// Connections whose handshake is in progress.
     pub half_open: u64,
 }
 
-/// How a connection without a lane ended.
+/// The counter that a failed connection is added to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     Failed,
@@ -48,7 +48,7 @@ pub(super) enum Verdict {
 }
 
 impl Counters {
-    /// All of them, each as it is at the moment.
+    /// Reads all counters.
     #[must_use]
     pub fn figures(&self) -> Figures {
         Figures {
@@ -63,7 +63,7 @@ impl Counters {
         }
     }
 
-    /// Turns of the door's thread, which takes one a second at least: what stays the same hangs.
+    /// Iterations of the event loop. It runs at least once a second, so an unchanged value means that it hangs.
     #[must_use]
     pub fn turns(&self) -> u64 {
         self.turns.load(Relaxed)

@@ -1,5 +1,5 @@
-//! What is to be dialled: orders in the queue until their name is resolved and a slot is free, and the state of one
-//! lane on its way through the peer's addresses. Used by [`super::turn`]; it opens no socket.
+//! The queue of dial requests that wait for name resolution or a free slot, and the state of one dial across a peer's
+//! addresses. Used by [`super::turn`]; this module opens no sockets.
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
 use std::io;
@@ -11,7 +11,7 @@ use super::Purpose;
 use super::plan::{PeerName, PlanPeer};
 use super::resolve::{Resolved, Resolver};
 
-/// An order that has lanes left to start.
+/// A request with lanes that have not been started.
 #[derive(Debug)]
 pub(super) struct Waiting {
     id: u64,
@@ -36,18 +36,18 @@ pub(super) struct Dial {
     pub(super) peer: Arc<PlanPeer>,
     pub(super) token: u64,
     pub(super) purpose: Purpose,
-    /// Those that are left to try.
+    /// Addresses not yet tried.
     pub(super) addresses: VecDeque<SocketAddr>,
-    /// What every address said that was tried to its end.
+    /// The error of each address that failed.
     pub(super) failures: Vec<String>,
 }
 
-/// Orders, first come first served as far as every peer's share allows.
+/// A FIFO queue of requests, subject to the per-peer limit.
 #[derive(Debug, Default)]
 pub(super) struct DialQueue {
     waiting: VecDeque<Waiting>,
     next_id: u64,
-    /// Where the latest lane to each peer was dialled.
+    /// The address of the latest successful dial to each peer.
     preferred: BTreeMap<PeerName, SocketAddr>,
 }
 
@@ -68,7 +68,7 @@ impl DialQueue {
         self.waiting.push_back(Waiting { id, peer, token, purpose, lanes, resolution, resolve_by });
     }
 
-    /// Starts look-ups and takes their answers. Orders whose name has no address come back.
+    /// Starts DNS lookups and collects their results. Returns the requests whose lookup failed.
     pub(super) fn resolve(&mut self, resolver: &mut Resolver) -> Vec<(Waiting, io::Error)> {
         let mut failed = Vec::new();
         while let Some(Resolved { order, addresses }) = resolver.take() {
@@ -84,21 +84,21 @@ impl DialQueue {
             }
             match resolver.start(waiting.id, waiting.peer.address.clone()) {
                 Ok(()) => waiting.resolution = Resolution::Running,
-                // No thread at present: the order tries again at the next turn, until its time is over.
-                Err(error) => tracing::warn!(%error, "no thread for a name look-up"),
+                // The lookup is retried in the next iteration, until the request times out.
+                Err(error) => tracing::warn!(%error, "cannot start a thread for a DNS lookup"),
             }
         }
         failed
     }
 
-    /// The next lane to start, of a peer that has fewer than `per_peer_max` of them under way.
+    /// Returns the next lane to start, for a peer with fewer than `per_peer_max` dials in progress.
     pub(super) fn next(
         &mut self,
-        under_way: &BTreeMap<PeerName, usize>,
+        in_progress: &BTreeMap<PeerName, usize>,
         per_peer_max: usize,
     ) -> Option<Dial> {
         let at = self.waiting.iter().position(|waiting| {
-            let busy = under_way.get(&waiting.peer.name).copied().unwrap_or(0);
+            let busy = in_progress.get(&waiting.peer.name).copied().unwrap_or(0);
             matches!(waiting.resolution, Resolution::Known(_)) && busy < per_peer_max
         })?;
         let waiting = &mut self.waiting[at];
@@ -122,29 +122,29 @@ impl DialQueue {
         Some(dial)
     }
 
-    /// A lane to the peer stands there: another one is tried there first.
+    /// Records the address of a successful dial, so that the next dial tries it first.
     pub(super) fn prefer(&mut self, peer: &PeerName, address: SocketAddr) {
         if self.preferred.get(peer) != Some(&address) {
             self.preferred.insert(peer.clone(), address);
         }
     }
 
-    /// Takes out the orders whose names were not resolved in time.
+    /// Removes the requests whose lookup timed out.
     pub(super) fn take_overdue(&mut self, now: Instant) -> Vec<Waiting> {
         self.take_if(|waiting| !waiting.is_resolved() && waiting.resolve_by <= now)
     }
 
-    /// Takes out what waits for a peer that has just proved out of reach.
+    /// Removes all requests for a peer that proved unreachable.
     pub(super) fn take_of_peer(&mut self, peer: &PeerName) -> Vec<Waiting> {
         self.take_if(|waiting| waiting.peer.name == *peer)
     }
 
-    /// Takes out everything.
+    /// Removes all requests.
     pub(super) fn take_all(&mut self) -> Vec<Waiting> {
         self.take_if(|_| true)
     }
 
-    /// When [`Self::take_overdue`] may next find something.
+    /// The earliest lookup deadline, for [`Self::take_overdue`].
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let unresolved = self.waiting.iter().filter(|waiting| !waiting.is_resolved());
         unresolved.map(|waiting| waiting.resolve_by).min()

@@ -1,40 +1,40 @@
-//! TLS records from a socket, one at a time and not one byte further: what follows the greeting belongs to the
-//! worker. Used by [`super::handshake`] only; it looks at nothing but lengths.
+//! Reads one TLS record at a time and never reads ahead, because the bytes after the handshake belong to the worker. It
+//! parses only record headers. Used by [`super::handshake`].
 use std::io::{self, Read};
 
 use crate::record::{BODY_MAX, HEADER_LENGTH};
 
-/// Collects one record after the other.
+/// Reads records one by one.
 #[derive(Debug, Default)]
 pub(super) struct ExactReader {
     record: Vec<u8>,
     total: usize,
 }
 
-/// What a read came to.
+/// The result of a read.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step<'a> {
     /// A whole record, header included.
     Record(&'a [u8]),
-    /// The socket has no more bytes at present.
+    /// The socket would block.
     Waiting,
 }
 
-/// Why no record comes.
+/// Why a record could not be read.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ExactError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error("closed by the other end")]
     Closed,
-    #[error("what arrives is not TLS")]
+    #[error("the received data is not TLS")]
     NotTls,
-    #[error("more than {GREETING_BYTES_MAX} bytes before the greeting was complete")]
+    #[error("more than {HANDSHAKE_BYTES_MAX} bytes before the handshake was complete")]
     TooMuch,
 }
 
 impl ExactReader {
-    /// Reads on, at most to the end of one record.
+    /// Continues reading, at most to the end of the current record.
     pub(super) fn read(&mut self, stream: &mut impl Read) -> Result<Step<'_>, ExactError> {
         if self.record.len() >= HEADER_LENGTH && self.record.len() == self.wanted()? {
             self.record.clear();
@@ -55,18 +55,18 @@ impl ExactReader {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error.into()),
             }
-            if self.total > GREETING_BYTES_MAX {
+            if self.total > HANDSHAKE_BYTES_MAX {
                 return Err(ExactError::TooMuch);
             }
         }
     }
 
-    /// Whether anything has come at all.
+    /// Whether any bytes have arrived.
     pub(super) fn has_begun(&self) -> bool {
         self.total > 0
     }
 
-    /// Bytes of the header while it is incomplete, of the whole record after that.
+    /// The length to read up to: the header until it is complete, then the whole record.
     fn wanted(&self) -> Result<usize, ExactError> {
         let Some(header) = self.record.first_chunk::<HEADER_LENGTH>() else { return Ok(HEADER_LENGTH) };
         let [content_type, major, _, high, low] = *header;
@@ -82,13 +82,13 @@ impl ExactReader {
 const CONTENT_TYPES: std::ops::RangeInclusive<u8> = 20..=23;
 
 /// A handshake with two small certificates takes under 4 KiB.
-const GREETING_BYTES_MAX: usize = 64 * 1024;
+const HANDSHAKE_BYTES_MAX: usize = 64 * 1024;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Gives so many bytes a call, then would block once, and so on.
+    /// Alternates between `WouldBlock` and returning `step` bytes.
     struct Trickle<'a> {
         bytes: &'a [u8],
         step: usize,
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_is_not_tls() {
+    fn refuses_data_that_is_not_tls() {
         for bytes in [
             &b"GET / HTTP/1.1"[..],
             &[22, 2, 0, 0, 1, 0],

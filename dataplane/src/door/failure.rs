@@ -1,4 +1,4 @@
-//! Why a handshake ends without a lane.
+//! Handshake errors.
 use std::io;
 
 use dwcp_abi::codec::CodecError;
@@ -10,7 +10,7 @@ use super::lives::Former;
 use crate::identity::Fingerprint;
 use crate::record::RecordError;
 
-/// Why there is no lane.
+/// Why a handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HandshakeError {
     #[error(transparent)]
@@ -23,13 +23,13 @@ pub(super) enum HandshakeError {
     Identity { presented: Fingerprint },
     #[error("the other end does not speak `dwcp/1` over TLS")]
     Alpn,
-    #[error("greeting: {0}")]
+    #[error("handshake: {0}")]
     Greeting(#[from] CodecError),
-    #[error("greeting: {0}")]
+    #[error("handshake: {0}")]
     Order(&'static str),
     #[error("no version in common: this node speaks {ours}, the other end {theirs}")]
     Version { ours: VersionRange, theirs: VersionRange },
-    #[error("the other end's version knows no tunnels: update it")]
+    #[error("the other end's version does not support tunnels: update it")]
     NoTunnels,
     #[error(transparent)]
     Former(#[from] Former),

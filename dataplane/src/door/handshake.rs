@@ -1,5 +1,5 @@
-//! One connection from its first TLS byte to the end of its greeting, for either role. Driven by
-//! [`super::turn`] whenever the socket is ready; it never blocks and keeps no time.
+//! The TLS and DWCP handshakes of one connection, for either role. [`super::turn`] drives it when the socket is ready.
+//! It never blocks and has no timers.
 //!
 //! ```text
 //! dialler                                  acceptor
@@ -10,13 +10,14 @@
 //!   ══ first frame ═══════════════════════►   only now may the acceptor send again
 //! ```
 //!
-//! **No byte is read too many.** The socket goes to a worker, which must find the first byte behind the greeting in
-//! it. So the dialler sends nothing between `Hello` and `Welcome`; the acceptor sends nothing after `Welcome` until
-//! it has received a first frame; and each end reads record by record ([`super::exact`]), the greeting being alone
-//! in its record. The traffic secrets leave rustls with the sequence numbers that stand then.
+//! **The handshake never reads ahead.** The socket is passed to a worker, which must receive the first byte after the
+//! handshake. Therefore the dialler sends nothing between `Hello` and `Welcome`, and the acceptor sends nothing after
+//! `Welcome` until it has received a frame. Each side reads one record at a time ([`super::exact`]), and a handshake
+//! message never shares its record. The traffic secrets are then extracted from rustls with their current sequence
+//! numbers.
 //!
-//! Where both ends have RDMA, each says its queue pair after the `Welcome`, the dialler first; the lane's bytes then go
-//! over the pair, and the socket stays silent ([`super::pairing`]).
+//! If both sides have RDMA, they exchange queue pairs after `Welcome`, the dialler first. The lane then uses the queue
+//! pair and the socket stays idle ([`super::pairing`]).
 use std::io::{self, Write as _};
 use std::net::{IpAddr, TcpStream};
 use std::sync::Arc;
@@ -40,16 +41,16 @@ use super::verify::{Verifier, presented};
 use crate::identity::Fingerprint;
 use crate::record::LaneSecrets;
 
-/// Who may have a lane. The latest counts: whoever has left the plan meanwhile gets no `Welcome`.
+/// The current state that decides which peers are admitted. A peer removed during its handshake gets no `Welcome`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Known<'a> {
     pub(super) plan: &'a Plan,
     pub(super) lives: &'a Lives,
-    /// When the connection began, and what time it is.
+    /// The start of the connection and the current time.
     pub(super) times: (Instant, Instant),
 }
 
-/// What this node says of itself in a greeting.
+/// The parameters that this node offers.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Terms {
     pub(super) versions: VersionRange,
@@ -59,7 +60,7 @@ pub(super) struct Terms {
     pub(super) payload: Payload,
 }
 
-/// What the two ends have agreed upon.
+/// The negotiated parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Agreement {
     pub(super) version: u16,
@@ -76,23 +77,23 @@ pub(super) enum LanePayload {
     Clear,
 }
 
-/// A handshake that has come to its good end.
+/// The result of a successful handshake.
 #[derive(Debug)]
 pub(super) struct Greeted {
     pub(super) fingerprint: Fingerprint,
     pub(super) agreement: Agreement,
-    /// `None` where the lane goes on in clear.
+    /// `None` if the lane continues in plaintext.
     pub(super) secrets: Option<LaneSecrets>,
-    /// `None` where the lane goes over the socket.
+    /// `None` if the lane uses TCP.
     pub(super) pair: Option<QueuePair>,
 }
 
-/// What the socket must do before the handshake can go on.
+/// What the handshake waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Progress {
     Readable,
     Writable,
-    /// Nothing: another thread is connecting the queue pair, and wakes the loop when it has finished.
+    /// Another thread is connecting the queue pair, and wakes the loop when it has finished.
     Task,
     Complete,
 }
@@ -116,24 +117,24 @@ pub(super) struct Handshake {
 enum State {
     /// The dialler, until its `Hello` is written.
     Dialling { token: u64, purpose: Purpose },
-    /// The dialler, waiting for the answer.
+    /// The dialler, waiting for `Welcome` or `Refuse`.
     Asked { token: u64, purpose: Purpose },
-    /// The acceptor, until the `Hello` is here.
+    /// The acceptor, waiting for `Hello`.
     Accepting,
     /// The acceptor, waiting for the dialler's queue pair.
     AwaitingPair(Agreement),
-    /// The dialler, waiting for the acceptor's.
+    /// The dialler, waiting for the acceptor's queue pair.
     Paired(Agreement, Prepared),
     /// Either side, while its queue pair is being connected.
     Connecting(Agreement, Connecting),
-    /// All is agreed; what is written must still go out.
+    /// Negotiation is complete; buffered output must still be flushed.
     Agreed(Agreement),
-    /// The refusal must still go out.
+    /// The refusal must still be flushed.
     Refusing(Option<HandshakeError>),
 }
 
 impl Known<'_> {
-    /// Whether a process of a peer may have a lane.
+    /// Rejects a stale incarnation of a peer.
     fn judge(&self, identity: Option<Fingerprint>, instance: u64) -> Result<(), Former> {
         let Some(peer) = identity.and_then(|identity| self.plan.by_fingerprint(&identity)) else {
             return Ok(());
@@ -144,7 +145,7 @@ impl Known<'_> {
 }
 
 impl Handshake {
-    /// The dialler's side of a connected socket.
+    /// Starts the dialler's side on a connected socket.
     pub(super) fn dial(
         tls: &Tls,
         expected: Fingerprint,
@@ -158,7 +159,7 @@ impl Handshake {
         Self::new(connection.into(), verifier, terms, pairing, stream, State::Dialling { token, purpose })
     }
 
-    /// The acceptor's side.
+    /// Starts the acceptor's side.
     pub(super) fn accept(
         tls: &Tls,
         stream: &TcpStream,
@@ -183,7 +184,7 @@ impl Handshake {
         Ok(Self { connection, verifier, incoming, received, terms, pairing, local, pair: None, state })
     }
 
-    /// Goes on as far as the socket allows.
+    /// Advances until the handshake is complete or would block.
     pub(super) fn advance(
         &mut self,
         stream: &mut TcpStream,
@@ -199,7 +200,7 @@ impl Handshake {
                 State::Agreed(_) => return Ok(Progress::Complete),
                 State::Connecting(..) => return Ok(Progress::Task),
                 State::Refusing(why) => {
-                    return Err(why.take().unwrap_or(HandshakeError::Order("it was refused")));
+                    return Err(why.take().unwrap_or(HandshakeError::Order("refused")));
                 }
                 State::Dialling { .. }
                 | State::Asked { .. }
@@ -210,7 +211,7 @@ impl Handshake {
             match self.incoming.read(stream)? {
                 Step::Waiting => return Ok(Progress::Readable),
                 Step::Record(record) => feed(&mut self.connection, record).map_err(|error| {
-                    // The verifier's own verdict says more than the alert that it became.
+                    // The verifier's result is more specific than the TLS error.
                     identify(error, &self.verifier)
                 })?,
             }
@@ -218,26 +219,26 @@ impl Handshake {
         }
     }
 
-    /// Sends what rustls still has to say (an alert), as far as the socket takes it at once.
+    /// Sends a pending TLS alert, if that does not block.
     pub(super) fn say_farewell(&mut self, stream: &mut TcpStream) {
         // The connection has failed already: an alert that cannot be sent changes nothing.
         let _ = self.flush(stream);
     }
 
-    /// Whether the other end has said anything yet.
+    /// Whether the remote side has sent anything.
     pub(super) fn is_answered(&self) -> bool {
         self.incoming.has_begun()
     }
 
-    /// Takes the secrets out; only after [`Progress::Complete`].
+    /// Extracts the secrets. Call it only after [`Progress::Complete`].
     pub(super) fn finish(mut self) -> Result<Greeted, HandshakeError> {
         let State::Agreed(agreement) = self.state else {
-            return Err(HandshakeError::Order("it is not complete"));
+            return Err(HandshakeError::Order("incomplete"));
         };
         let fingerprint =
-            presented(&self.verifier).ok_or(HandshakeError::Order("nobody was authenticated"))?;
+            presented(&self.verifier).ok_or(HandshakeError::Order("the peer is not authenticated"))?;
         if self.connection.process_new_packets()?.plaintext_bytes_to_read() != 0 {
-            return Err(HandshakeError::Order("bytes follow it in its record"));
+            return Err(HandshakeError::Order("trailing bytes after the message"));
         }
         let secrets = match agreement.payload {
             LanePayload::Clear => None,
@@ -248,7 +249,7 @@ impl Handshake {
         Ok(Greeted { fingerprint, agreement, secrets, pair: self.pair })
     }
 
-    /// The dialler's `Hello`, as soon as TLS stands.
+    /// Sends the dialler's `Hello` once the TLS handshake is complete.
     fn greet(&mut self) -> Result<(), HandshakeError> {
         let State::Dialling { token, purpose } = self.state else { return Ok(()) };
         if self.connection.is_handshaking() {
@@ -286,7 +287,7 @@ impl Handshake {
         Ok(self.connection.writer().write_all(&bytes[..length])?)
     }
 
-    /// True when everything is out.
+    /// Returns true if all output was written.
     fn flush(&mut self, stream: &mut TcpStream) -> Result<bool, HandshakeError> {
         while self.connection.wants_write() {
             match self.connection.write_tls(stream) {
@@ -299,7 +300,7 @@ impl Handshake {
         Ok(true)
     }
 
-    /// Looks at what came out of TLS: at most one greeting, and nothing behind it.
+    /// Reads decrypted data, which may hold at most one message and no trailing bytes.
     fn take_plain(&mut self, known: Known<'_>) -> Result<(), HandshakeError> {
         let had = self.received.len();
         self.received.resize(had + GREETING_MAX, 0);
@@ -317,7 +318,7 @@ impl Handshake {
             return Ok(());
         };
         if taken != received.len() {
-            return Err(HandshakeError::Order("bytes follow it in its record"));
+            return Err(HandshakeError::Order("trailing bytes after the message"));
         }
         self.hear(greeting, known)
     }
@@ -360,17 +361,17 @@ impl Handshake {
                 | State::Agreed(_)
                 | State::Refusing(_),
                 _,
-            ) => Err(HandshakeError::Order("it comes out of turn")),
+            ) => Err(HandshakeError::Order("unexpected message")),
         }
     }
 
-    /// The authenticated peer, which may have been removed from the plan since the TLS handshake.
+    /// The authenticated peer. It may have been removed from the configuration since the TLS handshake.
     fn peer<'a>(&self, plan: &'a Plan) -> Result<&'a PlanPeer, HandshakeError> {
-        let presented = presented(&self.verifier).ok_or(HandshakeError::Order("nobody was authenticated"))?;
+        let presented = presented(&self.verifier).ok_or(HandshakeError::Order("the peer is not authenticated"))?;
         plan.by_fingerprint(&presented).ok_or(HandshakeError::Identity { presented })
     }
 
-    /// The acceptor's `Welcome` or `Refuse`.
+    /// Sends the acceptor's `Welcome` or `Refuse`.
     fn answer(&mut self, hello: Hello, known: Known<'_>) -> Result<(), HandshakeError> {
         self.check_alpn()?;
         let peer = self.peer(known.plan)?;
@@ -384,10 +385,10 @@ impl Handshake {
             );
             return self.refuse(REFUSE_VERSION, &text, HandshakeError::Version { ours, theirs });
         };
-        if let Err(former) = known.judge(Some(peer.fingerprint), hello.instance) {
-            let text = format!("another process uses this node's identity, from {}", former.other);
-            let code = if former.is_copy() { REFUSE_COPY } else { REFUSE_FORMER };
-            return self.refuse(code, &text, former.into());
+        if let Err(stale) = known.judge(Some(peer.fingerprint), hello.instance) {
+            let text = format!("another process uses this node's identity, from {}", stale.other);
+            let code = if stale.is_copy() { REFUSE_COPY } else { REFUSE_FORMER };
+            return self.refuse(code, &text, stale.into());
         }
         let clear = hello.clear && known.plan.payload == Payload::ClearIfBoth;
         let welcome = Welcome {
@@ -411,12 +412,12 @@ impl Handshake {
         Ok(())
     }
 
-    /// Where both ends have RDMA, says this node's queue pair, or that there will be none.
+    /// If both sides have RDMA, sends this node's queue pair or the reason why it has none.
     fn agree_as_dialler(&mut self, agreement: Agreement) -> Result<(), HandshakeError> {
         self.state = State::Agreed(agreement);
         if agreement.features & FEATURE_RDMA != 0 {
-            let (said, prepared) = self.pairing.offer(self.local, presented(&self.verifier));
-            self.say(&said.greeting())?;
+            let (message, prepared) = self.pairing.offer(self.local, presented(&self.verifier));
+            self.say(&message.greeting())?;
             if let Some(prepared) = prepared {
                 self.state = State::Paired(agreement, prepared);
             }
@@ -424,7 +425,7 @@ impl Handshake {
         Ok(())
     }
 
-    /// `text` is for who reads it at the dialler.
+    /// Sends `Refuse`. `text` is shown to the dialler's operator.
     fn refuse(&mut self, code: u16, text: &str, why: HandshakeError) -> Result<(), HandshakeError> {
         let refuse = Refuse { code, versions: self.terms.versions, text: text.as_bytes() };
         self.say(&Greeting::Refuse(refuse))?;
@@ -433,7 +434,7 @@ impl Handshake {
         Ok(())
     }
 
-    /// The acceptor may choose only among what was offered.
+    /// Checks that the acceptor chose only parameters that were offered.
     fn accept_welcome(
         &self,
         welcome: Welcome,
@@ -452,7 +453,7 @@ impl Handshake {
             (false, _) => LanePayload::Encrypted,
             (true, Payload::ClearIfBoth) => LanePayload::Clear,
             (true, Payload::Encrypted) => {
-                return Err(HandshakeError::Order("it leaves TLS, which this node does not allow"));
+                return Err(HandshakeError::Order("the peer chose plaintext, which this node does not allow"));
             }
         };
         Ok(Agreement {
@@ -466,7 +467,7 @@ impl Handshake {
     }
 }
 
-/// Gives rustls one record, and lets it work on it.
+/// Passes one record to rustls and processes it.
 fn feed(connection: &mut Connection, mut record: &[u8]) -> Result<(), HandshakeError> {
     while !record.is_empty() {
         if connection.read_tls(&mut record)? == 0 {

@@ -1,8 +1,11 @@
-//! Which process of each peer speaks: the latest that was met, because the one before was ended. If that one greets
-//! again all the same, two nodes have one identity: a state directory was copied, or a machine with it. The latest
-//! keeps its place, and the other hears why it has none ([`super::handshake`]). When the latest has had no lane for a
-//! while, it is the one that is gone: a copy was stopped, a machine was put back to a snapshot, or the last words of a
-//! dead process came late. Used by [`super::turn`].
+//! Tracks the current incarnation (process instance) of each peer. A new incarnation normally means that the previous
+//! one has exited. If the previous one connects again, two nodes share an identity, because a state directory or a
+//! machine was cloned. The latest incarnation keeps its lanes and the other is refused with the reason
+//! ([`super::handshake`]).
+//!
+//! If the latest incarnation has had no lane for a while, an older one is accepted again. This happens if a clone was
+//! stopped, a machine was restored from a snapshot, or a dead process's handshake arrived late. Used by
+//! [`super::turn`].
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
@@ -26,18 +29,18 @@ pub(super) struct Process {
     pub(super) instance: u64,
 }
 
-/// A process that another one with its identity has followed.
+/// A process that was superseded by another one with the same identity.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("another process uses that identity, from {other}")]
 pub(super) struct Former {
     pub(super) peer: PeerName,
-    /// Where the other one was met.
+    /// The address of the newer process.
     pub(super) other: IpAddr,
-    /// How often it has come again since the other one was met. Lanes that it dials together count once.
+    /// How often it has reconnected since it was superseded. Concurrent dials count once.
     times: u32,
 }
 
-/// Which process of a peer a lane leads to. The lane keeps it for as long as it stands.
+/// Identifies the peer process that a lane leads to. The lane holds it while it is open.
 #[derive(Debug)]
 pub struct Life {
     number: u64,
@@ -50,16 +53,16 @@ struct Latest {
     number: u64,
     since: Instant,
     address: IpAddr,
-    /// When a lane to it went last; each that stands has a share of this.
+    /// When a lane to this process last closed. Each open lane holds a reference.
     stood: Arc<Mutex<Instant>>,
     former: VecDeque<u64>,
-    /// How often a former one has come again, and when it was refused last.
+    /// How often a superseded process has reconnected, and when it was last refused.
     refusals: u32,
     refused: Instant,
 }
 
 impl Lives {
-    /// Whether a process may have a lane whose connection began at `began`.
+    /// Checks whether a process may open a lane whose connection began at `began`.
     pub(super) fn judge(
         &self,
         peer: &PeerName,
@@ -67,16 +70,16 @@ impl Lives {
         (began, now): (Instant, Instant),
     ) -> Result<(), Former> {
         let Some(latest) = self.peers.get(peer) else { return Ok(()) };
-        let is_former =
+        let is_stale =
             latest.process.identity == process.identity && latest.former.contains(&process.instance);
-        if !is_former || latest.is_gone(now) {
+        if !is_stale || latest.is_gone(now) {
             return Ok(());
         }
         let times = latest.refusals.saturating_add(u32::from(began > latest.refused));
         Err(Former { peer: peer.clone(), other: latest.address, times })
     }
 
-    /// A lane to a process stands: it is the latest now.
+    /// Records a new lane to a process, which becomes the latest incarnation.
     pub(super) fn meet(&mut self, peer: &PeerName, process: Process, address: IpAddr, now: Instant) -> Life {
         self.numbers += 1;
         let new = |former| Latest {
@@ -103,45 +106,45 @@ impl Lives {
         Life { number: latest.number, stood: Arc::clone(&latest.stood) }
     }
 
-    /// A former process was refused. Whether it is news that two processes use its peer's identity.
+    /// Records the refusal of a stale incarnation. Returns true if this refusal first proves that the peer was cloned.
     pub(super) fn is_news(&mut self, former: &Former, now: Instant) -> bool {
         let latest = self.peers.get_mut(&former.peer).filter(|latest| former.times > latest.refusals);
         let Some(latest) = latest else { return false };
         (latest.refusals, latest.refused) = (former.times, now);
-        former.times == COPY_TIMES
+        former.times == CLONE_REFUSALS
     }
 }
 
 impl Former {
-    /// Both processes live. Before that is sure, this may be the last that is heard of one that has ended.
+    /// Whether both processes are known to be running. Before that, this may be a late handshake of a dead process.
     pub(super) fn is_copy(&self) -> bool {
-        self.times >= COPY_TIMES
+        self.times >= CLONE_REFUSALS
     }
 }
 
 impl Latest {
-    /// Those that are former ones when this one is.
+    /// The list of superseded instances once `process` replaces this one.
     fn followed_by(&mut self, process: Process) -> VecDeque<u64> {
         let mut former = std::mem::take(&mut self.former);
         if process.identity != self.process.identity {
             return VecDeque::new();
         }
         former.retain(|&instance| instance != process.instance);
-        former.truncate(FORMER_MAX - 1);
+        former.truncate(SUPERSEDED_MAX - 1);
         former.push_front(self.process.instance);
         former
     }
 
-    /// Nobody is waited for longer than it was there.
+    /// Whether the process is presumed dead. The grace period is no longer than the time for which it was connected.
     fn is_gone(&self, now: Instant) -> bool {
         let stood = *self.stood.lock().unwrap_or_else(PoisonError::into_inner);
-        let patience = RETURNS.min(stood.saturating_duration_since(self.since));
-        Arc::strong_count(&self.stood) == 1 && now.saturating_duration_since(stood) >= patience
+        let grace = RECONNECT_GRACE.min(stood.saturating_duration_since(self.since));
+        Arc::strong_count(&self.stood) == 1 && now.saturating_duration_since(stood) >= grace
     }
 }
 
 impl Life {
-    /// Greater than those of all processes before.
+    /// Greater than the numbers of all earlier incarnations.
     #[must_use]
     pub fn number(&self) -> u64 {
         self.number
@@ -154,13 +157,13 @@ impl Drop for Life {
     }
 }
 
-/// Processes of a peer that are remembered as followed by others.
-const FORMER_MAX: usize = 16;
-/// Who has lost its lanes and lives is back by then. Whoever takes its place may dial some seconds later, and programs
-/// wait for a tunnel for half a minute.
-const RETURNS: Duration = Duration::from_secs(15);
-/// Who comes again so often is alive.
-const COPY_TIMES: u32 = 3;
+/// Superseded instances remembered per peer.
+const SUPERSEDED_MAX: usize = 16;
+/// A running peer that lost its lanes reconnects within this time. Its replacement may dial a few seconds after that,
+/// and tunnel clients wait for 30 s.
+const RECONNECT_GRACE: Duration = Duration::from_secs(15);
+/// A superseded process that reconnects this often is still running.
+const CLONE_REFUSALS: u32 = 3;
 
 #[cfg(test)]
 mod tests {
@@ -171,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_former_process_that_comes_again_is_a_copy_until_the_latest_is_gone() {
+    fn a_superseded_process_is_refused_as_a_clone_until_the_latest_is_gone() {
         let (mut lives, now) = (Lives::default(), Instant::now());
         let start = now.checked_sub(Duration::from_secs(100)).unwrap();
         let (peer, one, other) = (PeerName::from("peer"), [10, 0, 0, 1].into(), [10, 0, 0, 2].into());
@@ -179,42 +182,42 @@ mod tests {
         let first = lives.meet(&peer, process(1, 5), one, at(0));
         let second = lives.meet(&peer, process(1, 3), other, at(1));
         assert!(second.number() > first.number());
-        let judge = |lives: &Lives, who, began, now| lives.judge(&peer, who, (at(began), at(now)));
+        let judge = |lives: &Lives, candidate, began, now| lives.judge(&peer, candidate, (at(began), at(now)));
         assert_eq!(judge(&lives, process(1, 3), 2, 2), Ok(()));
         let late = judge(&lives, process(1, 5), 1, 2).unwrap_err();
-        assert!(!lives.is_news(&late, at(2)), "it connected before the other was there");
+        assert!(!lives.is_news(&late, at(2)), "it connected before the other one appeared");
         for (began, is_copy) in [(3, false), (4, false), (5, true)] {
             let together = [(); 2].map(|()| judge(&lives, process(1, 5), began, began).unwrap_err());
             assert_eq!((together[0].other, together[0].is_copy()), (other, is_copy));
             assert_eq!(together.map(|former| lives.is_news(&former, at(began))), [is_copy, false]);
         }
 
-        assert!(judge(&lives, process(1, 5), 9_000, 9_000).is_err(), "a lane to the other stands");
+        assert!(judge(&lives, process(1, 5), 9_000, 9_000).is_err(), "a lane to the other is open");
         drop(second);
         assert!(judge(&lives, process(1, 5), 101, 101).is_err(), "the other may come back");
         assert_eq!(judge(&lives, process(1, 5), 9_000, 9_000), Ok(()));
         let third = lives.meet(&peer, process(1, 5), one, at(9_000));
-        assert!(third.number() > first.number(), "what it knew before was of another life");
+        assert!(third.number() > first.number(), "it counts as a new incarnation");
         assert!(judge(&lives, process(1, 3), 9_001, 9_001).is_err());
     }
 
     #[test]
-    fn the_last_words_of_a_dead_process_keep_nobody_out() {
+    fn a_late_handshake_of_a_dead_process_does_not_block_the_running_one() {
         let (mut lives, start) = (Lives::default(), Instant::now());
         let (peer, address) = (PeerName::from("peer"), [10, 0, 0, 1].into());
         let _lane = lives.meet(&peer, process(1, 5), address, start);
         drop(lives.meet(&peer, process(1, 3), address, start));
-        let later = start + RETURNS / 2;
+        let later = start + RECONNECT_GRACE / 2;
         assert_eq!(lives.judge(&peer, process(1, 5), (later, later)), Ok(()));
     }
 
     #[test]
-    fn a_name_that_is_another_node_s_by_now_has_no_former_processes() {
+    fn a_new_identity_for_a_name_clears_its_superseded_processes() {
         let (mut lives, now) = (Lives::default(), Instant::now());
         let (peer, address) = (PeerName::from("peer"), [10, 0, 0, 1].into());
-        let numbers = [process(1, 5), process(2, 6), process(1, 5)].map(|who| {
-            assert_eq!(lives.judge(&peer, who, (now, now)), Ok(()));
-            lives.meet(&peer, who, address, now).number()
+        let numbers = [process(1, 5), process(2, 6), process(1, 5)].map(|candidate| {
+            assert_eq!(lives.judge(&peer, candidate, (now, now)), Ok(()));
+            lives.meet(&peer, candidate, address, now).number()
         });
         assert!(numbers.is_sorted() && numbers[0] < numbers[2]);
     }

@@ -1,11 +1,10 @@
-//! How lanes come into being: the door dials and accepts TCP connections, makes the TLS 1.3 handshake with both ends
-//! known by fingerprint, exchanges the greeting, and hands each finished lane over: its socket, its secrets, and
-//! what was agreed.
+//! The connector establishes lanes. It dials and accepts TCP connections, performs a mutually authenticated TLS 1.3
+//! handshake with pinned fingerprints, then the DWCP handshake, and hands over the socket, the secrets and the
+//! negotiated parameters.
 //!
-//! One thread ([`turn`]) does it for the whole node, so that no worker ever waits for a handshake. It carries no
-//! frame, chooses no worker and tries nothing twice: the [`LaneSink`] hears of every lane that stands and of every
-//! dial that came to nothing, and decides. The number of connections without a finished greeting is bounded, as is
-//! the time each of them may take.
+//! One thread ([`turn`]) does this for the whole node, so workers never wait for a handshake. It does not carry frames,
+//! choose workers or retry: it reports each established lane and failed dial to the [`LaneSink`]. The number and
+//! duration of incomplete handshakes are bounded.
 mod accept;
 mod attempt;
 mod counters;
@@ -54,89 +53,89 @@ use crate::rdma::Rdma;
 use crate::record::LaneSecrets;
 use accept::Gate;
 
-/// What a door is opened with; the rest is the [`Plan`]'s and may change.
+/// The connector's fixed settings. Those in [`PeerConfig`] can change at run time.
 #[derive(Debug, Clone)]
 pub struct DoorConfig {
-    /// Addresses to listen at; may be empty. Port 0 takes any free port.
+    /// Addresses to listen on; may be empty. Port 0 selects any free port.
     pub listen: Vec<SocketAddr>,
-    /// Where listeners come from.
+    /// Provides the listening sockets.
     pub listeners: Arc<Listeners>,
-    /// Random, new at every start of the dataplane: tells peers that this node has begun anew.
+    /// Random for each dataplane process, so that peers can detect a restart.
     pub instance: u64,
     /// Protocol versions to speak: [`VERSIONS`].
     pub versions: VersionRange,
     /// Feature bits to offer.
     pub features: u64,
-    /// Most payload bytes of a chunk that this node takes.
+    /// The largest chunk payload that this node accepts, in bytes.
     pub chunk_length_max: u32,
-    /// Bounds.
+    /// Resource limits.
     pub limits: DoorLimits,
     /// Whether lanes may go over RDMA.
     pub rdma: Arc<Rdma>,
 }
 
-/// Bounds of a door.
+/// Resource limits of the connector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DoorLimits {
-    /// Accepted connections without a finished greeting; more wait in the kernel's backlog.
+    /// Incomplete incoming handshakes. Further connections wait in the listen backlog.
     pub accepting_max: usize,
-    /// Of those, from one source (an IPv4 address or an IPv6 /64). One more takes the place of one that is slow, or is
-    /// closed at once.
+    /// Incomplete incoming handshakes per source (an IPv4 address or an IPv6 /64). A further connection replaces a slow
+    /// one, or is closed immediately.
     pub accepting_per_source_max: usize,
-    /// Dialled connections without a finished greeting; more wait for their turn.
+    /// Incomplete outgoing handshakes. Further dials are queued.
     pub dialling_max: usize,
-    /// Of those, to one peer. Not above the peer's `accepting_per_source_max`, or it turns some away.
+    /// Incomplete outgoing handshakes per peer. Above the peer's `accepting_per_source_max`, it would reject some.
     pub dialling_per_peer_max: usize,
-    /// Orders that wait; more fail.
+    /// Queued dial requests. Further requests fail.
     pub orders_max: usize,
-    /// Name look-ups at a time.
+    /// Concurrent DNS lookups.
     pub resolvers_max: usize,
 }
 
-/// A lane that stands. Its socket blocks (`O_NONBLOCK` is off), and the next byte from it is the first behind the
-/// greeting. **The acceptor must send nothing before it has received a first frame.**
+/// An established lane. Its socket is blocking, and its next byte is the first after the handshake. **The acceptor must
+/// send nothing until it has received a frame.**
 #[derive(Debug)]
 pub struct LaneReady {
     /// The socket.
     pub fd: OwnedFd,
-    /// Who is at the other end, by the plan.
+    /// The peer's configured name.
     pub peer: PeerName,
-    /// Its certificate's fingerprint: the name may be another's later.
+    /// The peer's certificate fingerprint. The name may later be assigned to another node.
     pub fingerprint: Fingerprint,
-    /// Which end this node is.
+    /// Which side dialled.
     pub direction: Direction,
     /// What it carries.
     pub purpose: Purpose,
     /// The peer's `instance`.
     pub instance: u64,
-    /// Which process of the peer that is. To be kept for as long as the lane stands.
+    /// The peer's incarnation. Hold it while the lane is open.
     pub life: Life,
-    /// The token of the [`DialOrder`], at both ends.
+    /// The token of the [`DialRequest`], on both sides.
     pub token: u64,
     /// The protocol version to speak.
     pub version: u16,
-    /// Feature bits that both understand.
+    /// Feature bits that both sides support.
     pub features: u64,
-    /// Most payload bytes of a chunk, either way: the smaller of both limits.
+    /// The largest chunk payload in either direction: the smaller of both limits.
     pub chunk_length_max: u32,
-    /// Keys of the record layer; `None` where both ends have agreed to go on in clear.
+    /// Keys of the record layer; `None` if both sides agreed on plaintext.
     pub secrets: Option<LaneSecrets>,
-    /// What the lane's bytes go over; `None` = the socket. With it the socket must stay silent.
+    /// The RDMA queue pair, if the lane uses one. The socket must then stay idle.
     pub pair: Option<QueuePair>,
-    /// The other end of the socket.
+    /// The socket's remote address.
     pub remote: SocketAddr,
 }
 
-/// Which end of a lane this node is.
+/// Which side opened a lane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {
-    /// It connected.
+    /// This node dialled.
     Dialled,
-    /// The peer did.
+    /// The peer dialled.
     Accepted,
 }
 
-/// What a lane carries. The dialler says so by a feature bit that both ends must know.
+/// What a lane carries. The dialler signals it with a feature bit that both sides must support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
     /// Frames of jobs, for a worker.
@@ -146,7 +145,7 @@ pub enum Purpose {
 }
 
 impl Purpose {
-    /// The bits that a greeting has.
+    /// The feature bits to offer in the handshake.
     const fn features(self) -> u64 {
         match self {
             Self::Jobs => 0,
@@ -154,7 +153,7 @@ impl Purpose {
         }
     }
 
-    /// What the sockets of dialled lanes say from their first packet on, so that the kernel tells them apart.
+    /// The DSCP of dialled lanes. It is set from the first packet, so that the eBPF programs can classify them.
     const fn dscp(self) -> u8 {
         match self {
             Self::Jobs => 0,
@@ -162,41 +161,41 @@ impl Purpose {
         }
     }
 
-    /// By the bits that both ends know.
+    /// Derives the purpose from the negotiated feature bits.
     const fn of(features: u64) -> Self {
         if features & FEATURE_TUNNEL == 0 { Self::Jobs } else { Self::Tunnels }
     }
 }
 
-/// Lanes of an order that will not come.
+/// Reports requested lanes that could not be established.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DialFailed {
-    /// The peer of the order.
+    /// The peer of the request.
     pub peer: PeerName,
-    /// The token of the order.
+    /// The token of the request.
     pub token: u64,
-    /// What they were to carry.
+    /// The purpose of the lanes.
     pub purpose: Purpose,
-    /// How many of its lanes this is about.
+    /// The number of lanes that failed.
     pub lanes: u16,
-    /// Why, for the program.
+    /// The kind of failure.
     pub failure: DialFailure,
-    /// Why, for a person: names the peer and its address, and the way out.
+    /// A message for the operator, with the peer, its address and the fix.
     pub reason: String,
 }
 
-/// Why a dial came to nothing.
+/// Why a dial failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DialFailure {
-    /// The plan has no such peer, or no address for it.
+    /// The peer is not configured, or has no address.
     NoPeer,
-    /// The name has no address, or none was found in time.
+    /// The DNS lookup failed or timed out.
     Unresolved,
-    /// No address takes the connection.
+    /// No address accepted the connection.
     Unreachable,
-    /// The connection or the greeting was not complete in time.
+    /// Connecting or the handshake timed out.
     TimedOut,
-    /// Another node than the expected answers at the address.
+    /// The node at the address has an unexpected identity.
     WrongIdentity,
     /// The peer does not accept this node's identity.
     NotAccepted,
@@ -204,14 +203,14 @@ pub enum DialFailure {
     Version,
     /// Another process uses this node's identity, or the peer's.
     Copied,
-    /// What answers is not a working DWCP node, or broke off.
+    /// The remote side is not a working DWCP node, or closed the connection.
     Broken,
-    /// Too many orders wait, or the door is closing.
+    /// The dial queue is full, or the connector is stopping.
     Busy,
 }
 
 impl DialFailure {
-    /// Every other lane to the same peer would fail alike, until somebody changes something.
+    /// Whether other dials to the same peer would fail in the same way.
     #[must_use]
     pub fn concerns_peer(self) -> bool {
         match self {
@@ -228,34 +227,34 @@ impl DialFailure {
     }
 }
 
-/// An order to dial.
+/// A request to dial lanes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DialOrder {
-    /// Whom.
+    /// The peer to dial.
     pub peer: PeerName,
     /// How many lanes.
     pub lanes: u16,
-    /// Comes back with each lane, at both ends.
+    /// Returned with each lane, on both sides.
     pub token: u64,
-    /// What they shall carry.
+    /// What the lanes will carry.
     pub purpose: Purpose,
 }
 
-/// Takes what comes out of the door. Called on the door's thread: it must not block.
+/// Receives the connector's results. Methods run on the connector's thread and must not block.
 pub trait LaneSink: Send {
-    /// A lane stands.
+    /// A lane was established.
     fn lane_ready(&mut self, lane: LaneReady);
-    /// Ordered lanes will not come.
+    /// Requested lanes could not be established.
     fn dial_failed(&mut self, failed: DialFailed);
-    /// Two processes use a peer's identity: `text` says where, and the way out.
+    /// Two processes use a peer's identity. `text` gives their addresses and the fix.
     fn peer_copied(&mut self, _peer: &PeerName, _text: &str) {}
-    /// A peer's address takes connections, and nobody has answered there yet: `text` says so. The dial goes on.
+    /// A peer's address accepts connections but has not responded, as `text` explains. The dial continues.
     fn dial_unanswered(&mut self, _peer: &PeerName, _text: &str) {}
-    /// A peer is about to be dialled there.
+    /// A peer is about to be dialled at this address.
     fn dialling(&mut self, _remote: SocketAddr) {}
 }
 
-/// An open door; closes when dropped.
+/// A running connector. Dropping it stops the thread.
 #[derive(Debug)]
 pub struct Door {
     handle: DoorHandle,
@@ -264,32 +263,32 @@ pub struct Door {
     thread: Option<JoinHandle<()>>,
 }
 
-/// Gives orders to a door, from any thread.
+/// Sends commands to a connector from any thread.
 #[derive(Debug, Clone)]
 pub struct DoorHandle {
     orders: Sender<Order>,
     wake: Arc<EventFd>,
 }
 
-/// Why a door cannot be opened.
+/// Why a connector cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum DoorError {
-    /// An address cannot be listened at.
+    /// Listening on an address failed.
     #[error("`peer.listen`: {}", explain(.address, .source))]
     Listen {
         /// The address.
         address: SocketAddr,
-        /// What the system said.
+        /// The system's error.
         source: io::Error,
     },
-    /// The door's thread or its wake-up could not be made.
-    #[error("cannot start the door: {0}")]
+    /// The thread or its eventfd could not be created.
+    #[error("cannot start the connector: {0}")]
     Start(#[from] io::Error),
 }
 
-/// The door takes no order at present, or no more at all.
+/// The connector's command queue is full, or the connector has stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the door takes no order")]
+#[error("the connector is busy or has stopped")]
 pub struct DoorBusy;
 
 #[derive(Debug)]
@@ -300,7 +299,7 @@ enum Order {
 }
 
 impl DoorConfig {
-    /// This build's versions, what it knows of jobs' frames, and the default bounds.
+    /// Uses this build's protocol versions and job features, and the default limits.
     #[must_use]
     pub fn new(listen: Vec<SocketAddr>, instance: u64, chunk_length_max: u32) -> Self {
         let limits = DoorLimits::default();
@@ -326,7 +325,7 @@ impl DoorConfig {
     }
 }
 
-/// Half-open connections: few strangers cannot take the places of all; 16 of one source or to one peer.
+/// The per-source limit keeps a few unauthenticated clients from occupying all handshake slots.
 impl Default for DoorLimits {
     fn default() -> Self {
         Self {
@@ -341,10 +340,10 @@ impl Default for DoorLimits {
 }
 
 impl Door {
-    /// Listens, and starts the thread. Until the first plan nobody is let in: who connects waits.
+    /// Listens and starts the thread. Incoming connections wait in the backlog until the first [`PeerConfig`] is set.
     ///
     /// # Errors
-    /// [`DoorError`].
+    /// [`ConnectorError`].
     pub fn open(config: DoorConfig, identity: &Identity, sink: Box<dyn LaneSink>) -> Result<Self, DoorError> {
         let mut gates = Vec::with_capacity(config.listen.len());
         let mut addresses = Vec::with_capacity(config.listen.len());
@@ -356,7 +355,7 @@ impl Door {
         }
         let flags = EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK;
         let wake = Arc::new(EventFd::from_flags(flags).map_err(io::Error::from)?);
-        let (sender, orders) = bounded(ORDERS_IN_CHANNEL);
+        let (sender, orders) = bounded(COMMAND_QUEUE_LENGTH);
         let counters = Arc::new(Counters::default());
         let parts =
             turn::Parts { gates, orders, wake: Arc::clone(&wake), counters: Arc::clone(&counters), sink };
@@ -365,19 +364,19 @@ impl Door {
         Ok(Self { handle: DoorHandle { orders: sender, wake }, addresses, counters, thread: Some(thread) })
     }
 
-    /// For giving orders.
+    /// Returns a handle for sending commands.
     #[must_use]
     pub fn handle(&self) -> DoorHandle {
         self.handle.clone()
     }
 
-    /// Where it listens, in the order of [`DoorConfig::listen`], with the ports that it got.
+    /// The bound addresses with their actual ports, in the order of [`ConnectorConfig::listen`].
     #[must_use]
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
     }
 
-    /// Its figures; they outlive it.
+    /// The counters, which stay readable after the connector stops.
     #[must_use]
     pub fn counters(&self) -> Arc<Counters> {
         Arc::clone(&self.counters)
@@ -390,24 +389,24 @@ impl Drop for Door {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("the door's thread had panicked");
+            tracing::error!("the connector thread panicked");
         }
     }
 }
 
 impl DoorHandle {
-    /// Replaces the plan. Greetings that are under way end under the new one: who is not in it is let go.
+    /// Replaces the configuration. It also applies to handshakes in progress, which fail if their peer was removed.
     pub fn set_plan(&self, plan: Arc<Plan>) {
-        // A closed door needs no plan.
+        // Sending fails only if the connector has stopped.
         if self.orders.send(Order::SetPlan(plan)).is_ok() {
             self.ring();
         }
     }
 
-    /// Orders lanes. Each comes to the [`LaneSink`], or is counted in a [`DialFailed`] there.
+    /// Requests lanes. The [`LaneSink`] receives each one, or a [`DialFailed`] that counts it.
     ///
     /// # Errors
-    /// [`DoorBusy`]: nothing was ordered.
+    /// [`ConnectorBusy`] if the request was not queued.
     pub fn dial(&self, order: DialOrder) -> Result<(), DoorBusy> {
         match self.orders.try_send(Order::Dial(order)) {
             Ok(()) => {
@@ -419,14 +418,14 @@ impl DoorHandle {
     }
 
     fn stop(&self) {
-        // It has stopped already where nobody receives.
+        // Sending fails only if the connector has already stopped.
         if self.orders.send(Order::Stop).is_ok() {
             self.ring();
         }
     }
 
     fn ring(&self) {
-        // Fails only where the counter is full, and then the door is awake anyway.
+        // This fails only if the counter is full, and then the loop wakes up anyway.
         let _ = self.wake.write(1);
     }
 }
@@ -440,7 +439,7 @@ impl fmt::Display for Direction {
     }
 }
 
-const ORDERS_IN_CHANNEL: usize = 1024;
+const COMMAND_QUEUE_LENGTH: usize = 1024;
 
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,5 @@
-//! How connections end, well or badly: lanes handed over, failures counted, reported and let go. The second half of
-//! [`super::turn`]; it decides nothing about when.
+//! Completes connections: hands over established lanes, and counts and reports failures and timeouts. Called by
+//! [`super::turn`].
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
@@ -20,12 +20,12 @@ impl Turn {
     pub(super) fn finish_greeting(&mut self, attempt: Attempt) {
         let Attempt { stream, remote, started, origin, phase, .. } = attempt;
         let Phase::Greeting { handshake, .. } = phase else { return };
-        let finished = handshake.finish().and_then(|greeted| {
+        let finished = handshake.finish().and_then(|established| {
             stream.set_nonblocking(false)?;
-            Ok(greeted)
+            Ok(established)
         });
         match finished {
-            Ok(greeted) => self.hand_over(stream, (remote, started), &origin, greeted),
+            Ok(established) => self.hand_over(stream, (remote, started), &origin, established),
             Err(error) => self.report_failure(&origin, remote, &error),
         }
     }
@@ -35,24 +35,24 @@ impl Turn {
         stream: TcpStream,
         (remote, started): (SocketAddr, Instant),
         origin: &Origin,
-        greeted: Greeted,
+        established: Greeted,
     ) {
-        let Greeted { fingerprint, agreement, secrets, pair } = greeted;
+        let Greeted { fingerprint, agreement, secrets, pair } = established;
         let peer = self.plan.by_fingerprint(&fingerprint).map(|peer| peer.name.clone());
         let expected = match origin {
             Origin::Dialled(dial) => Some(&dial.peer.name),
             Origin::Accepted | Origin::Over(_) => peer.as_ref(),
         };
         let Some(peer) = peer.as_ref().filter(|peer| Some(*peer) == expected) else {
-            // The plan has changed since the greeting began.
+            // The configuration changed during the handshake.
             let error = HandshakeError::Identity { presented: fingerprint };
             return self.report_failure(origin, remote, &error);
         };
         let process = Process { identity: fingerprint, instance: agreement.instance };
         let now = Instant::now();
-        if let Err(former) = self.lives.judge(peer, process, (started, now)) {
-            // Another one has come since the greeting began.
-            return self.report_failure(origin, remote, &former.into());
+        if let Err(stale) = self.lives.judge(peer, process, (started, now)) {
+            // A newer incarnation connected during the handshake.
+            return self.report_failure(origin, remote, &stale.into());
         }
         if let Origin::Dialled(_) = origin {
             self.queue.prefer(peer, remote);
@@ -83,16 +83,16 @@ impl Turn {
             (Origin::Dialled(mut dial), error)
                 if !dial.addresses.is_empty() && report::may_be_elsewhere(error) =>
             {
-                // A private address may be another node's at this site: the peer is at one of the others.
+                // A private address may belong to another node at this site, so try the peer's other addresses.
                 self.parts.counters.count(report::verdict(error));
                 dial.note_failure(remote, error);
                 self.connect(dial, Vec::new(), (started, deadline));
             }
             (origin, _) => self.report_failure(&origin, remote, error),
         }
-        let Some(parting) = Parting::begin(&stream) else { return };
+        let Some(linger) = Parting::begin(&stream) else { return };
         let (origin, deadline) = (over, deadline.min(Instant::now() + PARTING_TIME));
-        let phase = Phase::Parting(parting);
+        let phase = Phase::Parting(linger);
         self.attempts.insert(id, Attempt { stream, remote, started, deadline, origin, phase });
         self.advance(id);
     }
@@ -103,17 +103,17 @@ impl Turn {
         }
         let verdict = report::verdict(error);
         self.parts.counters.count(verdict);
-        if let HandshakeError::Former(former) = error {
-            self.note_former(former, remote);
+        if let HandshakeError::Former(stale) = error {
+            self.note_former(stale, remote);
         }
-        let is_stranger = verdict == Verdict::Refused && !matches!(error, HandshakeError::Former(_));
+        let is_unauthorized = verdict == Verdict::Refused && !matches!(error, HandshakeError::Former(_));
         match origin {
             Origin::Dialled(dial) => {
                 let dialled = Dialled { peer: &dial.peer, remote, own: self.own };
                 let (failure, reason) = report::handshake_failed(dialled, error);
                 self.fail_dial(dial, failure, reason);
             }
-            Origin::Accepted if is_stranger => self.warn(|| match error {
+            Origin::Accepted if is_unauthorized => self.warn(|| match error {
                 HandshakeError::Identity { presented } => {
                     let next = report::admitting(presented);
                     tracing::warn!(%remote, %error, next, "a connection was refused");
@@ -124,10 +124,10 @@ impl Turn {
         }
     }
 
-    /// That two processes use a peer's identity is said once, however often the former one tries.
-    fn note_former(&mut self, former: &Former, remote: SocketAddr) {
-        if self.lives.is_news(former, Instant::now()) {
-            let Former { peer, other, .. } = former;
+    /// Reports a cloned identity once, however often the stale incarnation retries.
+    fn note_former(&mut self, stale: &Former, remote: SocketAddr) {
+        if self.lives.is_news(stale, Instant::now()) {
+            let Former { peer, other, .. } = stale;
             let text = report::copied(peer, remote.ip().to_canonical(), *other);
             tracing::warn!(%peer, "{text}");
             self.parts.sink.peer_copied(peer, &text);
@@ -156,7 +156,7 @@ impl Turn {
             let reason = report::unresolved(&waiting.peer, "no answer in time");
             self.drop_waiting(waiting, DialFailure::Unresolved, reason);
         }
-        // Strangers who say nothing must not keep peers out for the whole of their time.
+        // When all slots are in use, idle unauthenticated clients must not block peers for the full timeout.
         let is_full = self.is_full();
         let is_over = |attempt: &Attempt| attempt.due() <= now || is_full && is_slow(attempt, now);
         let overdue = self.attempts.iter().filter(|(_, attempt)| is_over(attempt));
@@ -182,8 +182,8 @@ impl Turn {
         }
     }
 
-    /// Makes room for another connection of a source that has no place left: whoever says nothing must not keep out a
-    /// peer behind the same address. False where nobody is slow.
+    /// Closes the oldest slow handshake of a source that is at its limit, so that an idle client cannot block a peer
+    /// behind the same address. Returns false if there is none.
     pub(super) fn replace_slow(&mut self, source: IpAddr, now: Instant) -> bool {
         let is_one = |attempt: &Attempt| source_of(attempt.remote) == source && is_slow(attempt, now);
         let oldest = self.attempts.iter().find(|(_, attempt)| is_one(attempt)).map(|(id, _)| *id);
@@ -194,11 +194,11 @@ impl Turn {
 
     fn count_late(&self, attempt: &Attempt) {
         self.parts.counters.count(Verdict::TimedOut);
-        tracing::debug!(remote = %attempt.remote, "a connection was not complete in time");
+        tracing::debug!(remote = %attempt.remote, "handshake timed out");
     }
 
-    /// Whoever waits for the peer hears soon that nobody answers at its address: another process may have kept the
-    /// listener of a dataplane that is gone. One that is being started answers in the end, so the greeting goes on.
+    /// Reports early that the peer does not respond, since another process may hold the listener of a dead dataplane.
+    /// The handshake continues, because a dataplane that is starting responds eventually.
     fn note_silence(&mut self, id: u64, mut attempt: Attempt) {
         let Attempt { remote, origin, phase, .. } = &mut attempt;
         if let (Origin::Dialled(dial), Phase::Greeting { handshake, silent, .. }) = (origin, phase)
@@ -206,14 +206,14 @@ impl Turn {
             && !handshake.is_answered()
         {
             let peer = &dial.peer.name;
-            // Once for all lanes that are dialled together.
+            // Report once for all concurrent dials to the peer.
             self.attempts.values_mut().for_each(|other| other.forget_silence(peer));
             self.parts.sink.dial_unanswered(peer, &report::unanswered(*remote));
         }
         self.attempts.insert(id, attempt);
     }
 
-    /// Everything unfinished ends here, and whoever waits for it hears so.
+    /// Fails all pending dials and closes all incomplete connections.
     pub(super) fn close(mut self) {
         let reason = |peer: &PeerName| format!("this node is stopping: no lane to the peer `{peer}`");
         for attempt in std::mem::take(&mut self.attempts).into_values() {
@@ -229,11 +229,11 @@ impl Turn {
     }
 }
 
-/// Whether it came in and takes longer than a greeting does.
+/// Whether this is an incoming handshake that takes unusually long.
 fn is_slow(attempt: &Attempt, now: Instant) -> bool {
     let age = now.saturating_duration_since(attempt.started);
     matches!(attempt.origin, Origin::Accepted) && age >= SLOW_WHEN_FULL
 }
 
-/// A handshake takes a few round trips.
+/// A handshake takes a few RTTs.
 const SLOW_WHEN_FULL: Duration = Duration::from_secs(5);

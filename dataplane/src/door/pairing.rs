@@ -1,4 +1,4 @@
-//! Sets up a lane's RDMA queue pair after the greeting. Used by [`super::handshake`]; [`crate::rdma`] decides whether
+//! Sets up a lane's RDMA queue pair after the handshake. Used by [`super::handshake`]; [`crate::rdma`] decides whether
 //! RDMA is tried at all.
 //!
 //! The acceptor connects its queue pair before it answers, so nothing that the dialler writes arrives too early. If the

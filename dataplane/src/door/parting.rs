@@ -1,24 +1,24 @@
-//! The end of a connection that came to nothing. Closing a socket with unread bytes resets the connection, and the
-//! other end would never see the alert or refusal that says why (RFC 9293 §3.6.1, RFC 1122 §4.2.2.13): so what still comes is
-//! read and dropped, for a short while. Used by [`super::turn`].
+//! Lingering close of a failed connection. Closing a socket with unread data sends a reset, and the remote side would
+//! then miss the alert or refusal (RFC 9293 §3.6.1, RFC 1122 §4.2.2.13). Incoming data is therefore read and discarded
+//! for a short time. Used by [`super::turn`].
 use std::io::{ErrorKind, Read as _};
 use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
-/// One connection on its way out.
+/// A connection that is being closed.
 #[derive(Debug)]
 pub(super) struct Parting {
     bytes_left: usize,
 }
 
 impl Parting {
-    /// Ends the sending direction. `None` where there is nothing to wait for.
+    /// Shuts down the sending direction. Returns `None` if the connection is already closed.
     pub(super) fn begin(stream: &TcpStream) -> Option<Self> {
         stream.shutdown(Shutdown::Write).ok()?;
         Some(Self { bytes_left: BYTES_MAX })
     }
 
-    /// Drops what has come; true when the connection may be closed.
+    /// Discards received data. Returns true once the connection can be closed.
     pub(super) fn drain(&mut self, stream: &mut TcpStream) -> bool {
         let mut dropped = [0; 4096];
         while self.bytes_left > 0 {

@@ -1,22 +1,22 @@
-//! What the door is told: which peers there are and how their connections are set up. Made by the link from
-//! control's plan; replaced as a whole, never changed.
+//! The connector's part of the runtime configuration: peers and connection options. It is immutable and replaced as a
+//! whole.
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::identity::Fingerprint;
 
-/// A peer's name: bytes as control gave them, shown as UTF-8 as far as they are.
+/// A peer's name, as bytes from control. It is displayed as lossy UTF-8.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PeerName(pub Arc<[u8]>);
 
-/// Everything that may change while the door is open.
+/// The settings that can change while the connector runs.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// Peers that may connect and be connected to. Names and fingerprints should be unique: the first counts.
+    /// Peers that may connect or be dialled. Names and fingerprints should be unique; the first match is used.
     pub peers: Vec<PlanPeer>,
-    /// Whether lanes may leave TLS after the authenticated greeting; both ends must say so.
+    /// Whether lanes may switch to plaintext after the authenticated handshake. Both sides must allow it.
     pub payload: Payload,
-    /// From the start of a connection to the end of its greeting.
+    /// Timeout for connecting and the handshake together.
     pub connect_timeout: Duration,
     /// Options of every lane's socket.
     pub socket: SocketOptions,
@@ -29,29 +29,29 @@ pub struct PlanPeer {
     pub name: PeerName,
     /// Its certificate's fingerprint.
     pub fingerprint: Fingerprint,
-    /// `host:port` to dial; empty = it only dials us.
+    /// `host:port` to dial; empty if only the peer dials.
     pub address: String,
 }
 
-/// What happens to the bytes after the greeting.
+/// Whether data is encrypted after the handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Payload {
-    /// They stay under TLS.
+    /// Always TLS.
     Encrypted,
-    /// They go in clear if the peer wishes it too, and stay under TLS otherwise.
+    /// Plaintext if the peer also allows it, otherwise TLS.
     ClearIfBoth,
 }
 
 /// Options of a lane's socket. `TCP_NODELAY` is always set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SocketOptions {
-    /// Name of the congestion control, as the kernel knows it; `None` = the host's default.
+    /// The kernel's name of the congestion control algorithm; `None` means the host's default.
     pub congestion: Option<&'static str>,
     /// `SO_SNDBUF` in bytes; 0 = the kernel's autotuning.
     pub send_buffer_bytes: u32,
     /// `SO_RCVBUF` in bytes; 0 = the kernel's autotuning.
     pub receive_buffer_bytes: u32,
-    /// Differentiated services code point of what it sends; 0 = the host's default.
+    /// DSCP of outgoing packets; 0 means the host's default.
     pub dscp: u8,
 }
 
@@ -69,7 +69,7 @@ impl Plan {
     }
 }
 
-/// No peers, encrypted, the configuration's default time limit: what holds until control has spoken.
+/// Applies until control sends a configuration: no peers, encryption on, and the default timeout.
 impl Default for Plan {
     fn default() -> Self {
         Self {

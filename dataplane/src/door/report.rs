@@ -1,5 +1,5 @@
-//! What to say of a connection that came to nothing: a verdict for the counters, a kind for the program, and for a
-//! person a text that names the peer, its address and the way out. Pure; used by [`super::turn`].
+//! Classifies failed connections for counters and callers, and builds operator messages with the peer, its address and
+//! the fix. These are pure functions, used by [`super::turn`].
 use std::net::{IpAddr, SocketAddr};
 
 use dwcp_abi::wire::hello::{REFUSE_COPY, REFUSE_VERSION};
@@ -12,7 +12,7 @@ use super::plan::PlanPeer;
 use super::{DialFailure, PeerName};
 use crate::identity::Fingerprint;
 
-/// Whose connection it was.
+/// The context of a failed dial.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Dialled<'a> {
     pub(super) peer: &'a PlanPeer,
@@ -20,7 +20,7 @@ pub(super) struct Dialled<'a> {
     pub(super) own: Fingerprint,
 }
 
-/// How an unfinished greeting counts.
+/// Selects the counter for a failed handshake.
 pub(super) fn verdict(error: &HandshakeError) -> Verdict {
     match kind(error) {
         DialFailure::WrongIdentity
@@ -36,7 +36,7 @@ pub(super) fn verdict(error: &HandshakeError) -> Verdict {
     }
 }
 
-/// Kind and text of a dial that failed in its handshake.
+/// Returns the kind and message of a dial that failed in its handshake.
 pub(super) fn handshake_failed(dialled: Dialled<'_>, error: &HandshakeError) -> (DialFailure, String) {
     let Dialled { peer, remote, own } = dialled;
     let name = &peer.name;
@@ -44,17 +44,17 @@ pub(super) fn handshake_failed(dialled: Dialled<'_>, error: &HandshakeError) -> 
     let reason = match failure {
         DialFailure::WrongIdentity => format!(
             "{remote} is not the peer `{name}`: {error}, the configuration expects {}. Correct the peer's address, \
-             or its identity if the node was set up anew",
+             or its identity if the node was reinstalled",
             peer.fingerprint
         ),
         DialFailure::NotAccepted => format!(
-            "the peer `{name}` at {remote} does not know this node: `dwcp peers add NAME ADDRESS {own}` there lists \
-             it, with this node's name and address"
+            "the peer `{name}` at {remote} does not know this node: run `dwcp peers add NAME ADDRESS {own}` \
+             there, with this node's name and address"
         ),
         DialFailure::Version => format!("the peer `{name}` at {remote} speaks another protocol: {error}"),
         DialFailure::Copied => match error {
-            HandshakeError::Former(former) => copied(name, remote.ip(), former.other),
-            other => format!("no lane to the peer `{name}` at {remote}: {other}. {COPY}"),
+            HandshakeError::Former(stale) => copied(name, remote.ip(), stale.other),
+            other => format!("no lane to the peer `{name}` at {remote}: {other}. {CLONE_HINT}"),
         },
         DialFailure::NoPeer
         | DialFailure::Unresolved
@@ -62,24 +62,24 @@ pub(super) fn handshake_failed(dialled: Dialled<'_>, error: &HandshakeError) -> 
         | DialFailure::TimedOut
         | DialFailure::Broken
         | DialFailure::Busy => format!(
-            "no lane to the peer `{name}` at {remote}: {error}. Check that this is the address of its dwcp-dataplane, \
-             and its log"
+            "no lane to the peer `{name}` at {remote}: {error}. Check that this is the address of its \
+             dwcp-dataplane, and check its log"
         ),
     };
     (failure, reason)
 }
 
-/// What to do about a node that wanted a lane and is no peer yet.
+/// Hint on how to add an unknown node as a peer.
 pub(super) fn admitting(presented: &Fingerprint) -> String {
-    format!("if it is to be a peer: `dwcp peers add NAME ADDRESS {presented}`")
+    format!("to accept it as a peer, run `dwcp peers add NAME ADDRESS {presented}`")
 }
 
-/// Text of two processes that use one peer's identity.
+/// Message for two processes that use one peer's identity.
 pub(super) fn copied(name: &PeerName, one: IpAddr, other: IpAddr) -> String {
-    format!("two nodes use the identity of the peer `{name}`, at {one} and at {other}. {COPY}")
+    format!("two nodes use the identity of the peer `{name}`, at {one} and at {other}. {CLONE_HINT}")
 }
 
-/// Text of a dial whose connection or greeting took too long.
+/// Message for a dial that timed out.
 pub(super) fn timed_out(name: &PeerName, tried: &str, seconds: f32) -> String {
     format!(
         "no lane to the peer `{name}` at {tried} within {seconds} s. Check its address, the network and its \
@@ -87,20 +87,20 @@ pub(super) fn timed_out(name: &PeerName, tried: &str, seconds: f32) -> String {
     )
 }
 
-/// Text of a dial whose greeting nobody has answered yet.
+/// Message for a handshake that has had no response yet.
 pub(super) fn unanswered(remote: SocketAddr) -> String {
-    format!("{remote} accepts connections, but nobody answers: the dwcp-dataplane there is starting or stuck")
+    format!("{remote} accepts connections, but does not respond: the dwcp-dataplane there is starting or stuck")
 }
 
-/// Text of a dial whose addresses all failed.
+/// Message for a dial whose addresses all failed.
 pub(super) fn unreachable(name: &PeerName, failures: &str) -> String {
     format!(
-        "the peer `{name}` cannot be reached: {failures}. Check that dwcp-dataplane runs there and listens at this \
-         address, and the network between"
+        "the peer `{name}` cannot be reached: {failures}. Check that dwcp-dataplane runs there and listens on \
+         this address, and check the network"
     )
 }
 
-/// Text of a dial whose host name has no address.
+/// Message for a failed DNS lookup.
 pub(super) fn unresolved(peer: &PlanPeer, why: &str) -> String {
     format!(
         "the address `{}` of the peer `{}` cannot be resolved: {why}. It must be host:port; check the name and this \
@@ -109,22 +109,22 @@ pub(super) fn unresolved(peer: &PlanPeer, why: &str) -> String {
     )
 }
 
-/// Text of a dial that the plan knows nothing about.
+/// Message for a dial to a peer that is not configured.
 pub(crate) fn no_peer(name: &PeerName) -> String {
     format!(
-        "the peer `{name}` is not in the configuration: `dwcp peers add NAME ADDRESS FINGERPRINT` lists it"
+        "the peer `{name}` is not in the configuration: add it with `dwcp peers add NAME ADDRESS FINGERPRINT`"
     )
 }
 
-/// Text of a dial to a peer without an address.
+/// Message for a dial to a peer without an address.
 pub(crate) fn no_address(name: &PeerName) -> String {
     format!(
-        "the peer `{name}` has no address, and is not connected: list it with one (`dwcp peers add NAME ADDRESS \
-         FINGERPRINT`), or this node there with `--stay-connected`"
+        "the peer `{name}` has no address, and is not connected: add an address (`dwcp peers add NAME ADDRESS \
+         FINGERPRINT`), or add this node on the peer with `--stay-connected`"
     )
 }
 
-/// Whether what answered may be no peer at all, so that the peer may be at another of its addresses.
+/// Whether the responder may not be the peer, so that its other addresses are worth trying.
 pub(super) fn may_be_elsewhere(error: &HandshakeError) -> bool {
     matches!(
         error,
@@ -138,7 +138,7 @@ fn kind(error: &HandshakeError) -> DialFailure {
         HandshakeError::Version { .. } | HandshakeError::NoTunnels => DialFailure::Version,
         HandshakeError::Refused { code, .. } if *code == REFUSE_VERSION => DialFailure::Version,
         HandshakeError::Refused { code, .. } if *code == REFUSE_COPY => DialFailure::Copied,
-        HandshakeError::Former(former) if former.is_copy() => DialFailure::Copied,
+        HandshakeError::Former(stale) if stale.is_copy() => DialFailure::Copied,
         HandshakeError::Tls(TlsError::AlertReceived(alert)) if REFUSALS.contains(alert) => {
             DialFailure::NotAccepted
         }
@@ -157,10 +157,10 @@ fn kind(error: &HandshakeError) -> DialFailure {
     }
 }
 
-/// The way out where two nodes have one identity.
-const COPY: &str = "One is a copy of the other: end it, or give it an identity of its own (stop it, delete \
-                    `identity.pem` in its state directory, start it, and list at its peers what `dwcp identity` \
-                    says). A machine that was put back to a snapshot only has to wait a minute";
+/// The fix for two nodes with one identity.
+const CLONE_HINT: &str = "One is a clone of the other: stop it, or give it a new identity (stop it, delete `identity.pem` in its state \
+ directory, start it, and add the fingerprint from `dwcp identity` on its peers). A machine that was restored \
+ from a snapshot only has to wait a minute";
 
 /// Alerts about this node's certificate (RFC 8446 §6.2); a DWCP node sends the first.
 const REFUSALS: [AlertDescription; 4] = [

@@ -1,6 +1,5 @@
-//! Names to addresses. The system's resolver blocks, so that each name gets a short-lived thread; how many there
-//! are at a time is bounded, and nobody waits for one that hangs. Used by [`super::dial`], and by tunnels for
-//! their targets.
+//! Asynchronous DNS lookups. The system resolver blocks, so each lookup runs on a short-lived thread. The number of
+//! threads is bounded, and they are never joined. Used by [`super::dial`], and by tunnels for their targets.
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::sync::Arc;
@@ -9,7 +8,7 @@ use std::thread;
 use crossbeam_channel::{Receiver, Sender, bounded};
 use nix::sys::eventfd::EventFd;
 
-/// Runs the threads and collects their answers.
+/// Runs the lookup threads and collects their results.
 #[derive(Debug)]
 pub(crate) struct Resolver {
     wake: Arc<EventFd>,
@@ -19,7 +18,7 @@ pub(crate) struct Resolver {
     threads_max: usize,
 }
 
-/// One answer.
+/// The result of one lookup.
 #[derive(Debug)]
 pub(crate) struct Resolved {
     pub(crate) order: u64,
@@ -27,7 +26,7 @@ pub(crate) struct Resolved {
 }
 
 impl Resolver {
-    /// `wake` is written whenever an answer is there.
+    /// `wake` is signalled whenever a result is available.
     pub(crate) fn new(threads_max: usize, wake: Arc<EventFd>) -> Self {
         let (sender, answers) = bounded(threads_max.max(1));
         Self { wake, sender, answers, running: 0, threads_max: threads_max.max(1) }
@@ -37,12 +36,12 @@ impl Resolver {
         self.running < self.threads_max
     }
 
-    /// Looks `address` (`host:port`) up; the answer carries `order`. Only while [`Self::has_room`].
+    /// Resolves `address` (`host:port`); the result carries `request`. Call it only if [`Self::has_capacity`].
     pub(crate) fn start(&mut self, order: u64, address: String) -> io::Result<()> {
         let (sender, wake) = (self.sender.clone(), Arc::clone(&self.wake));
         let spawned = thread::Builder::new().name("dwcp-resolve".to_owned()).spawn(move || {
             let resolved = Resolved { order, addresses: look_up(&address) };
-            // Either fails only when the door has closed, and nobody waits for the answer any more.
+            // These fail only if the owner has stopped and no longer needs the result.
             if sender.send(resolved).is_ok() {
                 let _ = wake.write(1);
             }
@@ -50,7 +49,7 @@ impl Resolver {
         spawned.map(|_| self.running += 1)
     }
 
-    /// The next answer, if there is one.
+    /// Returns the next result, if any.
     pub(crate) fn take(&mut self) -> Option<Resolved> {
         let resolved = self.answers.try_recv().ok()?;
         self.running -= 1;

@@ -1,4 +1,4 @@
-//! Sockets of lanes: how they are opened, and their options. Used by [`super::turn`] and [`super::accept`].
+//! Opens and configures the sockets of lanes. Used by [`super::turn`] and [`super::accept`].
 use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::{AsFd, AsRawFd as _};
@@ -13,12 +13,12 @@ use nix::sys::socket::{
 
 use super::plan::SocketOptions;
 
-/// Starts to connect; the socket does not block, and becomes writable when it stands or has failed.
+/// Starts a non-blocking connect. The socket becomes writable once it has connected or failed.
 pub(crate) fn start_connect(address: SocketAddr, options: &SocketOptions) -> io::Result<TcpStream> {
     let family = if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
     let socket = socket(family, SockType::Stream, flags, None)?;
-    // Before the connection stands: the buffers decide the window scale of the SYN (RFC 7323 §2).
+    // Set the buffers before connecting, because they determine the SYN's window scale (RFC 7323 §2).
     set_buffers(&socket, options);
     set_lane_options(&socket, options);
     match connect(socket.as_raw_fd(), &SockaddrStorage::from(address)) {
@@ -27,7 +27,7 @@ pub(crate) fn start_connect(address: SocketAddr, options: &SocketOptions) -> io:
     }
 }
 
-/// What a socket of [`start_connect`] came to, once it is writable.
+/// Returns the result of [`start_connect`], once the socket is writable.
 pub(crate) fn connected(stream: &TcpStream) -> io::Result<()> {
     match stream.take_error()? {
         Some(error) => Err(error),
@@ -35,7 +35,7 @@ pub(crate) fn connected(stream: &TcpStream) -> io::Result<()> {
     }
 }
 
-/// Whether a socket of [`start_connect`] is connected; false while it is not known.
+/// Whether a socket from [`start_connect`] is connected; false while it is still connecting.
 pub(super) fn stands(stream: &TcpStream) -> io::Result<bool> {
     connected(stream)?;
     match stream.peer_addr() {
@@ -45,16 +45,17 @@ pub(super) fn stands(stream: &TcpStream) -> io::Result<bool> {
     }
 }
 
-/// Makes an accepted connection a lane's socket.
+/// Configures an accepted connection as a lane's socket.
 pub(super) fn prepare_accepted(stream: &TcpStream, options: &SocketOptions) -> io::Result<()> {
     stream.set_nonblocking(true)?;
     set_lane_options(stream, options);
     Ok(())
 }
 
-/// Buffer sizes; of a listener for what it will accept. Beyond `net.core.*mem_max` where the rights are there.
+/// Sets the buffer sizes. Accepted sockets inherit a listener's. With CAP_NET_ADMIN they may exceed
+/// `net.core.*mem_max`.
 pub(super) fn set_buffers(socket: &impl AsFd, options: &SocketOptions) {
-    // A listener may have had a fixed size before, also in a former life.
+    // This or a previous process may have fixed a listener's buffer sizes earlier.
     report("SO_BUF_LOCK", unlock_buffers(socket));
     if let Ok(bytes @ 1..) = usize::try_from(options.send_buffer_bytes.min(BUFFER_BYTES_MAX)) {
         let forced = setsockopt(socket, sockopt::SndBufForce, &bytes);
@@ -115,14 +116,14 @@ fn set_lane_options(socket: &impl AsFd, options: &SocketOptions) {
     }
 }
 
-/// Marks what a socket sends. One of IPv6 may have IPv4 at its other end, and says each in its own way.
+/// Sets the DSCP. An IPv6 socket may have an IPv4 peer, so the options of both families are set.
 pub(crate) fn set_dscp(socket: &impl AsFd, dscp: u8) -> io::Result<()> {
     let service = i32::from(dscp) << 2;
     let six = setsockopt(socket, sockopt::Ipv6TClass, &service);
     Ok(setsockopt(socket, sockopt::Ipv4Tos, &service).or(six)?)
 }
 
-/// A lane without an option is slower, not wrong: it is used all the same.
+/// Only logs a failure, because a missing option affects performance and not correctness.
 fn report(option: &'static str, result: io::Result<()>) {
     if let Err(error) = result {
         tracing::debug!(option, %error, "socket option refused");

@@ -1,5 +1,5 @@
-//! A door against peers whose TLS is in order and whose intentions are not: impostors, and known nodes that break
-//! the rules of the greeting.
+//! Tests the connector against misbehaving peers that speak valid TLS: impostors, and known nodes that violate the
+//! handshake protocol.
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpListener;
 use std::net::TcpStream;
@@ -18,7 +18,7 @@ use super::tls::testing::impostor;
 use super::turn::{Parts, Turn};
 use super::*;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug)]
 enum Event {
@@ -52,8 +52,8 @@ struct Node {
 }
 
 impl Node {
-    /// Knows `peer`, at `address`.
-    fn that_knows(peer: &Identity, address: &str) -> Self {
+    /// A node configured with `peer` at `address`.
+    fn with_peer(peer: &Identity, address: &str) -> Self {
         Self::configured(peer, address, |_| ())
     }
 
@@ -69,25 +69,25 @@ impl Node {
         Self { door, identity, events }
     }
 
-    fn until(&self, so: impl Fn(Figures) -> bool) {
+    fn until(&self, condition: impl Fn(Figures) -> bool) {
         let started = Instant::now();
-        while !so(self.door.counters().figures()) {
-            assert!(started.elapsed() < PATIENCE, "{:?}", self.door.counters().figures());
+        while !condition(self.door.counters().figures()) {
+            assert!(started.elapsed() < TIMEOUT, "{:?}", self.door.counters().figures());
             thread::yield_now();
         }
     }
 
     fn failure(&self) -> DialFailed {
-        match self.events.recv_timeout(PATIENCE).expect("an event") {
+        match self.events.recv_timeout(TIMEOUT).expect("an event") {
             Event::Failed(failed) => failed,
             other => panic!("{other:?}"),
         }
     }
 
-    /// A connection to this node's door, its TLS complete as far as the dialler can tell.
+    /// Connects to this node and completes the dialler's side of the TLS handshake.
     fn dialled_by(&self, tls: &Tls) -> Client {
         let mut stream = TcpStream::connect(self.door.addresses()[0]).expect("connection");
-        stream.set_read_timeout(Some(PATIENCE)).expect("socket");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("socket");
         let address = [127, 0, 0, 1].into();
         let (connection, _) = tls.dial(self.identity.fingerprint(), address).expect("connection");
         let mut connection = Connection::from(connection);
@@ -98,29 +98,29 @@ impl Node {
     }
 }
 
-/// A peer whose greeting is the test's.
+/// A peer whose handshake messages the test controls.
 struct Client {
     connection: Connection,
     stream: TcpStream,
 }
 
 impl Client {
-    /// Sends plain bytes in one record.
-    fn say(&mut self, plain: &[u8]) {
+    /// Sends plaintext in one record.
+    fn send(&mut self, plain: &[u8]) {
         self.connection.writer().write_all(plain).expect("memory");
         while self.connection.wants_write() {
             self.connection.write_tls(&mut self.stream).expect("sent");
         }
     }
 
-    /// What the other end says until it ends, or until so much of it is here.
-    fn hear(&mut self, enough: usize) -> Vec<u8> {
-        let mut heard = Vec::new();
-        while heard.len() < enough {
+    /// Reads until the connection closes or `enough` bytes have arrived.
+    fn receive(&mut self, enough: usize) -> Vec<u8> {
+        let mut received = Vec::new();
+        while received.len() < enough {
             let mut part = [0; 2048];
             match self.connection.reader().read(&mut part) {
                 Ok(0) => break,
-                Ok(count) => heard.extend_from_slice(&part[..count]),
+                Ok(count) => received.extend_from_slice(&part[..count]),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
                     match self.connection.read_tls(&mut self.stream) {
                         Ok(1..) if self.connection.process_new_packets().is_ok() => {}
@@ -130,7 +130,7 @@ impl Client {
                 Err(_) => break,
             }
         }
-        heard
+        received
     }
 }
 
@@ -149,47 +149,47 @@ fn framed(greeting: &Greeting<'_>) -> Vec<u8> {
 }
 
 #[test]
-fn a_known_certificate_without_its_key_opens_nothing() {
+fn a_known_certificate_without_its_key_is_rejected() {
     let (known, stranger) =
         (Identity::generate().expect("identity"), Identity::generate().expect("identity"));
-    let node = Node::that_knows(&known, "");
+    let node = Node::with_peer(&known, "");
     let mut client = node.dialled_by(&impostor(&known, &stranger));
-    assert_eq!(client.hear(1), b"");
-    node.until(|figures| figures.failed + figures.refused == 1);
+    assert_eq!(client.receive(1), b"");
+    node.until(|stats| stats.failed + stats.refused == 1);
     assert!(node.events.is_empty());
-    // The same certificate with its key does.
+    // The same certificate with the right key is accepted.
     let mut client = node.dialled_by(&Tls::new(&known));
-    client.say(&framed(&Greeting::Hello(hello())));
-    assert!(matches!(node.events.recv_timeout(PATIENCE), Ok(Event::Lane(_))));
+    client.send(&framed(&Greeting::Hello(hello())));
+    assert!(matches!(node.events.recv_timeout(TIMEOUT), Ok(Event::Lane(_))));
 }
 
 #[test]
-fn a_copy_of_a_peer_hears_why_it_has_no_lane() {
+fn a_cloned_peer_is_refused_with_the_reason() {
     let known = Identity::generate().expect("identity");
-    let node = Node::that_knows(&known, "");
+    let node = Node::with_peer(&known, "");
     let greet = |instance| {
         let mut client = node.dialled_by(&Tls::new(&known));
-        client.say(&framed(&Greeting::Hello(Hello { instance, ..hello() })));
-        client.hear(1)
+        client.send(&framed(&Greeting::Hello(Hello { instance, ..hello() })));
+        client.receive(1)
     };
     let lanes = [7, 5].map(|instance| {
         greet(instance);
-        node.events.recv_timeout(PATIENCE).expect("a lane")
+        node.events.recv_timeout(TIMEOUT).expect("a lane")
     });
-    // Until it has come again and again, it may have ended, and this be the last that is heard of it.
+    // Until it has retried several times, this could be a late handshake of a dead process.
     for code in [REFUSE_FORMER, REFUSE_FORMER, REFUSE_COPY, REFUSE_COPY] {
-        let heard = greet(7);
-        let Ok(Some((Greeting::Refuse(refuse), _))) = Greeting::decode_framed(&heard) else {
-            panic!("{heard:?}")
+        let received = greet(7);
+        let Ok(Some((Greeting::Refuse(refuse), _))) = Greeting::decode_framed(&received) else {
+            panic!("{received:?}")
         };
         assert_eq!(refuse.code, code);
         let text = String::from_utf8_lossy(refuse.text);
         assert!(text.contains("another process uses this node's identity, from 127.0.0.1"), "{text}");
     }
-    node.until(|figures| figures.refused == 2);
-    let said = node.events.recv_timeout(PATIENCE);
-    assert!(matches!(&said, Ok(Event::Copied(text)) if text.contains("`peer`")), "{said:?}");
-    assert!(node.events.is_empty(), "it is said once");
+    node.until(|stats| stats.refused == 2);
+    let event = node.events.recv_timeout(TIMEOUT);
+    assert!(matches!(&event, Ok(Event::Copied(text)) if text.contains("`peer`")), "{event:?}");
+    assert!(node.events.is_empty(), "it is reported once");
     drop(lanes);
 }
 
@@ -203,11 +203,11 @@ fn an_acceptor_that_cannot_connect_a_queue_pair_uses_tcp_and_records_the_failure
         config.rdma = Arc::clone(&rdma);
     });
     let mut client = node.dialled_by(&Tls::new(&known));
-    client.say(&framed(&Greeting::Hello(Hello { features: FEATURE_RDMA, ..hello() })));
-    assert!(matches!(Greeting::decode_framed(&client.hear(1)), Ok(Some((Greeting::Welcome(_), _)))));
+    client.send(&framed(&Greeting::Hello(Hello { features: FEATURE_RDMA, ..hello() })));
+    assert!(matches!(Greeting::decode_framed(&client.receive(1)), Ok(Some((Greeting::Welcome(_), _)))));
     let (peer, much_later) = (PeerName::from("peer"), Instant::now() + Duration::from_secs(3600));
     assert!(!rdma.is_due(&peer, much_later));
-    client.say(&framed(&Greeting::Pair(PairEnd {
+    client.send(&framed(&Greeting::Pair(PairEnd {
         queue_pair: 1,
         packet_sequence: 0,
         gid: [0; 16],
@@ -218,15 +218,15 @@ fn an_acceptor_that_cannot_connect_a_queue_pair_uses_tcp_and_records_the_failure
         slots: 32,
         slot_bytes: 1 << 16,
     })));
-    assert!(matches!(Greeting::decode_framed(&client.hear(1)), Ok(Some((Greeting::Unpaired(_), _)))));
-    assert!(matches!(node.events.recv_timeout(PATIENCE), Ok(Event::Lane(lane)) if lane.pair.is_none()));
+    assert!(matches!(Greeting::decode_framed(&client.receive(1)), Ok(Some((Greeting::Unpaired(_), _)))));
+    assert!(matches!(node.events.recv_timeout(TIMEOUT), Ok(Event::Lane(lane)) if lane.pair.is_none()));
     assert!(rdma.is_due(&peer, much_later), "RDMA is retried after a pause");
 }
 
 #[test]
-fn greetings_that_break_the_rules_come_to_nothing() {
+fn invalid_handshakes_are_rejected() {
     let known = Identity::generate().expect("identity");
-    let node = Node::that_knows(&known, "");
+    let node = Node::with_peer(&known, "");
     let hello = framed(&Greeting::Hello(hello()));
     let followed = [&hello[..], b"frame"].concat();
     let long = [&hello[..], &[0; 3000]].concat();
@@ -242,45 +242,45 @@ fn greetings_that_break_the_rules_come_to_nothing() {
     ];
     for (before, bytes) in broken.iter().enumerate() {
         let mut client = node.dialled_by(&Tls::new(&known));
-        client.say(bytes);
-        assert_eq!(client.hear(1), b"", "{bytes:?}");
-        node.until(|figures| figures.failed == before as u64 + 1);
+        client.send(bytes);
+        assert_eq!(client.receive(1), b"", "{bytes:?}");
+        node.until(|stats| stats.failed == before as u64 + 1);
     }
-    node.until(|figures| figures.half_open == 0);
+    node.until(|stats| stats.half_open == 0);
     assert!(node.events.is_empty());
 }
 
 #[test]
-fn a_greeting_cut_short_is_no_greeting() {
+fn a_truncated_hello_is_rejected() {
     let known = Identity::generate().expect("identity");
-    let node = Node::that_knows(&known, "");
+    let node = Node::with_peer(&known, "");
     let hello = framed(&Greeting::Hello(hello()));
     for (before, end) in (0..hello.len()).step_by(9).enumerate() {
         let mut client = node.dialled_by(&Tls::new(&known));
-        client.say(&hello[..end]);
+        client.send(&hello[..end]);
         client.connection.send_close_notify();
-        client.say(b"");
-        assert_eq!(client.hear(1), b"");
-        node.until(|figures| figures.failed == before as u64 + 1);
+        client.send(b"");
+        assert_eq!(client.receive(1), b"");
+        node.until(|stats| stats.failed == before as u64 + 1);
     }
     assert!(node.events.is_empty());
 }
 
 #[test]
-fn a_greeting_in_many_records_is_one() {
+fn a_hello_split_across_records_is_accepted() {
     let known = Identity::generate().expect("identity");
-    let node = Node::that_knows(&known, "");
+    let node = Node::with_peer(&known, "");
     let mut client = node.dialled_by(&Tls::new(&known));
     for byte in framed(&Greeting::Hello(hello())) {
-        client.say(&[byte]);
+        client.send(&[byte]);
     }
-    let Ok(Event::Lane(lane)) = node.events.recv_timeout(PATIENCE) else { panic!("no lane") };
+    let Ok(Event::Lane(lane)) = node.events.recv_timeout(TIMEOUT) else { panic!("no lane") };
     assert_eq!((lane.instance, lane.token, lane.chunk_length_max), (2, 3, 4096));
-    let heard = client.hear(framed(&Greeting::Welcome(welcome())).len());
-    assert!(matches!(Greeting::decode_framed(&heard), Ok(Some((Greeting::Welcome(_), _)))));
+    let received = client.receive(framed(&Greeting::Welcome(welcome())).len());
+    assert!(matches!(Greeting::decode_framed(&received), Ok(Some((Greeting::Welcome(_), _)))));
 }
 
-/// Answers one dial with these plain bytes, or with a close where there are none.
+/// Answers one dial with this plaintext, or closes the connection if it is empty.
 fn acceptor(tls: Tls, knows: &Identity, answer: Vec<u8>) -> (String, thread::JoinHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("port");
     let address = listener.local_addr().expect("address").to_string();
@@ -290,7 +290,7 @@ fn acceptor(tls: Tls, knows: &Identity, answer: Vec<u8>) -> (String, thread::Joi
     let thread = thread::spawn(move || {
         let (connection, _) = tls.accept(plan).expect("connection");
         let stream = listener.accept().expect("a dial").0;
-        stream.set_read_timeout(Some(PATIENCE)).expect("socket");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("socket");
         let mut client = Client { connection: connection.into(), stream };
         while client.connection.is_handshaking() {
             if client.connection.complete_io(&mut client.stream).is_err() {
@@ -298,18 +298,18 @@ fn acceptor(tls: Tls, knows: &Identity, answer: Vec<u8>) -> (String, thread::Joi
             }
         }
         if !answer.is_empty() {
-            client.hear(framed(&Greeting::Hello(hello())).len());
-            client.say(&answer);
+            client.receive(framed(&Greeting::Hello(hello())).len());
+            client.send(&answer);
         }
     });
     (address, thread)
 }
 
-/// What the dial of a node comes to whose peer answers so. The plan's address is known only after the acceptor
-/// listens, which needs the node's identity: so the plan is set twice.
+/// Dials a peer that sends `answer`, and returns the failure. The configuration is set twice, because the address is
+/// known only after the acceptor starts, which needs the node's identity.
 fn dial_answered_with(answer: Vec<u8>, tls: impl FnOnce(&Identity) -> Tls) -> DialFailed {
     let peer = Identity::generate().expect("identity");
-    let node = Node::that_knows(&peer, "");
+    let node = Node::with_peer(&peer, "");
     let (address, thread) = acceptor(tls(&peer), &node.identity, answer);
     let (name, fingerprint) = (PeerName::from("peer"), peer.fingerprint());
     let peers = vec![PlanPeer { name: name.clone(), fingerprint, address: address.clone() }];
@@ -317,7 +317,7 @@ fn dial_answered_with(answer: Vec<u8>, tls: impl FnOnce(&Identity) -> Tls) -> Di
     node.door
         .handle()
         .dial(DialOrder { peer: name, lanes: 1, token: 0, purpose: Purpose::Jobs })
-        .expect("room");
+        .expect("queue capacity");
     let failed = node.failure();
     assert!(failed.reason.contains(&address), "{}", failed.reason);
     thread.join().expect("acceptor");
@@ -363,11 +363,11 @@ fn a_refusal_is_passed_on() {
     }
 }
 
-/// A private address among those of the peer's name may be another node's at this site, which answers first.
+/// A peer's name may resolve to a private address that belongs to another local node, which responds first.
 #[test]
-fn another_node_that_answers_first_keeps_nobody_from_the_peer() {
+fn the_next_address_is_tried_if_another_node_answers_first() {
     let identity = Identity::generate().expect("identity");
-    let (other, peer) = (Node::that_knows(&identity, ""), Node::that_knows(&identity, ""));
+    let (other, peer) = (Node::with_peer(&identity, ""), Node::with_peer(&identity, ""));
     let [wrong, right] = [&other, &peer].map(|node| node.door.addresses()[0]);
     let idle = nix::sys::socket::socket(AddressFamily::Inet, SockType::Stream, SockFlag::empty(), None);
     let slow = (right, TcpStream::from(idle.expect("socket")));
@@ -376,49 +376,49 @@ fn another_node_that_answers_first_keeps_nobody_from_the_peer() {
         let wake = Arc::new(EventFd::from_flags(EfdFlags::EFD_NONBLOCK).expect("descriptor"));
         let (counters, sink) = (Arc::default(), Box::new(Forward(sender)));
         let parts = Parts { gates: Vec::new(), orders: taken, wake: Arc::clone(&wake), counters, sink };
-        let mut turn = Turn::new(DoorConfig::new(Vec::new(), 1, 1 << 20), &identity, parts);
+        let mut event_loop = Turn::new(DoorConfig::new(Vec::new(), 1, 1 << 20), &identity, parts);
         let (name, fingerprint) = (PeerName::from("peer"), peer.identity.fingerprint());
         let known = PlanPeer { name, fingerprint, address: String::new() };
-        turn.plan = Arc::new(Plan { peers: vec![known.clone()], ..Plan::default() });
+        event_loop.plan = Arc::new(Plan { peers: vec![known.clone()], ..Plan::default() });
         let (addresses, failures) = (addresses.into(), Vec::new());
         let dial = Dial { peer: Arc::new(known), token: 0, purpose: Purpose::Jobs, addresses, failures };
         let now = Instant::now();
-        turn.connect(dial, others, (now, now + PATIENCE));
-        let turns = thread::spawn(move || turn.run());
-        let Ok(Event::Lane(lane)) = events.recv_timeout(PATIENCE) else { panic!("no lane") };
+        event_loop.connect(dial, others, (now, now + TIMEOUT));
+        let running = thread::spawn(move || event_loop.run());
+        let Ok(Event::Lane(lane)) = events.recv_timeout(TIMEOUT) else { panic!("no lane") };
         assert_eq!(lane.remote, right);
-        orders.send(Order::Stop).expect("room");
+        orders.send(Order::Stop).expect("queue capacity");
         wake.write(1).expect("awake");
-        turns.join().expect("the door's thread");
+        running.join().expect("the connector thread");
     }
 }
 
-/// Another process may keep the listener of a dataplane that is gone, until it is started anew.
+/// Another process may hold the listener of a dead dataplane until it restarts.
 #[test]
-fn a_peer_that_takes_connections_and_does_not_answer_is_told_of_once_and_waited_for() {
+fn an_unresponsive_peer_is_reported_once_and_the_dial_continues() {
     let identity = Identity::generate().expect("identity");
     let (sender, _lanes) = unbounded();
     let config = DoorConfig::new(vec![SocketAddr::from(([127, 0, 0, 1], 0))], 2, 1 << 20);
-    // Without a plan it lets nobody in.
+    // Without a configuration it accepts no connections.
     let peer = Door::open(config, &identity, Box::new(Forward(sender))).expect("open");
     let address = peer.addresses()[0].to_string();
-    let node = Node::that_knows(&identity, &address);
+    let node = Node::with_peer(&identity, &address);
     let order = DialOrder { peer: PeerName::from("peer"), lanes: 3, token: 0, purpose: Purpose::Jobs };
-    node.door.handle().dial(order).expect("room");
-    let said = node.events.recv_timeout(PATIENCE);
-    assert!(matches!(&said, Ok(Event::Unanswered(text)) if text.starts_with(&address)), "{said:?}");
+    node.door.handle().dial(order).expect("queue capacity");
+    let event = node.events.recv_timeout(TIMEOUT);
+    assert!(matches!(&event, Ok(Event::Unanswered(text)) if text.starts_with(&address)), "{event:?}");
     let (name, fingerprint) = (PeerName::from("dialler"), node.identity.fingerprint());
     let peers = vec![PlanPeer { name, fingerprint, address: String::new() }];
     peer.handle().set_plan(Arc::new(Plan { peers, ..Plan::default() }));
     for _ in 0..3 {
-        let next = node.events.recv_timeout(PATIENCE);
+        let next = node.events.recv_timeout(TIMEOUT);
         assert!(matches!(next, Ok(Event::Lane(_))), "{next:?}");
     }
 }
 
-/// A peer and somebody who says nothing may be behind the same address.
+/// A peer and an idle client may be behind the same address.
 #[test]
-fn silence_keeps_nobody_out_who_comes_from_the_same_source() {
+fn idle_connections_do_not_block_others_from_the_same_source() {
     let identity = Identity::generate().expect("identity");
     let ((sender, _events), (_orders, taken)) = (unbounded(), unbounded());
     let wake = Arc::new(EventFd::from_flags(EfdFlags::EFD_NONBLOCK).expect("descriptor"));
@@ -426,23 +426,23 @@ fn silence_keeps_nobody_out_who_comes_from_the_same_source() {
     let parts = Parts { gates: Vec::new(), orders: taken, wake, counters: Arc::clone(&counters), sink };
     let limits = DoorLimits { accepting_per_source_max: 2, ..DoorLimits::default() };
     let config = DoorConfig { limits, ..DoorConfig::new(Vec::new(), 1, 1 << 20) };
-    let mut turn = Turn::new(config, &identity, parts);
+    let mut event_loop = Turn::new(config, &identity, parts);
     let listener = TcpListener::bind("127.0.0.1:0").expect("port");
     let address = listener.local_addr().expect("port");
-    let mut come = |at: Instant| {
+    let mut connect = |at: Instant| {
         let stream = TcpStream::connect(address).expect("connection");
-        turn.admit(stream, SocketAddr::from(([192, 0, 2, 1], 1)), at);
-        let under_way: Vec<u64> = turn.attempts.keys().copied().collect();
-        (under_way, counters.figures().turned_away)
+        event_loop.admit(stream, SocketAddr::from(([192, 0, 2, 1], 1)), at);
+        let in_progress: Vec<u64> = event_loop.attempts.keys().copied().collect();
+        (in_progress, counters.figures().turned_away)
     };
     let now = Instant::now();
     let later = now + Duration::from_secs(10);
-    come(now);
-    assert_eq!(come(now), (vec![0, 1], 0));
-    assert_eq!(come(now), (vec![0, 1], 1), "a greeting takes its time");
-    assert_eq!(come(later), (vec![1, 2], 1));
-    assert_eq!(come(later), (vec![2, 3], 1));
-    assert_eq!(come(later), (vec![2, 3], 2), "both have just come");
+    connect(now);
+    assert_eq!(connect(now), (vec![0, 1], 0));
+    assert_eq!(connect(now), (vec![0, 1], 1), "recent handshakes are not evicted");
+    assert_eq!(connect(later), (vec![1, 2], 1));
+    assert_eq!(connect(later), (vec![2, 3], 1));
+    assert_eq!(connect(later), (vec![2, 3], 2), "both connections are recent");
 }
 
 #[test]

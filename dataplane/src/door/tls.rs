@@ -16,10 +16,10 @@ use super::plan::Plan;
 use super::verify::{Known, Verifier, verifier};
 use crate::identity::{Fingerprint, Identity};
 
-/// The name that both ends must choose.
+/// The ALPN protocol that both sides must select.
 pub(super) const ALPN: &[u8] = b"dwcp/1";
 
-/// What every handshake of a door has in common.
+/// TLS state shared by all handshakes.
 #[derive(Debug)]
 pub(crate) struct Tls {
     provider: Arc<CryptoProvider>,
@@ -48,7 +48,7 @@ impl Tls {
         Self { provider, shown, aes }
     }
 
-    /// The dialler's end of a connection to the one peer with fingerprint `expected`.
+    /// Creates the dialler's side of a connection to the peer with fingerprint `expected`.
     pub(super) fn dial(
         &self,
         expected: Fingerprint,
@@ -69,7 +69,7 @@ impl Tls {
         Ok((ClientConnection::new(Arc::new(config), name)?, verifier))
     }
 
-    /// The acceptor's end of a connection from any peer of `plan`.
+    /// Creates the acceptor's side of a connection from any configured peer.
     pub(super) fn accept(&self, plan: Arc<Plan>) -> Result<(ServerConnection, Arc<Verifier>), Error> {
         let verifier = Arc::new(self.verifier(Known::Plan(plan)));
         let mut config = ServerConfig::builder_with_provider(Arc::clone(&self.provider))
@@ -115,7 +115,7 @@ impl Aes {
     }
 }
 
-/// Connections in memory, for tests of what comes after them.
+/// In-memory connections, for tests of the record layer.
 #[cfg(test)]
 pub(crate) mod testing {
     use rustls::sign::CertifiedKey;
@@ -154,7 +154,7 @@ pub(crate) mod testing {
         (dialler, acceptor)
     }
 
-    /// Shows one node's certificate with another node's key.
+    /// Presents one node's certificate with another node's key.
     pub(crate) fn impostor(shown: &Identity, own: &Identity) -> Tls {
         let certified = CertifiedKey::new(shown.certified().cert.clone(), Arc::clone(&own.certified().key));
         let mut tls = Tls::new(own);
@@ -162,7 +162,7 @@ pub(crate) mod testing {
         tls
     }
 
-    /// Everything that `from` has to say, to `to`.
+    /// Delivers all pending output of `from` to `to`.
     pub(crate) fn carry(from: &mut Connection, to: &mut Connection) {
         let mut bytes = Vec::new();
         while from.wants_write() {
@@ -171,11 +171,11 @@ pub(crate) mod testing {
         hear(to, &bytes);
     }
 
-    /// `bytes` arrive at `to`.
+    /// Delivers `bytes` to `to`.
     pub(crate) fn hear(to: &mut Connection, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             to.read_tls(&mut bytes).expect("memory");
-            to.process_new_packets().expect("fine records");
+            to.process_new_packets().expect("valid records");
         }
     }
 }

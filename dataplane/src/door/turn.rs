@@ -1,5 +1,5 @@
-//! The door's thread: orders, look-ups, dials, arrivals and greetings, one turn after the other, asleep in `poll`
-//! between them. Nothing in a turn blocks, and every batch has a bound.
+//! The connector's event loop. It handles commands, DNS lookups, dials, incoming connections and handshakes, and sleeps
+//! in `poll`. Nothing in an iteration blocks, and every batch is bounded.
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::AsFd as _;
@@ -28,7 +28,7 @@ use super::{DialFailed, DialFailure, DialOrder, Direction, DoorConfig, LaneSink,
 use crate::identity::{Fingerprint, Identity};
 use crate::rdma::Rdma;
 
-/// What the thread is made of.
+/// The resources that the thread is started with.
 pub(super) struct Parts {
     pub(super) gates: Vec<Gate>,
     pub(super) orders: Receiver<Order>,
@@ -53,7 +53,7 @@ pub(super) struct Turn {
     warned: Option<Instant>,
 }
 
-/// What `poll` woke up for.
+/// An event source that `poll` reported as ready.
 #[derive(Clone, Copy)]
 enum Ready {
     Gate(usize),
@@ -84,8 +84,8 @@ impl Turn {
         }
     }
 
-    /// Until an order says stop. Orders are taken between waking up and looking at sockets, so that a plan holds for
-    /// everybody who connects after it was given.
+    /// Runs until a stop command. Commands are handled before ready sockets, so a new configuration applies to every
+    /// connection that arrives after it was set.
     pub(super) fn run(mut self) {
         loop {
             self.parts.counters.count_turn();
@@ -108,17 +108,19 @@ impl Turn {
     }
 
     fn take_orders(&mut self) -> Flow {
-        // Emptied before the channel is: a ring from now on is heard in the next turn. An error says that nobody rang.
+        // Clear the eventfd before draining the channel, so that no wake-up is lost. An error means that it was not
+        // signalled.
         let _ = self.parts.wake.read();
-        for _ in 0..ORDERS_PER_TURN {
+        for _ in 0..COMMANDS_PER_ITERATION {
             match self.parts.orders.try_recv() {
                 Ok(Order::SetPlan(plan)) => self.set_plan(plan),
-                Ok(Order::Dial(order)) => self.take_order(order),
+                Ok(Order::Dial(request)) => self.take_order(request),
                 Ok(Order::Stop) => return Flow::Stop,
                 Err(_) => return Flow::GoOn,
             }
         }
-        // There may be more of them: the next turn must not sleep. An error says that it will not.
+        // More commands may be queued, so the next iteration must not sleep. An error means that the eventfd is already
+        // signalled.
         let _ = self.parts.wake.write(1);
         Flow::GoOn
     }
@@ -135,22 +137,22 @@ impl Turn {
         if plan.socket != self.plan.socket {
             socket::warn_of_capped_buffers(&plan.socket);
         }
-        for gate in &self.parts.gates {
-            gate.set_options(&plan.socket);
+        for acceptor in &self.parts.gates {
+            acceptor.set_options(&plan.socket);
         }
         self.plan = plan;
         self.has_plan = true;
     }
 
-    fn take_order(&mut self, order: DialOrder) {
-        let DialOrder { peer, lanes, token, purpose } = order;
+    fn take_order(&mut self, request: DialOrder) {
+        let DialOrder { peer, lanes, token, purpose } = request;
         let refuse =
             |failure, reason| DialFailed { peer: peer.clone(), token, purpose, lanes, failure, reason };
         let failed = match self.plan.by_name(&peer) {
             None => refuse(DialFailure::NoPeer, report::no_peer(&peer)),
             Some(known) if known.address.is_empty() => refuse(DialFailure::NoPeer, report::no_address(&peer)),
             Some(_) if self.queue.len() >= self.config.limits.orders_max => {
-                refuse(DialFailure::Busy, format!("too many dials wait: the peer `{peer}` must wait"))
+                refuse(DialFailure::Busy, format!("cannot dial the peer `{peer}`: too many dials are queued"))
             }
             Some(_) if lanes == 0 => return,
             Some(known) => {
@@ -171,23 +173,23 @@ impl Turn {
     fn start_dials(&mut self) {
         let limits = self.config.limits;
         loop {
-            let mut under_way = BTreeMap::<PeerName, usize>::new();
+            let mut in_progress = BTreeMap::<PeerName, usize>::new();
             for attempt in self.attempts.values() {
                 if let Origin::Dialled(dial) = &attempt.origin {
-                    *under_way.entry(dial.peer.name.clone()).or_default() += 1;
+                    *in_progress.entry(dial.peer.name.clone()).or_default() += 1;
                 }
             }
             if self.count(Direction::Dialled) >= limits.dialling_max {
                 return;
             }
-            let Some(dial) = self.queue.next(&under_way, limits.dialling_per_peer_max) else { return };
+            let Some(dial) = self.queue.next(&in_progress, limits.dialling_per_peer_max) else { return };
             let now = Instant::now();
             self.connect(dial, Vec::new(), (now, now + self.plan.connect_timeout));
         }
     }
 
-    /// Tries the dial's next address, or the one behind it where that fails at once. Those that have not answered yet
-    /// go on beside it.
+    /// Connects to the dial's next address, skipping those that fail immediately. Pending connects continue in
+    /// parallel.
     pub(super) fn connect(
         &mut self,
         mut dial: Dial,
@@ -210,12 +212,12 @@ impl Turn {
             self.parts.counters.count(Verdict::Failed);
             return self.fail_dial(&dial, DialFailure::Unreachable, reason);
         };
-        let until = if dial.addresses.is_empty() { deadline } else { Instant::now() + NEXT_ADDRESS };
+        let until = if dial.addresses.is_empty() { deadline } else { Instant::now() + CONNECTION_ATTEMPT_DELAY };
         let (origin, phase) = (Origin::Dialled(dial), Phase::Connecting { until, others });
         self.add(Attempt { stream, remote, started, deadline, origin, phase });
     }
 
-    /// No address has answered so soon: another one is tried beside them.
+    /// Tries another address in parallel, because none has responded within the attempt delay.
     pub(super) fn try_next(&mut self, attempt: Attempt) {
         let Attempt { stream, remote, started, deadline, origin, phase } = attempt;
         let (Origin::Dialled(dial), Phase::Connecting { mut others, .. }) = (origin, phase) else { return };
@@ -229,20 +231,20 @@ impl Turn {
     }
 
     fn accept(&mut self, index: usize) {
-        // Who is left waits for the next turn: a flood must not hold up everybody else.
-        for _ in 0..ARRIVALS_PER_TURN {
+        // The batch is bounded, so that a flood of connections cannot starve other work.
+        for _ in 0..ACCEPTS_PER_ITERATION {
             if self.is_full() {
                 return;
             }
             let now = Instant::now();
-            let Some(gate) = self.parts.gates.get_mut(index) else { return };
-            match gate.accept(now, &self.plan.socket) {
+            let Some(acceptor) = self.parts.gates.get_mut(index) else { return };
+            match acceptor.accept(now, &self.plan.socket) {
                 Arrival::Connection(stream, remote) => self.admit(stream, remote, now),
                 Arrival::Nobody => return,
-                Arrival::Lost(error) => tracing::debug!(%error, "an arriving connection was lost"),
+                Arrival::Lost(error) => tracing::debug!(%error, "an incoming connection was lost"),
                 Arrival::Paused(error) => {
                     self.parts.counters.count_pause();
-                    return self.warn(|| tracing::warn!(%error, "no connections can be accepted at present"));
+                    return self.warn(|| tracing::warn!(%error, "cannot accept connections; pausing the listener"));
                 }
             }
         }
@@ -255,7 +257,7 @@ impl Turn {
         let is_full = of_source >= self.config.limits.accepting_per_source_max;
         if is_full && !self.replace_slow(source, started) {
             self.parts.counters.count_turned_away();
-            return self.warn(|| tracing::warn!(%remote, "too many unfinished connections of one source"));
+            return self.warn(|| tracing::warn!(%remote, "too many incomplete handshakes from one source"));
         }
         let terms = self.terms(Purpose::Tunnels);
         let handshake =
@@ -263,7 +265,7 @@ impl Turn {
                 Ok(handshake) => Box::new(handshake),
                 Err(error) => {
                     self.parts.counters.count(Verdict::Failed);
-                    return tracing::error!(%error, "TLS cannot be set up");
+                    return tracing::error!(%error, "cannot set up TLS");
                 }
             };
         let deadline = started + self.plan.connect_timeout;
@@ -298,7 +300,8 @@ impl Turn {
         }
     }
 
-    /// One of its sockets stands, or has failed. The first that stands is the lane's, unless another node is there.
+    /// Handles a connect that completed or failed. The first connected socket is used; the other addresses remain as
+    /// fallbacks in case it leads to another node.
     fn finish_connect(&mut self, id: u64, attempt: Attempt) {
         let Attempt { stream, remote, started, deadline, origin, phase } = attempt;
         let (Origin::Dialled(mut dial), Phase::Connecting { mut others, .. }) = (origin, phase) else {
@@ -314,9 +317,9 @@ impl Turn {
             }
         }
         match first {
-            Some(standing) => {
+            Some(connected) => {
                 dial.addresses.extend(waiting.into_iter().map(|(remote, _)| remote));
-                self.greet(id, dial, standing, (started, deadline));
+                self.greet(id, dial, connected, (started, deadline));
             }
             None => self.connect(dial, waiting, (started, deadline)),
         }
@@ -342,7 +345,7 @@ impl Turn {
         match handshake {
             Ok(handshake) => {
                 let (handshake, wanted) = (Box::new(handshake), Progress::Writable);
-                let silent = Some(Instant::now() + SILENCE);
+                let silent = Some(Instant::now() + SILENCE_TIMEOUT);
                 self.attempts.insert(id, attempt(Phase::Greeting { handshake, wanted, silent }));
                 self.advance(id);
             }
@@ -353,17 +356,17 @@ impl Turn {
         }
     }
 
-    /// Sleeps until a socket is ready, somebody rings, or the next deadline.
+    /// Sleeps until a socket is ready, the eventfd is signalled, or the next deadline.
     fn wait(&self) -> Vec<Ready> {
         let now = Instant::now();
         let mut sources = Vec::new();
         let mut polled = Vec::new();
-        // Before the first plan nobody can be known: who comes then, as after a restart, waits in the listener's queue.
+        // No peer can be authenticated before the first configuration, so connections wait in the backlog until then.
         let open = self.has_plan && !self.is_full();
-        for (index, gate) in self.parts.gates.iter().enumerate() {
-            if open && gate.paused_until(now).is_none() {
+        for (index, acceptor) in self.parts.gates.iter().enumerate() {
+            if open && acceptor.paused_until(now).is_none() {
                 sources.push(Ready::Gate(index));
-                polled.push(PollFd::new(gate.as_fd(), PollFlags::POLLIN));
+                polled.push(PollFd::new(acceptor.as_fd(), PollFlags::POLLIN));
             }
         }
         // poll(2) reports a closed socket whatever the interest, so the loop would spin until the task has finished.
@@ -377,7 +380,8 @@ impl Turn {
         match poll(&mut polled, self.timeout(now)) {
             Ok(_) | Err(Errno::EINTR) => {}
             Err(error) => {
-                // No memory in the kernel, or a limit of descriptors below our own: neither must make this loop spin.
+                // The kernel is out of memory, or the descriptor limit was lowered. Pause so that the loop does not
+                // spin.
                 tracing::error!(%error, descriptors = polled.len(), "poll failed");
                 thread::park_timeout(POLL_PAUSE);
                 return Vec::new();
@@ -389,16 +393,16 @@ impl Turn {
 
     fn timeout(&self, now: Instant) -> PollTimeout {
         let attempts = self.attempts.values().map(Attempt::due);
-        let pauses = self.parts.gates.iter().filter_map(|gate| gate.paused_until(now));
+        let pauses = self.parts.gates.iter().filter_map(|acceptor| acceptor.paused_until(now));
         let due = attempts.chain(pauses).chain(self.queue.next_deadline());
-        // Without anything to do too: the watchdog looks at the turns.
+        // Wake up even when idle, because the watchdog checks the iteration count.
         let until = due.chain([now + IDLE_INTERVAL]).min().unwrap_or(now);
         // Rounded up, so that the deadline has passed when poll returns.
         let wait = until.saturating_duration_since(now) + Duration::from_millis(1);
         PollTimeout::try_from(wait).unwrap_or(PollTimeout::MAX)
     }
 
-    /// Nobody else can be let in at present.
+    /// Whether all slots for incoming handshakes are in use.
     pub(super) fn is_full(&self) -> bool {
         self.count(Direction::Accepted) >= self.config.limits.accepting_max
     }
@@ -415,7 +419,7 @@ impl Turn {
         self.attempts.values().filter(|attempt| attempt.direction() == direction).count()
     }
 
-    /// What is offered to diallers for any purpose, and by this node for one.
+    /// The parameters to offer. A dialler offers the features of one purpose; an acceptor offers all of them.
     fn terms(&self, purpose: Purpose) -> Terms {
         Terms {
             versions: self.config.versions,
@@ -426,7 +430,7 @@ impl Turn {
         }
     }
 
-    /// What strangers can cause must not fill the log: one warning a second.
+    /// Logs at most one warning a second, so that unauthenticated clients cannot flood the log.
     pub(super) fn warn(&mut self, warn: impl FnOnce()) {
         let now = Instant::now();
         if self.warned.is_none_or(|warned| now.duration_since(warned) >= WARNING_INTERVAL) {
@@ -438,10 +442,10 @@ impl Turn {
 
 const POLL_PAUSE: Duration = Duration::from_millis(100);
 /// The Connection Attempt Delay of RFC 8305, section 8.
-const NEXT_ADDRESS: Duration = Duration::from_millis(250);
-/// Longer than the round trip of any usual path.
-const SILENCE: Duration = Duration::from_millis(1500);
+const CONNECTION_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+/// Longer than the RTT of any usual path.
+const SILENCE_TIMEOUT: Duration = Duration::from_millis(1500);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-const ORDERS_PER_TURN: usize = 256;
-const ARRIVALS_PER_TURN: usize = 64;
+const COMMANDS_PER_ITERATION: usize = 256;
+const ACCEPTS_PER_ITERATION: usize = 64;
 const WARNING_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,4 +1,5 @@
-//! Who is at the other end of a lane: the peer that was dialled, or any of the plan's. Used by [`super::tls`] for both roles.
+//! Authenticates the remote side of a lane as the dialled peer or as any configured peer. Used by [`super::tls`] for
+//! both roles.
 use std::sync::{Arc, OnceLock};
 
 use dwcp_sys::pinned::{Accept, PinnedVerifier};
@@ -7,16 +8,16 @@ use rustls::crypto::WebPkiSupportedAlgorithms;
 use super::plan::Plan;
 use crate::identity::Fingerprint;
 
-/// Whose certificates are accepted.
+/// The certificates to accept.
 #[derive(Debug)]
 pub(super) enum Known {
     /// The one peer that was dialled.
     One(Fingerprint),
-    /// Every peer of a plan.
+    /// Any configured peer.
     Plan(Arc<Plan>),
 }
 
-/// Who is known, and who was met on one connection.
+/// The accepted certificates, and the one presented on this connection.
 #[derive(Debug)]
 pub(super) struct Met {
     known: Known,
@@ -41,7 +42,7 @@ pub(super) fn verifier(known: Known, algorithms: WebPkiSupportedAlgorithms) -> V
     PinnedVerifier::new(Met { known, presented: OnceLock::new() }, algorithms)
 }
 
-/// The certificate that the other end showed, whether it was accepted or not.
+/// The fingerprint that the remote side presented, even if it was rejected.
 pub(super) fn presented(verifier: &Verifier) -> Option<Fingerprint> {
     verifier.known().presented.get().copied()
 }

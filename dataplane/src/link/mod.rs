@@ -1,5 +1,6 @@
-//! The dataplane's side of the link: waits for control, starts the workers when it attaches for the first time, hands
-//! over shared memory, takes plans. A control that dies is waited for again; the workers go on meanwhile.
+//! The dataplane's side of the IPC with control. It starts the workers when control first attaches, passes it the
+//! shared memory, and receives runtime configurations. If control exits, the workers keep running until it attaches
+//! again.
 mod plan;
 mod pulse;
 mod serve;

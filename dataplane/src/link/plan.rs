@@ -1,4 +1,4 @@
-//! A plan, put together from the messages of the set-up socket.
+//! Builds a runtime configuration from the messages on the setup socket.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,20 +10,20 @@ use crate::identity::Fingerprint;
 use crate::plan::{Export, Peer, Plan, Tunnel, TunnelAllow};
 use crate::rdma::Wanted;
 
-/// Entries that each list of a plan may have.
+/// Maximum length of each list in a configuration.
 const PEERS_MAX: usize = 4096;
 
-/// Takes messages until `PlanEnd`.
+/// Collects the messages of one configuration.
 #[derive(Debug, Default)]
 pub(super) struct Builder {
     plan: Plan,
 }
 
 impl Builder {
-    /// Takes one message; a whole plan at its end.
+    /// Handles one message. Returns the configuration after its last message.
     ///
     /// # Errors
-    /// When a list inside it is malformed or there are too many peers or exports.
+    /// Fails if a list is malformed or too long.
     pub(super) fn take(&mut self, message: &Setup<'_>) -> Result<Option<Plan>, CodecError> {
         match message {
             Setup::Attach(_) => return Err(CodecError::Unknown { field: "second attach", value: 0 }),
@@ -51,7 +51,7 @@ impl Builder {
                 });
             }
             Setup::TunnelAllow(allow) => {
-                check("tunnels that are allowed", self.plan.tunnel_allow.len())?;
+                check("tunnel allow rules", self.plan.tunnel_allow.len())?;
                 self.plan.tunnel_allow.push(TunnelAllow {
                     peer: allow.peer.to_vec(),
                     host: String::from_utf8_lossy(allow.host).into_owned(),
@@ -77,7 +77,7 @@ impl Builder {
     }
 }
 
-/// Where a peer listens.
+/// The peer's listening port.
 fn port(peer: &Peer) -> Option<u16> {
     peer.address.rsplit_once(':')?.1.parse().ok()
 }
@@ -89,7 +89,7 @@ fn check(field: &'static str, count: usize) -> Result<(), CodecError> {
     Err(CodecError::TooLarge { field, value: count as u64, max: PEERS_MAX as u64 })
 }
 
-/// What the door needs of a plan.
+/// Extracts the connector's part of a configuration.
 pub(super) fn for_door(plan: &Plan) -> crate::door::Plan {
     let transport = &plan.transport;
     let peers = plan.peers.iter().map(|peer| PlanPeer {

@@ -1,6 +1,6 @@
-//! Feeds the service manager's watchdog (sd_notify(3), WATCHDOG=1) while every loop of the process turns: the main
-//! thread, which calls this, each worker, the door and the tunnels. One that hangs stops the feeding, and the manager
-//! ends the process. Where a control is attached it notices sooner.
+//! Feeds the service manager's watchdog (sd_notify(3), WATCHDOG=1) while all event loops make progress: the main
+//! thread, which calls this, the workers, the connector and the tunnel thread. If one hangs, feeding stops and the
+//! manager kills the process. An attached control notices a hang sooner.
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,11 +9,11 @@ use dwcp_sys::service::Notifier;
 
 use super::start::Running;
 
-/// When each loop was last seen to turn.
+/// Tracks when each loop last made progress.
 #[derive(Debug)]
 pub(super) struct Pulse {
     notifier: Arc<Notifier>,
-    /// One per loop: what it counted, and since when it has counted no more. In the order of [`beats`].
+    /// Each loop's heartbeat and when it last changed, in the order of [`heartbeats`].
     seen: Vec<(u64, Instant)>,
     fed: Option<Instant>,
     is_well: bool,
@@ -24,64 +24,64 @@ impl Pulse {
         Self { notifier, seen: Vec::new(), fed: None, is_well: true }
     }
 
-    /// To be called with every turn of the main thread.
+    /// Call this in every iteration of the main loop.
     pub(super) fn feed(&mut self, running: Option<&Running>, now: Instant) {
         if self.fed.is_some_and(|fed| now < fed + FEED_INTERVAL) {
             return;
         }
         self.fed = Some(now);
-        let beats = running.map(beats).unwrap_or_default();
-        let still = self.longest_still(&beats, now);
-        let is_well = still <= STILL_MAX;
+        let heartbeats = running.map(heartbeats).unwrap_or_default();
+        let stalled = self.longest_still(&heartbeats, now);
+        let is_well = stalled <= STALL_MAX;
         if is_well {
             self.notifier.send("WATCHDOG=1");
         } else if self.is_well {
-            let still_s = still.as_secs();
-            tracing::error!(still_s, "a thread does not turn any more: the watchdog is not fed");
+            let stalled_s = stalled.as_secs();
+            tracing::error!(stalled_s, "a thread is unresponsive; no longer feeding the watchdog");
         }
         self.is_well = is_well;
     }
 
-    /// For how long the loop has not moved that has not for the longest.
-    fn longest_still(&mut self, beats: &[u64], now: Instant) -> Duration {
-        self.seen.resize(beats.len(), (0, now));
-        for (seen, beat) in self.seen.iter_mut().zip(beats) {
+    /// The longest time for which any loop has made no progress.
+    fn longest_still(&mut self, heartbeats: &[u64], now: Instant) -> Duration {
+        self.seen.resize(heartbeats.len(), (0, now));
+        for (seen, beat) in self.seen.iter_mut().zip(heartbeats) {
             if seen.0 != *beat {
                 *seen = (*beat, now);
             }
         }
-        let still = self.seen.iter().map(|(_, since)| now.saturating_duration_since(*since));
-        still.max().unwrap_or_default()
+        let stalled = self.seen.iter().map(|(_, since)| now.saturating_duration_since(*since));
+        stalled.max().unwrap_or_default()
     }
 }
 
-/// What the loops count.
-fn beats(running: &Running) -> Vec<u64> {
+/// Reads each loop's heartbeat.
+fn heartbeats(running: &Running) -> Vec<u64> {
     let workers = running.link.workers.iter().map(|worker| {
-        // A page that is being written is looked at again in a moment.
+        // A page that is being written is read again on the next call.
         worker.region.stats().map_or(0, |stats| stats.value(WorkerCounter::HeartbeatNs))
     });
     workers.chain([running.door.counters().turns(), running.tunnels.turns()]).collect()
 }
 
 const FEED_INTERVAL: Duration = Duration::from_millis(500);
-/// Half of the unit's WatchdogSec. Every loop turns once a second at least, and the main thread twice.
-const STILL_MAX: Duration = Duration::from_secs(5);
+/// Half of the unit's WatchdogSec. Every loop runs at least once a second, and the main loop twice.
+const STALL_MAX: Duration = Duration::from_secs(5);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn the_loop_that_stands_still_counts() {
-        let mut pulse = Pulse::new(Arc::default());
+    fn the_longest_stall_of_any_loop_is_reported() {
+        let mut watchdog = Pulse::new(Arc::default());
         let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);
-        assert_eq!(pulse.longest_still(&[], start), Duration::ZERO);
-        assert_eq!(pulse.longest_still(&[1, 1, 1], after(1)), Duration::ZERO);
-        assert_eq!(pulse.longest_still(&[2, 2, 2], after(2)), Duration::ZERO);
-        assert_eq!(pulse.longest_still(&[3, 2, 3], after(6)), Duration::from_secs(4));
-        assert_eq!(pulse.longest_still(&[4, 2, 4], after(9)), Duration::from_secs(7));
-        assert_eq!(pulse.longest_still(&[5, 3, 5], after(10)), Duration::ZERO);
+        assert_eq!(watchdog.longest_still(&[], start), Duration::ZERO);
+        assert_eq!(watchdog.longest_still(&[1, 1, 1], after(1)), Duration::ZERO);
+        assert_eq!(watchdog.longest_still(&[2, 2, 2], after(2)), Duration::ZERO);
+        assert_eq!(watchdog.longest_still(&[3, 2, 3], after(6)), Duration::from_secs(4));
+        assert_eq!(watchdog.longest_still(&[4, 2, 4], after(9)), Duration::from_secs(7));
+        assert_eq!(watchdog.longest_still(&[5, 3, 5], after(10)), Duration::ZERO);
     }
 }

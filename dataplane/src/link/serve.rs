@@ -1,4 +1,4 @@
-//! The set-up socket, and the life of the process around it.
+//! The dataplane's main loop, which serves control on the setup socket.
 use std::fs;
 use std::io;
 use std::os::fd::AsFd;
@@ -30,60 +30,60 @@ use crate::listeners::Listeners;
 use crate::streams::Streams;
 use crate::worker::WorkerError;
 
-/// Where a dataplane keeps things.
+/// The dataplane's directories.
 #[derive(Debug, Clone)]
 pub struct Paths {
-    /// Identity.
+    /// Holds the identity and other persistent state.
     pub state: PathBuf,
-    /// The set-up socket.
+    /// Holds the setup socket.
     pub runtime: PathBuf,
 }
 
-/// Why a dataplane ended.
+/// Why the dataplane exited.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
-    /// Identity cannot be had.
+    /// The identity cannot be loaded or created.
     #[error("{0}")]
     Identity(#[from] IdentityError),
-    /// The set-up socket cannot be had.
-    #[error("cannot listen at {path}: {source}")]
+    /// A socket cannot be created.
+    #[error("cannot listen on {path}: {source}")]
     Socket {
         /// The socket.
         path: PathBuf,
-        /// What the system said.
+        /// The system's error.
         source: io::Error,
     },
-    /// Another dataplane speaks there.
-    #[error("another dwcp-dataplane runs in {}; a second node needs --runtime-dir and --state-dir of its own", .0.display())]
+    /// Another dataplane uses the runtime directory.
+    #[error("another dwcp-dataplane runs in {}; a second node needs its own --runtime-dir and --state-dir", .0.display())]
     Taken(PathBuf),
-    /// The address to listen at for peers is none.
-    #[error("`peer.listen` is {text}, which is no address: {source}")]
+    /// `peer.listen` is not a valid address.
+    #[error("`peer.listen` is {text}, which is not a valid address: {source}")]
     Listen {
         /// As configured.
         text: String,
-        /// What the system said.
+        /// The system's error.
         source: io::Error,
     },
-    /// The door cannot be opened.
+    /// The connector cannot be started.
     #[error("{0}")]
     Door(#[from] DoorError),
     /// A worker cannot be started.
     #[error("{0}")]
     Worker(#[from] WorkerError),
-    /// Control cannot be spoken to.
+    /// IPC with control failed.
     #[error("{0}")]
     Link(#[from] LinkError),
-    /// The system refused something.
+    /// A system call failed.
     #[error("{0}")]
     System(#[from] io::Error),
-    /// A worker ended by itself.
-    #[error("a worker ended by itself: see its last message")]
+    /// A worker exited unexpectedly.
+    #[error("a worker exited unexpectedly: see its last log message")]
     WorkerGone,
 }
 
-/// How often figures of the node are published, and ends of workers noticed.
-/// How long a dataplane that was killed may take to be gone.
-const FORMER_ENDS: Duration = Duration::from_secs(5);
+/// How long to wait for a killed dataplane to exit.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often node statistics are published and exited workers are detected.
 const CHORES_INTERVAL: Duration = Duration::from_millis(500);
 /// How long control may take for one message.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -91,16 +91,16 @@ const MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The service manager, if there is one.
 #[derive(Debug, Default)]
 pub struct Manager {
-    /// Hears when this process is ready and that its loops turn.
+    /// Sends readiness and watchdog notifications.
     pub notifier: Arc<Notifier>,
-    /// What it kept of the former life.
+    /// Listeners inherited from the previous process.
     pub listeners: Arc<Listeners>,
 }
 
-/// Serves until `stopped` says so.
+/// Serves until `stopped` returns true.
 ///
 /// # Errors
-/// [`ServeError`]; the supervisor starts the process anew.
+/// [`ServeError`]; the supervisor then restarts the process.
 pub fn serve(paths: &Paths, manager: Manager, stopped: &dyn Fn() -> bool) -> Result<(), ServeError> {
     let _claim = claim(&paths.runtime)?;
     let identity = Identity::load_or_create(&paths.state)?;
@@ -119,7 +119,7 @@ pub fn serve(paths: &Paths, manager: Manager, stopped: &dyn Fn() -> bool) -> Res
         instance: instance(),
         running: None,
         control: None,
-        figures: Vitals::new(),
+        figures: Status::new(),
         listeners: manager.listeners,
         streams,
         pulse: Pulse::new(Arc::clone(&manager.notifier)),
@@ -137,24 +137,24 @@ struct Server {
     state: PathBuf,
     instance: u64,
     running: Option<Running>,
-    /// The control that is attached, and the plan that it is saying.
+    /// The attached control, and the configuration that it is sending.
     control: Option<(UnixStream, Builder)>,
-    figures: Vitals,
+    figures: Status,
     listeners: Arc<Listeners>,
     streams: Arc<Streams>,
     pulse: Pulse,
 }
 
-struct Vitals {
+struct Status {
     published: Option<Instant>,
     kernel: features::Kernel,
-    /// What the last plan made of the kernel programs.
+    /// The status line of the eBPF programs.
     said_of_kernel: String,
-    /// What was last said of all that the host grants.
+    /// The feature report that was last published.
     said: String,
 }
 
-impl Vitals {
+impl Status {
     fn new() -> Self {
         let kernel = features::Kernel::new(crate::bpf::object_candidates());
         let said_of_kernel = format!("ebpf classifier\toff\t{}\n", features::NO_PLAN);
@@ -172,7 +172,7 @@ impl Server {
             if let Some(running) = &self.running {
                 polled.push(PollFd::new(running.met.as_fd(), PollFlags::POLLIN));
             }
-            let timeout = PollTimeout::try_from(CHORES_INTERVAL).unwrap_or(PollTimeout::ZERO);
+            let timeout = PollTimeout::try_from(HOUSEKEEPING_INTERVAL).unwrap_or(PollTimeout::ZERO);
             match poll(&mut polled, timeout) {
                 Ok(_) | Err(nix::errno::Errno::EINTR) => {}
                 Err(errno) => return Err(io::Error::from(errno).into()),
@@ -187,10 +187,10 @@ impl Server {
                 match listener.accept() {
                     Ok((socket, _)) => self.welcome(socket)?,
                     Err(error) => {
-                        tracing::warn!(%error, "control cannot be let in");
+                        tracing::warn!(%error, "cannot accept a connection from control");
                         if !is_message {
-                            // It stays readable.
-                            std::thread::sleep(CHORES_INTERVAL);
+                            // The listener stays readable, so sleep to avoid spinning.
+                            std::thread::sleep(HOUSEKEEPING_INTERVAL);
                         }
                     }
                 }
@@ -200,21 +200,21 @@ impl Server {
         Ok(())
     }
 
-    /// The kernel programs hear at once of another address of a peer: the guard would hold its lanes back.
+    /// Passes a new peer address to the eBPF programs immediately, because the guard would rate-limit its lanes.
     fn meet(&mut self) {
         let Some(running) = &self.running else { return };
-        // An error says that nobody rang.
+        // An error means that the eventfd was not signalled.
         if running.met.read().is_ok() {
             self.figures.kernel.know(running.node.known_addresses());
         }
     }
 
-    /// A new control takes the place of a former one.
+    /// Attaches a new control, which replaces any previous one.
     fn welcome(&mut self, socket: UnixStream) -> Result<(), ServeError> {
         let credentials = peer_credentials(socket.as_fd())?;
         let own = nix::unistd::geteuid();
         if credentials.uid() != own.as_raw() && credentials.uid() != 0 {
-            tracing::warn!(uid = credentials.uid(), "a stranger wanted to be control");
+            tracing::warn!(uid = credentials.uid(), "refused a control connection from another user");
             return Ok(());
         }
         socket.set_read_timeout(Some(MESSAGE_TIMEOUT))?;
@@ -229,7 +229,7 @@ impl Server {
             }
         };
         let Ok(Setup::Attach(attach)) = message else {
-            tracing::warn!("control began with another message than attach");
+            tracing::warn!("control's first message was not attach");
             return Ok(());
         };
         if self.running.is_none() && attach.version == LINK_VERSION {
@@ -241,9 +241,9 @@ impl Server {
                 (&self.listeners, &self.streams),
             )
             .inspect_err(|error| {
-                // Control shows it; the log has it in any case.
-                if let Err(unsaid) = Link::decline(&socket, &error.to_string()) {
-                    tracing::debug!(%unsaid, "control did not hear why");
+                // Control shows the error. It is logged here in any case.
+                if let Err(send_error) = Link::decline(&socket, &error.to_string()) {
+                    tracing::debug!(%send_error, "cannot send the start-up error to control");
                 }
             })?;
             self.running = Some(running);
@@ -258,11 +258,11 @@ impl Server {
             fingerprint: self.identity.fingerprint().0,
         };
         let Some(running) = &self.running else {
-            tracing::warn!(theirs = attach.version, ours = LINK_VERSION, "control speaks another version");
+            tracing::warn!(theirs = attach.version, ours = LINK_VERSION, "control uses another IPC version");
             return Ok(());
         };
         if let Err(error) = running.link.offer(&socket, &attached) {
-            tracing::warn!(%error, "control was gone before it was attached");
+            tracing::warn!(%error, "control disconnected while attaching");
             return Ok(());
         }
         tracing::info!(workers, "control attached");
@@ -270,19 +270,19 @@ impl Server {
         Ok(())
     }
 
-    /// One message of the attached control.
+    /// Handles one message from control.
     fn hear(&mut self) {
         let Some((socket, builder)) = &mut self.control else { return };
         let mut buffer = Vec::new();
         let taken = match receive_message(socket, &mut buffer) {
             Ok(Some(message)) => Setup::decode(message).and_then(|message| builder.take(&message)),
             Ok(None) => {
-                tracing::warn!("control is gone; what runs goes on");
+                tracing::warn!("control disconnected; running transfers continue");
                 self.control = None;
                 return;
             }
             Err(error) => {
-                tracing::warn!(%error, "the link to control broke; what runs goes on");
+                tracing::warn!(%error, "IPC with control failed; running transfers continue");
                 self.control = None;
                 return;
             }
@@ -295,7 +295,7 @@ impl Server {
                     generation = plan.generation,
                     peers = plan.peers.len(),
                     exports = plan.exports.len(),
-                    "plan"
+                    "applying configuration"
                 );
                 crate::logging::follow(plan.transport.log_level);
                 running.node.rdma.want(plan.rdma.clone());
@@ -310,13 +310,13 @@ impl Server {
                 self.say_features();
             }
             Err(error) => {
-                tracing::warn!(%error, "control sent a message that cannot be used");
+                tracing::warn!(%error, "control sent an invalid message");
                 self.control = None;
             }
         }
     }
 
-    /// Shows what the host grants, where it has changed: devices come and go.
+    /// Publishes the feature report if it has changed, for example because a device appeared.
     fn say_features(&mut self) {
         let Some(running) = &self.running else { return };
         let (ways, rdma) = (running.ways.line(), running.node.rdma.line());
@@ -330,7 +330,7 @@ impl Server {
         if running.is_broken() {
             return Err(ServeError::WorkerGone);
         }
-        if self.figures.published.is_some_and(|at| at.elapsed() < CHORES_INTERVAL) {
+        if self.figures.published.is_some_and(|at| at.elapsed() < HOUSEKEEPING_INTERVAL) {
             return Ok(());
         }
         self.figures.published = Some(Instant::now());
@@ -372,17 +372,17 @@ impl Server {
     }
 }
 
-/// Keeps others out of the directory that the sockets are in. None where it cannot be locked.
+/// Locks the runtime directory against other dataplanes. Returns `None` if it cannot be locked.
 fn claim(runtime: &Path) -> Result<Option<Claim>, ServeError> {
     let failed = |source| ServeError::Socket { path: runtime.to_owned(), source };
-    if let Some(trouble) = directory::make(runtime, RUNTIME_MODE).map_err(failed)? {
-        tracing::warn!(directory = %runtime.display(), "{trouble}");
+    if let Some(warning) = directory::make(runtime, RUNTIME_MODE).map_err(failed)? {
+        tracing::warn!(directory = %runtime.display(), "{warning}");
     }
-    match Claim::take(runtime, FORMER_ENDS) {
+    match Claim::take(runtime, LOCK_TIMEOUT) {
         Ok(None) => Err(ServeError::Taken(runtime.to_owned())),
         Ok(claim) => Ok(claim),
         Err(error) => {
-            tracing::warn!(%error, directory = %runtime.display(), "nothing keeps a second dataplane out");
+            tracing::warn!(%error, directory = %runtime.display(), "cannot lock the runtime directory against a second dataplane");
             Ok(None)
         }
     }
@@ -401,7 +401,7 @@ fn listen(paths: &Paths) -> Result<UnixListener, ServeError> {
     Ok(listener)
 }
 
-/// Random, so that peers and control can tell two lives of this process apart.
+/// A random ID, by which peers and control detect a restart.
 fn instance() -> u64 {
     let mut bytes = [0; 8];
     match SystemRandom::new().fill(&mut bytes) {

@@ -1,4 +1,4 @@
-//! Starting the workers and the door, as control's first `Attach` says.
+//! Starts the workers, the connector and the tunnel thread with the settings in control's first `Attach`.
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::Path;
@@ -27,7 +27,7 @@ use crate::tunnel::{self, Message, Tunnels};
 use crate::ways::Ways;
 use crate::worker::{WorkerConfig, WorkerUp, start};
 
-/// A dataplane that runs.
+/// A running dataplane.
 pub(super) struct Running {
     pub(super) node: Arc<Node>,
     pub(super) link: Link,
@@ -35,21 +35,21 @@ pub(super) struct Running {
     pub(super) workers: Vec<WorkerUp>,
     pub(super) tunnels: Tunnels,
     pub(super) ways: Ways,
-    /// Rings when a peer has another address than those that were known.
+    /// Signalled when a new peer address is seen.
     pub(super) met: Arc<EventFd>,
     threads: Vec<JoinHandle<()>>,
 }
 
-/// Lanes that a dataplane may have, whatever the plan says: with 136 KiB each, they fit the memory that it may take.
+/// Lane limit of a dataplane, regardless of configuration. At 136 KiB each, they fit its memory budget.
 const LANES_MAX: u16 = 768;
-/// Lanes that one worker may have, however many workers there are.
+/// Lower bound of the per-worker lane limit, regardless of the number of workers.
 const LANES_OF_WORKER_MIN: u16 = 16;
 
 impl Running {
     /// Starts everything.
     ///
     /// # Errors
-    /// What could not be had.
+    /// Fails if any component cannot be started.
     pub(super) fn start(
         attach: &Attach<'_>,
         identity: &Identity,
@@ -60,10 +60,10 @@ impl Running {
         let topology = Topology::of_this_process()?;
         let cores = cores(attach, &topology);
         let count = cores.len() as u16;
-        let former = (Kept::open(state)?, Stock::open(state), Dictionaries::open(state)?);
+        let stores = (Kept::open(state)?, Stock::open(state), Dictionaries::open(state)?);
         let (seen, kept) = (FirstSeen::open(state)?, Arc::clone(listeners));
         let node =
-            Arc::new(Node::new((instance, identity.fingerprint()), seen, former, kept, Arc::clone(streams)));
+            Arc::new(Node::new((instance, identity.fingerprint()), seen, stores, kept, Arc::clone(streams)));
         node.rdma.run_at(memory_nodes(&topology, &cores));
         let link = Link::create(count, instance)?;
         let (tunnels, tunnel_inbox) = Tunnels::channel()?;
@@ -98,18 +98,18 @@ impl Running {
         }
         running.node.close_workers();
         let (door, node) = (running.door.handle(), Arc::clone(&running.node));
-        // The first to say so has said it.
+        // This is the only place that sets it.
         drop(node.tunnels.set(running.tunnels.clone()));
         running.threads.push(tunnel::start(tunnel_inbox, door, node)?);
         Ok(running)
     }
 
-    /// Whether a worker, or the tunnels' thread, has ended by itself: the process is of no use any more.
+    /// Whether a worker or the tunnel thread has exited, which is fatal for the process.
     pub(super) fn is_broken(&self) -> bool {
         self.threads.iter().any(JoinHandle::is_finished)
     }
 
-    /// Ends the workers, and waits for them and for what is to be kept of what they sent.
+    /// Stops the workers, and waits for them and for pending baseline writes.
     pub(super) fn stop(self) {
         self.tunnels.post(Message::Stop);
         for worker in 0..self.node.worker_count() {
@@ -117,7 +117,7 @@ impl Running {
         }
         for thread in self.threads {
             if thread.join().is_err() {
-                tracing::error!("a worker or the tunnels' thread had panicked");
+                tracing::error!("a worker or the tunnel thread panicked");
             }
         }
         self.node.kept.stop();
@@ -136,7 +136,7 @@ fn proactor(attach: &Attach<'_>) -> Options {
     }
 }
 
-/// The workers' cores: as named, or one per physical core away from control's.
+/// The workers' CPUs: as configured, or one per physical core, avoiding control's.
 fn cores(attach: &Attach<'_>, topology: &Topology) -> Vec<Option<usize>> {
     let named: Vec<usize> = attach
         .cores
@@ -152,13 +152,13 @@ fn cores(attach: &Attach<'_>, topology: &Topology) -> Vec<Option<usize>> {
     (0..workers).map(|worker| chosen.get(worker).copied()).collect()
 }
 
-/// Where the workers' buffers lie: at the node of the core that touches them first.
+/// The NUMA nodes of the workers' buffers, which are allocated on first touch.
 fn memory_nodes(topology: &Topology, cores: &[Option<usize>]) -> Vec<usize> {
     let runs = |core| cores.contains(&Some(core));
     topology.processors().iter().filter(|found| runs(found.core)).map(|found| found.node).collect()
 }
 
-/// Workers that are started without being asked for more: each costs buffers.
+/// Upper bound of the default worker count, because each worker needs buffers.
 const WORKERS_AUTO_MAX: usize = 8;
 
 fn listen(attach: &Attach<'_>) -> Result<Vec<SocketAddr>, ServeError> {
@@ -171,7 +171,7 @@ fn listen(attach: &Attach<'_>) -> Result<Vec<SocketAddr>, ServeError> {
     Ok(addresses.collect())
 }
 
-/// Takes lanes from the door to the workers.
+/// Passes lanes from the connector to the workers.
 struct Sink {
     node: Arc<Node>,
     turns: Turns,
@@ -182,7 +182,7 @@ struct Sink {
 impl LaneSink for Sink {
     fn dialling(&mut self, remote: SocketAddr) {
         if self.node.know_address(remote.ip()) {
-            // Fails only where the counter is full, and then it is heard anyway.
+            // This fails only if the counter is full, and then the reader wakes up anyway.
             let _ = self.met.write(1);
         }
     }
@@ -193,29 +193,29 @@ impl LaneSink for Sink {
             return self.tunnels.post(Message::Lane(Box::new(lane)));
         }
         let worker = self.turns.take(&lane.peer, self.node.worker_count());
-        let mut keeper = self.node.keeper.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        let was_failing = keeper.is_failing(&lane.peer);
+        let mut pool = self.node.keeper.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let was_failing = pool.is_failing(&lane.peer);
         match lane.direction {
-            Direction::Dialled => keeper.dialled(&lane.peer),
-            Direction::Accepted => keeper.accepted(&lane.peer),
+            Direction::Dialled => pool.dialled(&lane.peer),
+            Direction::Accepted => pool.accepted(&lane.peer),
         }
-        let is_back = was_failing && !keeper.is_failing(&lane.peer);
-        drop(keeper);
+        let is_back = was_failing && !pool.is_failing(&lane.peer);
+        drop(pool);
         if is_back {
-            tracing::info!(peer = %lane.peer, "the peer is reached again");
+            tracing::info!(peer = %lane.peer, "the peer is reachable again");
         }
         self.node.post(worker, Inbox::Lane(Box::new(lane)));
     }
 
     fn peer_copied(&mut self, peer: &PeerName, text: &str) {
-        // One worker is enough to tell control.
+        // One worker is enough to notify control.
         self.node.post(0, Inbox::DialFailed { peer: peer.clone(), text: text.into() });
     }
 
     fn dial_unanswered(&mut self, peer: &PeerName, text: &str) {
-        let keeper = self.node.keeper.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        let (lanes, _) = keeper.lanes(peer);
-        drop(keeper);
+        let pool = self.node.keeper.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let (lanes, _) = pool.lanes(peer);
+        drop(pool);
         tracing::debug!(%peer, lanes, text, "a dial is not answered yet");
         if lanes == 0 {
             self.node.post(0, Inbox::Unanswered { peer: peer.clone(), text: text.to_owned() });
@@ -226,13 +226,13 @@ impl LaneSink for Sink {
         if failed.purpose == Purpose::Tunnels {
             return self.tunnels.post(Message::DialFailed(failed));
         }
-        let mut keeper = self.node.keeper.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        let is_known = keeper.is_failing(&failed.peer);
+        let mut pool = self.node.keeper.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let is_known = pool.is_failing(&failed.peer);
         for _ in 0..failed.lanes {
-            keeper.failed(&failed.peer, Instant::now());
+            pool.failed(&failed.peer, Instant::now());
         }
-        drop(keeper);
-        // It is tried again and again: one line says so until the peer is back.
+        drop(pool);
+        // Dials are retried indefinitely, so warn only once until the peer is back.
         if is_known {
             tracing::debug!(peer = %failed.peer, reason = failed.reason, "dial failed again");
         } else {

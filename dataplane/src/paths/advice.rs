@@ -1,4 +1,4 @@
-//! What follows from the measurements of a path: advice to its workers, and what control hears. Made by the paths.
+//! The results of rate control for a path: pacing decisions for workers, and events for control.
 use std::time::{Duration, Instant};
 
 use dwcp_abi::link::{PathDecision, PathFigures};
@@ -6,59 +6,59 @@ use dwcp_engine::{Congestion, PathMode, Reason};
 
 use super::verdict::{self, Evidence};
 
-/// What a worker does about a path.
+/// The settings that a worker applies to its lanes on a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Advice {
-    /// Of lanes over TCP.
+    /// Rates of TCP lanes.
     pub(super) lanes_rates: Rates,
-    /// Of those over queue pairs: what the operator allows.
+    /// Rates of RDMA lanes, which follow only the configured limit.
     pub(super) pairs_rates: Rates,
-    /// Lanes that are enough; none = as configured.
+    /// The target number of lanes; `None` means as configured.
     pub lanes: Option<u16>,
-    /// Congestion control that suits it.
+    /// The congestion control algorithm for the path.
     pub congestion: Congestion,
-    /// Its round trip is not that of a local network.
+    /// Whether the RTT is longer than on a LAN.
     pub is_long: bool,
-    /// Most that it was seen to carry lately, or is paced to.
+    /// The highest recent delivery rate, or the pacing rate.
     pub carried_bytes_per_s: Option<u64>,
-    /// Most that it carries, where that was found by filling it.
+    /// The bottleneck rate, if it was found by saturating the path.
     pub found_bytes_per_s: Option<u64>,
-    /// What it carries in a round trip, in bytes; before that is known, a piece for each lane.
+    /// The bandwidth-delay product in bytes. Until it is known, one piece per lane.
     pub window_bytes: u64,
     /// When to measure next, in nanoseconds from now.
     pub span_ns: u64,
-    /// What control shall hear now.
+    /// A status update for control, if one is due.
     pub known: Option<Known>,
-    /// What was decided anew.
+    /// A changed decision, if there is one.
     pub decided: Option<Decided>,
 }
 
 impl Advice {
-    /// Of lanes over queue pairs, or over TCP.
+    /// The rates of RDMA lanes if `is_pair`, otherwise of TCP lanes.
     #[must_use]
     pub fn rates(&self, is_pair: bool) -> Rates {
         if is_pair { self.pairs_rates } else { self.lanes_rates }
     }
 }
 
-/// Ceilings of single lanes in bytes per second; none = unpaced.
+/// Per-lane pacing rates in bytes per second; `None` means unpaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rates {
-    /// Of a lane that had something to send lately.
+    /// For a lane that recently had data to send.
     pub(super) sharing: Option<u64>,
-    /// Of any other: what it may begin with.
+    /// The initial rate of an idle lane.
     pub(super) resting: Option<u64>,
 }
 
 impl Rates {
-    /// Of one that had something to send lately, or had not.
+    /// The rate of a recently active lane if `shares`, otherwise of an idle one.
     #[must_use]
     pub fn of(&self, shares: bool) -> Option<u64> {
         if shares { self.sharing } else { self.resting }
     }
 }
 
-/// What all lanes of a path do from now on.
+/// A decision that applies to all lanes of a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Decided {
     pub(super) mode: PathMode,
@@ -67,13 +67,13 @@ pub struct Decided {
     pub(super) reason: Reason,
     pub(super) congestion: Congestion,
     pub(super) rtt_min_us: u32,
-    /// What control knows that the path carries, in bytes per second; 0 = not found.
+    /// The bottleneck rate reported to control, in bytes per second; 0 if unknown.
     pub(super) rate: u64,
 }
 
 impl Decided {
-    /// As an event. `congestion` is the kernel's name of what the lanes use, where that was decided; empty = where it
-    /// is configured. What the kernel refused is not told.
+    /// Converts to an event. `congestion` is the kernel's name of the algorithm in use, or empty if it is fixed by
+    /// configuration. An algorithm that the kernel refused is not reported.
     #[must_use]
     pub fn event<'a>(&self, peer: &'a [u8], congestion: &str) -> PathDecision<'a> {
         PathDecision {
@@ -93,7 +93,7 @@ impl Decided {
     }
 }
 
-/// What control knows that a path carries, and since when.
+/// The bottleneck rate last reported to control, and when.
 #[derive(Debug)]
 pub(super) struct RateTold {
     bytes_per_s: u64,
@@ -109,21 +109,20 @@ impl RateTold {
         self.bytes_per_s
     }
 
-    /// Whether it is to hear that `found` is the rate now; 0 = none was found. It moves a little all the time: that is
-    /// no news.
+    /// Whether to report `found` (0 if unknown) as the new rate. Small fluctuations are not reported.
     pub(super) fn follow(&mut self, found: u64, now: Instant) -> bool {
-        let is_other = found.abs_diff(self.bytes_per_s) > self.bytes_per_s / 4;
-        // A radio link swings all day, and others have events, too.
+        let has_changed = found.abs_diff(self.bytes_per_s) > self.bytes_per_s / 4;
+        // A radio link fluctuates constantly and must not crowd out other events.
         let is_due = self.bytes_per_s == 0 || now.saturating_duration_since(self.since) >= RATE_INTERVAL;
-        let is_news = is_other && is_due;
-        if is_news {
+        let should_report = has_changed && is_due;
+        if should_report {
             *self = Self { bytes_per_s: found, since: now };
         }
-        is_news
+        should_report
     }
 }
 
-/// What control is told of a path.
+/// A path's status, as reported to control.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Known {
     pub(super) mode: PathMode,
@@ -135,7 +134,7 @@ pub struct Known {
 }
 
 impl Known {
-    /// As an event. `congestion` is the kernel's name of what the lanes use.
+    /// Converts to an event. `congestion` is the kernel's name of the algorithm in use.
     #[must_use]
     pub fn figures<'a>(&self, peer: &'a [u8], congestion: &'a [u8]) -> PathFigures<'a> {
         PathFigures {
@@ -155,5 +154,5 @@ impl Known {
     }
 }
 
-/// Between two rates that are told of one path.
+/// Minimum time between rate reports for one path.
 const RATE_INTERVAL: Duration = Duration::from_secs(60);

@@ -1,35 +1,34 @@
-//! What workers measured of a path, added up: for the next sample, since control last heard of it, and the most that it
-//! carried lately. Used by the paths, which decide what follows.
+//! Aggregates the workers' measurements of a path: per sample, per status report, and as a recent peak rate.
 use std::time::{Duration, Instant};
 
-/// What one worker measured of its lanes to a peer since it last said so.
+/// One worker's measurements of its lanes to a peer since its previous report.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Measured {
     /// Bytes acknowledged by the peer's kernel.
     pub delivered_bytes: u64,
-    /// Bytes sent by ours.
+    /// Bytes sent by the local kernel.
     pub sent_bytes: u64,
-    /// Of those, what was sent again.
+    /// The retransmitted part of `sent_bytes`.
     pub resent_bytes: u64,
-    /// Round-trip time of the busy lanes in nanoseconds; 0 = none is busy.
+    /// RTT of the busy lanes in nanoseconds; 0 if none is busy.
     pub rtt_ns: u64,
-    /// The least of any lane in nanoseconds; 0 = unknown.
+    /// Minimum RTT of any lane in nanoseconds; 0 if unknown.
     pub rtt_min_ns: u64,
     /// Lanes with something to send.
     pub busy: u16,
-    /// What those cannot use of their parts of the rate, in thousandths of one part.
+    /// The unused part of the busy lanes' rate shares, in thousandths of one share.
     pub spare_thousandths: u32,
-    /// Lanes that had something to send lately.
+    /// Lanes that recently had data to send.
     pub sharing: u16,
-    /// All of them.
+    /// All established lanes.
     pub standing: u16,
-    /// Time in which a lane had bytes under way or to send, in microseconds, over all of them.
+    /// Time with data in flight or queued, in microseconds, summed over all lanes.
     pub busy_us: u64,
-    /// Of that, with the other end's window as the limit.
+    /// The part of `busy_us` that was limited by the receive window.
     pub receiver_us: u64,
-    /// Of that, with the size of our buffer as the limit.
+    /// The part of `busy_us` that was limited by the send buffer.
     pub buffer_us: u64,
-    /// Whether all that there is to send waits for the jobs' own rates.
+    /// Whether all pending data is held back by per-job rate limits.
     pub rationed: bool,
 }
 
@@ -55,7 +54,7 @@ impl Gathered {
         self.delivered_bytes += measured.delivered_bytes;
         self.sent_bytes += measured.sent_bytes;
         self.resent_bytes += measured.resent_bytes;
-        // Lanes that carry more say more about the queue.
+        // Weight the RTT by bytes delivered, because busier lanes measure the queue better.
         let weight = u128::from(measured.delivered_bytes) + 1;
         if measured.rtt_ns > 0 {
             self.rtt_weighted += u128::from(measured.rtt_ns) * weight;
@@ -73,11 +72,11 @@ impl Gathered {
     }
 }
 
-/// What happened since control last heard of a path.
+/// Totals since the last status report to control.
 #[derive(Debug)]
 pub(super) struct Lately {
     pub(super) since: Instant,
-    /// What the operator allowed while there was something to send, in bytes per second; none = everything.
+    /// The configured rate limit while there was data to send, in bytes per second; `None` means unlimited.
     pub(super) configured: Option<u64>,
     pub(super) delivered_bytes: u64,
     pub(super) resent_bytes: u64,
@@ -87,7 +86,7 @@ pub(super) struct Lately {
     pub(super) receiver_us: u64,
     pub(super) buffer_us: u64,
     pub(super) rationed: bool,
-    /// Samples, and those in which it was used.
+    /// The number of samples, and of those in which the path was in use.
     pub(super) samples: u32,
     pub(super) samples_used: u32,
 }
@@ -110,13 +109,13 @@ impl Lately {
         }
     }
 
-    /// Whether it was used nearly all the time: the rest after a transfer says nothing of the path.
+    /// Whether the path was in use most of the time. Idle time after a transfer reveals nothing about it.
     pub(super) fn was_used(&self) -> bool {
         self.samples_used * 4 >= self.samples * 3
     }
 
     pub(super) fn add(&mut self, gathered: &Gathered, rtt_ns: u64) {
-        let is_used = gathered.samples_busy > 0 || gathered.delivered_bytes > UPKEEP_BYTES;
+        let is_used = gathered.samples_busy > 0 || gathered.delivered_bytes > IDLE_BYTES_MAX;
         self.samples += 1;
         self.samples_used += u32::from(is_used);
         self.delivered_bytes += gathered.delivered_bytes;
@@ -134,7 +133,7 @@ impl Lately {
     }
 }
 
-/// Most bytes per second of the latest ten to twenty seconds in which something was sent.
+/// The peak delivery rate over the last 10 to 20 seconds of activity.
 #[derive(Debug)]
 pub(super) struct Carried {
     since: Instant,
@@ -148,7 +147,7 @@ impl Carried {
     }
 
     pub(super) fn add(&mut self, bytes_per_s: u64, now: Instant) {
-        if now.saturating_duration_since(self.since) > CARRIED_SPAN {
+        if now.saturating_duration_since(self.since) > PEAK_WINDOW {
             *self = Self { since: now, latest: 0, before: self.latest };
         }
         self.latest = self.latest.max(bytes_per_s);
@@ -160,6 +159,6 @@ impl Carried {
     }
 }
 
-const CARRIED_SPAN: Duration = Duration::from_secs(10);
-/// What lanes without work say to each other in a sample, at most.
-const UPKEEP_BYTES: u64 = 16 * 1024;
+const PEAK_WINDOW: Duration = Duration::from_secs(10);
+/// Upper bound of the keepalive traffic of idle lanes in one sample.
+const IDLE_BYTES_MAX: u64 = 16 * 1024;

@@ -1,6 +1,6 @@
-//! The paths to all peers: what the workers measured of their lanes goes in, the rate and the number of lanes that
-//! follow come out. Workers look here about once a round trip, never per chunk. The decisions are the engine's
-//! ([`PathControl`]); what the operator allows is divided here.
+//! Pacing state of the network paths to all peers. Workers report their measurements about once per RTT, never per
+//! chunk, and get back pacing rates and a lane count. The engine's [`PathControl`] does the rate control; this module
+//! divides the configured rate limits among lanes.
 mod advice;
 mod measured;
 mod shares;
@@ -28,21 +28,21 @@ pub struct Paths {
     paths: HashMap<PeerId, Path>,
 }
 
-/// What the operator wants of the lanes to a peer. Rates are bytes per second; none = no ceiling.
+/// The configured limits for the lanes to a peer. Rates are in bytes per second; `None` means unlimited.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Terms {
-    /// Kind of path, fewest and most lanes.
+    /// The path mode and the minimum and maximum number of lanes.
     pub wish: PathWish,
-    /// Of all lanes to all peers.
+    /// Limit for all lanes to all peers.
     pub total: Option<u64>,
-    /// Of all lanes to this one.
+    /// Limit for all lanes to this peer.
     pub peer: Option<u64>,
-    /// Of each lane.
+    /// Limit for each lane.
     pub lane: Option<u64>,
 }
 
 impl Terms {
-    /// Whether there is any ceiling.
+    /// Whether any rate limit is set.
     #[must_use]
     pub fn have_ceiling(&self) -> bool {
         self.total.or(self.peer).or(self.lane).is_some()
@@ -52,28 +52,28 @@ impl Terms {
 #[derive(Debug)]
 struct Path {
     control: PathControl,
-    /// What is said of it next, and when.
+    /// Totals for the next status report.
     lately: Lately,
     since: Instant,
     gathered: Gathered,
     carried: Carried,
-    /// The same, whether there was enough to send or not.
+    /// The peak rate, including app-limited samples.
     most: Carried,
-    /// Somebody had something to send all through the last span.
+    /// Whether there was data to send throughout the last interval.
     was_busy: bool,
     rtt_min_ns: u64,
     terms: Terms,
     lanes: HashMap<u16, Lanes>,
-    /// Bytes per second of tunnels, and when that was said.
+    /// The tunnels' rate in bytes per second, and when it was reported.
     tunnels: Option<(u64, Instant)>,
     told: (PathMode, Option<u16>, Reason, Congestion),
     told_rate: RateTold,
-    /// Control has heard how it was while it was used.
+    /// Whether control has received a status from a period in which the path was in use.
     is_known: bool,
     decided: Option<Decided>,
 }
 
-/// Lanes of a worker to a peer.
+/// One worker's lanes to a peer.
 #[derive(Debug, Clone, Copy)]
 struct Lanes {
     busy: u16,
@@ -83,23 +83,23 @@ struct Lanes {
     seen: Instant,
 }
 
-/// A peer's part of what the operator allows.
+/// A peer's share of the configured limits.
 #[derive(Debug, Clone, Copy)]
 struct Share {
     rates: Rates,
-    /// Bytes per second of all together.
+    /// The sum over its lanes, in bytes per second.
     all: Option<u64>,
 }
 
 impl Paths {
-    /// How a path is to get on with others from now on.
+    /// Sets how a path competes with cross traffic.
     pub fn set_fairness(&mut self, peer: PeerId, fairness: Fairness) {
         if let Some(path) = self.paths.get_mut(&peer) {
             path.control.set_fairness(fairness);
         }
     }
 
-    /// Takes a worker's measurement and says what follows.
+    /// Records a worker's measurement and returns the resulting decision.
     pub fn report(
         &mut self,
         peer: PeerId,
@@ -119,7 +119,7 @@ impl Paths {
             path.rtt_min_ns = measured.rtt_min_ns;
         }
         let span = now.saturating_duration_since(path.since).as_nanos() as u64;
-        // The workers' clocks tick on their own: a sample that is nearly long enough is.
+        // The workers' timers are not aligned, so accept an interval that is slightly too short.
         if span + span / 8 >= path.control.span_ns() {
             path.step(peer, span, now);
         }
@@ -128,8 +128,8 @@ impl Paths {
         Advice { known: path.known(share.all, now), decided: path.decided.take(), ..path.advice(&share) }
     }
 
-    /// Takes what a peer's tunnels send, in bytes per second, over so many lanes with something to send. Says what each
-    /// of those lanes may; none = unpaced. Tunnels go before bulk, which gets what they leave.
+    /// Records the rate of a peer's tunnels, in bytes per second, and the number of their busy lanes. Returns the
+    /// pacing rate of each lane; `None` means unpaced. Tunnels take priority, and bulk gets the remainder.
     pub fn report_tunnels(
         &mut self,
         peer: PeerId,
@@ -141,7 +141,7 @@ impl Paths {
         path.tunnels = Some((bytes_per_s, now));
         let lanes = u64::from(lanes.max(1));
         let users = self.paths.values().filter(|path| path.tunnels_use(now) > 0).count().max(1) as u64;
-        let each = |rate: u64| (rate - rate / BULK_PART) / lanes;
+        let each = |rate: u64| (rate - rate / BULK_MIN_DIVISOR) / lanes;
         [terms.total.map(|rate| each(rate) / users), terms.peer.map(each)]
             .into_iter()
             .flatten()
@@ -149,31 +149,31 @@ impl Paths {
             .min()
     }
 
-    /// What the operator's ceilings leave to the lanes of a peer.
+    /// Computes a peer's share of the configured limits.
     fn share(&self, peer: PeerId, now: Instant) -> Share {
         let none = Share { rates: Rates { sharing: None, resting: None }, all: None };
         let Some(path) = self.paths.get(&peer).filter(|path| path.terms.have_ceiling()) else { return none };
         let tunnels = self.paths.values().map(|path| path.tunnels_use(now)).sum();
-        let total = path.terms.total.map(|rate| beside(rate, tunnels));
-        let own = path.terms.peer.map(|rate| beside(rate, path.tunnels_use(now)));
+        let total = path.terms.total.map(|rate| bulk_share(rate, tunnels));
+        let own = path.terms.peer.map(|rate| bulk_share(rate, path.tunnels_use(now)));
         let claims = self.paths.values().map(|path| path.claim(now));
         let lanes = path.claim(now).lanes;
         let sending = claims.clone().map(|claim| claim.lanes).sum();
-        let everywhere = self.paths.values().map(|path| path.standing(now)).sum();
+        let all_lanes = self.paths.values().map(|path| path.standing(now)).sum();
         let least = |rates: [Option<u64>; 3]| rates.into_iter().flatten().min().map(|rate| rate.max(1));
         let sharing = least([
             total.map(|rate| each_lane(rate, claims)),
             own.map(|rate| rate / lanes.max(1)),
             path.terms.lane,
         ]);
-        // Over a long path no kernel sends much at once: there a lane begins with its part of all.
+        // On a long path the kernel sends no large bursts, so an idle lane starts at its equal share of the total.
         let is_long = path.rtt_min_ns >= LONG_RTT_NS;
         let first = |rate, sending, standing| {
-            let beside = if is_long { standing } else { sending };
-            first_rate(rate, beside, standing)
+            let competing = if is_long { standing } else { sending };
+            first_rate(rate, competing, standing)
         };
         let resting = least([
-            total.map(|rate| first(rate, sending, everywhere)),
+            total.map(|rate| first(rate, sending, all_lanes)),
             own.map(|rate| first(rate, lanes, path.standing(now))),
             path.terms.lane,
         ]);
@@ -182,24 +182,23 @@ impl Paths {
     }
 }
 
-/// What tunnels leave to bulk.
-fn beside(rate: u64, tunnels: u64) -> u64 {
-    rate.saturating_sub(tunnels).max(rate / BULK_PART)
+/// The part of `rate` that tunnels leave to bulk.
+fn bulk_share(rate: u64, tunnels: u64) -> u64 {
+    rate.saturating_sub(tunnels).max(rate / BULK_MIN_DIVISOR)
 }
 
-/// Lanes that begin or end between two measurements bring about a thirtieth more than their parts (measured over
-/// loopback).
+/// Lanes that start or stop between measurements exceed their share by about 3% (measured over loopback).
 fn held(rate: u64) -> u64 {
     (rate - rate / 32).max(1)
 }
 
-/// A tenth is left to bulk whatever tunnels have to send.
-const BULK_PART: u64 = 10;
-/// Workers look at their lanes at least twice a second: who did not has none any more.
+/// Bulk always gets at least a tenth, however much tunnels have to send.
+const BULK_MIN_DIVISOR: u64 = 10;
+/// Workers report at least twice a second. One that is silent for this long has no lanes left.
 const STALE: Duration = Duration::from_secs(2);
-/// Control hears of a path so often at most.
+/// Minimum time between status reports for one path.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// Nothing arriving for so long is news; the first bytes over a satellite take half of that.
+/// Report a path as silent after this long without delivery. The first bytes over a satellite link take half of it.
 const SILENCE: Duration = Duration::from_secs(2);
 
 impl Path {
@@ -237,7 +236,7 @@ impl Path {
         self.lanes(now).map(|lanes| u64::from(lanes.standing)).sum()
     }
 
-    /// What its lanes can use of a ceiling that others share.
+    /// The path's demand on a shared limit.
     fn claim(&self, now: Instant) -> Claim {
         let most = [self.terms.peer, self.control.guidance().rate_bytes_per_s];
         let lanes = self.lanes(now).map(|lanes| u64::from(lanes.sharing)).sum();
@@ -253,13 +252,13 @@ impl Path {
         let gathered = std::mem::take(&mut self.gathered);
         let began = std::mem::replace(&mut self.since, now);
         if self.lately.delivered_bytes == 0 && (gathered.samples_busy == 0 || self.lately.busy_us == 0) {
-            // A rest before the first bytes says nothing about how fast they were.
+            // Idle time before the first bytes must not lower the reported rate.
             self.lately = Lately { configured: self.lately.configured, ..Lately::new(began) };
         }
         let rtt_ns = (gathered.rtt_weighted / gathered.rtt_weight.max(1)) as u64;
         let is_busy = gathered.samples_busy == gathered.samples;
         let was_busy = std::mem::replace(&mut self.was_busy, is_busy);
-        // On a short path a job may begin in the middle of a span, and be over before the next: that says little.
+        // On a short path a job may start and finish within an interval, so one busy interval is not a reliable sample.
         let arrived = gathered.delivered_bytes.saturating_mul(1_000_000_000) / span_ns.max(1);
         if is_busy && (was_busy || self.rtt_min_ns >= LONG_RTT_NS) {
             self.carried.add(arrived, now);
@@ -289,7 +288,7 @@ impl Path {
         self.tell((peer, now), rate_bytes_per_s, (mode, lanes, self.control.reason(), congestion));
     }
 
-    /// What the path carries, in bytes per second, where that was found by filling it.
+    /// The bottleneck rate in bytes per second, if it was found by saturating the path.
     fn found(&self) -> Option<u64> {
         let is_found = !matches!(self.control.reason(), Reason::Unknown | Reason::Searching);
         self.control.guidance().rate_bytes_per_s.filter(|_| is_found)
@@ -317,16 +316,16 @@ impl Path {
             tracing::info!(peer = peer.0, active_streams, target_streams, "Stream scaling triggered");
         }
         if before.3 != now.3 {
-            tracing::info!(peer = peer.0, congestion = ?now.3, "congestion control suits the path");
+            tracing::info!(peer = peer.0, congestion = ?now.3, "selected congestion control for the path");
         }
         if before.2 != now.2 {
             tracing::debug!(peer = peer.0, rate_bytes_per_s, reason = ?now.2, "path rate decided");
         }
     }
 
-    /// About once a second, while bytes move or should.
+    /// Returns a status report about once a second, while there is data to send.
     fn known(&mut self, configured: Option<u64>, now: Instant) -> Option<Known> {
-        // Lanes that are done by now have no part of it.
+        // Keep the last limit, because lanes that have finished no longer have a share.
         self.lately.configured = configured.or(self.lately.configured);
         let elapsed = now.saturating_duration_since(self.lately.since);
         let is_silent = self.lately.delivered_bytes == 0;
@@ -336,7 +335,7 @@ impl Path {
             return None;
         }
         let lately = std::mem::replace(&mut self.lately, Lately::new(now));
-        // That nothing arrives of what was sent is news in any case.
+        // Always report that sent data is not being delivered.
         let is_use = is_silent || lately.was_used();
         if self.is_known && !is_use {
             return None;
@@ -368,7 +367,7 @@ impl Path {
     fn advice(&self, share: &Share) -> Advice {
         let Guidance { rate_bytes_per_s, lanes, congestion, .. } = self.control.guidance();
         let busy = self.lanes.values().map(|lanes| u64::from(lanes.busy)).sum::<u64>().max(1);
-        // What lanes with small windows leave is for the others, which get at most twice their part.
+        // Share unused by window-limited lanes goes to the others, which get at most twice their equal share.
         let spare: u64 = self.lanes.values().map(|lanes| u64::from(lanes.spare_thousandths)).sum();
         let used = 1000 * busy - spare.min(500 * busy);
         let paced = rate_bytes_per_s.map(|rate| (rate.saturating_mul(1000) / used).max(1));
@@ -376,10 +375,10 @@ impl Path {
         let (sharing, resting) = (sharing.map(held), resting.map(held));
         let least = |allowed: Option<u64>| paced.into_iter().chain(allowed).min();
         let carried = rate_bytes_per_s.or(self.carried.most());
-        let round_trip = |rate: u64| u128::from(rate) * u128::from(self.rtt_min_ns) / 1_000_000_000;
-        // Before anything was carried, what lanes begin with is known.
+        let bdp = |rate: u64| u128::from(rate) * u128::from(self.rtt_min_ns) / 1_000_000_000;
+        // Before any rate is measured, assume one piece per lane.
         let first = u128::from(lanes.unwrap_or(0)) * u128::from(PIECE_BYTES);
-        let window = carried.map_or(first, round_trip);
+        let window = carried.map_or(first, bdp);
         Advice {
             lanes_rates: Rates { sharing: least(sharing), resting: least(resting) },
             pairs_rates: Rates { sharing, resting },

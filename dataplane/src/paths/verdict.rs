@@ -1,35 +1,35 @@
-//! What keeps a path from being faster, as `dwcp path` says it: the reason of its control, unless something outside of
-//! that is the limit. Used by the paths; pure.
+//! Determines what limits a path, for `dwcp path`. It is the rate controller's reason, unless an external limit
+//! applies. These are pure functions.
 use dwcp_abi::link::PathLimit;
 use dwcp_engine::Reason;
 
-/// What there was in the last second or so.
+/// Measurements from about the last second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Evidence {
-    /// Why its control chose the rate.
+    /// Why the rate controller chose its rate.
     pub(super) reason: Reason,
-    /// Bytes per second that arrived.
+    /// Delivery rate in bytes per second.
     pub(super) delivered: u64,
-    /// The most that arrived in a single measurement lately, also bytes per second.
+    /// The highest delivery rate of a recent sample, in bytes per second.
     pub(super) most: u64,
-    /// What its control allows; none = everything.
+    /// The rate controller's pacing rate; `None` means unpaced.
     pub(super) ceiling: Option<u64>,
-    /// What the operator allows; none = everything.
+    /// The configured limit; `None` means unlimited.
     pub(super) configured: Option<u64>,
-    /// Share of bytes that were sent again, in millionths.
+    /// Fraction of bytes that were retransmitted, in millionths.
     pub(super) resent_millionths: u32,
-    /// Time in which lanes had something in flight or to send, in microseconds.
+    /// Time with data in flight or queued, in microseconds.
     pub(super) busy_us: u64,
-    /// Of that, held back by the other end's window.
+    /// The part of `busy_us` that was limited by the receive window.
     pub(super) receiver_us: u64,
-    /// Of that, held back by the size of our buffer.
+    /// The part of `busy_us` that was limited by the send buffer.
     pub(super) buffer_us: u64,
-    /// Whether all that there was to send waited for the jobs' own rates.
+    /// Whether all pending data was held back by per-job rate limits.
     pub(super) rationed: bool,
 }
 
 impl Evidence {
-    /// `congestion` is the kernel's name of what the lanes use.
+    /// `congestion` is the kernel's name of the algorithm in use.
     pub(super) fn limit(&self, congestion: &[u8]) -> PathLimit {
         if self.rationed {
             return PathLimit::Configured;
@@ -49,8 +49,8 @@ impl Evidence {
             return PathLimit::Buffer;
         }
         match self.reason {
-            // Segments are large there, and a slow lane sends one in some seconds: few of them may fall into a second,
-            // and the first one is not full.
+            // Short paths use large segments, so a slow lane may send only one in several seconds. The average over one
+            // second is then unreliable, and the peak is used instead.
             Reason::Short if is_used(self.configured, self.most) => PathLimit::Configured,
             Reason::Searching | Reason::Room | Reason::Queue | Reason::Loss
                 if self.yields_to_losses(congestion) =>
@@ -65,7 +65,7 @@ impl Evidence {
         limited_us > 0 && limited_us >= self.busy_us / 2
     }
 
-    /// All but bbr halve their window, or nearly so, at each loss.
+    /// All algorithms but BBR roughly halve their window on each loss.
     fn yields_to_losses(&self, congestion: &[u8]) -> bool {
         self.resent_millionths > LOSSY_MILLIONTHS
             && !congestion.starts_with(b"bbr")
@@ -74,10 +74,10 @@ impl Evidence {
 }
 
 fn is_used(ceiling: Option<u64>, bytes_per_s: u64) -> bool {
-    ceiling.is_some_and(|ceiling| bytes_per_s as f64 >= ceiling as f64 * USED)
+    ceiling.is_some_and(|ceiling| bytes_per_s as f64 >= ceiling as f64 * BINDING_FRACTION)
 }
 
-/// The link's word for a reason.
+/// Converts a reason to its IPC form.
 pub(super) fn limit(reason: Reason) -> PathLimit {
     match reason {
         Reason::Unknown => PathLimit::Unknown,
@@ -90,9 +90,9 @@ pub(super) fn limit(reason: Reason) -> PathLimit {
     }
 }
 
-/// Share of a ceiling from which on it is what holds back.
-const USED: f64 = 0.8;
-/// From here on a loss comes before a window of some hundred segments has grown back.
+/// A limit counts as binding once this fraction of it is used.
+const BINDING_FRACTION: f64 = 0.8;
+/// Above this rate, the next loss comes before a window of a few hundred segments has recovered.
 const LOSSY_MILLIONTHS: u32 = 500;
 
 #[cfg(test)]
@@ -113,7 +113,7 @@ mod tests {
     };
 
     #[test]
-    fn what_holds_back_is_named() {
+    fn the_limiting_factor_is_identified() {
         let cases = [
             (EVIDENCE, PathLimit::Searching),
             (Evidence { configured: Some(11_000_000), ..EVIDENCE }, PathLimit::Configured),
@@ -162,6 +162,6 @@ mod tests {
             assert_eq!(evidence.limit(b"cubic"), limit, "{evidence:?}");
         }
         let lossy = Evidence { resent_millionths: 10_000, ..EVIDENCE };
-        assert_eq!(lossy.limit(b"bbr"), PathLimit::Searching, "it does not yield");
+        assert_eq!(lossy.limit(b"bbr"), PathLimit::Searching, "BBR does not back off on loss");
     }
 }

@@ -5,17 +5,17 @@ use ring::aead as ring;
 
 use super::{HEADER_LENGTH, RecordError, Suite, TAG_LENGTH};
 
-/// Who computes. Where a processor has VAES, the right one seals records of 16 KiB about twice as fast as the other.
+/// The AEAD implementation. On a CPU with VAES, the right choice seals 16 KiB records about twice as fast.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Library {
-    /// Has AES on vectors of 256 bits, and no wider.
+    /// Uses AES on 256-bit vectors, but no wider.
     Ring,
-    /// Has it on vectors of 512 bits, and else on none.
+    /// Uses AES on 512-bit vectors, or else no vector AES at all.
     AwsLc,
 }
 
 impl Library {
-    /// Asks what `crypto_gcm_avx512_enabled` of AWS-LC does.
+    /// Mirrors the check in AWS-LC's `crypto_gcm_avx512_enabled`.
     pub(super) fn fastest() -> Self {
         #[cfg(target_arch = "x86_64")]
         if is_x86_feature_detected!("avx512vl")
@@ -35,7 +35,7 @@ pub(super) enum Key {
     AwsLc(aws_lc::LessSafeKey),
 }
 
-/// What a record is sealed with beside the key: its nonce, and its header.
+/// A record's nonce and additional data (its header).
 pub(super) type Context = ([u8; 12], [u8; HEADER_LENGTH]);
 
 impl Key {
@@ -57,7 +57,7 @@ impl Key {
         })
     }
 
-    /// Fills `body`, which is exactly as long as plain bytes, content type and tag.
+    /// Fills `body`, whose length must be exactly that of the plaintext, content type and tag.
     pub(super) fn seal(
         &self,
         (nonce, header): Context,
@@ -70,8 +70,8 @@ impl Key {
                 inner[..plain.len()].copy_from_slice(plain);
                 inner[plain.len()] = content_type;
                 let (nonce, header) = (ring::Nonce::assume_unique_for_key(nonce), ring::Aad::from(header));
-                let made = key.seal_in_place_separate_tag(nonce, header, inner);
-                tag.copy_from_slice(made.or(Err(RecordError::Library))?.as_ref());
+                let computed = key.seal_in_place_separate_tag(nonce, header, inner);
+                tag.copy_from_slice(computed.or(Err(RecordError::Library))?.as_ref());
                 Ok(())
             }
             Self::AwsLc(key) => {
@@ -84,7 +84,7 @@ impl Key {
         }
     }
 
-    /// Fills `inner`, which is exactly a tag shorter than `body`. After an error it holds nothing that may be used.
+    /// Fills `inner`, which must be exactly one tag shorter than `body`. After an error its contents must not be used.
     pub(super) fn open(
         &self,
         (nonce, header): Context,

@@ -1,10 +1,10 @@
-//! The TLS 1.3 record layer (RFC 8446 §5.2) of a lane after its handshake: [`Sealer`] for one direction,
-//! [`Opener`] for the other.
+//! The TLS 1.3 record layer (RFC 8446 §5.2) of an established lane: [`Sealer`] for sending and [`Opener`] for
+//! receiving.
 //!
-//! The door makes the handshake with rustls and hands over the traffic secrets; workers seal and open with their
-//! own buffers, so that no byte is copied that need not be and nothing is allocated per record. It moves no bytes
-//! over sockets, and it speaks of TLS only what lanes use: application data and alerts. Keys are never updated
-//! within a lane; [`Sealer::needs_retirement`] says when a lane must be replaced instead.
+//! The connector performs the handshake with rustls and extracts the traffic secrets. Workers then seal and open
+//! records in their own buffers, without extra copies or per-record allocation. This module does no I/O and supports
+//! only application data and alerts. There is no key update: [`Sealer::needs_retirement`] indicates when a lane must be
+//! replaced instead.
 mod cipher;
 mod open;
 mod seal;
@@ -19,16 +19,16 @@ pub use secrets::{DirectionSecrets, LaneSecrets, Suite};
 /// Bytes before the protected part: type, version, length.
 pub const HEADER_LENGTH: usize = 5;
 
-/// Most plain bytes in a record (RFC 8446 §5.1).
+/// Maximum plaintext length of a record (RFC 8446 §5.1).
 pub const PLAIN_MAX: usize = 1 << 14;
 
-/// Most bytes behind a record's header (RFC 8446 §5.2).
+/// Maximum length of a record after its header (RFC 8446 §5.2).
 pub const BODY_MAX: usize = PLAIN_MAX + 256;
 
-/// What a record adds to its plain bytes: header, inner content type, tag.
+/// Per-record overhead: header, inner content type and tag.
 pub const OVERHEAD: usize = HEADER_LENGTH + 1 + TAG_LENGTH;
 
-/// Bytes of the authentication tag of either suite.
+/// Length of the authentication tag, which is the same for all suites.
 pub const TAG_LENGTH: usize = 16;
 
 /// Sealed records after which a lane is retired. This leaves ample time to drain it before [`RECORDS_MAX`].
@@ -44,14 +44,14 @@ static RETIREMENT: LazyLock<u64> = LazyLock::new(|| {
     lowered.map_or(RETIREMENT_RECORDS, |records: u64| records.min(RETIREMENT_RECORDS))
 });
 
-/// Records that a key may protect at all: 2^24.5, RFC 8446 §5.5.
+/// The usage limit of a key: 2^24.5 records (RFC 8446 §5.5).
 const RECORDS_MAX: u64 = 23_726_566;
 
 const TYPE_ALERT: u8 = 21;
 const TYPE_APPLICATION_DATA: u8 = 23;
 const ALERT_CLOSE_NOTIFY: u8 = 0;
 
-/// Why a record cannot be sealed or opened. Every one of them ends the lane.
+/// Why a record cannot be sealed or opened. Each error is fatal for the lane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
     /// The output slice is shorter than the result.
@@ -59,47 +59,47 @@ pub enum RecordError {
     NoRoom {
         /// Bytes needed.
         needed: usize,
-        /// Bytes there.
+        /// Bytes available.
         room: usize,
     },
     /// The header is not that of a protected record.
     #[error("record header {header:02x?} is not that of an encrypted record")]
     Header {
-        /// What was found.
+        /// The header that was received.
         header: [u8; HEADER_LENGTH],
     },
     /// The header and the number of bytes given do not agree.
-    #[error("record has {found} bytes, its header says {expected}")]
+    #[error("record has {found} bytes, but its header specifies {expected}")]
     Length {
-        /// By the header.
+        /// The length in the header.
         expected: usize,
-        /// Given.
+        /// The actual length.
         found: usize,
     },
-    /// The record was changed, lost its place in the stream, or belongs to another lane.
+    /// The record was modified or reordered, or belongs to another lane.
     #[error("record cannot be authenticated")]
     Forged,
-    /// The peer broke off.
+    /// The peer sent a fatal alert.
     #[error("peer sent the TLS alert {code}")]
     Alert {
         /// Alert description (RFC 8446 §6).
         code: u8,
     },
-    /// Neither data nor an alert: nothing that a lane carries.
+    /// The record is neither application data nor an alert.
     #[error("record carries the unexpected content type {content_type}")]
     ContentType {
-        /// Inner content type; 0 where there is none at all.
+        /// Inner content type; 0 if it is missing.
         content_type: u8,
     },
-    /// The key has protected as many records as it may.
-    #[error("the lane has carried all the records that its key may protect")]
+    /// The key has reached its usage limit.
+    #[error("the lane's key has reached its record limit")]
     Exhausted,
-    /// The cryptographic library refused; nothing that input can cause.
-    #[error("the cryptographic library refused")]
+    /// The cryptographic library failed. No input can cause this.
+    #[error("the cryptographic library failed")]
     Library,
 }
 
-/// How far a direction has come: its nonces, and how many records remain.
+/// The IV and sequence number of one direction.
 #[derive(Debug)]
 struct Sequence {
     iv: [u8; 12],
@@ -107,7 +107,7 @@ struct Sequence {
 }
 
 impl Sequence {
-    /// Nonce of the next record: the sequence number, big-endian, over the IV (RFC 8446 §5.3).
+    /// The next record's nonce: the IV XOR the big-endian sequence number (RFC 8446 §5.3).
     fn nonce(&self) -> Result<[u8; 12], RecordError> {
         if self.next >= RECORDS_MAX {
             return Err(RecordError::Exhausted);
@@ -119,7 +119,7 @@ impl Sequence {
         Ok(nonce)
     }
 
-    /// The record of the last nonce was used.
+    /// Moves to the next record.
     fn advance(&mut self) {
         self.next += 1;
     }

@@ -1,32 +1,32 @@
-//! Protected records into plain bytes: the receiving direction of a lane. Called by workers for what arrived; it
-//! neither reads from sockets nor keeps parts of records.
+//! Decrypts the records that a lane receives. Called by workers; it neither reads from sockets nor buffers partial
+//! records.
 use super::cipher::Key;
 use super::{
     ALERT_CLOSE_NOTIFY, BODY_MAX, DirectionSecrets, HEADER_LENGTH, OPENER_MARGIN, PLAIN_MAX, RETIREMENT,
     RecordError, Sequence, TAG_LENGTH, TYPE_ALERT, TYPE_APPLICATION_DATA,
 };
 
-/// Opens what the peer sends on a lane.
+/// Opens the records that the peer sends on a lane.
 #[derive(Debug)]
 pub struct Opener {
     key: Key,
     pub(super) sequence: Sequence,
 }
 
-/// What a record held.
+/// The contents of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Opened {
-    /// So many plain bytes, at the front of the output.
+    /// This many bytes of plaintext, at the start of the output.
     Data(usize),
-    /// The peer has ended the lane in good order; nothing follows.
+    /// The peer closed the lane cleanly.
     CloseNotify,
 }
 
 impl Opener {
-    /// Continues where the handshake ended.
+    /// Continues from the handshake's sequence number.
     ///
     /// # Errors
-    /// [`RecordError::Library`] where the library refuses the key.
+    /// [`RecordError::Library`] if the library rejects the key.
     pub fn new(secrets: &DirectionSecrets) -> Result<Self, RecordError> {
         let (key, sequence) = secrets.key()?;
         Ok(Self { key, sequence })
@@ -37,10 +37,10 @@ impl Opener {
         Self { key, sequence }
     }
 
-    /// Bytes of the whole record, header included, that begins with `header`.
+    /// Returns the length of the record that starts with `header`, including the header.
     ///
     /// # Errors
-    /// [`RecordError::Header`] where no protected record begins so.
+    /// [`RecordError::Header`] if it is not the header of an encrypted record.
     pub fn record_length(header: &[u8; HEADER_LENGTH]) -> Result<usize, RecordError> {
         let [content_type, major, minor, high, low] = *header;
         let body_length = usize::from(u16::from_be_bytes([high, low]));
@@ -51,18 +51,18 @@ impl Opener {
         Ok(HEADER_LENGTH + body_length)
     }
 
-    /// Bytes of output that [`Self::open`] needs for a record of so many bytes: those of the plain text, and of the
-    /// content type and padding behind it, which the next record may overwrite.
+    /// The output length that [`Self::open`] needs for a record of this length. It includes the content type and
+    /// padding after the plaintext, which the next record may overwrite.
     #[must_use]
     pub const fn room_for(record_length: usize) -> usize {
         record_length.saturating_sub(HEADER_LENGTH + TAG_LENGTH)
     }
 
-    /// Opens one whole record (header and body) into the front of `out`, which must have room for its plain bytes.
-    /// The record is spent: its bytes are whatever the library left there.
+    /// Opens one complete record into the start of `out`, which must be large enough. The contents of `record` are
+    /// unspecified afterwards.
     ///
     /// # Errors
-    /// Any [`RecordError`]. After one the lane must end: the stream has lost its place.
+    /// Any [`RecordError`]. The lane must then be closed, because the stream cannot be resynchronised.
     pub fn open(&mut self, record: &mut [u8], out: &mut [u8]) -> Result<Opened, RecordError> {
         let found = record.len();
         let Some((header, body)) = record.split_first_chunk_mut() else {
@@ -86,7 +86,7 @@ impl Opener {
     }
 }
 
-/// Splits plain text, content type and zero padding (RFC 8446 §5.4).
+/// Splits plaintext, content type and zero padding (RFC 8446 §5.4).
 fn content(inner: &[u8]) -> Result<Opened, RecordError> {
     if inner.len() > PLAIN_MAX + 1 {
         return Err(RecordError::Length { expected: PLAIN_MAX + 1, found: inner.len() });

@@ -1,12 +1,11 @@
-//! Plain bytes into protected records: the sending direction of a lane. Called by workers for what they are about
-//! to send.
+//! Encrypts the data that a lane sends into records. Called by workers.
 use super::cipher::Key;
 use super::{
     ALERT_CLOSE_NOTIFY, DirectionSecrets, HEADER_LENGTH, OVERHEAD, PLAIN_MAX, RETIREMENT, RecordError,
     Sequence, TYPE_ALERT, TYPE_APPLICATION_DATA,
 };
 
-/// Seals what this node sends on a lane.
+/// Seals the records that this node sends on a lane.
 #[derive(Debug)]
 pub struct Sealer {
     key: Key,
@@ -14,10 +13,10 @@ pub struct Sealer {
 }
 
 impl Sealer {
-    /// Continues where the handshake ended.
+    /// Continues from the handshake's sequence number.
     ///
     /// # Errors
-    /// [`RecordError::Library`] where the library refuses the key.
+    /// [`RecordError::Library`] if the library rejects the key.
     pub fn new(secrets: &DirectionSecrets) -> Result<Self, RecordError> {
         let (key, sequence) = secrets.key()?;
         Ok(Self { key, sequence })
@@ -28,11 +27,12 @@ impl Sealer {
         Self { key, sequence }
     }
 
-    /// Seals all of `plain` into records of at most [`PLAIN_MAX`] plain bytes at the front of `out`, and says how
-    /// many bytes they take: [`sealed_length`] of `plain.len()`. Empty `plain` makes one empty record.
+    /// Seals `plain` into records of at most [`PLAIN_MAX`] plaintext bytes at the start of `out`. Returns their total
+    /// length, which is [`sealed_length`] of `plain.len()`. Empty input produces one empty record.
     ///
     /// # Errors
-    /// [`RecordError::NoRoom`], with nothing sealed; [`RecordError::Exhausted`], after which the lane must end.
+    /// [`RecordError::OutputTooShort`], with nothing sealed; [`RecordError::Exhausted`], after which the lane must be
+    /// closed.
     pub fn seal(&mut self, plain: &[u8], out: &mut [u8]) -> Result<usize, RecordError> {
         let needed = sealed_length(plain.len());
         let room = out.len();
@@ -79,14 +79,14 @@ impl Sealer {
     }
 }
 
-/// Bytes that [`Sealer::seal`] makes of so many plain bytes.
+/// The output length of [`Sealer::seal`] for this much plaintext.
 #[must_use]
 pub const fn sealed_length(plain_length: usize) -> usize {
     let records = if plain_length == 0 { 1 } else { plain_length.div_ceil(PLAIN_MAX) };
     plain_length + records * OVERHEAD
 }
 
-/// Version 0x0303 stands there for the sake of middleboxes (RFC 8446 §5.1). The body fits: PLAIN_MAX + 17.
+/// The legacy version 0x0303 is for middleboxes (RFC 8446 §5.1). The length fits, being at most `PLAIN_MAX + 17`.
 fn record_header(body_length: usize) -> [u8; HEADER_LENGTH] {
     [TYPE_APPLICATION_DATA, 3, 3, (body_length >> 8) as u8, body_length as u8]
 }

@@ -1,11 +1,11 @@
-//! The secrets of a lane: what rustls gives out after a handshake, in the form that the record layer takes.
-//! Made by the door, spent by a worker; it derives nothing itself.
+//! A lane's traffic secrets, converted from the form in which rustls exports them. The connector creates them and a
+//! worker consumes them. No keys are derived here.
 use rustls::{ConnectionTrafficSecrets, ExtractedSecrets};
 
 use super::cipher::{Key, Library};
 use super::{RecordError, Sequence};
 
-/// Cipher suites that a lane may have.
+/// The supported cipher suites.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Suite {
     /// `TLS_AES_128_GCM_SHA256`.
@@ -26,17 +26,17 @@ pub struct DirectionSecrets {
 /// Both directions of a lane.
 #[derive(Debug)]
 pub struct LaneSecrets {
-    /// For what this node sends.
+    /// Secrets for sending.
     pub send: DirectionSecrets,
-    /// For what the peer sends.
+    /// Secrets for receiving.
     pub receive: DirectionSecrets,
 }
 
 impl LaneSecrets {
-    /// Takes what [`rustls::Connection::dangerous_extract_secrets`] gave.
+    /// Converts the result of [`rustls::Connection::dangerous_extract_secrets`].
     ///
     /// # Errors
-    /// [`RecordError::Library`] for a suite that lanes do not have.
+    /// [`RecordError::Library`] for an unsupported suite.
     pub fn from_extracted(extracted: ExtractedSecrets) -> Result<Self, RecordError> {
         Ok(Self {
             send: DirectionSecrets::from_traffic(extracted.tx)?,
@@ -74,7 +74,7 @@ impl DirectionSecrets {
     }
 }
 
-/// Shows no secret.
+/// Omits the key and IV.
 impl std::fmt::Debug for DirectionSecrets {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let mut shown = f.debug_struct("DirectionSecrets");

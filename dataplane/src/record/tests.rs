@@ -1,4 +1,4 @@
-//! The record layer against rustls, and against damage.
+//! Tests the record layer against rustls, and with corrupted input.
 use std::io::{Read as _, Write as _};
 
 use rustls::{CipherSuite, Connection};
@@ -20,7 +20,7 @@ fn secrets(connection: Connection) -> LaneSecrets {
     LaneSecrets::from_extracted(connection.dangerous_extract_secrets().expect("secrets")).expect("suite")
 }
 
-/// Both directions between two lanes: near's sealer, far's opener.
+/// One direction of a lane: the near side's sealer and the far side's opener.
 fn lane(suite: CipherSuite) -> (Sealer, Opener) {
     let (near, far) = connected(suite);
     let (near, far) = (secrets(near), secrets(far));
@@ -33,9 +33,9 @@ fn pattern(length: usize) -> Vec<u8> {
 
 fn seal(sealer: &mut Sealer, plain: &[u8]) -> Vec<u8> {
     let mut out = vec![0xee; sealed_length(plain.len()) + 3];
-    let length = sealer.seal(plain, &mut out).expect("room");
+    let length = sealer.seal(plain, &mut out).expect("large enough");
     assert_eq!(length, sealed_length(plain.len()));
-    assert_eq!(out.split_off(length), [0xee; 3], "nothing behind the records is touched");
+    assert_eq!(out.split_off(length), [0xee; 3], "bytes after the records are untouched");
     out
 }
 
@@ -121,7 +121,7 @@ fn sequence_numbers_continue_after_data_in_tls() {
 }
 
 #[test]
-fn every_changed_bit_is_found() {
+fn every_flipped_bit_is_detected() {
     let (mut sealer, _) = lane(SUITES[0]);
     let sealed = seal(&mut sealer, b"some plain text");
     for (bit, library) in (0..sealed.len() * 8).flat_map(|bit| LIBRARIES.map(|library| (bit, library))) {
@@ -139,8 +139,8 @@ fn every_changed_bit_is_found() {
     }
 }
 
-/// A lane with fixed keys: a handshake for every bit would take long.
-fn lane_again() -> (Sealer, Opener) {
+/// A lane with fixed keys, because a handshake for each bit would be slow.
+fn fixed_lane() -> (Sealer, Opener) {
     lane_of(Library::fastest(), Suite::Aes128Gcm)
 }
 
@@ -151,7 +151,7 @@ fn lane_of(library: Library, suite: Suite) -> (Sealer, Opener) {
     (Sealer::from_parts(key(), start()), Opener::from_parts(key(), start()))
 }
 
-/// Whichever of them this processor takes is compared with rustls.
+/// The other tests compare the library that this CPU selects with rustls.
 #[test]
 fn both_libraries_make_and_read_the_same_records() {
     for suite in [Suite::Aes128Gcm, Suite::Aes256Gcm, Suite::ChaCha20Poly1305] {
@@ -168,7 +168,7 @@ fn both_libraries_make_and_read_the_same_records() {
 }
 
 #[test]
-fn order_and_repetition_are_found() {
+fn reordering_and_replay_are_detected() {
     for (first, second) in [(1, 0), (0, 0), (0, 2)] {
         let (mut sealer, mut opener) = lane(SUITES[1]);
         let sealed = [b"one", b"two", b"six"].map(|plain| seal(&mut sealer, plain));
@@ -183,11 +183,11 @@ fn order_and_repetition_are_found() {
 }
 
 #[test]
-fn the_directions_and_other_lanes_have_other_keys() {
+fn each_direction_and_lane_has_its_own_key() {
     let (mut sealer, _) = lane(SUITES[0]);
-    let (_, mut stranger) = lane(SUITES[0]);
+    let (_, mut other_lane) = lane(SUITES[0]);
     let sealed = seal(&mut sealer, b"plain");
-    assert_eq!(stranger.open(&mut sealed.to_vec(), &mut [0; 64]), Err(RecordError::Forged));
+    assert_eq!(other_lane.open(&mut sealed.to_vec(), &mut [0; 64]), Err(RecordError::Forged));
     let (near, _) = connected(SUITES[0]);
     let secrets = secrets(near);
     let sealed = seal(&mut Sealer::new(&secrets.send).expect("key"), b"plain");
@@ -197,7 +197,7 @@ fn the_directions_and_other_lanes_have_other_keys() {
 
 #[test]
 fn truncated_and_misfit_records_are_refused() {
-    let (mut sealer, mut opener) = lane_again();
+    let (mut sealer, mut opener) = fixed_lane();
     let sealed = seal(&mut sealer, b"plain");
     for end in 0..sealed.len() {
         let failed = opener.open(&mut sealed[..end].to_vec(), &mut [0; 64]).expect_err("truncated");
@@ -233,11 +233,11 @@ fn headers_are_checked() {
 #[test]
 fn alerts_and_handshake_messages_end_the_lane() {
     let inner = |content: &[u8]| {
-        let (mut sealer, mut opener) = lane_again();
+        let (mut sealer, mut opener) = fixed_lane();
         let mut record = vec![0; content.len() + HEADER_LENGTH + TAG_LENGTH];
-        // The sealer appends one content type; the last byte of `content` stands for it.
+        // The sealer appends one content type byte, which is taken from the end of `content`.
         let (kind, plain) = content.split_last().expect("not empty");
-        sealer.seal_record(*kind, plain, &mut record).expect("room");
+        sealer.seal_record(*kind, plain, &mut record).expect("large enough");
         let mut out = vec![0; Opener::room_for(record.len())];
         opener.open(&mut record.to_vec(), &mut out)
     };
@@ -246,7 +246,7 @@ fn alerts_and_handshake_messages_end_the_lane() {
     assert_eq!(inner(&[1, 0, 0, TYPE_ALERT]), Err(RecordError::ContentType { content_type: TYPE_ALERT }));
     assert_eq!(inner(&[24, 0, 0, 1, 0, 22]), Err(RecordError::ContentType { content_type: 22 }));
     assert_eq!(inner(&[0]), Err(RecordError::ContentType { content_type: 0 }));
-    assert_eq!(inner(&[5, 6, 23, 0, 0]), Ok(Opened::Data(2)), "padding is taken off");
+    assert_eq!(inner(&[5, 6, 23, 0, 0]), Ok(Opened::Data(2)), "padding is removed");
     assert_eq!(inner(&[0; 300]), Err(RecordError::ContentType { content_type: 0 }));
     let too_long = Err(RecordError::Length { expected: PLAIN_MAX + 1, found: PLAIN_MAX + 2 });
     assert_eq!(inner(&[23; PLAIN_MAX + 2]), too_long);
@@ -254,7 +254,7 @@ fn alerts_and_handshake_messages_end_the_lane() {
 
 #[test]
 fn a_key_is_retired_in_time() {
-    let (mut sealer, mut opener) = lane_again();
+    let (mut sealer, mut opener) = fixed_lane();
     assert!(!sealer.needs_retirement() && !opener.needs_retirement());
     (sealer.sequence.next, opener.sequence.next) = (RETIREMENT_RECORDS - 1, RETIREMENT_RECORDS - 1);
     let sealed = seal(&mut sealer, b"the last but not quite");

@@ -1,6 +1,6 @@
-//! The other end of [`super::asking`]: keeps the file that a lane's frames may name. It is the one of the latest
-//! question, and goes when the next one comes: whatever was coded after it has come before, for a lane keeps its
-//! frames in order. A peer may ask as often as it likes: one question at a time is looked into, and the latest next.
+//! Answers the baseline queries of [`super::asking`], and holds the file that the lane's delta frames reference. Each
+//! query releases the previous file. That is safe because a lane is ordered, so all deltas against it have arrived.
+//! However often a peer asks, one query is processed at a time, followed by the latest.
 use std::sync::Arc;
 
 use dwcp_abi::wire::{Held, TunnelKind, tunnel_frame};
@@ -8,12 +8,12 @@ use dwcp_hde::MemoryBaseline;
 
 use super::reading::{Content, Order};
 
-/// What a lane's peer asked for.
+/// The state of the peer's queries on one lane.
 #[derive(Default)]
 pub(super) struct Answering {
-    /// Of the latest question.
+    /// The number of the latest query.
     number: u64,
-    /// What it is about, until somebody looks for that.
+    /// The queried file, until loading starts.
     question: Option<Held>,
     is_reading: bool,
     says: Option<Held>,
@@ -36,7 +36,7 @@ impl Answering {
         }
     }
 
-    /// What is to be read now.
+    /// Returns the next file to load.
     pub(super) fn poll_order(&mut self) -> Option<Order> {
         if self.is_reading {
             return None;
@@ -46,13 +46,13 @@ impl Answering {
         Some(Order::Asked(self.number, held))
     }
 
-    /// Writes the answer, once there is one.
+    /// Writes the reply frame, once it is ready.
     pub(super) fn poll_frame(&mut self, bytes: &mut [u8]) -> Option<usize> {
         let held = self.says.take()?;
         tunnel_frame(TunnelKind::Found, 0, 0, self.number, &held, bytes).ok()
     }
 
-    /// What frames may name.
+    /// The baseline that delta frames may reference.
     pub(super) fn baseline(&self) -> Option<MemoryBaseline<'_>> {
         let Content { held, bytes } = &**self.content.as_ref()?;
         Some(MemoryBaseline::named(held.content, bytes))
@@ -68,28 +68,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_a_thousand_questions_two_are_looked_into_and_the_last_is_answered() {
+    fn only_the_first_and_last_of_many_queries_are_loaded() {
         let held = |length| Held { length, ..Held::NOTHING };
         let content =
             |length| Some(Arc::new(Content { held: held(length), bytes: vec![0; length as usize] }));
-        let (mut answering, mut bytes) = (Answering::default(), [0; 100]);
-        answering.handle_question(1, held(1));
-        assert!(matches!(answering.poll_order(), Some(Order::Asked(1, _))));
+        let (mut replies, mut bytes) = (Answering::default(), [0; 100]);
+        replies.handle_question(1, held(1));
+        assert!(matches!(replies.poll_order(), Some(Order::Asked(1, _))));
         for number in 2..=1000 {
-            answering.handle_question(number, held(number));
-            assert!(answering.poll_order().is_none(), "{number}");
+            replies.handle_question(number, held(number));
+            assert!(replies.poll_order().is_none(), "{number}");
         }
-        answering.handle_question(7, held(7));
-        answering.handle_found(1, content(1));
-        assert_eq!((answering.poll_frame(&mut bytes), answering.memory_bytes()), (None, 0));
-        let Some(Order::Asked(1000, asked)) = answering.poll_order() else {
-            panic!("the last is looked for")
+        replies.handle_question(7, held(7));
+        replies.handle_found(1, content(1));
+        assert_eq!((replies.poll_frame(&mut bytes), replies.memory_bytes()), (None, 0));
+        let Some(Order::Asked(1000, asked)) = replies.poll_order() else {
+            panic!("the last query is loaded")
         };
         assert_eq!(asked, held(1000));
-        answering.handle_found(1000, content(1000));
-        assert!(answering.poll_frame(&mut bytes).is_some() && answering.poll_frame(&mut bytes).is_none());
-        assert_eq!(answering.memory_bytes(), 1000);
-        answering.handle_question(1001, Held::NOTHING);
-        assert!(answering.poll_order().is_none() && answering.baseline().is_none());
+        replies.handle_found(1000, content(1000));
+        assert!(replies.poll_frame(&mut bytes).is_some() && replies.poll_frame(&mut bytes).is_none());
+        assert_eq!(replies.memory_bytes(), 1000);
+        replies.handle_question(1001, Held::NOTHING);
+        assert!(replies.poll_order().is_none() && replies.baseline().is_none());
     }
 }

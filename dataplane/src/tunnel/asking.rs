@@ -1,10 +1,11 @@
-//! Finds a file that the peer has and that a connection's bytes are like, so that its frames are coded as differences
-//! to that. Used by [`super::memory`], for one lane each.
+//! Finds a file that the peer has and that resembles a connection's data, so that frames can be sent as deltas against
+//! it. [`super::memory`] keeps one instance per lane.
 //!
-//! One bulky connection at a time has its turn: some hundred KiB of it are compared with what went to the peer and what
-//! came from it; the best of that is read, and the peer is asked whether it still has it ([`super::answering`]). From
-//! its answer on frames may name it, until another one is sought or nothing is: the peer hears of that in order with
-//! the frames. Only the connection's own bytes decide: what another one says must not show in the length of its frames.
+//! One bulk connection is selected at a time. A sample of its data is compared with the files sent to and received from
+//! the peer. The best match is loaded, and the peer is asked whether it still has it ([`super::answering`]). Once it
+//! confirms, frames may reference the file until another query replaces or cancels it; queries are ordered with the
+//! frames. Only the connection's own data is sampled, so that frame lengths cannot leak the contents of another
+//! connection.
 use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::{ContentId, Held, TunnelKind, tunnel_frame};
@@ -14,41 +15,41 @@ use super::past::Key;
 use super::reading::{Order, Version};
 use crate::baselines::Features;
 
-/// What a lane's peer is asked for.
+/// The state of this node's queries on one lane.
 #[derive(Default)]
 pub(super) struct Asking {
-    /// Bytes of all connections that pass before the next one has its turn.
+    /// Bytes to skip, over all connections, before the next connection is selected.
     rest_bytes: u64,
-    /// The connection that is looked at, until it is silent for a while or like nothing.
+    /// The selected connection, until it goes idle or matches nothing.
     turn: Option<Key>,
     has_spoken: bool,
     spoke_at: Option<Instant>,
-    /// Its latest bytes, if they were coded after no file.
+    /// Features of its recent data that was not delta-encoded.
     sample: Features,
-    /// They were enough, and an answer is awaited.
+    /// The sample is complete and a result is pending.
     is_waiting: bool,
     file: Option<File>,
-    /// What the peer did not have. The next best has its turn, and when there is none they have theirs again.
+    /// Files that the peer did not have. They are skipped until no other candidate is left.
     absent: Vec<ContentId>,
-    /// Of the latest question. A late answer to another one means nothing.
+    /// The number of the latest query. Replies to older ones are ignored.
     number: u64,
     order: Option<Order>,
     says: Option<(u64, Held)>,
 }
 
-/// A file that the connection's bytes are like.
+/// A file that resembles the connection's data.
 struct File {
     version: Version,
-    /// The peer has said that it has it.
+    /// The peer has confirmed that it has the file.
     is_there: bool,
-    /// Where in it the next frame is expected.
+    /// The expected offset of the next frame in the file.
     hint: u64,
-    /// The latest frame had little in common with it.
+    /// The latest frame had little in common with the file.
     is_astray: bool,
 }
 
 impl Asking {
-    /// Codes a frame of a connection after a file; none where there is none, or it is of no use.
+    /// Delta-encodes a frame. Returns `None` if there is no baseline or it does not help.
     pub(super) fn encode(
         &mut self,
         key: Key,
@@ -79,12 +80,12 @@ impl Asking {
         encoded
     }
 
-    /// Whether frames of this length are coded after a file now.
+    /// Whether frames of this length are currently delta-encoded.
     pub(super) fn has_file(&self, length: usize) -> bool {
         length >= FRAME_BYTES_MIN && self.file.as_ref().is_some_and(|file| file.is_there)
     }
 
-    /// Has a sample compared with what both ends have had.
+    /// Requests a search for files that resemble the sample.
     fn compare(&mut self) {
         let sample = std::mem::take(&mut self.sample);
         self.let_go();
@@ -93,7 +94,7 @@ impl Asking {
         (self.order, self.is_waiting) = (Some(order), true);
     }
 
-    /// The peer need not keep anything any more.
+    /// Releases the baseline and notifies the peer.
     fn let_go(&mut self) {
         self.number += 1;
         if self.file.take().is_some() {
@@ -101,13 +102,13 @@ impl Asking {
         }
     }
 
-    /// After so many bytes another connection may have its turn.
+    /// Deselects the connection. Another one may be selected after `skip_bytes`.
     fn pass_on(&mut self, rest_bytes: u64) {
         let absent = std::mem::take(&mut self.absent);
         *self = Self { rest_bytes, absent, number: self.number, says: self.says, ..Self::default() };
     }
 
-    /// What was found that the sample is like.
+    /// Handles the result of the search.
     pub(super) fn handle_found(&mut self, number: u64, version: Option<Version>) {
         match version {
             _ if number != self.number => {}
@@ -117,12 +118,12 @@ impl Asking {
             }
             None => {
                 self.absent.clear();
-                self.pass_on(REST_BYTES);
+                self.pass_on(SKIP_BYTES);
             }
         }
     }
 
-    /// What the peer says to that.
+    /// Handles the peer's reply.
     pub(super) fn handle_answer(&mut self, number: u64, held: Held) {
         match &mut self.file {
             Some(file) if number == self.number && held == file.version.content.held => {
@@ -131,28 +132,28 @@ impl Asking {
             Some(file) if number == self.number => {
                 self.absent.insert(0, file.version.content.held.content);
                 self.absent.truncate(ABSENT_MAX);
-                self.pass_on(REST_BYTES);
+                self.pass_on(SKIP_BYTES);
             }
             Some(_) | None => {}
         }
     }
 
-    /// Time has passed: who was silent has had its turn.
+    /// Deselects the connection if it has been idle for too long.
     pub(super) fn handle_time(&mut self, now: Instant) {
         if std::mem::take(&mut self.has_spoken) {
             self.spoke_at = Some(now);
-        } else if self.spoke_at.is_some_and(|at| now.saturating_duration_since(at) >= SILENCE_MAX) {
+        } else if self.spoke_at.is_some_and(|at| now.saturating_duration_since(at) >= IDLE_MAX) {
             self.let_go();
             self.pass_on(0);
         }
     }
 
-    /// What is to be looked for.
+    /// Returns the next request for the loader.
     pub(super) fn poll_order(&mut self) -> Option<Order> {
         self.order.take()
     }
 
-    /// Writes the next question.
+    /// Writes the next query frame.
     pub(super) fn poll_frame(&mut self, bytes: &mut [u8]) -> Option<usize> {
         let (number, held) = self.says.take()?;
         tunnel_frame(TunnelKind::Seek, 0, 0, number, &held, bytes).ok()
@@ -179,15 +180,15 @@ impl File {
     }
 }
 
-/// Shorter frames are of a conversation, or the ends of what was written at once.
+/// Shorter frames are interactive, or the tail of a write.
 const FRAME_BYTES_MIN: usize = 4096;
-/// It takes so many to tell a file of the longest that are read by the features that are known of it.
+/// The sample size needed to identify the largest loadable file by its stored features.
 const SAMPLE_BYTES: u64 = 512 * 1024;
-/// After a sample in vain: where nothing is like anything, a ninth of it is looked at.
-const REST_BYTES: u64 = 8 * SAMPLE_BYTES;
-/// Absent files that are remembered: connections that are like others of them take turns.
+/// Bytes skipped after a failed search, so that at most a ninth of unmatched data is sampled.
+const SKIP_BYTES: u64 = 8 * SAMPLE_BYTES;
+/// The number of absent files to remember, since connections that match different ones may alternate.
 const ABSENT_MAX: usize = 16;
-/// After so long without a frame a connection's turn is over.
-const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// Zstandard's, for what is not in the file.
+/// A selected connection is deselected after this much idle time.
+const IDLE_MAX: Duration = Duration::from_secs(1);
+/// Zstandard level for literals.
 const LEVEL: u8 = 1;

@@ -1,8 +1,7 @@
-//! Compression of tunnelled data, frame by frame, while it pays: only where compression is configured, only on a lane
-//! whose socket is full (what waits anyway loses nothing), and not for connections whose bytes were found not to
-//! shrink. With Zstandard, frames are coded after what came before on their connection; where differences are
-//! configured, those of bulky connections after a file that the peer has. Used by [`super::peer`] between the core
-//! and its lanes; the core sees plain frames only.
+//! Compresses tunnelled data frame by frame. It does so only if compression is configured and the lane's socket is
+//! full, since the data would wait anyway, and it backs off on incompressible connections. With Zstandard, a
+//! connection's history is the context. If deltas are enabled, bulk connections are encoded against a file that the
+//! peer has. [`super::peer`] applies this between the core and its lanes, so the core sees only uncompressed frames.
 use std::collections::HashMap;
 
 use dwcp_abi::codec::CodecError;
@@ -19,34 +18,34 @@ use dwcp_hde::{
 use super::memory::Memory;
 use super::past::Key;
 
-/// Both directions.
+/// Compresses and decompresses frames.
 pub(super) struct Coding {
     encoder: Encoder,
     decoder: Decoder,
     choice: Option<Choice>,
-    /// Whether frames may be differences to files.
+    /// Whether frames may be deltas against files.
     has_deltas: bool,
     coded: Vec<u8>,
     plain: Vec<u8>,
-    /// By flags and number of the connection; forgotten when there are many.
-    connections: HashMap<Key, Luck>,
+    /// Backoff state by connection. It is cleared when it grows too large.
+    connections: HashMap<Key, Backoff>,
 }
 
-/// How it went with a connection lately.
+/// Backoff for a connection whose data does not compress.
 #[derive(Debug, Default, Clone, Copy)]
-struct Luck {
-    /// Frames that are not tried.
+struct Backoff {
+    /// Frames to send without trying to compress them.
     skip: u16,
     /// What `skip` will be after the next failure.
     penalty: u16,
 }
 
-/// Why a coded frame is none.
+/// Why a compressed frame is invalid.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CodingError {
-    #[error("a coded frame: {0}")]
+    #[error("invalid compressed frame: {0}")]
     Header(#[from] CodecError),
-    #[error("a coded frame: {0}")]
+    #[error("invalid compressed frame: {0}")]
     Block(#[from] DecodeError),
 }
 
@@ -66,7 +65,7 @@ impl Coding {
         }
     }
 
-    /// Follows the configuration. Levels of zstd are for files: an interactive byte must not wait for them.
+    /// Applies the configuration. The configured zstd level is ignored, because interactive data must not wait for it.
     pub(super) fn follow(&mut self, transport: &Transport) {
         self.choice = match transport.codec {
             1 => Some(Choice::LZ4),
@@ -77,8 +76,8 @@ impl Coding {
         self.has_deltas = transport.deltas;
     }
 
-    /// Codes the frame that stands at the front of `bytes`, where that makes it smaller; says how long it is.
-    /// `memory` is that of the lane, where the peer has one, too.
+    /// Compresses the frame at the start of `bytes` in place if that makes it smaller, and returns its length.
+    /// `context` is the lane's, if the peer supports one.
     pub(super) fn encode(
         &mut self,
         bytes: &mut [u8],
@@ -92,14 +91,14 @@ impl Coding {
         if kind != TunnelKind::Data {
             return length;
         }
-        let after_file = match &mut memory {
+        let delta = match &mut memory {
             Some(memory) if self.has_deltas => {
                 memory.encode(key, frame.payload, &mut self.encoder, &mut self.coded)
             }
             Some(_) | None => None,
         };
-        let past = memory.as_ref().map_or(&[][..], |memory| memory.sent.of(key));
-        let Some(encoded) = after_file.or_else(|| self.encode_after(key, past, frame.payload, choice)) else {
+        let history = memory.as_ref().map_or(&[][..], |memory| memory.sent.of(key));
+        let Some(encoded) = delta.or_else(|| self.encode_after(key, history, frame.payload, choice)) else {
             return length;
         };
         if let Some(memory) = memory {
@@ -107,38 +106,38 @@ impl Coding {
         }
         let block = &self.coded[..encoded.length];
         bytes[TUNNEL_HEADER_BYTES..][..block.len()].copy_from_slice(block);
-        // It is shorter than what stood there.
+        // The block is shorter than the payload that it replaces, so it fits.
         tunnel_seal(kind, flags | TUNNEL_FLAG_CODED, connection, offset, block.len(), bytes).unwrap_or(length)
     }
 
-    /// Codes what a connection says after what it said before, if it is worth the try.
-    fn encode_after(&mut self, key: Key, past: &[u8], plain: &[u8], choice: Choice) -> Option<Encoded> {
-        let least = if past.is_empty() { PAYLOAD_MIN } else { PAYLOAD_AFTER_MIN };
+    /// Compresses a payload with the connection's history as context, unless it is too short or backing off.
+    fn encode_after(&mut self, key: Key, history: &[u8], plain: &[u8], choice: Choice) -> Option<Encoded> {
+        let least = if history.is_empty() { PAYLOAD_MIN } else { PAYLOAD_WITH_HISTORY_MIN };
         if plain.len() < least {
             return None;
         }
         if self.connections.len() >= CONNECTIONS_MAX {
             self.connections.clear();
         }
-        let luck = self.connections.entry(key).or_default();
-        if luck.skip > 0 {
-            luck.skip -= 1;
+        let backoff = self.connections.entry(key).or_default();
+        if backoff.skip > 0 {
+            backoff.skip -= 1;
             return None;
         }
-        let encoded = if past.is_empty() || choice.codec() != BlockCodec::Zstd {
+        let encoded = if history.is_empty() || choice.codec() != BlockCodec::Zstd {
             self.encoder.encode(plain, choice, &mut self.coded)
         } else {
-            self.encoder.encode_after(plain, &MemoryBaseline::new(past), choice, &mut self.coded)
+            self.encoder.encode_after(plain, &MemoryBaseline::new(history), choice, &mut self.coded)
         };
         let encoded = encoded.ok().filter(|encoded| encoded.codec != BlockCodec::Raw);
-        (luck.skip, luck.penalty) = match encoded {
+        (backoff.skip, backoff.penalty) = match encoded {
             Some(_) => (0, 0),
-            None => (luck.penalty, (luck.penalty * 2 + 1).min(PENALTY_MAX)),
+            None => (backoff.penalty, (backoff.penalty * 2 + 1).min(PENALTY_MAX)),
         };
         encoded
     }
 
-    /// The frame as it was before it was coded. `memory` is as for [`Self::encode`].
+    /// Decompresses a frame. `context` is as for [`Self::encode`].
     pub(super) fn decode<'a>(
         &'a mut self,
         frame: &TunnelFrame<'a>,
@@ -148,27 +147,27 @@ impl Coding {
             return Ok(*frame);
         }
         let head = frame.payload.first_chunk::<BLOCK_HEADER_BYTES>().ok_or(CodecError::Truncated)?;
-        // The decoder compares it with the limits before it believes it.
+        // The decoder validates the length against its limits.
         let BlockHeader { plain_length, codec, .. } = BlockHeader::from_bytes(head)?;
         let key = (frame.header.flags & TUNNEL_FLAG_OPENER, frame.header.connection);
-        let known = Only(memory.as_ref().and_then(|memory| memory.baseline(key, codec)));
+        let known = SingleBaseline(memory.as_ref().and_then(|memory| memory.baseline(key, codec)));
         let count = self.decoder.decode_with(frame.payload, plain_length, &known, &mut self.plain)?;
         if let Some(memory) = memory {
             memory.received.note(key, &self.plain[..count]);
         }
         let flags = frame.header.flags & !TUNNEL_FLAG_CODED;
-        // Bounded by the decoder's limits, below what a u16 holds.
+        // The decoder's limits keep the length within a `u16`.
         let header = TunnelHeader { flags, length: count as u16, ..frame.header };
         Ok(TunnelFrame { header, payload: &self.plain[..count] })
     }
 }
 
-/// What the frame may name.
-struct Only<'a>(Option<MemoryBaseline<'a>>);
+/// The one baseline that a frame may reference.
+struct SingleBaseline<'a>(Option<MemoryBaseline<'a>>);
 
-impl Known for Only<'_> {
+impl Known for SingleBaseline<'_> {
     fn baseline(&self, id: ContentId) -> Option<&dyn Baseline> {
-        self.0.as_ref().filter(|past| past.id() == id).map(|past| past as &dyn Baseline)
+        self.0.as_ref().filter(|history| history.id() == id).map(|history| history as &dyn Baseline)
     }
 
     fn dictionary(&self, _id: ContentId) -> Option<&Dictionary> {
@@ -176,13 +175,13 @@ impl Known for Only<'_> {
     }
 }
 
-/// Less is not worth the other end's time.
+/// A lower ratio is not worth the receiver's CPU time.
 const RATIO_MIN_THOUSANDTHS: u32 = 1100;
 /// Smaller frames are mostly headers.
 const PAYLOAD_MIN: usize = 512;
-/// The same where much of them was there before.
-const PAYLOAD_AFTER_MIN: usize = 128;
-/// One megabyte, say, before it is tried again.
+/// The minimum payload if the connection has history.
+const PAYLOAD_WITH_HISTORY_MIN: usize = 128;
+/// Skips about a megabyte before the next attempt.
 const PENALTY_MAX: u16 = 63;
 const CONNECTIONS_MAX: usize = 4096;
 
@@ -206,10 +205,10 @@ mod tests {
     }
 
     #[test]
-    fn what_shrinks_comes_back_as_it_was_and_the_rest_stays_plain() {
+    fn compressible_frames_round_trip_and_others_stay_uncompressed() {
         let text: Vec<u8> =
             b"select * from accounts where id = ".iter().copied().cycle().take(16_000).collect();
-        let noise: Vec<u8> = (0..4000_u32)
+        let random: Vec<u8> = (0..4000_u32)
             .flat_map(|word| blake3::hash(&word.to_le_bytes()).as_bytes()[..4].to_vec())
             .collect();
         for codec in [1, 2, 3] {
@@ -222,7 +221,7 @@ mod tests {
             let decoded = coding.decode(&coded, None).unwrap();
             assert_eq!((decoded.payload, decoded.header.offset), (&text[..], 99));
             assert_eq!((decoded.header.flags, usize::from(decoded.header.length)), (1, text.len()));
-            let mut bytes = frame(&noise);
+            let mut bytes = frame(&random);
             let length = bytes.len();
             assert_eq!(coding.encode(&mut bytes, length, None), length);
             let mut bytes = frame(&text[..100]);
@@ -235,16 +234,16 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_without_luck_is_tried_ever_more_seldom() {
-        let noise: Vec<u8> = (0..1000_u32)
+    fn an_incompressible_connection_backs_off_exponentially() {
+        let random: Vec<u8> = (0..1000_u32)
             .flat_map(|word| blake3::hash(&word.to_le_bytes()).as_bytes()[..4].to_vec())
             .collect();
         let mut coding = coding(1);
         let mut tried = 0;
         for _ in 0..1000 {
-            let skip = coding.connections.get(&(1, 7)).map_or(0, |luck| luck.skip);
+            let skip = coding.connections.get(&(1, 7)).map_or(0, |backoff| backoff.skip);
             tried += u32::from(skip == 0);
-            let mut bytes = frame(&noise);
+            let mut bytes = frame(&random);
             let length = bytes.len();
             coding.encode(&mut bytes, length, None);
         }
@@ -268,19 +267,19 @@ mod tests {
         }
     }
 
-    /// Messages that are like each other, as those of a protocol are.
+    /// Similar messages, as in a typical protocol.
     fn message(number: u32) -> Vec<u8> {
         let digest = blake3::hash(&number.to_le_bytes()).to_hex();
         format!("{{\"id\":{number},\"account\":\"{}\",\"state\":\"accepted\",\"amount\":{},\"currency\":\"EUR\",\"note\":\"monthly payment for services as agreed in the contract of last year, until further notice\"}}", &digest[..8], number % 977).into_bytes()
     }
 
     #[test]
-    fn short_messages_shrink_after_those_before_them() {
-        let (mut coding, mut sent, mut heard) = (coding(3), Memory::default(), Memory::default());
+    fn short_messages_compress_with_history() {
+        let (mut coding, mut sent, mut received) = (coding(3), Memory::default(), Memory::default());
         let (mut plain_bytes, mut coded_bytes) = (0, 0);
         for number in 0..2000 {
-            // More connections than are remembered take turns. The first message of a turn is long enough to be coded
-            // alone.
+            // Rotate through more connections than the history holds. The first message of each round compresses on its
+            // own.
             let connection = number / 4 % 40;
             let text = if number % 4 == 0 { message(number).repeat(6) } else { message(number) };
             let mut bytes = frame(&text);
@@ -288,7 +287,7 @@ mod tests {
                 tunnel_seal(TunnelKind::Data, 1, connection, 99, text.len(), &mut bytes).unwrap();
             let length = coding.encode(&mut bytes, plain_length, Some(&mut sent));
             let coded = TunnelFrame::decode_front(&bytes[..length]).unwrap().unwrap();
-            let decoded = coding.decode(&coded, Some(&mut heard)).unwrap();
+            let decoded = coding.decode(&coded, Some(&mut received)).unwrap();
             assert_eq!(decoded.payload, text, "{number}");
             if number % 4 > 0 {
                 (plain_bytes, coded_bytes) = (plain_bytes + plain_length, coded_bytes + length);
@@ -299,8 +298,8 @@ mod tests {
     }
 
     #[test]
-    fn one_connection_shrinks_to_what_is_new() {
-        let (mut coding, mut sent, mut heard) = (coding(3), Memory::default(), Memory::default());
+    fn history_improves_the_ratio_of_a_connection() {
+        let (mut coding, mut sent, mut received) = (coding(3), Memory::default(), Memory::default());
         let (mut alone, mut after) = (0, 0);
         for number in 0..300 {
             let text: Vec<u8> = (0..5).flat_map(|part| message(number * 5 + part)).collect();
@@ -310,13 +309,13 @@ mod tests {
             let length = coding.encode(&mut bytes, length, Some(&mut sent));
             after += length;
             let coded = TunnelFrame::decode_front(&bytes[..length]).unwrap().unwrap();
-            assert_eq!(coding.decode(&coded, Some(&mut heard)).unwrap().payload, text);
+            assert_eq!(coding.decode(&coded, Some(&mut received)).unwrap().payload, text);
             let coded = TunnelFrame::decode_front(&bytes[..length]).unwrap().unwrap();
             if number > 0 {
-                assert!(coding.decode(&coded, None).is_err(), "a past that is not there");
+                assert!(coding.decode(&coded, None).is_err(), "the history is missing");
             }
         }
-        println!("{alone} bytes alone, {after} after the past");
+        println!("{alone} bytes alone, {after} with history");
         assert!(after * 10 < alone * 7, "{after} of {alone}");
     }
 }

@@ -1,5 +1,5 @@
-//! What control hears of tunnels: listeners and peers, when they changed and now and then. Made by [`super::turn`], sent by
-//! a worker.
+//! Statistics of listeners and peers for control, sent on change and periodically. [`super::turn`] builds the reports
+//! and a worker sends them.
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use dwcp_abi::link::{Event, TunnelFigures, TunnelPeerFigures, TunnelState};
 use super::listener::{Listener, ListenerFigures};
 use crate::door::PeerName;
 
-/// What changed.
+/// The statistics that have changed.
 #[derive(Debug, Default)]
 pub struct Report {
     listeners: Vec<ListenerReport>,
@@ -24,7 +24,7 @@ struct ListenerReport {
     figures: ListenerFigures,
 }
 
-/// Connections with a peer.
+/// Statistics of the connections with one peer.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) struct PeerReport {
     pub(super) lanes: u16,
@@ -39,11 +39,11 @@ pub(super) struct PeerReport {
 }
 
 impl Report {
-    /// The report as events, one after the other.
-    pub(crate) fn events(&self, mut say: impl FnMut(&Event<'_>)) {
+    /// Emits the report as a sequence of events.
+    pub(crate) fn events(&self, mut emit: impl FnMut(&Event<'_>)) {
         for ListenerReport { listen, peer, target, failure, figures } in &self.listeners {
             let text = failure.as_deref().unwrap_or(&figures.last_refusal);
-            say(&Event::Tunnel(TunnelFigures {
+            emit(&Event::Tunnel(TunnelFigures {
                 listen: listen.as_bytes(),
                 peer: &peer.0,
                 target: target.as_bytes(),
@@ -57,7 +57,7 @@ impl Report {
             }));
         }
         for (peer, figures) in &self.peers {
-            say(&Event::TunnelPeer(TunnelPeerFigures {
+            emit(&Event::TunnelPeer(TunnelPeerFigures {
                 peer: &peer.0,
                 lanes: figures.lanes,
                 rtt_us: figures.rtt_us,
@@ -73,7 +73,7 @@ impl Report {
     }
 }
 
-/// Remembers what was said, so that only what changed is said again.
+/// Remembers the last reported values, so that only changes are sent.
 #[derive(Debug)]
 pub(super) struct Reporter {
     listeners: HashMap<String, ListenerReport>,
@@ -87,19 +87,19 @@ impl Reporter {
         Self { listeners: HashMap::new(), peers: HashMap::new(), next: now, repeat_at: now }
     }
 
-    /// Says the next report at once: an operator waits for it.
+    /// Makes a full report due immediately, because an operator is waiting for it.
     pub(super) fn hurry(&mut self, now: Instant) {
         (self.next, self.repeat_at) = (now, now);
     }
 
-    /// The report of one peer before its time, where it says anything new.
-    pub(super) fn tell(&mut self, peer: &PeerName, one: PeerReport) -> Option<Report> {
-        let former = self.peers.insert(peer.clone(), one);
-        (former != Some(one)).then(|| Report { peers: vec![(peer.clone(), one)], ..Report::default() })
+    /// Returns an early report for one peer, if its statistics have changed.
+    pub(super) fn tell(&mut self, peer: &PeerName, current: PeerReport) -> Option<Report> {
+        let previous = self.peers.insert(peer.clone(), current);
+        (previous != Some(current)).then(|| Report { peers: vec![(peer.clone(), current)], ..Report::default() })
     }
 
-    /// The next report, where it is time and there is anything to say. An event may have been dropped, and control may be
-    /// another one: everything is repeated now and then.
+    /// Returns the next report if one is due and not empty. Everything is repeated periodically, because events can be
+    /// dropped and control can restart.
     pub(super) fn poll<'a>(
         &mut self,
         now: Instant,
@@ -117,22 +117,22 @@ impl Reporter {
         }
         let mut report = Report::default();
         for listener in listeners {
-            let one = ListenerReport {
+            let current = ListenerReport {
                 listen: listener.tunnel.listen.clone(),
                 peer: listener.tunnel.peer.clone(),
                 target: listener.tunnel.target.clone(),
                 failure: listener.failure().map(str::to_owned),
                 figures: listener.figures.clone(),
             };
-            if self.listeners.get(&one.listen) != Some(&one) {
-                self.listeners.insert(one.listen.clone(), one.clone());
-                report.listeners.push(one);
+            if self.listeners.get(&current.listen) != Some(&current) {
+                self.listeners.insert(current.listen.clone(), current.clone());
+                report.listeners.push(current);
             }
         }
-        for (peer, one) in peers {
-            if self.peers.get(&peer) != Some(&one) {
-                self.peers.insert(peer.clone(), one);
-                report.peers.push((peer, one));
+        for (peer, current) in peers {
+            if self.peers.get(&peer) != Some(&current) {
+                self.peers.insert(peer.clone(), current);
+                report.peers.push((peer, current));
             }
         }
         (!report.listeners.is_empty() || !report.peers.is_empty()).then_some(report)

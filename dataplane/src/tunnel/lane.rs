@@ -1,5 +1,5 @@
-//! A lane's socket, its keys and its buffers: bytes into frames and frames into bytes. Used by [`super::peer`]; what
-//! the frames mean is the core's business.
+//! A tunnel lane's socket, keys and buffers. It converts between bytes and frames without interpreting them. Used by
+//! [`super::peer`].
 use std::io::{self, Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -23,21 +23,21 @@ pub(super) struct Lane {
     keys: Option<Keys>,
     inbound: Buffer,
     plain: Buffer,
-    /// Frames that were gathered, and what goes to the socket.
+    /// Frames batched for sealing, and the bytes to write to the socket.
     gathered: Vec<u8>,
     outbound: Vec<u8>,
     outbound_at: usize,
-    /// Sends since the socket was last full, counted down to 0: meanwhile the network is held to be slower than this
-    /// node.
+    /// Counts down the sends since the socket was last full. While it is non-zero, the network counts as the
+    /// bottleneck.
     pressed: u16,
     pub(super) readable: bool,
     pub(super) writable: bool,
-    /// The peer has said something on it.
+    /// Whether the peer has sent a frame on this lane.
     pub(super) has_spoken: bool,
     pub(super) paced: Paced,
     /// When `close_notify` was queued. From then on the lane only receives, until the peer closes it.
     retired: Option<Instant>,
-    /// Shows the door that the peer's process has a lane.
+    /// Shows the connector that this incarnation of the peer still has a lane.
     _life: Life,
 }
 
@@ -46,7 +46,7 @@ struct Keys {
     opener: Opener,
 }
 
-/// Why a lane is over.
+/// Why a lane closed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LaneError {
     #[error("{0}")]
@@ -65,7 +65,7 @@ pub(super) enum LaneError {
     Retired,
 }
 
-/// Whether a bounded piece of work was all there was.
+/// Whether a bounded batch completed all pending work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Amount {
     All,
@@ -73,11 +73,11 @@ pub(super) enum Amount {
 }
 
 impl Lane {
-    /// Takes over what the door made.
+    /// Takes over an established lane from the connector.
     pub(super) fn new(ready: LaneReady) -> Result<Self, LaneError> {
         let stream = TcpStream::from(ready.fd);
         stream.set_nonblocking(true)?;
-        prefer(&stream);
+        prioritise(&stream);
         let keys = match &ready.secrets {
             None => None,
             Some(secrets) => {
@@ -109,7 +109,7 @@ impl Lane {
 
     /// Whether the peer has failed to close a retired lane in time.
     pub(super) fn is_overdue(&self, now: Instant) -> bool {
-        self.retired.is_some_and(|since| now.saturating_duration_since(since) > CONNECTION_DEAD)
+        self.retired.is_some_and(|since| now.saturating_duration_since(since) > USER_TIMEOUT)
     }
 
     /// Whether an error is the expected end of a lane that one side has retired.
@@ -118,12 +118,12 @@ impl Lane {
         matches!(error, LaneError::Retired) || is_closed && self.retired.is_some()
     }
 
-    /// Reads what is there, up to a bound, and gives each whole frame to `take`.
+    /// Reads a bounded amount and passes each complete frame to `take`.
     pub(super) fn receive(
         &mut self,
         mut take: impl FnMut(&TunnelFrame<'_>) -> Result<(), LaneError>,
     ) -> Result<Amount, LaneError> {
-        for _ in 0..READS_PER_TURN {
+        for _ in 0..READS_PER_ITERATION {
             if !self.readable {
                 return Ok(Amount::All);
             }
@@ -147,13 +147,13 @@ impl Lane {
         Ok(Amount::Part)
     }
 
-    /// Sends what `next` has to say, as far as the socket takes it and up to a bound. `next` writes one frame and says
-    /// its length; it hears whether frames wait for the network.
+    /// Sends a bounded number of frames from `next`, until the socket is full. `next` writes one frame and returns its
+    /// length; its second argument is true under backpressure.
     pub(super) fn send(
         &mut self,
         mut next: impl FnMut(&mut [u8], bool) -> Option<usize>,
     ) -> Result<Amount, LaneError> {
-        for _ in 0..SENDS_PER_TURN {
+        for _ in 0..SENDS_PER_ITERATION {
             if !self.writable {
                 return Ok(Amount::All);
             }
@@ -163,7 +163,7 @@ impl Lane {
             match self.stream.write(&self.outbound[self.outbound_at..]) {
                 Ok(count) => self.outbound_at += count,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    (self.writable, self.pressed) = (false, PRESSED_SENDS);
+                    (self.writable, self.pressed) = (false, BACKPRESSURE_SENDS);
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error.into()),
@@ -209,7 +209,7 @@ impl Lane {
     }
 }
 
-/// One record into plain bytes; false where none is whole.
+/// Decrypts one record. Returns false if no complete record is buffered.
 fn open_record(opener: &mut Opener, inbound: &mut Buffer, plain: &mut Buffer) -> Result<bool, LaneError> {
     let Some(header) = inbound.bytes().first_chunk::<HEADER_LENGTH>() else { return Ok(false) };
     let length = Opener::record_length(header)?;
@@ -238,15 +238,16 @@ fn take_frames(
     Ok(())
 }
 
-/// Small queues, and a place before bulk in this host's and, where anybody looks at it, the network's.
-fn prefer(stream: &TcpStream) {
+/// Keeps the socket's queue short, and gives it priority over bulk traffic on this host and on networks that honour
+/// DSCP.
+fn prioritise(stream: &TcpStream) {
     let results = [
         ("IP_TOS", set_dscp(stream, TUNNEL_DSCP)),
         ("SO_PRIORITY", setsockopt(stream, sockopt::Priority, &PRIORITY).map_err(io::Error::from)),
         ("TCP_NOTSENT_LOWAT", set_unsent_low_water(stream, UNSENT_BYTES)),
-        ("TCP_USER_TIMEOUT", set_user_timeout(stream, CONNECTION_DEAD)),
+        ("TCP_USER_TIMEOUT", set_user_timeout(stream, USER_TIMEOUT)),
     ];
-    // A lane without an option is slower, not wrong.
+    // A missing option affects performance and not correctness.
     for (option, result) in results {
         if let Err(error) = result {
             tracing::debug!(option, %error, "socket option refused");
@@ -254,7 +255,7 @@ fn prefer(stream: &TcpStream) {
     }
 }
 
-/// Bytes with a front that was taken.
+/// A byte buffer that is consumed from the front.
 struct Buffer {
     bytes: Box<[u8]>,
     start: usize,
@@ -286,7 +287,7 @@ impl Buffer {
         self.start += count;
     }
 
-    /// Moves what is left to the front. What is left is less than a record or a frame.
+    /// Moves the unconsumed bytes, which are less than one record or frame, to the front.
     fn compact(&mut self) {
         self.bytes.copy_within(self.start..self.end, 0);
         (self.start, self.end) = (0, self.end - self.start);
@@ -297,15 +298,15 @@ const FRAME_BYTES_MAX: usize = TUNNEL_HEADER_BYTES + TUNNEL_PAYLOAD_MAX;
 /// Frames that are sealed together.
 const GATHER_BYTES: usize = 4 * FRAME_BYTES_MAX;
 const INBOUND_BYTES: usize = 128 * 1024;
-/// A part of a frame and all of a record.
+/// Holds a partial frame and a whole record.
 const PLAIN_BYTES: usize = FRAME_BYTES_MAX + BODY_MAX;
-const READS_PER_TURN: usize = 8;
-const SENDS_PER_TURN: usize = 8;
-/// Some megabytes: a window's end makes a pause, and no faster network.
-const PRESSED_SENDS: u16 = 64;
-/// What waits unsent in the kernel cannot be overtaken.
+const READS_PER_ITERATION: usize = 8;
+const SENDS_PER_ITERATION: usize = 8;
+/// A few megabytes, because an exhausted flow-control window drains the socket without the network being faster.
+const BACKPRESSURE_SENDS: u16 = 64;
+/// Urgent frames cannot overtake data that is already queued in the kernel.
 const UNSENT_BYTES: u32 = 64 * 1024;
 /// `TC_PRIO_INTERACTIVE`: the first band of pfifo_fast (tc-prio(8)).
 const PRIORITY: i32 = 6;
-/// Sent bytes that nobody acknowledges for so long mean that the connection is dead (RFC 5482).
-const CONNECTION_DEAD: Duration = Duration::from_secs(15);
+/// The connection is dead if sent data stays unacknowledged for this long (RFC 5482).
+const USER_TIMEOUT: Duration = Duration::from_secs(15);

@@ -1,4 +1,4 @@
-//! Listeners of tunnels: as the plan says, tried again while they cannot be had. Used by [`super::turn`].
+//! The configured tunnel listeners. One that cannot be opened is retried. Used by [`super::turn`].
 use std::io;
 use std::net::{TcpListener, TcpStream, ToSocketAddrs as _};
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use crate::plan::Tunnel;
 pub(super) struct Listener {
     pub(super) tunnel: Tunnel,
     state: State,
-    /// There was no descriptor for the latest connection.
+    /// The latest `accept` failed for lack of file descriptors.
     is_short: bool,
     pub(super) figures: ListenerFigures,
 }
@@ -21,7 +21,7 @@ enum State {
     Failed { text: String, retry_at: Instant },
 }
 
-/// What happened at a listener.
+/// A listener's statistics.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(super) struct ListenerFigures {
     pub(super) open: u32,
@@ -38,12 +38,12 @@ impl Listener {
         Self { tunnel, state, is_short: false, figures: ListenerFigures::default() }
     }
 
-    /// When it is to be tried next.
+    /// Whether it is time to retry opening the listener.
     pub(super) fn is_due(&self, now: Instant) -> bool {
         matches!(&self.state, State::Failed { retry_at, .. } if *retry_at <= now)
     }
 
-    /// Tries to listen. `watch` registers the socket and says its number.
+    /// Tries to listen. `watch` registers the socket with the poller and returns its number.
     pub(super) fn open(
         &mut self,
         now: Instant,
@@ -58,41 +58,41 @@ impl Listener {
         match opened {
             Ok(state) => {
                 let destination = &self.tunnel.target;
-                tracing::info!(listen, %peer, destination, "tunnel listens");
+                tracing::info!(listen, %peer, destination, "tunnel is listening");
                 self.state = state;
             }
             Err(error) => {
                 let text = explain(listen, &error);
-                // Said once, not at every try.
+                // Log the error once, not on every retry.
                 if !matches!(&self.state, State::Failed { text: before, .. } if *before == text) {
-                    tracing::warn!(listen, %peer, text, "tunnel does not listen");
+                    tracing::warn!(listen, %peer, text, "tunnel cannot listen");
                 }
                 self.state = State::Failed { text, retry_at: now + RETRY_INTERVAL };
             }
         }
     }
 
-    /// Goes on at its address, where only peer or target are others: no program finds the port closed. Connections that
-    /// stand run to their ends.
+    /// Changes the peer or target without closing the socket, so that no client is refused. Open connections are
+    /// unaffected.
     pub(super) fn lead_to(&mut self, tunnel: &Tunnel) {
         if self.tunnel == *tunnel {
             return;
         }
         let Tunnel { listen, peer, target } = tunnel;
-        tracing::info!(listen, %peer, destination = target, "tunnel leads elsewhere");
+        tracing::info!(listen, %peer, destination = target, "tunnel destination changed");
         let open = self.figures.open;
         self.figures = ListenerFigures { open, opened: open.into(), ..ListenerFigures::default() };
         self.tunnel = tunnel.clone();
     }
 
-    /// Somebody connects.
+    /// Records that a connection is pending.
     pub(super) fn handle_ready(&mut self) {
         if let State::Standing { is_ready, .. } = &mut self.state {
             *is_ready = true;
         }
     }
 
-    /// The next connection; `None` = nobody, or none at present: without descriptors it is asked again at the next turn.
+    /// Accepts the next connection, if any. Without free descriptors, it is retried in the next iteration.
     pub(super) fn accept(&mut self) -> Option<TcpStream> {
         let State::Standing { listener, is_ready: true, .. } = &self.state else { return None };
         let accepted = listener.accept().and_then(|(stream, _)| {
@@ -117,9 +117,9 @@ impl Listener {
             Err(error) if is_shortage(&error) => {
                 if !std::mem::replace(&mut self.is_short, true) {
                     let text = format!(
-                        "programs that connect have to wait: {error}; raise the limit of open files (LimitNOFILE)"
+                        "clients have to wait: {error}; raise the limit of open files (LimitNOFILE)"
                     );
-                    tracing::warn!(listen, text, "tunnel takes no connections at present");
+                    tracing::warn!(listen, text, "tunnel cannot accept connections");
                     self.figures.last_refusal = text;
                 }
             }
@@ -128,14 +128,14 @@ impl Listener {
         None
     }
 
-    /// It goes for good: nothing is kept of it.
+    /// Removes the listener permanently, including the service manager's copy.
     pub(super) fn close(&self, listeners: &Listeners) {
         if let State::Standing { listener, .. } = &self.state {
             listeners.forget(listener);
         }
     }
 
-    /// Its number among the sources, while it stands.
+    /// The socket's number in the poller, while it is listening.
     pub(super) fn number(&self) -> Option<u64> {
         match &self.state {
             State::Standing { number, .. } => Some(*number),
@@ -143,7 +143,7 @@ impl Listener {
         }
     }
 
-    /// Why it does not listen; none = it does.
+    /// Why the listener is not open; `None` if it is.
     pub(super) fn failure(&self) -> Option<&str> {
         match &self.state {
             State::Standing { .. } => None,
@@ -151,7 +151,7 @@ impl Listener {
         }
     }
 
-    /// A connection came to nothing.
+    /// Records a refused connection.
     pub(super) fn note_refusal(&mut self, text: &str) {
         self.figures.refused += 1;
         self.figures.last_refusal = text.to_owned();
@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn a_port_is_free_when_its_tunnel_goes_though_the_service_manager_has_a_copy() {
-        // Nobody else is at this address, who could take the port.
+        // No other test uses this address, so the port stays free.
         let (listen, target) = ("127.0.9.3:0".to_owned(), "127.0.0.1:2".to_owned());
         let tunnel = Tunnel { listen, peer: PeerName::from("peer"), target };
         let (listeners, now) = (Listeners::default(), Instant::now());
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listener_without_descriptors_says_why_programs_wait() {
+    fn a_listener_without_descriptors_reports_why_clients_wait() {
         let (listen, target) = ("127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned());
         let tunnel = Tunnel { listen, peer: PeerName::from("peer"), target };
         let mut listener = Listener::new(tunnel, Instant::now());

@@ -1,6 +1,6 @@
-//! What both ends of a lane know, so that coded frames name it instead of saying it: what its connections said before
-//! ([`super::past`]), and a file that the receiver of frames has ([`super::asking`], [`super::answering`]). Kept by
-//! [`super::peer`] for each lane, used by [`super::coding`], and gone with the lane.
+//! The compression context that both sides of a lane share: each connection's history ([`super::past`]) and a baseline
+//! file that the receiver has ([`super::asking`], [`super::answering`]). [`super::peer`] keeps one per lane, and
+//! [`super::coding`] uses it.
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
@@ -14,16 +14,16 @@ use super::asking::Asking;
 use super::past::{Key, Pasts};
 use super::reading::{Found, Order};
 
-/// Of one lane.
+/// The compression context of one lane.
 #[derive(Default)]
 pub(super) struct Memory {
-    /// What coded frames have carried to the peer.
+    /// History of the compressed frames that were sent.
     pub(super) sent: Pasts,
-    /// And from it.
+    /// History of the compressed frames that were received.
     pub(super) received: Pasts,
-    /// None where the peer knows no words about them.
+    /// `None` if the peer does not support baseline queries.
     files: Option<Files>,
-    /// Ends with the lane.
+    /// Dropped with the lane; see [`Self::liveness`].
     life: Arc<()>,
 }
 
@@ -34,13 +34,13 @@ struct Files {
 }
 
 impl Memory {
-    /// By the feature bits that both ends of a lane have; none where the other one would remember nothing.
+    /// Creates the context for the negotiated features. Returns `None` if the peer keeps no history.
     pub(super) fn of(features: u64) -> Option<Self> {
         let files = (features & FEATURE_SEEK != 0).then(Files::default);
         (features & FEATURE_PAST != 0).then(|| Self { files, ..Self::default() })
     }
 
-    /// Codes a connection's frame after a file; none where there is none, or it is of no use.
+    /// Delta-encodes a frame. Returns `None` if there is no baseline or it does not help.
     pub(super) fn encode(
         &mut self,
         key: Key,
@@ -51,7 +51,7 @@ impl Memory {
         self.files.as_mut()?.asking.encode(key, plain, encoder, out)
     }
 
-    /// What a coded frame of a connection of the peer's may name.
+    /// The baseline that a received frame may reference.
     pub(super) fn baseline(&self, key: Key, codec: BlockCodec) -> Option<MemoryBaseline<'_>> {
         match codec {
             BlockCodec::Reference => Some(MemoryBaseline::new(self.received.of(key))),
@@ -64,12 +64,12 @@ impl Memory {
         }
     }
 
-    /// Whether frames of this length are coded after a file now.
+    /// Whether frames of this length are currently delta-encoded.
     pub(super) fn has_file(&self, length: usize) -> bool {
         self.files.as_ref().is_some_and(|files| files.asking.has_file(length))
     }
 
-    /// Takes a frame that is about files. Says whether it was one: the core must not see those.
+    /// Handles a baseline query or reply, and returns true. Other frames return false and go to the core.
     pub(super) fn handle_frame(&mut self, frame: &TunnelFrame<'_>) -> Result<bool, CodecError> {
         let (Some(files), number) = (&mut self.files, frame.header.offset) else { return Ok(false) };
         match frame.header.kind {
@@ -87,7 +87,7 @@ impl Memory {
         Ok(true)
     }
 
-    /// Something was read, or was not.
+    /// Handles a result from the loader.
     pub(super) fn handle_found(&mut self, found: Found) {
         let Some(files) = &mut self.files else { return };
         match found {
@@ -102,24 +102,24 @@ impl Memory {
         }
     }
 
-    /// Ends with the lane: what it ordered is of no use then.
+    /// A handle that expires with the lane, so that the loader can skip its requests.
     pub(super) fn life(&self) -> Weak<()> {
         Arc::downgrade(&self.life)
     }
 
-    /// What is to be read.
+    /// Returns the next request for the loader.
     pub(super) fn poll_order(&mut self) -> Option<Order> {
         let Files { asking, answering } = self.files.as_mut()?;
         answering.poll_order().or_else(|| asking.poll_order())
     }
 
-    /// Writes the next frame that is about files. Goes before frames of the core that are coded later.
+    /// Writes the next baseline query or reply. It must be sent before any frame that is encoded later.
     pub(super) fn poll_frame(&mut self, bytes: &mut [u8]) -> Option<usize> {
         let Files { asking, answering } = self.files.as_mut()?;
         answering.poll_frame(bytes).or_else(|| asking.poll_frame(bytes))
     }
 
-    /// Bytes of memory held.
+    /// Memory usage in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
         let files = |files: &Files| files.asking.memory_bytes() + files.answering.memory_bytes();
         self.sent.memory_bytes() + self.received.memory_bytes() + self.files.as_ref().map_or(0, files)
@@ -140,12 +140,12 @@ mod tests {
     use crate::node::noise;
     use crate::plan::Plan;
 
-    /// One end of a lane, which has a file, or none.
+    /// One side of a lane, with an optional file.
     struct End {
         coding: Coding,
         memory: Memory,
         file: Option<Vec<u8>>,
-        /// How many files were known to be absent, each time that one was looked for.
+        /// The length of the absent list in each search.
         absent: Vec<usize>,
     }
 
@@ -157,17 +157,18 @@ mod tests {
             Self { coding, memory, file, absent: Vec::new() }
         }
 
-        /// Finds its file, whatever is looked for, unless it is absent at the other end; how often that was.
+        /// Answers each load request with this side's file, unless it is listed as absent. Returns the number of
+        /// requests.
         fn read(&mut self) -> usize {
-            let mut orders = 0;
-            while let Some(order) = self.memory.poll_order() {
+            let mut requests = 0;
+            while let Some(request) = self.memory.poll_order() {
                 let content = self.file.as_ref().map(|bytes| {
                     let held = Held { content: content_id(bytes), length: bytes.len() as u64 };
                     Arc::new(Content { held, bytes: bytes.clone() })
                 });
                 let version =
                     |content: Arc<Content>| Version { index: Arc::new(Index::new(&content.bytes)), content };
-                self.memory.handle_found(match order {
+                self.memory.handle_found(match request {
                     Order::Like(number, _, absent) => {
                         self.absent.push(absent.len());
                         let content = content.filter(|content| !absent.contains(&content.held.content));
@@ -175,12 +176,12 @@ mod tests {
                     }
                     Order::Asked(number, _) => Found::Asked(number, content),
                 });
-                orders += 1;
+                requests += 1;
             }
-            orders
+            requests
         }
 
-        /// Says what is to be said of files.
+        /// Delivers pending queries and replies to the other side.
         fn speak(&mut self, other: &mut Self) {
             let mut bytes = [0; 100];
             while let Some(length) = self.memory.poll_frame(&mut bytes) {
@@ -202,11 +203,11 @@ mod tests {
             self.coding.decode(&frame, Some(&mut self.memory)).map(|frame| frame.payload.to_vec())
         }
 
-        /// Sends what a connection says; how many bytes that takes.
+        /// Sends a connection's data, and returns its size on the wire.
         fn send(&mut self, connection: u32, plain: &[u8], other: &mut Self) -> usize {
             let frames = plain.chunks(TUNNEL_PAYLOAD_MAX).map(|payload| {
                 let bytes = self.encode(connection, payload);
-                assert!(other.decode(&bytes).unwrap() == payload, "other bytes came out");
+                assert!(other.decode(&bytes).unwrap() == payload, "the decoded payload differs");
                 bytes.len()
             });
             frames.sum()
@@ -216,22 +217,22 @@ mod tests {
     const KNOWS_FILES: u64 = FEATURE_PAST | FEATURE_SEEK;
 
     #[test]
-    fn a_file_that_both_ends_have_is_named_from_the_answer_on_until_its_connection_is_silent() {
+    fn a_shared_file_is_the_baseline_from_confirmation_until_the_connection_idles() {
         let file = noise(2_000_000, 1);
         let (mut near, mut far) = (End::new(KNOWS_FILES, Some(&file)), End::new(KNOWS_FILES, Some(&file)));
         let mut changed = file.clone();
         changed[1_500_000] ^= 1;
         assert!(near.send(7, &changed[..600_000], &mut far) > 600_000);
         assert_eq!(near.read(), 1);
-        assert!(near.send(7, &changed[..50_000], &mut far) > 50_000, "nobody has said that it is there");
+        assert!(near.send(7, &changed[..50_000], &mut far) > 50_000, "the peer has not confirmed the file");
         near.speak(&mut far);
         assert_eq!(far.read(), 1);
         far.speak(&mut near);
         let length = near.send(7, &changed[600_000..], &mut far);
         assert!(length < 20_000, "{length}");
-        assert!(near.send(8, &file[..200_000], &mut far) > 200_000, "what another one says does not show");
+        assert!(near.send(8, &file[..200_000], &mut far) > 200_000, "another connection does not use the baseline");
         assert!(near.memory.has_file(TUNNEL_PAYLOAD_MAX) && far.memory.memory_bytes() > file.len());
-        assert!(!near.memory.has_file(100), "short messages do not wait for a coder because of it");
+        assert!(!near.memory.has_file(100), "short messages are not delta-encoded");
 
         let late = near.encode(7, &file[..10_000]);
         let now = Instant::now();
@@ -240,11 +241,11 @@ mod tests {
         assert!(!near.memory.has_file(TUNNEL_PAYLOAD_MAX));
         near.speak(&mut far);
         assert!(far.memory.memory_bytes() < file.len() && near.memory.memory_bytes() < file.len());
-        assert!(matches!(far.decode(&late), Err(CodingError::Block(_))), "it came after the last word of it");
+        assert!(matches!(far.decode(&late), Err(CodingError::Block(_))), "the baseline was already released");
     }
 
     #[test]
-    fn a_connection_that_goes_on_with_another_file_is_compared_again() {
+    fn a_connection_that_switches_files_is_sampled_again() {
         let (first, second) = (noise(1_500_000, 1), noise(3_000_000, 2));
         let (mut near, mut far) = (End::new(KNOWS_FILES, Some(&first)), End::new(KNOWS_FILES, Some(&first)));
         for file in [&first, &second] {
@@ -259,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_peer_has_no_more_is_said_as_it_is_and_nothing_is_compared_for_a_while() {
+    fn sampling_pauses_after_the_peer_lacks_the_file() {
         let file = noise(6_000_000, 1);
         let (mut near, mut far) = (End::new(KNOWS_FILES, Some(&file)), End::new(KNOWS_FILES, None));
         near.send(7, &file[..600_000], &mut far);
@@ -267,7 +268,7 @@ mod tests {
         near.speak(&mut far);
         assert_eq!(far.read(), 1);
         far.speak(&mut near);
-        assert!(near.memory.memory_bytes() < file.len(), "it is of no use");
+        assert!(near.memory.memory_bytes() < file.len(), "the file was released");
         assert!(near.send(7, &file[..4_000_000], &mut far) > 4_000_000);
         assert_eq!(near.read(), 0);
         near.send(7, &file[..1_000_000], &mut far);
@@ -275,12 +276,12 @@ mod tests {
         assert!(near.memory.poll_frame(&mut [0; 100]).is_none(), "the peer is not asked for the same again");
         near.send(7, &file, &mut far);
         assert_eq!(near.read(), 1);
-        assert!(near.memory.poll_frame(&mut [0; 100]).is_some(), "nothing else was like it");
+        assert!(near.memory.poll_frame(&mut [0; 100]).is_some(), "there was no other candidate");
         assert_eq!(near.absent, [0, 1, 0]);
     }
 
     #[test]
-    fn a_peer_of_a_former_version_hears_nothing_of_files() {
+    fn an_older_peer_gets_no_baseline_queries() {
         let file = noise(1_500_000, 1);
         let (mut near, mut far) = (End::new(FEATURE_PAST, Some(&file)), End::new(FEATURE_PAST, Some(&file)));
         assert!(near.send(7, &file, &mut far) > file.len());

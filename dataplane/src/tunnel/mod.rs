@@ -1,10 +1,9 @@
-//! Tunnels: programs' TCP connections, carried over lanes of their own to the peer, which connects them to their
-//! targets. One thread ([`turn`]) for the whole node: it listens, connects, and moves bytes between programs' sockets
-//! and lanes as the core ([`dwcp_engine::Mux`], one for each peer) says. Workers never see a tunnelled byte, and
-//! interactive bytes never stand behind bulk in a socket's queue.
+//! Tunnels carry applications' TCP connections over dedicated lanes to a peer, which connects them to their targets.
+//! One thread ([`turn`]) serves the whole node. It listens, connects, and moves data between local sockets and lanes as
+//! directed by the core ([`dwcp_engine::Mux`], one per peer). Workers never see tunnelled data, so interactive traffic
+//! never queues behind bulk data in a socket.
 //!
-//! Where a peer's connections may go is this node's decision ([`crate::plan::Plan::allows_tunnel`]); where its own go
-//! is the peer's.
+//! Each node decides which targets its peers may reach ([`crate::plan::Plan::allows_tunnel`]).
 mod answering;
 mod asking;
 mod coding;
@@ -35,7 +34,7 @@ use crate::plan::Plan;
 
 pub use figures::Report;
 
-/// The way into the tunnels' thread, from any other.
+/// A handle to the tunnel thread, usable from any thread.
 #[derive(Debug, Clone)]
 pub struct Tunnels {
     messages: Sender<Message>,
@@ -44,27 +43,27 @@ pub struct Tunnels {
     past_bytes: Arc<AtomicU64>,
 }
 
-/// What other threads say. Only the door and the link do, both at a bounded pace.
+/// A message to the tunnel thread. Only the connector and IPC send them, both at a bounded rate.
 #[derive(Debug)]
 pub enum Message {
-    /// Another plan is in force.
+    /// A new runtime configuration.
     Plan(Arc<Plan>),
-    /// A lane for tunnels stands.
+    /// A tunnel lane was established.
     Lane(Box<LaneReady>),
-    /// A lane for tunnels will not come.
+    /// A dial for tunnel lanes failed.
     DialFailed(DialFailed),
-    /// Measure a round trip.
+    /// Measure the RTT.
     Ping {
-        /// Whose.
+        /// The peer to ping.
         peer: PeerName,
-        /// Comes back with the answer.
+        /// Returned with the result.
         token: u64,
     },
-    /// End everything.
+    /// Close everything and exit.
     Stop,
 }
 
-/// The thread's end of [`Tunnels`].
+/// The receiving side of [`Tunnels`].
 #[derive(Debug)]
 pub struct TunnelInbox {
     messages: Receiver<Message>,
@@ -74,10 +73,10 @@ pub struct TunnelInbox {
 }
 
 impl Tunnels {
-    /// Both ends.
+    /// Creates both sides of the channel.
     ///
     /// # Errors
-    /// The system's, when it has no event for waking up.
+    /// Fails if the eventfd cannot be created.
     pub fn channel() -> io::Result<(Self, TunnelInbox)> {
         let flags = EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK;
         let wake = Arc::new(EventFd::from_flags(flags).map_err(io::Error::from)?);
@@ -92,33 +91,33 @@ impl Tunnels {
         Ok((tunnels, TunnelInbox { messages, wake, turns, past_bytes }))
     }
 
-    /// Turns of the thread, which takes one a second at least: what stays the same hangs.
+    /// Iterations of the event loop. It runs at least once a second, so an unchanged value means that it hangs.
     #[must_use]
     pub fn turns(&self) -> u64 {
-        // Stands alone.
+        // Relaxed: the counter guards no other data.
         self.turns.load(Ordering::Relaxed)
     }
 
-    /// Bytes of memory that serve to code frames after what came before them, and after files.
+    /// Memory used for compression history and baseline files, in bytes.
     #[must_use]
     pub fn past_bytes(&self) -> u64 {
-        // Stands alone.
+        // Relaxed: the counter guards no other data.
         self.past_bytes.load(Ordering::Relaxed)
     }
 
-    /// Says something to the thread.
+    /// Sends a message to the thread.
     pub fn post(&self, message: Message) {
-        // A thread that has ended needs to hear nothing; a full counter means that it is awake.
+        // Sending fails only if the thread has exited. A full eventfd counter wakes it anyway.
         if self.messages.send(message).is_ok() {
             let _ = self.wake.write(1);
         }
     }
 }
 
-/// Starts the thread. It ends by [`Message::Stop`].
+/// Starts the thread, which runs until [`Message::Stop`].
 ///
 /// # Errors
-/// The system's, when the thread or its epoll instance cannot be had.
+/// Fails if the thread or its epoll instance cannot be created.
 pub fn start(inbox: TunnelInbox, door: DoorHandle, node: Arc<Node>) -> io::Result<JoinHandle<()>> {
     let turn = turn::Turn::new(inbox, door, node)?;
     thread::Builder::new().name("dwcp-tunnel".to_owned()).spawn(move || turn.run())

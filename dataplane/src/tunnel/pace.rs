@@ -1,5 +1,5 @@
-//! Keeps lanes for tunnels to the operator's ceilings, which they share with bulk ([`crate::paths`]). Used by the tunnels'
-//! thread between its batches.
+//! Paces tunnel lanes to the configured rate limits, which they share with bulk traffic ([`crate::paths`]). Called by
+//! the tunnel thread between batches.
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
@@ -11,12 +11,12 @@ use crate::door::PeerName;
 use crate::node::Node;
 use crate::plan::Plan;
 
-/// When lanes were last looked at.
+/// Tracks when the lanes were last measured.
 pub(super) struct Pacer {
     since: Instant,
 }
 
-/// A lane, as far as its rate goes.
+/// A lane's pacing state.
 #[derive(Debug, Default)]
 pub(super) struct Paced {
     arrived_bytes: u64,
@@ -28,7 +28,7 @@ impl Pacer {
         Self { since: now }
     }
 
-    /// Measures what went through tunnels and sets what may, about ten times a second where there is a ceiling.
+    /// Measures the tunnels' rates and updates their pacing, about ten times a second if there is a limit.
     pub(super) fn turn(
         &mut self,
         node: &Node,
@@ -36,20 +36,20 @@ impl Pacer {
         peers: &mut HashMap<PeerName, Peer>,
         now: Instant,
     ) {
-        let span = now.saturating_duration_since(self.since);
-        if span < SPAN {
+        let elapsed = now.saturating_duration_since(self.since);
+        if elapsed < INTERVAL {
             return;
         }
         self.since = now;
         for (name, peer) in peers {
-            let terms = plan.terms(name);
-            if terms.have_ceiling() {
+            let limits = plan.terms(name);
+            if limits.have_ceiling() {
                 let (bytes, busy) = peer.lanes().map(measure).fold((0, 0), |(bytes, busy), lane| {
                     (bytes + lane.delivered_bytes, busy + u16::from(lane.is_busy))
                 });
-                let used = (bytes * 1000 / span.as_millis().max(1) as u64, busy);
+                let used = (bytes * 1000 / elapsed.as_millis().max(1) as u64, busy);
                 let mut paths = node.paths.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-                let each = paths.report_tunnels(node.peer_id(name), used, &terms, now);
+                let each = paths.report_tunnels(node.peer_id(name), used, &limits, now);
                 drop(paths);
                 peer.lanes().for_each(|lane| limit(lane, each));
             } else {
@@ -65,14 +65,14 @@ struct Measured {
 }
 
 fn measure(lane: &mut Lane) -> Measured {
-    // A connection that is gone says nothing; its lane hears of that by its next operation.
-    let Ok(figures) = tcp_figures(lane.stream()) else {
+    // Ignore a dead socket here; the lane's next operation reports the error.
+    let Ok(info) = tcp_figures(lane.stream()) else {
         return Measured { delivered_bytes: 0, is_busy: false };
     };
-    let before = std::mem::replace(&mut lane.paced.arrived_bytes, figures.arrived_bytes());
+    let before = std::mem::replace(&mut lane.paced.arrived_bytes, info.arrived_bytes());
     Measured {
-        delivered_bytes: figures.arrived_bytes().saturating_sub(before),
-        is_busy: figures.unsent_bytes > 0,
+        delivered_bytes: info.arrived_bytes().saturating_sub(before),
+        is_busy: info.unsent_bytes > 0,
     }
 }
 
@@ -81,8 +81,8 @@ fn limit(lane: &mut Lane, ceiling: Option<u64>) {
         return;
     }
     if let Err(error) = set_pacing_rate(lane.stream(), ceiling) {
-        tracing::warn!(%error, "a lane for tunnels cannot be paced");
+        tracing::warn!(%error, "cannot pace a tunnel lane");
     }
 }
 
-const SPAN: Duration = Duration::from_millis(100);
+const INTERVAL: Duration = Duration::from_millis(100);

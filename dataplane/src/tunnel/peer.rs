@@ -1,5 +1,5 @@
-//! Everything tunnelled between this node and one peer: the core, its lanes, its programs. Used by [`super::turn`],
-//! which owns what belongs to no peer and lends it ([`Around`]).
+//! The tunnel state for one peer: the core, its lanes and its local sockets. Used by [`super::turn`], which lends it
+//! the state that peers share ([`LoopContext`]).
 mod lanes;
 mod programs;
 
@@ -26,27 +26,27 @@ pub(super) struct Peer {
     name: PeerName,
     mux: Mux,
     lanes: BTreeMap<TunnelLane, Lane>,
-    /// Of lanes whose other end remembers as much.
+    /// Compression contexts of the lanes that support them.
     memories: BTreeMap<TunnelLane, Memory>,
     dialled: BTreeSet<TunnelLane>,
     programs: HashMap<ConnectionKey, Program>,
-    /// Programs to look at.
+    /// Local sockets that may have work to do.
     stirred: BTreeSet<ConnectionKey>,
     dialling: u16,
-    /// After a failed dial, and after a lane that the peer closed before it had said anything on it.
+    /// Delays dials after one failed, or after the peer closed a lane without sending anything.
     pause: GrowingPause,
     last_dial_error: Option<String>,
-    /// The last lane has gone, and this node had not closed it.
+    /// The last lane was lost, and not closed by this node.
     is_missed: bool,
     last_used: Instant,
-    /// Pings that wait for their answers: token and when nobody waits any more.
+    /// Pending pings: token and deadline.
     pings: BTreeMap<u64, Instant>,
     figures: PeerReport,
 }
 
 impl Peer {
-    /// `number` is one of [`Sources`](super::sources::Sources), which counts every connection too: so those of a peer
-    /// that was removed and put back do not begin anew, while the other end still knows the former ones.
+    /// `number` comes from [`Poller`](super::sources::Poller), whose counter also advances with each connection. A peer
+    /// that is removed and added again thus does not reuse connection numbers that the other side still knows.
     pub(super) fn new(name: PeerName, number: u64, now: Instant) -> Self {
         Self {
             name,
@@ -66,27 +66,27 @@ impl Peer {
         }
     }
 
-    /// A lane from the door.
-    pub(super) fn lane_up(&mut self, ready: LaneReady, around: &mut Around<'_>) {
-        let (direction, life, remote) = (ready.direction, ready.life.number(), ready.remote);
+    /// Adds a lane from the connector.
+    pub(super) fn lane_up(&mut self, ready: LaneReady, cx: &mut Around<'_>) {
+        let (direction, incarnation, remote) = (ready.direction, ready.life.number(), ready.remote);
         if direction == Direction::Dialled {
             self.dialling = self.dialling.saturating_sub(1);
-            self.pause.end(around.now);
+            self.pause.end(cx.now);
             self.last_dial_error = None;
         }
         if self.lanes.len() >= LANES_MAX {
-            return tracing::debug!(peer = %self.name, "a tunnel's lane too many was closed");
+            return tracing::debug!(peer = %self.name, "closed a tunnel lane over the limit");
         }
         let (encrypted, memory) = (ready.secrets.is_some(), Memory::of(ready.features));
         let lane = Lane::new(ready).and_then(|mut lane| {
-            let id = TunnelLane(around.sources.number());
+            let id = TunnelLane(cx.sources.number());
             let source = Source::Lane(self.name.clone(), id);
-            lane.number = around.sources.add(lane.stream(), source)?;
+            lane.number = cx.sources.add(lane.stream(), source)?;
             Ok((id, lane))
         });
         let (id, lane) = match lane {
             Ok(made) => made,
-            Err(error) => return tracing::error!(peer = %self.name, %error, "a tunnel's lane is unusable"),
+            Err(error) => return tracing::error!(peer = %self.name, %error, "cannot set up a tunnel lane"),
         };
         let end = match direction {
             Direction::Dialled => LaneEnd::Dialled,
@@ -98,44 +98,45 @@ impl Peer {
         self.lanes.insert(id, lane);
         self.is_missed = false;
         self.memories.extend(memory.map(|memory| (id, memory)));
-        self.mux.handle_lane_up(id, end, life, around.time);
+        self.mux.handle_lane_up(id, end, incarnation, cx.time);
         tracing::debug!(peer = %self.name, lane = id.0, %remote, encrypted, "tunnel lane up");
     }
 
-    /// Lanes that will not come.
-    pub(super) fn dial_failed(&mut self, lanes: u16, reason: String, around: &mut Around<'_>) {
+    /// Handles a failed dial.
+    pub(super) fn dial_failed(&mut self, lanes: u16, reason: String, cx: &mut Around<'_>) {
         self.dialling = self.dialling.saturating_sub(lanes);
-        self.rest(reason, around);
+        self.rest(reason, cx);
     }
 
-    /// Dials nothing for a while. Where no lane stands, either, nobody waits for an answer until then.
-    fn rest(&mut self, reason: String, around: &mut Around<'_>) {
-        self.pause.begin(around.now);
+    /// Starts a backoff. If there is no lane either, pending pings fail immediately.
+    fn rest(&mut self, reason: String, cx: &mut Around<'_>) {
+        self.pause.begin(cx.now);
         if self.lanes.is_empty() {
             let tokens = std::mem::take(&mut self.pings).into_keys();
-            around.pongs.extend(tokens.map(|token| (token, 0, reason.clone())));
+            cx.pongs.extend(tokens.map(|token| (token, 0, reason.clone())));
         }
         self.last_dial_error = Some(reason);
     }
 
-    /// Measures a round trip, once there is a lane.
-    pub(super) fn ping(&mut self, token: u64, around: &mut Around<'_>) {
-        self.last_used = around.now;
+    /// Measures the RTT, once there is a lane.
+    pub(super) fn ping(&mut self, token: u64, cx: &mut Around<'_>) {
+        self.last_used = cx.now;
         let failed = self.last_dial_error.as_ref().filter(|_| self.lanes.is_empty());
-        if let (Some(reason), true) = (failed, self.pause.lasts(around.now)) {
-            // Why there was none a moment ago is an answer, too.
-            return around.pongs.push((token, 0, reason.clone()));
+        if let (Some(reason), true) = (failed, self.pause.lasts(cx.now)) {
+            // During the backoff, answer with the last dial error.
+            return cx.pongs.push((token, 0, reason.clone()));
         }
         if self.pings.len() < PINGS_MAX {
-            self.pings.insert(token, around.now + PING_PATIENCE);
+            self.pings.insert(token, cx.now + PING_TIMEOUT);
             self.mux.probe(token);
         }
     }
 
-    /// How many lanes to dial now. `is_wanted` = a listener leads here, or lanes are kept for the peer's.
+    /// Returns how many lanes to dial now. `is_wanted` is true if a listener points to the peer or it has
+    /// `stay_connected`.
     pub(super) fn lanes_to_dial(&mut self, is_wanted: bool, now: Instant) -> u16 {
         let is_needed = is_wanted || self.mux.count(Opener::Local) > 0 || !self.pings.is_empty();
-        // As long as a lane would still stand without any use, control is to know whether the peer is there.
+        // Redial a lost lane until the idle timeout, so that control knows whether the peer is reachable.
         let is_missed = self.is_missed && now.saturating_duration_since(self.last_used) < IDLE_MAX;
         if !is_needed && !is_missed {
             return 0;
@@ -144,74 +145,74 @@ impl Peer {
             return 0;
         }
         let missing = LANES_WANTED.saturating_sub(self.lanes.len() as u16 + self.dialling);
-        // After a failure one lane tries whether the peer is back.
-        let is_trial = self.last_dial_error.is_some() || !is_needed;
-        let missing = if is_trial { missing.min(1) } else { missing };
+        // After a failure, a single lane probes whether the peer is back.
+        let is_probe = self.last_dial_error.is_some() || !is_needed;
+        let missing = if is_probe { missing.min(1) } else { missing };
         self.dialling += missing;
         missing
     }
 
-    /// A program connected to a listener.
+    /// Opens a tunnelled connection for a client of a listener.
     ///
     /// # Errors
-    /// Why it is turned away; the socket is closed.
+    /// The reason for refusing it; the socket is closed.
     pub(super) fn begin(
         &mut self,
         stream: TcpStream,
         listener: u64,
         target: &str,
-        around: &mut Around<'_>,
+        cx: &mut Around<'_>,
     ) -> Result<(), String> {
-        let key = self.mux.open(target.as_bytes(), around.time).map_err(|code| {
+        let key = self.mux.open(target.as_bytes(), cx.time).map_err(|code| {
             if code == Code::Busy {
                 let limit = TunnelLimits::default().connections_max;
                 format!("the limit of {limit} tunnelled connections to {} is reached", self.name)
             } else {
-                format!("{target}: too long for a target")
+                format!("{target}: the target is too long")
             }
         })?;
-        self.attach(key, stream, Role::Opener(listener), None, around);
+        self.attach(key, stream, Role::Opener(listener), None, cx);
         Ok(())
     }
 
-    /// A target that the peer asked for is connected. `number` is what its socket is known by.
+    /// Handles a connected target that the peer requested. `number` is the socket's number in the poller.
     pub(super) fn connected(
         &mut self,
         key: ConnectionKey,
         target: String,
         stream: TcpStream,
         number: u64,
-        around: &mut Around<'_>,
+        cx: &mut Around<'_>,
     ) {
         if !self.mux.connections().contains(&key) {
-            // It was withdrawn a moment ago.
-            return around.sources.forget(number);
+            // The request was just withdrawn.
+            return cx.sources.forget(number);
         }
-        // The plan may be another one than when it was asked for.
-        if let Err((code, text)) = judge(around.plan, &self.name, target.as_bytes()) {
-            around.sources.forget(number);
+        // The configuration may have changed since the request.
+        if let Err((code, text)) = judge(cx.plan, &self.name, target.as_bytes()) {
+            cx.sources.forget(number);
             return self.refuse(key, code, &text);
         }
         self.mux.accept(key);
-        self.attach(key, stream, Role::Target(target), Some(number), around);
+        self.attach(key, stream, Role::Target(target), Some(number), cx);
     }
 
-    /// Ends connections to targets that the plan does not allow any more.
-    pub(super) fn review_targets(&mut self, around: &mut Around<'_>) {
-        let refusal = |program: &Program| match &program.role {
-            Role::Target(target) => judge(around.plan, &self.name, target.as_bytes()).err(),
+    /// Resets connections to targets that the configuration no longer allows.
+    pub(super) fn review_targets(&mut self, cx: &mut Around<'_>) {
+        let refusal = |socket: &Program| match &socket.role {
+            Role::Target(target) => judge(cx.plan, &self.name, target.as_bytes()).err(),
             Role::Opener(_) => None,
         };
         let refused: Vec<(ConnectionKey, Refusal)> =
-            self.programs.iter().filter_map(|(key, program)| Some((*key, refusal(program)?))).collect();
+            self.programs.iter().filter_map(|(key, socket)| Some((*key, refusal(socket)?))).collect();
         for (key, (code, text)) in refused {
-            tracing::info!(peer = %self.name, text, "a tunnelled connection is not allowed any more");
+            tracing::info!(peer = %self.name, text, "a tunnelled connection is no longer allowed");
             self.mux.reset(key, code, &text);
-            drop(self.detach(key, around));
+            drop(self.detach(key, cx));
         }
     }
 
-    /// A target that the peer asked for is not.
+    /// Refuses a connection that the peer requested.
     pub(super) fn refuse(&mut self, key: ConnectionKey, code: Code, text: &str) {
         tracing::info!(peer = %self.name, text, "a tunnelled connection was refused");
         self.figures.refused += 1;
@@ -226,67 +227,67 @@ impl Peer {
     }
 
     pub(super) fn program_is_ready(&mut self, key: ConnectionKey, ready: Ready) {
-        if let Some(program) = self.programs.get_mut(&key) {
-            program.handle_ready(ready);
+        if let Some(socket) = self.programs.get_mut(&key) {
+            socket.handle_ready(ready);
             self.stirred.insert(key);
         }
     }
 
-    /// Moves what can be moved, up to a bound; [`Amount::Part`] = there is more.
-    pub(super) fn work(&mut self, around: &mut Around<'_>) -> Amount {
-        let mut amount = self.receive(around);
-        self.take_events(around);
+    /// Does a bounded amount of work. Returns [`Progress::More`] if work remains.
+    pub(super) fn work(&mut self, cx: &mut Around<'_>) -> Amount {
+        let mut progress = self.receive(cx);
+        self.take_events(cx);
         for key in std::mem::take(&mut self.stirred) {
-            if self.pump(key, around) == Amount::Part {
+            if self.pump(key, cx) == Amount::Part {
                 self.stirred.insert(key);
-                amount = Amount::Part;
+                progress = Amount::Part;
             }
         }
-        self.take_events(around);
-        if self.transmit(around) == Amount::Part || !self.stirred.is_empty() {
-            amount = Amount::Part;
+        self.take_events(cx);
+        if self.transmit(cx) == Amount::Part || !self.stirred.is_empty() {
+            progress = Amount::Part;
         }
         for (lane, memory) in &mut self.memories {
-            while let Some(order) = memory.poll_order() {
-                around.reader.order(&self.name, *lane, memory.life(), order);
+            while let Some(request) = memory.poll_order() {
+                cx.reader.order(&self.name, *lane, memory.life(), request);
             }
         }
-        amount
+        progress
     }
 
-    fn take_events(&mut self, around: &mut Around<'_>) {
+    fn take_events(&mut self, cx: &mut Around<'_>) {
         while let Some(event) = self.mux.poll_event() {
             match event {
                 TunnelEvent::Asked { key, target } => {
-                    self.last_used = around.now;
+                    self.last_used = cx.now;
                     self.figures.accepted += 1;
-                    around.asked.push((self.name.clone(), key, target));
+                    cx.asked.push((self.name.clone(), key, target));
                 }
-                TunnelEvent::Opened { key } => self.handle_opened(key, around),
+                TunnelEvent::Opened { key } => self.handle_opened(key, cx),
                 TunnelEvent::Readable { key } | TunnelEvent::Writable { key } => {
                     self.stirred.insert(key);
                 }
                 TunnelEvent::Closed { key } => {
-                    self.last_used = around.now;
-                    if let Some(program) = self.detach(key, around) {
-                        program.close();
+                    self.last_used = cx.now;
+                    if let Some(socket) = self.detach(key, cx) {
+                        socket.close();
                     }
                 }
-                TunnelEvent::Refused { key, text, .. } => self.handle_refused(key, &text, around),
+                TunnelEvent::Refused { key, text, .. } => self.handle_refused(key, &text, cx),
                 TunnelEvent::Reset { key, text, .. } => {
-                    tracing::debug!(peer = %self.name, ?key, text, "a tunnelled connection broke off");
-                    match self.detach(key, around) {
-                        Some(program) => drop(program),
+                    tracing::debug!(peer = %self.name, ?key, text, "a tunnelled connection was reset");
+                    match self.detach(key, cx) {
+                        Some(socket) => drop(socket),
                         None => {
-                            // Asked for in this very turn, it is not even begun.
-                            around.asked.retain(|(peer, asked, _)| *asked != key || *peer != self.name);
-                            around.withdrawn.push((self.name.clone(), key));
+                            // If it was requested in this iteration, connecting has not started yet.
+                            cx.asked.retain(|(peer, asked, _)| *asked != key || *peer != self.name);
+                            cx.withdrawn.push((self.name.clone(), key));
                         }
                     }
                 }
                 TunnelEvent::Probed { number, rtt_ns } => {
                     if self.pings.remove(&number).is_some() {
-                        around.pongs.push((number, rtt_ns, String::new()));
+                        cx.pongs.push((number, rtt_ns, String::new()));
                     }
                 }
                 TunnelEvent::Silent { lane } => {
@@ -294,56 +295,56 @@ impl Peer {
                         tracing::debug!(peer = %self.name, lane = lane.0, "tunnel lane silent");
                     } else {
                         self.figures.lanes_lost += 1;
-                        tracing::warn!(peer = %self.name, lane = lane.0, "tunnel lane silent; its connections go on");
+                        tracing::warn!(peer = %self.name, lane = lane.0, "tunnel lane silent; its connections continue");
                     }
-                    self.forget_lane(lane, around);
+                    self.forget_lane(lane, cx);
                     self.is_missed = self.lanes.is_empty();
                 }
-                TunnelEvent::Stale { lane } => self.forget_lane(lane, around),
+                TunnelEvent::Stale { lane } => self.forget_lane(lane, cx),
             }
         }
     }
 
-    fn handle_refused(&mut self, key: ConnectionKey, text: &str, around: &mut Around<'_>) {
-        // Why there is no lane says more than that there is none.
-        let is_out_of_reach = around.plan.peer(&self.name).is_some_and(|peer| peer.address.is_empty());
+    fn handle_refused(&mut self, key: ConnectionKey, text: &str, cx: &mut Around<'_>) {
+        // If there is no lane, add the reason.
+        let is_out_of_reach = cx.plan.peer(&self.name).is_some_and(|peer| peer.address.is_empty());
         let why = if is_out_of_reach { Some(no_address(&self.name)) } else { self.last_dial_error.clone() };
         let why = why.filter(|_| self.lanes.is_empty());
         let text = why.map_or_else(|| text.to_owned(), |why| format!("{text}: {why}"));
         tracing::warn!(peer = %self.name, text, "a tunnelled connection was refused");
-        let Some(program) = self.detach(key, around) else { return };
-        if let Role::Opener(id) = program.role
-            && let Some(listener) = around.listeners.get_mut(&id)
+        let Some(socket) = self.detach(key, cx) else { return };
+        if let Role::Opener(id) = socket.role
+            && let Some(listener) = cx.listeners.get_mut(&id)
         {
             listener.note_refusal(&text);
         }
     }
 
-    /// A file was looked for. Where the lane is gone nobody needs it.
+    /// Handles a result from the loader. It is dropped if the lane has closed.
     pub(super) fn handle_found(&mut self, lane: TunnelLane, found: Found) {
         if let Some(memory) = self.memories.get_mut(&lane) {
             memory.handle_found(found);
         }
     }
 
-    /// Time has passed. `is_wanted` as in [`Self::lanes_to_dial`].
-    pub(super) fn handle_time(&mut self, is_wanted: bool, around: &mut Around<'_>) {
-        self.drop_overdue_lanes(around);
-        self.mux.handle_time(around.time);
-        self.memories.values_mut().for_each(|memory| memory.handle_time(around.now));
-        self.pings.retain(|_, patience| *patience > around.now);
-        let idle = around.now.saturating_duration_since(self.last_used);
+    /// Runs the timers. `is_wanted` is as in [`Self::lanes_to_dial`].
+    pub(super) fn handle_time(&mut self, is_wanted: bool, cx: &mut Around<'_>) {
+        self.drop_overdue_lanes(cx);
+        self.mux.handle_time(cx.time);
+        self.memories.values_mut().for_each(|memory| memory.handle_time(cx.now));
+        self.pings.retain(|_, deadline| *deadline > cx.now);
+        let idle = cx.now.saturating_duration_since(self.last_used);
         if is_wanted || !self.mux.connections().is_empty() || idle < IDLE_MAX {
             return;
         }
-        // Whoever dialled a lane keeps it for its own reasons: the other end cannot know them.
+        // Only the dialler closes an idle lane, because the acceptor cannot know why it is kept open.
         for id in std::mem::take(&mut self.dialled) {
-            self.mux.handle_lane_down(id, around.time);
-            self.forget_lane(id, around);
+            self.mux.handle_lane_down(id, cx.time);
+            self.forget_lane(id, cx);
         }
     }
 
-    /// Whether acknowledgements wait for the next moment.
+    /// Whether delayed acknowledgements are pending.
     pub(super) fn is_hasty(&self) -> bool {
         self.mux.is_hasty()
     }
@@ -352,34 +353,34 @@ impl Peer {
         self.lanes.values_mut()
     }
 
-    /// Whether a lane stands.
+    /// Whether any lane is established.
     pub(super) fn has_lane(&self) -> bool {
         !self.lanes.is_empty()
     }
 
-    /// Keeps to itself that targets are not connected yet: the peer asks this node's next life for them.
+    /// Leaves pending connection requests unanswered, so that the peer repeats them after this node restarts.
     pub(super) fn leave_unanswered(&mut self) {
         self.mux.leave_unanswered();
     }
 
-    /// Ends everything, so that programs see it.
-    pub(super) fn end(&mut self, text: &str, around: &mut Around<'_>) {
+    /// Resets all connections and closes all lanes.
+    pub(super) fn end(&mut self, text: &str, cx: &mut Around<'_>) {
         for key in self.mux.connections() {
             self.mux.reset(key, Code::Draining, text);
-            match self.detach(key, around) {
-                Some(program) => drop(program),
-                None => around.withdrawn.push((self.name.clone(), key)),
+            match self.detach(key, cx) {
+                Some(socket) => drop(socket),
+                None => cx.withdrawn.push((self.name.clone(), key)),
             }
         }
-        // The last words, as far as the sockets take them at once.
-        self.transmit(around);
+        // Send the resets, as far as that does not block.
+        self.transmit(cx);
         for id in self.lanes.keys().copied().collect::<Vec<_>>() {
-            self.mux.handle_lane_down(id, around.time);
-            self.forget_lane(id, around);
+            self.mux.handle_lane_down(id, cx.time);
+            self.forget_lane(id, cx);
         }
     }
 
-    /// Bytes that lanes remember.
+    /// Memory used by the lanes' compression contexts, in bytes.
     pub(super) fn past_bytes(&self) -> usize {
         self.memories.values().map(Memory::memory_bytes).sum()
     }
@@ -390,13 +391,13 @@ impl Peer {
     }
 }
 
-/// Pings that may be under way.
+/// Limit on pending pings.
 const PINGS_MAX: usize = 64;
-/// Nobody waits longer for an answer.
-const PING_PATIENCE: Duration = Duration::from_secs(10);
-/// One to use and one to fall back to at once.
+/// How long a ping waits for its reply.
+const PING_TIMEOUT: Duration = Duration::from_secs(10);
+/// One in use, and one for immediate failover.
 const LANES_WANTED: u16 = 2;
-/// Both ends may have dialled, and lanes that died may not be known to be dead.
+/// Both sides may have dialled, and dead lanes may not have been detected yet.
 const LANES_MAX: usize = 8;
-/// Lanes that nobody uses any more are closed after this.
+/// Unused lanes are closed after this time.
 const IDLE_MAX: Duration = Duration::from_secs(60);

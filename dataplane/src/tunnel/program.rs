@@ -1,5 +1,5 @@
-//! A program's socket: bytes from it into the core and from the core into it. Used by [`super::peer`] for both ends of a
-//! tunnel: what connected to a listener here, and what was connected to a target here.
+//! A local application's socket, which exchanges data with the core. [`super::peer`] uses it on both sides of a tunnel:
+//! for clients of a listener, and for connections to targets.
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
@@ -12,12 +12,12 @@ use nix::sys::socket::{setsockopt, sockopt};
 use super::lane::Amount;
 use super::sources::Ready;
 
-/// A program's socket.
+/// The socket of a local client or target.
 pub(super) struct Program {
     stream: TcpStream,
     pub(super) number: u64,
     pub(super) role: Role,
-    /// Bytes that were taken from it before its target was connected; none = it is.
+    /// Bytes read before the target was connected; `None` once it is.
     pub(super) early_bytes: Option<u64>,
     readable: bool,
     writable: bool,
@@ -25,20 +25,20 @@ pub(super) struct Program {
     is_broken: bool,
 }
 
-/// Which end of a tunnel a program is.
+/// Which side of a tunnel the socket is on.
 pub(super) enum Role {
-    /// It came by this listener.
+    /// A client of this listener.
     Opener(u64),
-    /// It is the target that the peer asked for, as the peer wrote it.
+    /// A connection to this target, as the peer specified it.
     Target(String),
 }
 
-/// What was moved.
+/// Bytes moved by one call.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Moved {
-    /// From the program to the peer.
+    /// From the socket to the peer.
     pub(super) sent_bytes: u64,
-    /// From the peer to the program.
+    /// From the peer to the socket.
     pub(super) received_bytes: u64,
 }
 
@@ -67,7 +67,7 @@ impl Program {
         self.is_broken |= ready.broken;
     }
 
-    /// Moves what can be moved, up to a bound. An error is the program's: the connection is to be reset.
+    /// Moves a bounded amount of data. An error comes from the local socket, and the connection must be reset.
     pub(super) fn pump(
         &mut self,
         mux: &mut Mux,
@@ -80,7 +80,7 @@ impl Program {
         {
             return Err(error);
         }
-        // Both, always: who sends without end must hear the peer as well.
+        // Always do both directions, so that a client that sends continuously still receives.
         let read = self.read_into(mux, key, scratch, moved)?;
         let written = self.write_from(mux, key, moved)?;
         Ok(if read == Amount::Part { read } else { written })
@@ -93,12 +93,12 @@ impl Program {
         scratch: &mut [u8],
         moved: &mut Moved,
     ) -> io::Result<Amount> {
-        for _ in 0..READS_PER_TURN {
-            let room = mux.room(key).min(scratch.len());
-            if self.has_finished || !self.readable || room == 0 {
+        for _ in 0..READS_PER_ITERATION {
+            let capacity = mux.room(key).min(scratch.len());
+            if self.has_finished || !self.readable || capacity == 0 {
                 return Ok(Amount::All);
             }
-            match self.stream.read(&mut scratch[..room]) {
+            match self.stream.read(&mut scratch[..capacity]) {
                 Ok(0) => {
                     self.has_finished = true;
                     mux.finish(key);
@@ -113,10 +113,10 @@ impl Program {
     }
 
     fn write_from(&mut self, mux: &mut Mux, key: ConnectionKey, moved: &mut Moved) -> io::Result<Amount> {
-        for _ in 0..WRITES_PER_TURN {
+        for _ in 0..WRITES_PER_ITERATION {
             let bytes = mux.readable(key);
             if bytes.is_empty() && mux.take_end(key) {
-                // The program may have closed already: then there is nobody to tell.
+                // This fails if the application has already closed its socket.
                 drop(self.stream.shutdown(Shutdown::Write));
                 return Ok(Amount::All);
             }
@@ -137,14 +137,14 @@ impl Program {
         Ok(Amount::Part)
     }
 
-    /// Closes in good order: all was said by both ends. In whatever other way this is dropped, the program sees that the
-    /// connection broke off (RST), and does not take a part for the whole.
+    /// Closes cleanly after both sides have finished. Dropping the socket in any other way sends RST, so that the
+    /// application cannot mistake truncated data for complete data.
     pub(super) fn close(self) {
         linger(&self.stream, false);
     }
 }
 
-/// Makes the socket's close a reset, also that by the kernel when this process is killed.
+/// Makes closing the socket send RST, even if the kernel closes it because this process was killed.
 pub(super) fn break_off(stream: &TcpStream) {
     linger(stream, true);
 }
@@ -152,17 +152,17 @@ pub(super) fn break_off(stream: &TcpStream) {
 fn linger(stream: &TcpStream, resets: bool) {
     let wanted = nix::libc::linger { l_onoff: resets.into(), l_linger: 0 };
     if let Err(error) = setsockopt(stream, sockopt::Linger, &wanted) {
-        tracing::debug!(%error, resets, "how a connection is to end cannot be said");
+        tracing::debug!(%error, resets, "cannot set SO_LINGER");
     }
 }
 
-/// What the code and text of a reset are for an error of a program's socket.
+/// The reset code and text for an error on a local socket.
 pub(super) fn reset_words(error: &io::Error) -> (Code, String) {
     match error.kind() {
         io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => {
-            (Code::Cancelled, "the program at the other end broke the connection off".to_owned())
+            (Code::Cancelled, "the application at the other end reset the connection".to_owned())
         }
-        _ => (Code::Io, format!("the program's connection at the other end failed: {error}")),
+        _ => (Code::Io, format!("the application's connection at the other end failed: {error}")),
     }
 }
 
@@ -171,10 +171,10 @@ fn tune(stream: &TcpStream) {
     let keepalive = Keepalive { idle: Duration::from_secs(60), interval: Duration::from_secs(10), probes: 6 };
     for result in [set_no_delay(stream), set_keepalive(stream, keepalive)] {
         if let Err(error) = result {
-            tracing::debug!(%error, "socket option of a program's connection refused");
+            tracing::debug!(%error, "cannot set an option on a local socket");
         }
     }
 }
 
-const READS_PER_TURN: usize = 4;
-const WRITES_PER_TURN: usize = 16;
+const READS_PER_ITERATION: usize = 4;
+const WRITES_PER_ITERATION: usize = 16;

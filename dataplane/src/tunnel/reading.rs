@@ -1,7 +1,6 @@
-//! Files for the tunnels' thread, which must not wait for a disk: what went to a peer or came from it and is like a
-//! connection's bytes, and what a peer asks for. One thread reads them, one after the other, and sees to it that lanes
-//! hold no more than a few. Used by [`super::turn`]; what files are good for is said in [`super::asking`] and
-//! [`super::answering`].
+//! Loads baseline files for the tunnel thread, which must not block on a disk. It finds files that were exchanged with
+//! a peer and resemble a connection's data ([`super::asking`]), and files that a peer queries ([`super::answering`]).
+//! One thread reads them sequentially and enforces the memory limits. Used by [`super::turn`].
 use std::cmp::Reverse;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -19,56 +18,56 @@ use crate::door::PeerName;
 use crate::identity::Fingerprint;
 use crate::node::Node;
 
-/// The way to the thread, which ends with it.
+/// A handle to the loader thread. Dropping it stops the thread.
 pub(super) struct Reader {
-    orders: Sender<Ordered>,
+    orders: Sender<QueuedRequest>,
     found: Receiver<(PeerName, TunnelLane, Found)>,
 }
 
-/// What a lane wants to have, with the number of its question.
+/// A lane's request, with the number of its query.
 pub(super) enum Order {
-    /// What went to the peer or came from it and these bytes are like, but for what it does not have.
+    /// Find a similar file that was exchanged with the peer, except for the listed ones that it lacks.
     Like(u64, Features, Vec<ContentId>),
-    /// What the peer asks for.
+    /// Load the file that the peer queried.
     Asked(u64, Held),
 }
 
-/// What became of that.
+/// The result of a request.
 pub(super) enum Found {
     Like(u64, Option<Version>),
     Asked(u64, Option<Arc<Content>>),
 }
 
-/// All of a file.
+/// A file's complete contents.
 pub(super) struct Content {
     pub(super) held: Held,
     pub(super) bytes: Vec<u8>,
 }
 
-/// For whom, and as long as whose life it is of use.
-type Ordered = (PeerName, TunnelLane, Weak<()>, Order);
+/// A request with its peer, its lane, and a handle that expires with the lane.
+type QueuedRequest = (PeerName, TunnelLane, Weak<()>, Order);
 
-/// One that both ends have had, and where things are in it.
+/// A file that both sides have had, with its index.
 pub(super) struct Version {
     pub(super) content: Arc<Content>,
     pub(super) index: Arc<Index>,
 }
 
 impl Reader {
-    /// Starts the thread. `wake` is written whenever something was looked for.
+    /// Starts the thread. `wake` is signalled whenever a result is available.
     pub(super) fn start(node: Arc<Node>, wake: Arc<EventFd>) -> io::Result<Self> {
-        // Lanes order again when they have heard, or a second later: there are never many orders.
-        let (orders, ordered) = unbounded::<Ordered>();
+        // A lane sends its next request only after a result or a second later, so the queue stays short.
+        let (orders, queued) = unbounded::<QueuedRequest>();
         let (answers, found) = unbounded();
         let mut files = Files { node, received: Received::default(), lent: Lent::default() };
         thread::Builder::new().name("tunnel-files".to_owned()).spawn(move || {
-            while let Ok((peer, lane, life, order)) = ordered.recv() {
-                // A peer can make lanes, ask, and end them faster than anything is read.
-                if life.strong_count() == 0 {
+            while let Ok((peer, lane, liveness, order)) = queued.recv() {
+                // A peer can open lanes, query and close them faster than files are read.
+                if liveness.strong_count() == 0 {
                     continue;
                 }
                 let answer = files.find(&peer, order);
-                // Either fails only when the tunnels' thread has ended.
+                // These fail only if the tunnel thread has exited.
                 if answers.send((peer, lane, answer)).is_ok() {
                     let _ = wake.write(1);
                 }
@@ -77,19 +76,19 @@ impl Reader {
         Ok(Self { orders, found })
     }
 
-    /// Has something looked for, unless the lane's `life` ends before its turn comes.
-    pub(super) fn order(&self, peer: &PeerName, lane: TunnelLane, life: Weak<()>, order: Order) {
-        // Without the thread frames are coded as if no file was like them.
-        drop(self.orders.send((peer.clone(), lane, life, order)));
+    /// Queues a request. It is skipped if `liveness` has expired by then.
+    pub(super) fn order(&self, peer: &PeerName, lane: TunnelLane, liveness: Weak<()>, order: Order) {
+        // If the thread has exited, frames are sent without a baseline.
+        drop(self.orders.send((peer.clone(), lane, liveness, order)));
     }
 
-    /// The next answer, if there is one.
+    /// Returns the next result, if any.
     pub(super) fn take(&self) -> Option<(PeerName, TunnelLane, Found)> {
         self.found.try_recv().ok()
     }
 }
 
-/// The thread's side.
+/// The loader thread's state.
 struct Files {
     node: Arc<Node>,
     received: Received,
@@ -121,8 +120,7 @@ impl Files {
         })
     }
 
-    /// A peer hears of what it has got from here or has sent itself, for it knows that; and, as for a job, of files
-    /// that it may read.
+    /// Loads a file only if the peer has exchanged it with this node or may read it, so that the reply leaks nothing.
     fn asked(&mut self, peer: &PeerName, held: Held) -> Option<Arc<Content>> {
         let Self { node, lent, .. } = self;
         let plan = node.plan();
@@ -133,7 +131,7 @@ impl Files {
         let sent = node.kept.sent_to(identity).filter(|sent| sent.includes(held));
         let sent = sent.and_then(|_| node.kept.load(held)).map(|(bytes, _)| bytes);
         let bytes = sent.or_else(|| load_received(&node.stock, identity, held)).or_else(|| {
-            // Copies that the peer may not read count for nothing: it must not learn that somebody else has one.
+            // Ignore copies that the peer may not read: it must not learn that they exist.
             let paths = node.stock.find(held.content);
             load(paths.iter().filter_map(|path| plan.source(peer, path).ok()?.open_if_file()), held)
         })?;
@@ -141,7 +139,7 @@ impl Files {
     }
 }
 
-/// What a peer has sent, if it still is here.
+/// Loads a file that a peer sent, if it still exists.
 fn load_received(stock: &Stock, peer: Fingerprint, held: Held) -> Option<Vec<u8>> {
     load(stock.from_peer(peer, |known| known == held).map(|(_, file)| file), held)
 }
@@ -151,16 +149,16 @@ fn load(files: impl Iterator<Item = OwnedFd>, held: Held) -> Option<Vec<u8>> {
     files.take(COPIES_MAX).find_map(read)
 }
 
-/// What lanes have in memory: whose they are, and how many bytes.
+/// Accounts for the files that lanes hold in memory, by peer and size.
 #[derive(Default)]
 struct Lent(Vec<(PeerName, u64, Weak<Content>)>);
 
 impl Lent {
-    /// Whether a peer's lanes may have so many bytes more.
+    /// Whether a peer's lanes may hold `length` more bytes.
     fn has_room(&mut self, peer: &PeerName, length: u64) -> bool {
         self.0.retain(|(_, _, content)| content.strong_count() > 0);
         let all: u64 = self.0.iter().map(|(_, bytes, _)| bytes).sum();
-        let own: u64 = self.0.iter().filter(|(whose, ..)| whose == peer).map(|(_, bytes, _)| bytes).sum();
+        let own: u64 = self.0.iter().filter(|(owner, ..)| owner == peer).map(|(_, bytes, _)| bytes).sum();
         own.saturating_add(length) <= PEER_BYTES_MAX && all.saturating_add(length) <= BYTES_MAX
     }
 
@@ -171,11 +169,11 @@ impl Lent {
     }
 }
 
-/// Of one peer, either way: the longest file that is searched as a whole.
+/// The limit per peer for both directions: the largest file that is searched as a whole.
 const PEER_BYTES_MAX: u64 = WHOLE_BYTES_MAX;
-/// Of all peers.
+/// The limit for all peers.
 const BYTES_MAX: u64 = 2 * PEER_BYTES_MAX;
-/// Files that are read until one still is what it was.
+/// Copies to try before giving up on finding an unchanged one.
 const COPIES_MAX: usize = 4;
 
 #[cfg(test)]
@@ -198,7 +196,7 @@ mod tests {
         Files { node: Node::alone(directory), received: Received::default(), lent: Lent::default() }
     }
 
-    /// A plan with two peers, who may use the directory.
+    /// A configuration with two peers that have access to the directory.
     fn plan(directory: &Path, access: Access, deltas: bool) -> Arc<Plan> {
         let (name, path) = (b"data".to_vec(), directory.as_os_str().as_encoded_bytes().to_vec());
         let export = Export { name, path, access, peers: Vec::new(), privileged: false };
@@ -220,12 +218,12 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_gets_what_it_may_read_and_what_is_still_there() {
+    fn a_peer_gets_only_unchanged_files_that_it_may_read() {
         let (space, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let directory = space.path().canonicalize().unwrap();
         let (mut files, path) = (files(&directory), directory.join("file"));
         let mut held = Held::NOTHING;
-        // The latest copy is not the peer's to read, and does not hide the other one.
+        // The peer may not read the latest copy, which must not hide the other one.
         for path in [&path, &elsewhere.path().join("copy")] {
             let (file, content) = put(path, b"content");
             files.node.stock.note(OTHER, &file, Some(content.content));
@@ -243,21 +241,21 @@ mod tests {
     }
 
     #[test]
-    fn what_went_to_a_peer_or_came_from_it_is_found_for_that_peer_alone() {
+    fn exchanged_files_are_found_only_for_the_same_peer() {
         let space = tempfile::tempdir().unwrap();
         let directory = space.path().canonicalize().unwrap();
         let (mut files, [peer, other]) = (files(&directory), ["peer", "other"].map(PeerName::from));
-        // Nobody may read.
+        // No peer has read access.
         files.node.set_plan(plan(&directory, Access::Write, true));
-        let (went, came) = (noise(700_000, 1), noise(900_000, 2));
-        let (file, went_held) = put(&directory.join("went"), &went);
+        let (sent, received_bytes) = (noise(700_000, 1), noise(900_000, 2));
+        let (file, sent_ref) = put(&directory.join("went"), &sent);
         let seen = tree::Fingerprint::of_file(&file).unwrap();
-        files.node.kept.keep(PEER, Arc::new(file), seen, went_held.content);
-        let (file, came_held) = put(&directory.join("came"), &came);
-        files.node.stock.note(PEER, &file, Some(came_held.content));
+        files.node.kept.keep(PEER, Arc::new(file), seen, sent_ref.content);
+        let (file, received_ref) = put(&directory.join("came"), &received_bytes);
+        files.node.stock.note(PEER, &file, Some(received_ref.content));
         let start = Instant::now();
         while files.node.kept.figures().kept == 0 {
-            assert!(start.elapsed() < Duration::from_secs(20), "it is not kept");
+            assert!(start.elapsed() < Duration::from_secs(20), "the baseline was not stored");
             thread::sleep(Duration::from_millis(5));
         }
         fs::remove_file(directory.join("went")).unwrap();
@@ -267,7 +265,7 @@ mod tests {
             features.add(bytes);
             files.like(peer, &features, absent).map(|version| version.content.held)
         };
-        for (held, bytes) in [(went_held, &went), (came_held, &came)] {
+        for (held, bytes) in [(sent_ref, &sent), (received_ref, &received_bytes)] {
             assert!(files.asked(&peer, held).is_some_and(|content| content.bytes == *bytes));
             assert!(files.asked(&other, held).is_none());
             assert_eq!(like(&mut files, &peer, bytes, &[]), Some(held));
@@ -275,22 +273,22 @@ mod tests {
             assert_eq!(like(&mut files, &other, bytes, &[]), None);
         }
         fs::write(directory.join("came"), b"changed").unwrap();
-        assert!(files.asked(&peer, came_held).is_none() && like(&mut files, &peer, &came, &[]).is_none());
+        assert!(files.asked(&peer, received_ref).is_none() && like(&mut files, &peer, &received_bytes, &[]).is_none());
     }
 
     #[test]
     fn nothing_is_read_for_a_lane_that_is_gone() {
         let space = tempfile::tempdir().unwrap();
         let reader = Reader::start(Node::alone(space.path()), Arc::new(EventFd::new().unwrap())).unwrap();
-        let (peer, life) = (PeerName::from("peer"), Arc::new(()));
+        let (peer, liveness) = (PeerName::from("peer"), Arc::new(()));
         reader.order(&peer, TunnelLane(1), Weak::new(), Order::Asked(1, Held::NOTHING));
-        reader.order(&peer, TunnelLane(2), Arc::downgrade(&life), Order::Asked(2, Held::NOTHING));
+        reader.order(&peer, TunnelLane(2), Arc::downgrade(&liveness), Order::Asked(2, Held::NOTHING));
         let (_, lane, found) = reader.found.recv().unwrap();
         assert!(lane == TunnelLane(2) && matches!(found, Found::Asked(2, None)));
     }
 
     #[test]
-    fn lanes_hold_a_few_files_and_one_peer_not_all_of_them() {
+    fn memory_is_limited_per_peer_and_in_total() {
         let (mut lent, [a, b, c]) = (Lent::default(), ["a", "b", "c"].map(PeerName::from));
         let held = Held { length: PEER_BYTES_MAX, ..Held::NOTHING };
         assert!(!lent.has_room(&a, PEER_BYTES_MAX + 1) && !lent.has_room(&a, u64::MAX));

@@ -1,5 +1,5 @@
-//! What the tunnels' thread waits for: sockets by number, in one epoll instance. A number is never used twice, so that a
-//! late event of a closed socket means nothing.
+//! The tunnel thread's epoll instance, which identifies sockets by number. Numbers are never reused, so a late event of
+//! a closed socket is ignored.
 use std::collections::HashMap;
 use std::io;
 use std::os::fd::AsFd;
@@ -9,22 +9,22 @@ use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTime
 
 use crate::door::PeerName;
 
-/// What became ready.
+/// An event source.
 #[derive(Debug, Clone)]
 pub(super) enum Source {
-    /// Somebody rang.
+    /// The eventfd.
     Wake,
-    /// Somebody connects.
+    /// A listener.
     Listener(u64),
     /// A target that is being connected.
     Target(u64),
     /// A lane.
     Lane(PeerName, TunnelLane),
-    /// A program's socket.
+    /// A local application's socket.
     Program(PeerName, ConnectionKey),
 }
 
-/// Which way a source is ready.
+/// The readiness of a source.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Ready {
     pub(super) readable: bool,
@@ -32,7 +32,7 @@ pub(super) struct Ready {
     pub(super) broken: bool,
 }
 
-/// All sources.
+/// The epoll instance and its registered sources.
 pub(super) struct Sources {
     epoll: Epoll,
     known: HashMap<u64, Source>,
@@ -45,13 +45,13 @@ impl Sources {
         Ok(Self { epoll, known: HashMap::new(), next: 0 })
     }
 
-    /// A number that nothing else has.
+    /// Allocates a unique number.
     pub(super) fn number(&mut self) -> u64 {
         self.next += 1;
         self.next
     }
 
-    /// Watches a socket until it is closed, and speaks of it when something changes, either way; says its number.
+    /// Registers a socket for edge-triggered read and write events until it is closed. Returns its number.
     pub(super) fn add(&mut self, socket: &impl AsFd, source: Source) -> io::Result<u64> {
         let number = self.number();
         let flags = EpollFlags::EPOLLIN | EpollFlags::EPOLLOUT | EpollFlags::EPOLLRDHUP | EpollFlags::EPOLLET;
@@ -60,19 +60,19 @@ impl Sources {
         Ok(number)
     }
 
-    /// The socket means something else from now on.
+    /// Assigns a registered socket to another source.
     pub(super) fn change(&mut self, number: u64, source: Source) {
         self.known.insert(number, source);
     }
 
-    /// Forgets a number; its socket is, or will be, closed by its owner.
+    /// Unregisters a number. The owner closes the socket.
     pub(super) fn forget(&mut self, number: u64) {
         self.known.remove(&number);
     }
 
     /// Sleeps until something is ready or `timeout_ms` have passed.
     pub(super) fn wait(&self, timeout_ms: u16, ready: &mut Vec<(Source, Ready)>) -> io::Result<()> {
-        let mut events = [EpollEvent::empty(); EVENTS_PER_TURN];
+        let mut events = [EpollEvent::empty(); EVENTS_PER_ITERATION];
         let count = match self.epoll.wait(&mut events, EpollTimeout::from(timeout_ms)) {
             Ok(count) => count,
             Err(nix::errno::Errno::EINTR) => 0,
@@ -96,4 +96,4 @@ impl Sources {
     }
 }
 
-const EVENTS_PER_TURN: usize = 256;
+const EVENTS_PER_ITERATION: usize = 256;

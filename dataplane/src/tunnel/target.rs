@@ -1,5 +1,5 @@
-//! Targets that peers asked for, until they are connected: allowed or not, their names looked up, their addresses tried
-//! one after the other. Used by [`super::turn`].
+//! Connects to the targets that peers request: checks the allow list, resolves names, and tries each address in turn.
+//! Used by [`super::turn`].
 use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::program::break_off;
 use crate::door::{PeerName, SocketOptions, socket};
 use crate::plan::Plan;
 
-/// A target on its way.
+/// A target that is being connected.
 pub(super) struct Target {
     pub(super) peer: PeerName,
     pub(super) key: ConnectionKey,
@@ -21,18 +21,18 @@ pub(super) struct Target {
     addresses: Arc<[SocketAddr]>,
     next: usize,
     deadline: Instant,
-    /// This address may take until then.
+    /// The deadline for the current address.
     until: Instant,
     pub(super) stream: Option<TcpStream>,
-    /// What the socket is known by.
+    /// The socket's number in the poller.
     pub(super) number: u64,
     last_error: Option<String>,
 }
 
-/// Why a target is not connected: the code and the text that its opener gets.
+/// The error code and text that the opener gets if a target cannot be connected.
 pub(super) type Refusal = (Code, String);
 
-/// What a target is, by its text.
+/// A parsed target.
 pub(super) enum Asked {
     /// An address.
     Address(SocketAddr),
@@ -40,10 +40,10 @@ pub(super) enum Asked {
     Name(String),
 }
 
-/// Judges what a peer asks for.
+/// Parses a requested target and checks it against `tunnels.allow`.
 ///
 /// # Errors
-/// What to tell the peer.
+/// The refusal to send to the peer.
 pub(super) fn judge(plan: &Plan, peer: &PeerName, target: &[u8]) -> Result<Asked, Refusal> {
     let shown = String::from_utf8_lossy(target).into_owned();
     let malformed = || (Code::Protocol, format!("{shown}: expected host:port such as db.example:5432"));
@@ -83,7 +83,7 @@ impl Target {
         }
     }
 
-    /// The addresses are known.
+    /// Handles the result of the DNS lookup.
     pub(super) fn handle_resolved(&mut self, resolved: io::Result<Arc<[SocketAddr]>>) -> Result<(), Refusal> {
         match resolved {
             Ok(addresses) => {
@@ -91,26 +91,26 @@ impl Target {
                 Ok(())
             }
             Err(error) => {
-                Err((Code::NotFound, format!("{}: the name cannot be looked up: {error}", self.text)))
+                Err((Code::NotFound, format!("{}: cannot resolve the name: {error}", self.text)))
             }
         }
     }
 
-    /// Starts with the next address; the socket becomes writable when it stands or has failed.
+    /// Starts connecting to the next address. The socket becomes writable once it has connected or failed.
     pub(super) fn connect_next(&mut self, now: Instant) -> Result<&TcpStream, Refusal> {
         loop {
             let left = self.addresses.len() - self.next;
             let Some(&address) = self.addresses.get(self.next) else {
                 let why = self.last_error.take().unwrap_or_else(|| "it has no address".to_owned());
-                return Err((Code::Io, format!("{}: cannot be connected: {why}", self.text)));
+                return Err((Code::Io, format!("{}: cannot connect: {why}", self.text)));
             };
             self.next += 1;
-            // One that does not answer must not take the time of those behind it.
+            // Divide the remaining time, so that an unresponsive address leaves some for the others.
             let share = self.deadline.saturating_duration_since(now) / left.max(1) as u32;
             self.until = now + share;
             match socket::start_connect(address, &options(address)) {
                 Ok(stream) => {
-                    // Until it is a program's, its end is no proper one.
+                    // Closing the socket before it is attached must reset the connection.
                     break_off(&stream);
                     return Ok(self.stream.insert(stream));
                 }
@@ -119,7 +119,7 @@ impl Target {
         }
     }
 
-    /// The socket is writable: the connection, or nothing yet where the next address has to be tried.
+    /// Call this when the socket is writable. Returns the connection, or `None` if the next address must be tried.
     pub(super) fn finish(&mut self) -> Option<TcpStream> {
         let stream = self.stream.take()?;
         match socket::connected(&stream) {
@@ -131,14 +131,14 @@ impl Target {
         }
     }
 
-    /// Its present address has taken too long.
+    /// Whether the current address has timed out.
     pub(super) fn is_late(&self, now: Instant) -> bool {
         now >= self.until
     }
 
     pub(super) fn note_late(&mut self) {
         self.stream = None;
-        let what = if self.addresses.is_empty() { "its name was not looked up" } else { "no answer" };
+        let what = if self.addresses.is_empty() { "its name was not resolved" } else { "no answer" };
         self.last_error = Some(format!("{what} within {} s", CONNECT_TIMEOUT.as_secs()));
     }
 
@@ -147,17 +147,18 @@ impl Target {
     }
 }
 
-/// Programs of this host ask the kernel who is there, and must not take a peer for our user.
+/// Marks connections to this host, so that local services that check the socket's owner do not mistake a peer for our
+/// user.
 fn options(address: SocketAddr) -> SocketOptions {
     let ip = address.ip().to_canonical();
-    // What is unspecified is this host, too.
-    let is_here = ip.is_loopback() || ip.is_unspecified();
-    SocketOptions { dscp: if is_here { FOR_PEERS_DSCP } else { 0 }, ..SocketOptions::default() }
+    // The unspecified address also means this host.
+    let is_local = ip.is_loopback() || ip.is_unspecified();
+    SocketOptions { dscp: if is_local { FOR_PEERS_DSCP } else { 0 }, ..SocketOptions::default() }
 }
 
 /// RFC 1035 §2.3.4.
 const HOST_BYTES_MAX: usize = 253;
-/// The opener waits longer than this for the answer.
+/// Shorter than the opener's timeout.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
@@ -169,7 +170,7 @@ mod tests {
     use std::net::TcpListener;
 
     #[test]
-    fn connections_to_this_host_say_that_they_are_a_peers() {
+    fn connections_to_this_host_are_marked_as_coming_from_a_peer() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         for ip in ["127.0.0.1", "0.0.0.0"] {
@@ -185,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_peer_asks_for_is_judged_before_anything_is_connected() {
+    fn requested_targets_are_validated_before_connecting() {
         let allow = TunnelAllow { peer: Vec::new(), host: "::1".into(), ports: 80..=80 };
         let named = TunnelAllow { peer: b"west".to_vec(), host: "db".into(), ports: 1..=9 };
         let plan = Plan { tunnel_allow: vec![allow, named], ..Plan::default() };

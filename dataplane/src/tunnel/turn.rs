@@ -1,6 +1,5 @@
-//! The tunnels' thread: messages, sockets that are ready, targets on their way, peers one after the other, asleep in
-//! `epoll_wait` between. Nothing in a turn blocks, and every batch has a bound, so that no peer waits for long for
-//! another.
+//! The tunnel thread's event loop. It handles messages, ready sockets, pending targets and each peer, and sleeps in
+//! `epoll_wait`. Nothing in an iteration blocks and every batch is bounded, so no peer can delay another for long.
 mod targets;
 
 use std::collections::{BTreeMap, HashMap};
@@ -37,7 +36,7 @@ pub(super) struct Turn {
     resolver: Resolver,
     listeners: BTreeMap<u64, Listener>,
     targets: HashMap<u64, Target>,
-    /// Names that wait for a resolver.
+    /// Names that wait for a free resolver thread.
     names: Vec<(u64, String)>,
     peers: HashMap<PeerName, Peer>,
     asked: Vec<(PeerName, ConnectionKey, Vec<u8>)>,
@@ -50,12 +49,12 @@ pub(super) struct Turn {
     pacer: Pacer,
     start: Instant,
     next_chores: Instant,
-    /// Listeners of a former life that nobody needs any more are closed.
+    /// Whether unused inherited listeners have been closed.
     is_settled: bool,
     is_stopping: bool,
 }
 
-/// What belongs to no peer, as a peer gets it lent.
+/// The shared state that the event loop lends to a peer.
 pub(super) struct Around<'a> {
     pub(super) sources: &'a mut Sources,
     pub(super) listeners: &'a mut BTreeMap<u64, Listener>,
@@ -63,14 +62,14 @@ pub(super) struct Around<'a> {
     pub(super) reader: &'a Reader,
     pub(super) plan: &'a Plan,
     pub(super) scratch: &'a mut [u8],
-    /// Targets that the peer asks for now.
+    /// Newly requested targets.
     pub(super) asked: &'a mut Vec<(PeerName, ConnectionKey, Vec<u8>)>,
     /// Connections that ended before their target was connected.
     pub(super) withdrawn: &'a mut Vec<(PeerName, ConnectionKey)>,
-    /// Answers to pings: token, round trip in nanoseconds, why there was none.
+    /// Ping results: token, RTT in nanoseconds, and error text.
     pub(super) pongs: &'a mut Vec<(u64, u64, String)>,
     pub(super) now: Instant,
-    /// The same on the core's clock.
+    /// `now` on the core's clock.
     pub(super) time: Time,
 }
 
@@ -109,20 +108,20 @@ impl Turn {
 
     pub(super) fn run(mut self) {
         let mut ready = Vec::new();
-        let mut amount = Amount::All;
+        let mut progress = Amount::All;
         while !self.is_stopping {
             ready.clear();
             self.inbox.turns.fetch_add(1, Ordering::Relaxed);
-            if let Err(error) = self.sources.wait(self.timeout_ms(amount), &mut ready) {
-                // Without it nothing can be moved: the process ends, and another one is started.
-                return tracing::error!(%error, "the tunnels' thread lost its kernel interface");
+            if let Err(error) = self.sources.wait(self.timeout_ms(progress), &mut ready) {
+                // Nothing works without epoll. This exit makes the process restart.
+                return tracing::error!(%error, "epoll failed in the tunnel thread");
             }
             for (source, how) in ready.drain(..) {
                 self.take_ready(source, how);
             }
             self.take_messages();
             self.accept();
-            amount = self.work();
+            progress = self.work();
             self.see_to_targets();
             for (token, rtt_ns, text) in self.pongs.drain(..) {
                 self.node.post(REPORTING_WORKER, Inbox::Pong { token, rtt_ns, text });
@@ -131,25 +130,25 @@ impl Turn {
                 self.chores();
             }
         }
-        self.each_peer(|peer, around| {
+        self.each_peer(|peer, cx| {
             peer.leave_unanswered();
-            peer.end("the dataplane stops", around);
+            peer.end("the dataplane is stopping", cx);
         });
     }
 
-    fn timeout_ms(&self, amount: Amount) -> u16 {
-        match amount {
+    fn timeout_ms(&self, progress: Amount) -> u16 {
+        match progress {
             Amount::Part => 0,
-            Amount::All if self.peers.values().any(Peer::is_hasty) => HASTY_MS,
+            Amount::All if self.peers.values().any(Peer::is_hasty) => ACK_DELAY_MS,
             Amount::All if self.peers.is_empty() && self.listeners.is_empty() => IDLE_MS,
-            Amount::All => CHORES_MS,
+            Amount::All => HOUSEKEEPING_MS,
         }
     }
 
     fn take_ready(&mut self, source: Source, ready: Ready) {
         match source {
             Source::Wake => {
-                // Emptied before the messages are taken: a ring from now on is heard in the next turn.
+                // Clear the eventfd before draining the messages, so that no wake-up is lost.
                 let _ = self.inbox.wake.read();
             }
             Source::Listener(id) => {
@@ -181,27 +180,27 @@ impl Turn {
                 Message::Plan(plan) => self.follow(plan),
                 Message::Lane(ready) => {
                     let (name, fingerprint) = (ready.peer.clone(), ready.fingerprint);
-                    self.at_peer(&name, |peer, around| peer.lane_up(*ready, around));
-                    // The door may have made it before it had this plan.
+                    self.at_peer(&name, |peer, cx| peer.lane_up(*ready, cx));
+                    // The connector may have established the lane under an older configuration.
                     if self.plan.peer(&name).is_none_or(|peer| peer.fingerprint != fingerprint) {
                         self.end_peer(&name);
                     }
                 }
                 Message::DialFailed(failed) => {
-                    // Where lanes always stand, the one for jobs has said it.
+                    // With `stay_connected`, the dial for job lanes has already logged the failure.
                     if self.plan.stays_connected(&failed.peer) {
                         tracing::debug!(peer = %failed.peer, reason = failed.reason, "dial for tunnels failed");
                     } else {
                         tracing::warn!(peer = %failed.peer, reason = failed.reason, "dial for tunnels failed");
-                        // A peer that knows no tunnels may take transfers all the same.
+                        // A peer without tunnel support may still accept transfers.
                         if failed.failure != DialFailure::Version {
                             self.tell_lanes(&failed.peer);
                             let (peer, text) = (failed.peer.clone(), failed.reason.as_str().into());
                             self.node.post(REPORTING_WORKER, Inbox::DialFailed { peer, text });
                         }
                     }
-                    self.at_peer(&failed.peer, |peer, around| {
-                        peer.dial_failed(failed.lanes, failed.reason.clone(), around);
+                    self.at_peer(&failed.peer, |peer, cx| {
+                        peer.dial_failed(failed.lanes, failed.reason.clone(), cx);
                     });
                 }
                 Message::Ping { peer, token } => self.ping(&peer, token),
@@ -215,10 +214,11 @@ impl Turn {
         }
     }
 
-    /// Control hears which lanes are left before it hears that no other one comes: a peer is down only without any.
+    /// Reports a peer's remaining lanes. Control needs them before a dial failure, because a peer is down only if it
+    /// has none.
     fn tell_lanes(&mut self, name: &PeerName) {
-        let Some(figures) = self.peers.get(name).map(Peer::report) else { return };
-        if let Some(report) = self.reporter.tell(name, figures) {
+        let Some(stats) = self.peers.get(name).map(Peer::report) else { return };
+        if let Some(report) = self.reporter.tell(name, stats) {
             self.node.post(REPORTING_WORKER, Inbox::Tunnels(Box::new(report)));
         }
     }
@@ -232,14 +232,15 @@ impl Turn {
         if let Some(text) = obstacle {
             return self.node.post(REPORTING_WORKER, Inbox::Pong { token, rtt_ns: 0, text });
         }
-        self.at_peer(name, |peer, around| peer.ping(token, around));
-        // Lanes are dialled at once where there are none.
+        self.at_peer(name, |peer, cx| peer.ping(token, cx));
+        // Dial immediately if there is no lane.
         self.next_chores = Instant::now();
     }
 
-    /// Another plan: listeners come and go, and so do peers. Connections of a listener that goes run to their end.
+    /// Applies a new configuration, adding and removing listeners and peers. Connections of a removed listener stay
+    /// open.
     fn follow(&mut self, plan: Arc<Plan>) {
-        let former = std::mem::replace(&mut self.plan, Arc::clone(&plan));
+        let previous = std::mem::replace(&mut self.plan, Arc::clone(&plan));
         self.coding.follow(&plan.transport);
         let (sources, node) = (&mut self.sources, &self.node);
         self.listeners.retain(|_, listener| {
@@ -259,16 +260,16 @@ impl Turn {
                 self.listeners.insert(self.sources.number(), Listener::new(tunnel.clone(), now));
             }
         }
-        // A name may be another node's now.
+        // A name may have been assigned to another node.
         let stays = |name: &PeerName| {
             let named = |plan: &Plan| plan.peer(name).map(|peer| peer.fingerprint);
-            named(&plan).is_some() && named(&plan) == named(&former)
+            named(&plan).is_some() && named(&plan) == named(&previous)
         };
         let gone: Vec<PeerName> = self.peers.keys().filter(|name| !stays(name)).cloned().collect();
         for name in gone {
             self.end_peer(&name);
         }
-        // A node that is switched off names no targets: it connects nobody, and what stands runs to its end.
+        // A disabled node has an empty allow list. It refuses new connections, but open ones continue.
         if plan.open || !plan.tunnel_allow.is_empty() {
             self.each_peer(Peer::review_targets);
         }
@@ -276,27 +277,27 @@ impl Turn {
         self.reporter.hurry(now);
     }
 
-    /// Ends everything with a peer that is not in the plan.
+    /// Closes all connections and lanes of a peer that was removed from the configuration.
     fn end_peer(&mut self, name: &PeerName) {
-        self.at_peer(name, |peer, around| peer.end("the peer is not in the plan any more", around));
-        // Nothing may ever be said of the name again, and whoever drains the node waits for what control was told of.
+        self.at_peer(name, |peer, cx| peer.end("the peer was removed from the configuration", cx));
+        // Send a final report, because a drain waits for the connections that control knows of.
         self.tell_lanes(name);
         self.peers.remove(name);
     }
 
-    /// Takes connections of programs.
+    /// Accepts clients on all listeners.
     fn accept(&mut self) {
         let ids: Vec<u64> = self.listeners.keys().copied().collect();
         for id in ids {
-            for _ in 0..ACCEPTS_PER_TURN {
+            for _ in 0..ACCEPTS_PER_ITERATION {
                 let Some(listener) = self.listeners.get_mut(&id) else { break };
                 let Some(stream) = listener.accept() else { break };
-                // Wherever it is turned away, its program must not take that for a proper end.
+                // If the connection is refused, the client must see a reset and not a clean close.
                 program::break_off(&stream);
                 let (name, target) = (listener.tunnel.peer.clone(), listener.tunnel.target.clone());
                 let begun = if self.plan.peer(&name).is_some() {
-                    // Where no lane stands it waits for one, also for one that only the peer can dial.
-                    self.at_peer(&name, |peer, around| peer.begin(stream, id, &target, around))
+                    // Without a lane the client waits for one, even if only the peer can dial.
+                    self.at_peer(&name, |peer, cx| peer.begin(stream, id, &target, cx))
                 } else {
                     Err(no_peer(&name))
                 };
@@ -313,19 +314,19 @@ impl Turn {
     }
 
     fn work(&mut self) -> Amount {
-        let mut amount = Amount::All;
-        self.each_peer(|peer, around| {
-            if peer.work(around) == Amount::Part {
-                amount = Amount::Part;
+        let mut progress = Amount::All;
+        self.each_peer(|peer, cx| {
+            if peer.work(cx) == Amount::Part {
+                progress = Amount::Part;
             }
         });
-        amount
+        progress
     }
 
-    /// What time brings: late words, silent lanes, slow targets, dials, listeners, figures.
+    /// Periodic work: delayed acknowledgements, lane and target timeouts, dials, listener retries and statistics.
     fn chores(&mut self) {
         let now = Instant::now();
-        let pause = if self.peers.values().any(Peer::is_hasty) { HASTY_MS } else { CHORES_MS };
+        let pause = if self.peers.values().any(Peer::is_hasty) { ACK_DELAY_MS } else { HOUSEKEEPING_MS };
         self.next_chores = now + Duration::from_millis(u64::from(pause));
         self.see_to_late_targets(now);
         for (id, listener) in &mut self.listeners {
@@ -335,13 +336,13 @@ impl Turn {
                 self.reporter.hurry(now);
             }
         }
-        // All that the first plan names listen by now.
+        // All listeners of the first configuration have been opened by now.
         if self.plan.generation != 0 && !std::mem::replace(&mut self.is_settled, true) {
             self.node.listeners.release_rest();
         }
         self.keep_lanes(now);
-        let past_bytes: usize = self.peers.values().map(Peer::past_bytes).sum();
-        self.inbox.past_bytes.store(past_bytes as u64, Ordering::Relaxed);
+        let context_bytes: usize = self.peers.values().map(Peer::past_bytes).sum();
+        self.inbox.past_bytes.store(context_bytes as u64, Ordering::Relaxed);
         self.pacer.turn(&self.node, &self.plan, &mut self.peers, now);
         let peers = self.peers.iter().map(|(name, peer)| (name.clone(), peer.report()));
         if let Some(report) = self.reporter.poll(now, self.listeners.values(), peers) {
@@ -349,7 +350,7 @@ impl Turn {
         }
     }
 
-    /// Lets peers notice the time, and dials what is missing.
+    /// Runs the peers' timers and dials missing lanes.
     fn keep_lanes(&mut self, now: Instant) {
         let plan = Arc::clone(&self.plan);
         let wanted = |name: &PeerName| {
@@ -363,36 +364,36 @@ impl Turn {
             }
             let Some(state) = self.peers.get_mut(&peer.name) else { continue };
             let lanes = state.lanes_to_dial(wanted(&peer.name), now);
-            let order = DialOrder { peer: peer.name.clone(), lanes, token: 0, purpose: Purpose::Tunnels };
-            if lanes > 0 && self.door.dial(order).is_err() {
-                let reason = "the door takes no order at present".to_owned();
-                self.at_peer(&peer.name, |peer, around| peer.dial_failed(lanes, reason, around));
+            let request = DialOrder { peer: peer.name.clone(), lanes, token: 0, purpose: Purpose::Tunnels };
+            if lanes > 0 && self.door.dial(request).is_err() {
+                let reason = "the connector is busy".to_owned();
+                self.at_peer(&peer.name, |peer, cx| peer.dial_failed(lanes, reason, cx));
             }
         }
         for name in known {
             let is_wanted = wanted(&name);
-            self.at_peer(&name, |peer, around| peer.handle_time(is_wanted, around));
+            self.at_peer(&name, |peer, cx| peer.handle_time(is_wanted, cx));
         }
     }
 
-    /// Does something with a peer, and everything that belongs to none.
+    /// Calls `act` with a peer, which is created if necessary, and the shared state.
     fn at_peer<R>(&mut self, name: &PeerName, act: impl FnOnce(&mut Peer, &mut Around<'_>) -> R) -> R {
-        let (peers, mut around) = self.lend();
-        let new = || Peer::new(name.clone(), around.sources.number(), around.now);
+        let (peers, mut cx) = self.lend();
+        let new = || Peer::new(name.clone(), cx.sources.number(), cx.now);
         let peer = peers.entry(name.clone()).or_insert_with(new);
-        act(peer, &mut around)
+        act(peer, &mut cx)
     }
 
     fn each_peer(&mut self, mut act: impl FnMut(&mut Peer, &mut Around<'_>)) {
-        let (peers, mut around) = self.lend();
+        let (peers, mut cx) = self.lend();
         for peer in peers.values_mut() {
-            act(peer, &mut around);
+            act(peer, &mut cx);
         }
     }
 
     fn lend(&mut self) -> (&mut HashMap<PeerName, Peer>, Around<'_>) {
         let now = Instant::now();
-        let around = Around {
+        let cx = Around {
             sources: &mut self.sources,
             listeners: &mut self.listeners,
             coding: &mut self.coding,
@@ -405,16 +406,16 @@ impl Turn {
             now,
             time: now.duration_since(self.start).as_nanos() as u64,
         };
-        (&mut self.peers, around)
+        (&mut self.peers, cx)
     }
 }
 
-/// The worker that tells control.
+/// The worker that forwards reports to control.
 const REPORTING_WORKER: u16 = 0;
 const RESOLVERS_MAX: usize = 4;
-const ACCEPTS_PER_TURN: usize = 64;
+const ACCEPTS_PER_ITERATION: usize = 64;
 const SCRATCH_BYTES: usize = 64 * 1024;
-/// While acknowledgements wait.
-const HASTY_MS: u16 = 20;
-const CHORES_MS: u16 = 200;
+/// The timer interval while delayed acknowledgements are pending.
+const ACK_DELAY_MS: u16 = 20;
+const HOUSEKEEPING_MS: u16 = 200;
 const IDLE_MS: u16 = 1000;

@@ -1,4 +1,4 @@
-//! Frames from a peer's lanes to its core and back, and lanes that are lost over that.
+//! Moves frames between a peer's lanes and its core, and handles lane failures.
 use dwcp_engine::TunnelLane;
 
 use super::Peer;
@@ -6,94 +6,95 @@ use crate::tunnel::lane::{Amount, LaneError};
 use crate::tunnel::turn::Around;
 
 impl Peer {
-    pub(super) fn receive(&mut self, around: &mut Around<'_>) -> Amount {
-        let mut amount = Amount::All;
+    pub(super) fn receive(&mut self, cx: &mut Around<'_>) -> Amount {
+        let mut progress = Amount::All;
         let ready: Vec<TunnelLane> =
             self.lanes.iter().filter(|(_, lane)| lane.readable).map(|(id, _)| *id).collect();
         for id in ready {
             let (Some(lane), mux) = (self.lanes.get_mut(&id), &mut self.mux) else { continue };
-            let (coding, mut memory) = (&mut *around.coding, self.memories.get_mut(&id));
-            let mut has_spoken = false;
+            let (compressor, mut context) = (&mut *cx.coding, self.memories.get_mut(&id));
+            let mut has_received = false;
             let taken = lane.receive(|frame| {
-                has_spoken = true;
-                if let Some(memory) = &mut memory
-                    && memory.handle_frame(frame)?
+                has_received = true;
+                if let Some(context) = &mut context
+                    && context.handle_frame(frame)?
                 {
                     return Ok(());
                 }
-                let frame = coding.decode(frame, memory.as_deref_mut())?;
-                Ok(mux.handle_frame(id, &frame, around.time)?)
+                let frame = compressor.decode(frame, context.as_deref_mut())?;
+                Ok(mux.handle_frame(id, &frame, cx.time)?)
             });
-            lane.has_spoken |= has_spoken;
+            lane.has_spoken |= has_received;
             match taken {
                 Ok(Amount::All) => {}
-                Ok(Amount::Part) => amount = Amount::Part,
-                Err(error) => self.lose_lane(id, &error, around),
+                Ok(Amount::Part) => progress = Amount::Part,
+                Err(error) => self.lose_lane(id, &error, cx),
             }
         }
-        amount
+        progress
     }
 
-    pub(super) fn transmit(&mut self, around: &mut Around<'_>) -> Amount {
-        let mut amount = Amount::All;
+    pub(super) fn transmit(&mut self, cx: &mut Around<'_>) -> Amount {
+        let mut progress = Amount::All;
         let ids: Vec<TunnelLane> =
             self.lanes.iter().filter(|(_, lane)| lane.writable).map(|(id, _)| *id).collect();
         for id in ids {
             let (Some(lane), mux) = (self.lanes.get_mut(&id), &mut self.mux) else { continue };
-            let (coding, mut memory) = (&mut *around.coding, self.memories.get_mut(&id));
-            let sent = lane.send(|bytes, is_pressed| {
-                if let Some(length) = memory.as_mut().and_then(|memory| memory.poll_frame(bytes)) {
+            let (compressor, mut context) = (&mut *cx.coding, self.memories.get_mut(&id));
+            let sent = lane.send(|bytes, has_backpressure| {
+                if let Some(length) = context.as_mut().and_then(|context| context.poll_frame(bytes)) {
                     return Some(length);
                 }
-                let length = mux.poll_frame(id, around.time, bytes)?;
-                // What is coded after a file leaves room in the socket, though the network is no faster for that.
-                let is_pressed = is_pressed || memory.as_ref().is_some_and(|memory| memory.has_file(length));
-                Some(if is_pressed { coding.encode(bytes, length, memory.as_deref_mut()) } else { length })
+                let length = mux.poll_frame(id, cx.time, bytes)?;
+                // Deltas drain the socket although the network is no faster, so keep encoding while there is a
+                // baseline.
+                let has_backpressure = has_backpressure || context.as_ref().is_some_and(|context| context.has_file(length));
+                Some(if has_backpressure { compressor.encode(bytes, length, context.as_deref_mut()) } else { length })
             });
             match sent {
                 Ok(Amount::All) => {}
-                Ok(Amount::Part) => amount = Amount::Part,
-                Err(error) => self.lose_lane(id, &error, around),
+                Ok(Amount::Part) => progress = Amount::Part,
+                Err(error) => self.lose_lane(id, &error, cx),
             }
         }
-        amount
+        progress
     }
 
     /// Drops the retired lanes that the peer has not closed.
-    pub(super) fn drop_overdue_lanes(&mut self, around: &mut Around<'_>) {
-        while let Some((&id, _)) = self.lanes.iter().find(|(_, lane)| lane.is_overdue(around.now)) {
-            self.lose_lane(id, &LaneError::Retired, around);
+    pub(super) fn drop_overdue_lanes(&mut self, cx: &mut Around<'_>) {
+        while let Some((&id, _)) = self.lanes.iter().find(|(_, lane)| lane.is_overdue(cx.now)) {
+            self.lose_lane(id, &LaneError::Retired, cx);
         }
     }
 
-    fn lose_lane(&mut self, id: TunnelLane, error: &LaneError, around: &mut Around<'_>) {
+    fn lose_lane(&mut self, id: TunnelLane, error: &LaneError, cx: &mut Around<'_>) {
         let connections = self.mux.connections().len();
         let is_dialled = self.dialled.contains(&id);
-        let is_mute = self.lanes.get(&id).is_some_and(|lane| !lane.has_spoken);
+        let is_silent = self.lanes.get(&id).is_some_and(|lane| !lane.has_spoken);
         let is_clean = self.lanes.get(&id).is_some_and(|lane| lane.ends_cleanly(error));
-        self.mux.handle_lane_down(id, around.time);
-        self.forget_lane(id, around);
+        self.mux.handle_lane_down(id, cx.time);
+        self.forget_lane(id, cx);
         if is_dialled {
-            // Its other end has no reason to close it while it is there.
+            // A running peer has no reason to close a lane that this node dialled.
             self.is_missed = self.lanes.is_empty();
         }
-        if is_dialled && is_mute {
-            let reason = format!("the peer `{}` ends lanes before it says a word: {error}", self.name);
-            self.rest(reason, around);
+        if is_dialled && is_silent {
+            let reason = format!("the peer `{}` closes lanes without sending anything: {error}", self.name);
+            self.rest(reason, cx);
         }
         if connections == 0 || is_clean {
             return tracing::debug!(peer = %self.name, lane = id.0, %error, "tunnel lane down");
         }
         self.figures.lanes_lost += 1;
-        tracing::warn!(peer = %self.name, lane = id.0, connections, %error, "tunnel lane lost; its connections go on");
+        tracing::warn!(peer = %self.name, lane = id.0, connections, %error, "tunnel lane lost; its connections continue");
     }
 
-    /// Closes a lane that the core knows to be down.
-    pub(super) fn forget_lane(&mut self, id: TunnelLane, around: &mut Around<'_>) {
+    /// Closes a lane that the core already considers down.
+    pub(super) fn forget_lane(&mut self, id: TunnelLane, cx: &mut Around<'_>) {
         self.dialled.remove(&id);
         self.memories.remove(&id);
         if let Some(lane) = self.lanes.remove(&id) {
-            around.sources.forget(lane.number);
+            cx.sources.forget(lane.number);
         }
     }
 }

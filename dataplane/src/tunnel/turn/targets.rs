@@ -1,4 +1,4 @@
-//! Every peer's targets ([`Target`]), from the question to the connection: judged, looked up, tried, or refused.
+//! Drives each requested [`Target`] through the allow check, DNS lookup and connect.
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -11,7 +11,7 @@ use crate::tunnel::sources::Source;
 use crate::tunnel::target::{Asked, Refusal, Target, judge};
 
 impl Turn {
-    /// Targets that were asked for, or withdrawn, or whose names were looked up.
+    /// Handles new and withdrawn requests, and completed DNS lookups.
     pub(super) fn see_to_targets(&mut self) {
         for (peer, key) in std::mem::take(&mut self.withdrawn) {
             let sources = &mut self.sources;
@@ -31,7 +31,7 @@ impl Turn {
                     let mut state = Target::new(name, key, &target, Instant::now());
                     match asked {
                         Asked::Address(address) => {
-                            // An address needs no look-up, which cannot fail then.
+                            // This cannot fail, because an IP literal needs no lookup.
                             drop(state.handle_resolved(Ok(Arc::new([address]))));
                             self.targets.insert(id, state);
                             self.connect(id);
@@ -53,7 +53,7 @@ impl Turn {
             if self.targets.contains_key(&id)
                 && let Err(error) = self.resolver.start(id, name)
             {
-                tracing::warn!(%error, "no thread for a name look-up");
+                tracing::warn!(%error, "cannot start a thread for a DNS lookup");
             }
         }
         while let Some(Resolved { order, addresses }) = self.resolver.take() {
@@ -70,7 +70,7 @@ impl Turn {
         let Some(target) = self.targets.get_mut(&id) else { return };
         let started = target.connect_next(Instant::now()).and_then(|stream| {
             self.sources.add(stream, Source::Target(id)).map_err(|error| {
-                (dwcp_abi::wire::Code::Io, format!("the node has no room for a socket: {error}"))
+                (dwcp_abi::wire::Code::Io, format!("the node cannot register another socket: {error}"))
             })
         });
         match started {
@@ -89,7 +89,7 @@ impl Turn {
             }
             Some(stream) => {
                 let Some(Target { peer, key, text, .. }) = self.targets.remove(&id) else { return };
-                self.at_peer(&peer, |peer, around| peer.connected(key, text, stream, number, around));
+                self.at_peer(&peer, |peer, cx| peer.connected(key, text, stream, number, cx));
             }
         }
     }
@@ -105,7 +105,7 @@ impl Turn {
         self.at_peer(peer, |peer, _| peer.refuse(key, *code, text));
     }
 
-    /// Those whose present address has taken too long try their next one.
+    /// Moves targets whose current address timed out to their next one.
     pub(super) fn see_to_late_targets(&mut self, now: Instant) {
         let late: Vec<u64> =
             self.targets.iter().filter(|(_, target)| target.is_late(now)).map(|(id, _)| *id).collect();
