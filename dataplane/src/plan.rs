@@ -1,4 +1,5 @@
-//! The plan: what control allows and wants. Built from the messages of the set-up socket, replaced as a whole.
+//! The runtime configuration from control, and the access checks based on it. It is built from the messages on the
+//! setup socket and replaced as a whole.
 use std::path::Path;
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use crate::tree::{Base, ExportDirectory, Root, Source, open_inside, refusal};
 /// Peers, exports and settings.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// Grows with every plan.
+    /// Increases with each configuration.
     pub generation: u64,
     /// Settings.
     pub transport: Transport,
@@ -26,19 +27,19 @@ pub struct Plan {
     pub peers: Vec<Peer>,
     /// Directories that peers may use.
     pub exports: Vec<Export>,
-    /// Listeners whose connections go to peers.
+    /// Tunnel listeners.
     pub tunnels: Vec<Tunnel>,
-    /// Where peers' tunnels may be connected to here.
+    /// Targets that peers' tunnels may reach from this node.
     pub tunnel_allow: Vec<TunnelAllow>,
-    /// What the kernel programs are to do.
+    /// The eBPF policy.
     pub kernel: crate::bpf::Policy,
-    /// Whether lanes may go over RDMA.
+    /// The RDMA settings.
     pub rdma: crate::rdma::Wanted,
-    /// Peers may begin jobs here.
+    /// Whether peers may start jobs on this node.
     pub open: bool,
 }
 
-/// A listener whose connections go to a peer.
+/// A listener whose connections are forwarded to a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tunnel {
     /// `address:port`.
@@ -49,12 +50,12 @@ pub struct Tunnel {
     pub target: String,
 }
 
-/// Targets that a peer's tunnels may be connected to.
+/// A rule that allows a peer's tunnels to reach some targets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TunnelAllow {
-    /// Name of the peer; empty = every peer of the plan.
+    /// Name of the peer; empty means all peers.
     pub peer: Vec<u8>,
-    /// The host, as tunnels have to name it; empty = every host.
+    /// The host, exactly as tunnels must specify it; empty means any host.
     pub host: String,
     /// The ports.
     pub ports: std::ops::RangeInclusive<u16>,
@@ -65,13 +66,13 @@ pub struct TunnelAllow {
 pub struct Peer {
     /// Name.
     pub name: PeerName,
-    /// What its certificate must hash to.
+    /// Its certificate's fingerprint.
     pub fingerprint: Fingerprint,
-    /// `host:port`; empty = it only dials us.
+    /// `host:port`; empty if only the peer dials.
     pub address: String,
-    /// Ceiling of all lanes to it together; 0 = none.
+    /// Rate limit for all lanes to the peer together; 0 means unlimited.
     pub pacing_bytes_per_s: u64,
-    /// Lanes to it always stand: it may have no address for this node.
+    /// Keep a lane open at all times, because the peer may have no address for this node.
     pub stay_connected: bool,
 }
 
@@ -84,9 +85,9 @@ pub struct Export {
     pub path: Vec<u8>,
     /// What peers may do.
     pub access: Access,
-    /// Who; empty = every peer of the plan.
+    /// Peers allowed to access it; empty means all peers.
     pub peers: Vec<Vec<u8>>,
-    /// They may also decide owners, set-user-ID bits and devices.
+    /// Whether peers may also set owners and set-user-ID bits, and create devices.
     pub privileged: bool,
 }
 
@@ -135,10 +136,10 @@ impl Default for Plan {
 }
 
 impl Export {
-    /// From a message.
+    /// Converts an IPC message.
     ///
     /// # Errors
-    /// When its list of peers is malformed.
+    /// Fails if its list of peers is malformed.
     pub fn from_message(message: &dwcp_abi::link::Export<'_>) -> Result<Self, dwcp_abi::codec::CodecError> {
         let peers = strings(message.peers).map(|peer| peer.map(<[u8]>::to_vec)).collect::<Result<_, _>>()?;
         let (name, path) = (message.name.to_vec(), message.path.to_vec());
@@ -150,7 +151,7 @@ impl Export {
         named && (self.access == wanted || self.access == Access::ReadWrite)
     }
 
-    /// What of `path` lies below this export: `/absolute/path` or `name/below`.
+    /// The part of `path` under this export. `path` is either `/absolute/path` or `name/relative/path`.
     fn below<'a>(&self, path: &'a [u8]) -> Option<&'a [u8]> {
         let prefix = if path.starts_with(b"/") { trim_slashes(&self.path) } else { &self.name };
         let rest = path.strip_prefix(prefix)?;
@@ -165,19 +166,19 @@ impl Export {
 }
 
 impl Plan {
-    /// A peer of this name.
+    /// The peer with this name.
     #[must_use]
     pub fn peer(&self, name: &PeerName) -> Option<&Peer> {
         self.peers.iter().find(|peer| peer.name == *name)
     }
 
-    /// Whether lanes to a peer always stand.
+    /// Whether a lane to the peer is kept open at all times.
     #[must_use]
     pub fn stays_connected(&self, name: &PeerName) -> bool {
         self.peer(name).is_some_and(|peer| peer.stay_connected)
     }
 
-    /// What holds for the lanes to a peer.
+    /// The lane and rate limits for a peer.
     #[must_use]
     pub fn terms(&self, name: &PeerName) -> Terms {
         let some = |rate: u64| Some(rate).filter(|&rate| rate > 0);
@@ -203,43 +204,43 @@ impl Plan {
         }
     }
 
-    /// Whether a peer may begin a job.
+    /// Checks whether peers may start jobs.
     ///
     /// # Errors
-    /// What to tell the peer.
+    /// The refusal to send to the peer.
     pub fn admit_job(&self) -> Result<(), Refusal> {
         if self.open {
             return Ok(());
         }
-        Err((Code::Draining, "the peer is draining or disabled: it begins no new transfers".to_owned()))
+        Err((Code::Draining, "the peer is draining or disabled: it accepts no new transfers".to_owned()))
     }
 
-    /// The destination of a peer's new job as a place below an export that it may write, and whether it is privileged
-    /// there.
+    /// Resolves the destination of a peer's new job in an export that it may write to. Also returns whether the export
+    /// is privileged.
     ///
     /// # Errors
-    /// What to tell the peer.
+    /// The refusal to send to the peer.
     pub fn destination(&self, peer: &PeerName, path: &[u8]) -> Result<(Root, bool), Refusal> {
         self.admit_job()?;
         let (export, directory, below) = self.resolve(peer, path, Access::Write)?;
         Ok((Root::Export { directory, destination: below.to_vec() }, export.privileged))
     }
 
-    /// A peer's source below an export that it may read.
+    /// Resolves a peer's source in an export that it may read.
     ///
     /// # Errors
-    /// What to tell the peer.
+    /// The refusal to send to the peer.
     pub fn source(&self, peer: &PeerName, path: &[u8]) -> Result<Source, Refusal> {
         let (export, directory, below) = self.resolve(peer, path, Access::Read)?;
         let base = if export.privileged { Base::PrivilegedExport } else { Base::Export };
         Ok(Source { base: base(Arc::new(directory)), path: below.to_vec() })
     }
 
-    /// The directory of the export that each of a peer's paths lies below, and whether jobs there are privileged; where
-    /// the peer may do that with all of them.
+    /// Checks a peer's access to all `paths`. For each, returns its export's directory and whether the job is
+    /// privileged there.
     ///
     /// # Errors
-    /// What to tell the peer.
+    /// The refusal to send to the peer.
     pub fn directories(
         &self,
         peer: &PeerName,
@@ -260,7 +261,7 @@ impl Plan {
         covering.min_by_key(|(_, below)| below.len()).map(|(export, _)| &export.name[..])
     }
 
-    /// Whether a peer's tunnels may be connected to `host` (without brackets) and `port`.
+    /// Whether a peer's tunnels may connect to `host` (without brackets) and `port`.
     #[must_use]
     pub fn allows_tunnel(&self, peer: &PeerName, host: &str, port: u16) -> bool {
         self.tunnel_allow.iter().any(|allow| {
@@ -285,21 +286,21 @@ impl Plan {
         let directory = open(directory, flags, Mode::empty())
             .map_err(|errno| refusal(errno, "open the export's directory at the peer", path))?;
         let directory = open_inside(directory, inside).map_err(|errno| {
-            let action = "open the export's directory at the peer without links, in one that peers write to";
+            let action = "open the nested export's directory at the peer without following symlinks";
             refusal(errno, action, path)
         })?;
         Ok((export, ExportDirectory::new(directory, &export.path), below))
     }
 
-    /// As far as the way to an export's directory is the operator's, and the rest of it. What lies in an export that
-    /// peers may write to can have been replaced by a link, which would lead out of all exports.
+    /// Splits an export's path into a trusted prefix and the rest. If it is nested in a writable export, a peer may
+    /// have replaced part of the rest with a symlink that leads out of all exports.
     fn outermost<'a>(&'a self, export: &'a Export) -> (&'a [u8], &'a [u8]) {
         let written = self.exports.iter().filter(|outer| outer.access != Access::Read);
-        let around = written.filter_map(|outer| Some((&outer.path[..], outer.below(&export.path)?)));
-        around.max_by_key(|(_, inside)| inside.len()).unwrap_or((&export.path, b""))
+        let enclosing = written.filter_map(|outer| Some((&outer.path[..], outer.below(&export.path)?)));
+        enclosing.max_by_key(|(_, inside)| inside.len()).unwrap_or((&export.path, b""))
     }
 
-    /// The export that decides on a path, where it lets the peer do that, and what of the path lies below it.
+    /// Finds the export that covers a path and checks the peer's access. Also returns the path relative to the export.
     fn covering<'a>(
         &self,
         peer: &PeerName,
@@ -311,7 +312,7 @@ impl Plan {
         // The most specific export decides.
         let Some((export, below)) = covering.min_by_key(|(_, below)| below.len()) else {
             let text = format!(
-                "{shown}: no export covers it; `dwcp exports add` at the peer makes one, or name one as NAME/path"
+                "{shown}: no export covers it; create one with `dwcp exports add` on the peer, or specify one as NAME/path"
             );
             return Err((Code::Forbidden, text));
         };
@@ -353,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_are_covered_by_name_or_by_prefix_and_only_at_a_border() {
+    fn paths_match_by_name_or_by_prefix_at_a_component_boundary() {
         let plan = plan(&[("tmp", "/tmp/", Access::ReadWrite, &[])]);
         let below =
             |path: &'static [u8]| plan.resolve(&peer("b"), path, Access::Write).map(|(_, _, below)| below);
@@ -367,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn why_an_export_cannot_be_used_is_said_as_it_is() {
+    fn an_unusable_export_reports_the_real_error() {
         let plan = plan(&[
             ("gone", "/proc/gone", Access::Write, &[]),
             ("file", "/proc/version", Access::Write, &[]),
@@ -379,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn no_peer_moves_an_export_that_lies_in_another_one() {
+    fn a_peer_cannot_redirect_a_nested_export() {
         let root = tempfile::tempdir().unwrap();
         let outer = root.path().join("in");
         let inner = outer.join("out");
@@ -390,16 +391,16 @@ mod tests {
         ]);
         let refused = |plan: &Plan| plan.source(&peer("b"), b"out/etc").err().map(|(code, _)| code);
         assert_eq!(refused(&plan), None);
-        // As a transfer to the outer one may do.
+        // A transfer to the outer export could do this.
         std::fs::remove_dir(&inner).unwrap();
         std::os::unix::fs::symlink("/", &inner).unwrap();
         assert_eq!(refused(&plan), Some(Code::Io));
         let alone = Plan { exports: plan.exports[1..].to_vec(), ..plan };
-        assert_eq!(refused(&alone), None, "elsewhere links are the operator's");
+        assert_eq!(refused(&alone), None, "symlinks outside writable exports are trusted");
     }
 
     #[test]
-    fn what_a_job_uses_is_named_by_its_directories() {
+    fn a_jobs_paths_resolve_to_export_directories() {
         let plan = plan(&[("in", "/srv/in", Access::Write, &["b"]), ("out", "/srv/out", Access::Read, &[])]);
         let paths = [b"in/x".to_vec(), b"/srv/in/y".to_vec()];
         let directories = |peer, access| plan.directories(&peer, &paths, access);
@@ -410,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fixed_number_of_lanes_is_the_fewest_and_the_most() {
+    fn a_fixed_lane_count_sets_both_minimum_and_maximum() {
         let mut plan = Plan::default();
         let mut lanes = |tcp_streams, scaling_thousandths| {
             plan.transport = Transport { tcp_streams, scaling_thousandths, ..plan.transport };
@@ -423,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn tunnels_go_where_somebody_allowed_it_and_nowhere_else() {
+    fn tunnels_reach_only_allowed_targets() {
         let allow =
             |peer: &str, host: &str, ports| TunnelAllow { peer: peer.into(), host: host.into(), ports };
         let plan = Plan {
@@ -447,7 +448,7 @@ mod tests {
         }
         assert!(
             !Plan::default().allows_tunnel(&peer("a"), "127.0.0.1", 22),
-            "nothing unless somebody says so"
+            "the default is to deny"
         );
     }
 

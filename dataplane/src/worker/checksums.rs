@@ -1,10 +1,10 @@
-//! CRC-32C of the data that lies in large buffers: a frame needs it and so may the object's digest. Whoever comes second
-//! does not read the data again.
+//! Caches the CRC-32C of the data in each large buffer. Both the frame and the object's digest may need it, and the
+//! data is read only once.
 use dwcp_engine::BufferId as Large;
 use dwcp_sys::checksum::crc32c;
 use dwcp_sys::proactor::Span;
 
-/// What is known of each large buffer: the length of its data, from where `layout` puts it, and their checksum.
+/// For each large buffer, the length of its data and the checksum, if it has been computed.
 #[derive(Default)]
 pub(super) struct Checksums(Vec<Option<(u32, u32)>>);
 
@@ -13,7 +13,7 @@ impl Checksums {
         Self(vec![None; buffers])
     }
 
-    /// The checksum of a buffer's data.
+    /// Returns the checksum of a buffer's data, computing it if necessary.
     pub(super) fn of(&mut self, data: Span, bytes: &[u8]) -> u32 {
         self.known(data).unwrap_or_else(|| {
             let found = crc32c(bytes);
@@ -22,13 +22,13 @@ impl Checksums {
         })
     }
 
-    /// The same, if somebody came before.
+    /// Returns the checksum only if it is cached.
     pub(super) fn known(&self, data: Span) -> Option<u32> {
         let (length, known) = self.0[data.buffer.0 as usize]?;
         (length == data.length).then_some(known)
     }
 
-    /// Other data is in the buffer.
+    /// Invalidates the checksum, because the buffer's contents have changed.
     pub(super) fn forget(&mut self, buffer: Large) {
         self.0[buffer.0 as usize] = None;
     }

@@ -1,6 +1,6 @@
-//! Compression of chunks: what a chunk is coded with is decided by what the path carries, what the data promise, and what
-//! a core can do (`hde`'s cost model); by the configuration alone where it says so. Where nothing is known of a path, a long
-//! one counts as slow and a short one as fast.
+//! Compresses chunks. In adaptive mode, `hde`'s cost model selects the codec from the path's rate, the data's
+//! compressibility and the CPU's speed; otherwise the configuration does. An unmeasured path counts as slow if it is
+//! long, and as fast if it is short.
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
@@ -21,74 +21,75 @@ pub(super) struct Coding {
     encoder: Encoder,
     decoder: Decoder,
     chooser: Chooser,
-    /// What is known of objects under way; forgotten when there are many.
+    /// The compressibility of objects in flight. It is cleared when it grows too large.
     memories: HashMap<(u64, u64), ObjectMemory>,
     configured: Option<Choice>,
     adaptive: bool,
     has_portfolio: bool,
-    /// Of archives, since this worker had nothing to do.
+    /// Bytes of archives unpacked since this worker was last idle.
     pub(super) unpacked_bytes: usize,
-    /// After so long a better dictionary is looked for; none = they are not used.
+    /// How often to look for a better dictionary; `None` if dictionaries are disabled.
     dictionary_interval: Option<Duration>,
     workers: u16,
     coded: u32,
 }
 
-/// A chunk or pack as a block.
+/// A compressed chunk or pack.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Coded {
     pub(super) algorithm: Algorithm,
-    /// With its header.
+    /// Length including the block header.
     pub(super) length: usize,
 }
 
 impl Coded {
-    /// None where it is better sent as it is.
+    /// Returns `None` if the data is better sent uncompressed.
     pub(super) fn of(encoded: Encoded) -> Option<Self> {
         let Encoded { codec, length } = encoded;
         (codec != BlockCodec::Raw).then_some(Self { algorithm: Algorithm::of(codec), length })
     }
 }
 
-/// A path to a peer, as far as it is known.
+/// The current estimate of a network path to a peer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Link {
-    /// Its round trip is not that of a local network.
+    /// Whether the RTT is longer than on a LAN.
     pub(super) is_long: bool,
-    /// Most that it was seen to carry lately, all lanes and workers together.
+    /// The highest recent rate, over all lanes and workers.
     pub(super) bytes_per_s: Option<u64>,
-    /// What it cannot go beyond: where a queue has grown, or what is configured.
+    /// The bottleneck rate or the configured limit, if either is known.
     pub(super) limit_bytes_per_s: Option<u64>,
-    /// One worker codes and sends all of a job.
+    /// Whether the home worker alone compresses and sends each job.
     pub(super) at_home: bool,
 }
 
 impl Link {
-    /// Whether looking for differences to what a peer has takes less time than sending everything would.
+    /// Whether computing deltas is faster than sending everything.
     pub(super) fn differences_pay(self, workers: u16) -> bool {
         let found = DELTA_BYTES_PER_S.saturating_mul(u64::from(workers.max(1)));
-        self.bytes_per_s.map_or(self.is_long, |carried| carried < found)
+        self.bytes_per_s.map_or(self.is_long, |rate| rate < found)
     }
 
-    /// The same for unpacking archives. Only a limit tells for sure: a path that is given little for that looks slow. Until
-    /// one is found, a long path that was not seen to be fast may be taken `on_trust`.
-    fn unpacking_pays(self, on_trust: bool) -> bool {
+    /// Whether unpacking archives for deltas is worthwhile. Only a known limit is reliable, because unpacking makes the
+    /// path app-limited, so that it looks slow. Until a limit is known, `optimistic` allows it on a long path that has
+    /// not proved fast.
+    fn unpacking_pays(self, optimistic: bool) -> bool {
         let may_be_slow = self.is_long && self.bytes_per_s.is_none_or(|rate| rate < UNPACKED_BYTES_PER_S);
-        self.limit_bytes_per_s.map_or(on_trust && may_be_slow, |limit| limit < UNPACKED_BYTES_PER_S)
+        self.limit_bytes_per_s.map_or(optimistic && may_be_slow, |limit| limit < UNPACKED_BYTES_PER_S)
     }
 }
 
-/// In how many bytes a second one core finds differences: measured over version pairs, at Zstandard's third level.
+/// Delta encoding speed of one core, measured on version pairs at Zstandard level 3.
 const DELTA_BYTES_PER_S: u64 = 250_000_000;
-/// The same between archives, with the map of the former one, is 20 to 30 MB; and some chunks gain nothing.
+/// Delta encoding of archives runs at 20 to 30 MB/s, including indexing the old one, and some chunks gain nothing.
 const UNPACKED_BYTES_PER_S: u64 = 15_000_000;
-/// So many are unpacked while a path's rate is searched for. Where it turns out to be fast, that has cost half a second.
-const TRUSTED_BYTES: usize = 8 << 20;
+/// Bytes unpacked optimistically during start-up of rate control. This costs half a second if the path proves fast.
+const OPTIMISTIC_BYTES: usize = 8 << 20;
 /// Objects whose compressibility is remembered.
 const MEMORIES_MAX: usize = 256;
-/// One in so many coded chunks is timed, for the cost model.
-const TIMED_SHARE: u32 = 8;
-/// Bytes per second below which differences are worth Zstandard's level 9; level 3 is four times as fast.
+/// One in this many compressed chunks is timed, for the cost model.
+const TIMED_ONE_IN: u32 = 8;
+/// Below this rate, deltas use Zstandard level 9. Level 3 is four times as fast.
 const SLOW_BYTES_PER_S: u64 = 12_500_000;
 
 impl Coding {
@@ -117,14 +118,14 @@ impl Coding {
         }
     }
 
-    /// Whether chunks for this path may become smaller before they are sent.
+    /// Whether to try compressing chunks on this path.
     pub(super) fn is_on(&self, link: Link) -> bool {
         let Some(choice) = self.configured else { return false };
         if !self.adaptive {
             return true;
         }
         let share = link.bytes_per_s.map(|rate| rate / u64::from(self.workers));
-        share.map_or(link.is_long, |share| share < hopeless_from(choice))
+        share.map_or(link.is_long, |share| share < rate_cutoff(choice))
     }
 
     /// The delta methods that are allowed for a chunk on a lane with these features.
@@ -137,12 +138,12 @@ impl Coding {
         let may = |feature| self.has_portfolio && features & feature != 0;
         let (repeats, archives) = (
             may(FEATURE_REPEATS),
-            may(FEATURE_ARCHIVES) && link.unpacking_pays(self.unpacked_bytes < TRUSTED_BYTES),
+            may(FEATURE_ARCHIVES) && link.unpacking_pays(self.unpacked_bytes < OPTIMISTIC_BYTES),
         );
         Ways { level, repeats, archives }
     }
 
-    /// Codes a chunk of an object into `out`; none where it is better sent as it is.
+    /// Compresses a chunk of an object into `out`. Returns `None` if it is better sent uncompressed.
     pub(super) fn encode(
         &mut self,
         link: Link,
@@ -160,7 +161,7 @@ impl Coding {
             return None;
         }
         self.coded = self.coded.wrapping_add(1);
-        let since = self.coded.is_multiple_of(TIMED_SHARE).then(Instant::now);
+        let since = self.coded.is_multiple_of(TIMED_ONE_IN).then(Instant::now);
         let encoded = self.encoder.encode(plain, choice, out).ok()?;
         memory.record(choice, encoded);
         if let Some(since) = since {
@@ -179,7 +180,7 @@ impl Coding {
         self.dictionary_interval
     }
 
-    /// Codes a small pack with a dictionary into `out`; none where that is of no use.
+    /// Compresses a small pack with a dictionary into `out`. Returns `None` if that does not help.
     pub(super) fn encode_with(
         &mut self,
         dictionary: &PreparedDictionary,
@@ -199,7 +200,7 @@ impl Coding {
         Some(Conditions { link_bytes_per_s: link.bytes_per_s, cores_thousandths, configured })
     }
 
-    /// Decodes a block that must have so many plain bytes, and may be made of what is `known`.
+    /// Decodes a block of exactly `plain_length` bytes. `known` supplies its baseline or dictionary.
     pub(super) fn decode(
         &mut self,
         block: &[u8],
@@ -220,13 +221,13 @@ fn configured(transport: &Transport) -> Option<Choice> {
     }
 }
 
-/// Bytes per second of a worker's share of a path from which on coding is not even tried: half of what one core encodes
-/// at the fastest (measured over version pairs and single objects: LZ4 750 MB/s, Snappy 736, Zstandard's first level 640).
-/// Nearer to its own speed a codec could win a little only where data is very compressible.
-const fn hopeless_from(choice: Choice) -> u64 {
+/// The per-worker rate from which compression is not tried: half of one core's best encoding speed (measured on version
+/// pairs and single objects: LZ4 750 MB/s, Snappy 736, Zstandard level 1 640). Closer to its own speed, a codec gains
+/// little, and only on very compressible data.
+const fn rate_cutoff(choice: Choice) -> u64 {
     match choice.codec() {
         BlockCodec::Lz4 | BlockCodec::Snappy | BlockCodec::Zstd => 370_000_000,
-        // The first codes nothing; the others need a baseline and are not configured.
+        // `Raw` does not compress. The others need a baseline and cannot be configured.
         BlockCodec::Raw
         | BlockCodec::Same
         | BlockCodec::Delta
@@ -256,13 +257,13 @@ mod tests {
     }
 
     #[test]
-    fn what_the_path_carries_decides() {
+    fn adaptive_compression_depends_on_the_path_rate() {
         let adaptive = coding(3, true);
         let on = [FAST, SLOW, UNKNOWN_SHORT, UNKNOWN_LONG].map(|link| adaptive.is_on(link));
         assert_eq!(on, [false, true, false, true]);
         assert!(
             [FAST, SLOW].into_iter().all(|link| coding(3, false).is_on(link)),
-            "as the configuration says"
+            "a fixed codec is always used"
         );
         assert!([FAST, SLOW].into_iter().all(|link| !coding(0, true).is_on(link)));
     }
@@ -278,16 +279,16 @@ mod tests {
         assert_eq!(ways(auto, limited(10_000_000), all), (true, true));
         assert_eq!(ways(auto, limited(100_000_000), all), (true, false));
         assert_eq!([SLOW, UNKNOWN_SHORT].map(|link| ways(auto, link, all).1), [true, false]);
-        auto.unpacked_bytes = TRUSTED_BYTES;
-        assert_eq!(ways(auto, SLOW, all), (true, false), "it may have been given little");
-        assert_eq!(ways(auto, limited(10_000_000), 0), (false, false), "a peer of a former version");
+        auto.unpacked_bytes = OPTIMISTIC_BYTES;
+        assert_eq!(ways(auto, SLOW, all), (true, false), "the path may be app-limited");
+        assert_eq!(ways(auto, limited(10_000_000), 0), (false, false), "an older peer");
         let anchors = &mut Coding::new(&Transport { delta_portfolio: false, ..Plan::default().transport }, 1);
         assert_eq!(ways(anchors, limited(10_000_000), all), (false, false));
     }
 
-    /// What many cores could code in time would hold up a job that has one.
+    /// A codec that several cores could keep up with would slow down a job that has only one.
     #[test]
-    fn a_job_that_stays_at_home_has_one_core() {
+    fn a_job_on_its_home_worker_has_one_core() {
         let cores = [false, true].map(|at_home| {
             let link = Link { at_home, ..SLOW };
             coding(3, true).conditions(link).unwrap().cores_thousandths
@@ -296,9 +297,9 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_path_is_worth_more_time() {
+    fn a_slow_path_gets_stronger_compression() {
         let mut coding = coding(3, true);
-        // Words that come again in ever other company.
+        // Words that repeat in varying order.
         let word = |noise: &[u8]| {
             let number = (u64::from(noise[0]) << 8 | u64::from(noise[1])) % 3000;
             format!("{:x} ", number * number * 7_919).into_bytes()

@@ -1,4 +1,4 @@
-//! What control orders of a worker: jobs, and questions that others answer.
+//! Handles control's commands: starts and stops jobs, and forwards queries to other threads.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::node::Inbox;
 use crate::tunnel::Message;
 
 /// The parts of a send or fetch command that outlive it.
-struct Order<'a> {
+struct JobSpec<'a> {
     tree: TreeOptions,
     sources: &'a [u8],
     filters: &'a [u8],
@@ -22,12 +22,12 @@ struct Order<'a> {
 }
 
 impl LocalJob {
-    fn new(order: Order<'_>) -> Result<Self, CodecError> {
-        let (safeguards, filters) = Safeguards::split(order.tree, order.filters)?;
+    fn new(spec: JobSpec<'_>) -> Result<Self, CodecError> {
+        let (safeguards, filters) = Safeguards::split(spec.tree, spec.filters)?;
         Ok(Self {
-            sources: strings(order.sources).map(|path| path.map(<[u8]>::to_vec)).collect::<Result<_, _>>()?,
+            sources: strings(spec.sources).map(|path| path.map(<[u8]>::to_vec)).collect::<Result<_, _>>()?,
             filters: filters.to_vec(),
-            destination: order.destination.to_vec(),
+            destination: spec.destination.to_vec(),
             needs_safeguards: false,
             max_delete: safeguards.max_delete,
             backup_dir: safeguards.backup_dir.to_vec(),
@@ -43,16 +43,16 @@ impl Worker {
             Command::Fetch(fetch) => self.fetch_job(fetch),
             Command::Cancel(cancel) => match self.stopped_key(cancel.job) {
                 Some(job) => self.engine_input(Input::Cancel { job }),
-                // A stream is kept between two attempts.
+                // A stream's thread survives between attempts.
                 None => self.node.streamers.forget(cancel.job),
             },
             Command::Pause(pause) => match self.stopped_key(pause.job) {
                 Some(job) => self.engine_input(Input::Pause { job }),
                 None => tracing::debug!(job = pause.job, "no such job to pause"),
             },
-            Command::Share(order) => match self.local_key(order.job) {
-                Some(job) => self.engine_input(Input::Share { job, share: order.share }),
-                None => tracing::debug!(job = order.job, "no such job to share lanes with"),
+            Command::Share(spec) => match self.local_key(spec.job) {
+                Some(job) => self.engine_input(Input::Share { job, share: spec.share }),
+                None => tracing::debug!(job = spec.job, "no such job to share lanes with"),
             },
             Command::Forget(forget) => self.report.forget(forget.job),
             Command::ForgetIncoming(forget) => self.report.forget_incoming(forget.serial),
@@ -62,29 +62,29 @@ impl Worker {
         }
     }
 
-    /// Their thread answers.
+    /// Forwards the query to the baseline thread.
     fn baselines(&self, ask: &AskBaselines<'_>) {
         let (node, worker, token) = (Arc::clone(&self.node), self.index, ask.token);
         let unused = Duration::from_secs(ask.unused_s);
-        let wish = Wish { keep_bytes: ask.keep_bytes, unused, path: ask.path.to_vec() };
-        let say = move |answer| node.post(worker, Inbox::Baselines { token, answer: Box::new(answer) });
-        self.node.kept.ask(wish, Box::new(say));
+        let request = Wish { keep_bytes: ask.keep_bytes, unused, path: ask.path.to_vec() };
+        let respond = move |answer| node.post(worker, Inbox::Baselines { token, answer: Box::new(answer) });
+        self.node.kept.ask(request, Box::new(respond));
     }
 
-    /// Tunnels' lanes measure it: they are there for small things.
+    /// Pings use tunnel lanes, which do not queue behind bulk data.
     fn ping(&mut self, ping: &Ping<'_>) {
         let (peer, token) = (PeerName(ping.peer.into()), ping.token);
         let is_known = self.node.plan().peer(&peer).is_some();
         match self.node.tunnels.get().filter(|_| is_known) {
             Some(tunnels) => tunnels.post(Message::Ping { peer, token }),
             None => {
-                self.report.pong(token, 0, "the peer is not in the plan: see `peers:` in the configuration")
+                self.report.pong(token, 0, "the peer is not configured: see `peers:` in the configuration")
             }
         }
     }
 
     fn send_job(&mut self, send: &SendJob<'_>) {
-        let local = LocalJob::new(Order {
+        let local = LocalJob::new(JobSpec {
             tree: send.options.tree,
             sources: send.sources,
             filters: send.filters,
@@ -108,7 +108,7 @@ impl Worker {
     }
 
     fn fetch_job(&mut self, fetch: &FetchJob<'_>) {
-        let local = LocalJob::new(Order {
+        let local = LocalJob::new(JobSpec {
             tree: fetch.options.tree,
             sources: fetch.sources,
             filters: fetch.filters,
@@ -128,18 +128,18 @@ impl Worker {
         });
     }
 
-    /// How a job treats its tree. Checksums do where lanes are in clear; but content that differences will be sent to
-    /// needs its name, which is BLAKE3, and a path where those pay leaves time for it. A stream's parts are read again
-    /// where they may have been written twice: by BLAKE3.
+    /// Selects a job's digest. CRC-32C is enough on plaintext lanes, with two exceptions that need BLAKE3. A future
+    /// delta baseline needs its content ID, and a path that is slow enough for deltas leaves time to compute it. A
+    /// stream's parts are verified by rereading them if they may have been written twice.
     fn tree_options(&self, peer: PeerId, tree: TreeOptions) -> TreeOptions {
         let transport = &self.node.plan().transport;
-        let differences_pay =
+        let uses_deltas =
             || self.links.get(&peer).is_none_or(|link| link.differences_pay(self.node.worker_count()));
-        let is_clear = !transport.encrypt && !tree.has(TreeOptions::STREAM);
-        tree.with(TreeOptions::CRC32C, is_clear && !(transport.deltas && differences_pay()))
+        let is_plaintext = !transport.encrypt && !tree.has(TreeOptions::STREAM);
+        tree.with(TreeOptions::CRC32C, is_plaintext && !(transport.deltas && uses_deltas()))
     }
 
-    /// Notes a job of control's; none when it runs already or can never run.
+    /// Registers a job from control. Returns `None` if it is already running or cannot run.
     fn accept_job(
         &mut self,
         id: u64,
@@ -164,11 +164,11 @@ impl Worker {
         };
         let name = PeerName(peer.into());
         if self.node.plan().peer(&name).is_none() {
-            // Control knows the peer: its plan is on its way.
+            // Control knows the peer, so a newer configuration is about to arrive.
             return refuse(
                 self,
                 Outcome::Interrupted,
-                "the peer is not in the plan: see `peers:` in the configuration",
+                "the peer is not configured: see `peers:` in the configuration",
             );
         }
         let job = JobKey { peer: self.node.peer_id(&name), owner: Owner::Local, id };
@@ -176,7 +176,7 @@ impl Worker {
         Some(job)
     }
 
-    /// The key of a job that the operator stops.
+    /// Marks a job as stopped by the operator and returns its key.
     fn stopped_key(&mut self, id: u64) -> Option<JobKey> {
         let job = self.local_key(id)?;
         if let Some(local) = self.local.get_mut(&job) {

@@ -19,11 +19,11 @@ use super::receive::IncomingChunk;
 use super::{Worker, layout};
 use crate::baselines::{FileBaseline, Front, Only};
 
-/// What a worker knows of the baselines of the files that it receives.
+/// A worker's baselines for the files that it receives.
 pub(super) struct DeltaDecoding {
     files: HashMap<FileId, Received>,
     pub(super) queue: DeltaQueue<IncomingChunk>,
-    /// Kept between two chunks.
+    /// Reused between chunks.
     codec: Option<Codec>,
 }
 
@@ -47,7 +47,7 @@ struct Codec {
     plain: Vec<u8>,
 }
 
-/// The decoding of one chunk, with all that it needs.
+/// The self-contained work of decoding one chunk.
 pub(super) struct Decode {
     file: FileId,
     former: Option<Arc<FileBaseline>>,
@@ -78,13 +78,13 @@ impl DeltaDecoding {
 }
 
 impl Worker {
-    /// Has a delta decoded; its lane goes on afterwards.
+    /// Queues a delta for decoding. Its lane resumes afterwards.
     pub(super) fn decode_delta(&mut self, lane: LaneId, file: FileId, chunk: IncomingChunk) {
         self.decoding.queue.push(Request { lane, file, chunk });
     }
 
-    /// Starts the next decoding and defers the chunks of stalled files. It runs once per turn, because it resumes lanes,
-    /// which may queue further chunks. Returns whether the engine may have new outputs.
+    /// Starts the next decoding and defers the chunks of stalled files. It runs once per iteration, because it resumes
+    /// lanes, which may queue further chunks. Returns whether the engine may have new outputs.
     pub(super) fn advance_decoding(&mut self) -> bool {
         let mut has_deferred = false;
         self.decoding.queue.abandon_overdue(self.now);

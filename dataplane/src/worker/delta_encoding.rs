@@ -14,15 +14,15 @@ use super::transmit::{HEAD_BYTES, OutgoingChunk};
 use super::{SCRATCH_BYTES, Worker, layout};
 use crate::baselines::{Against, Search, Ways};
 
-/// What a worker knows of the baselines of the files that it sends.
+/// A worker's baselines for the files that it sends.
 pub(super) struct DeltaEncoding {
     files: HashMap<FileId, Sent>,
     pub(super) queue: DeltaQueue<OutgoingChunk>,
-    /// Kept between two chunks.
+    /// Reused between chunks.
     codec: Option<Codec>,
     /// Bytes of a large baseline that are searched at once.
     window_bytes: u64,
-    /// Most bytes of all windows.
+    /// Memory limit for all windows.
     windows_bytes_max: usize,
 }
 
@@ -43,7 +43,7 @@ struct Codec {
     block: Vec<u8>,
 }
 
-/// The encoding of one chunk, with all that it needs.
+/// The self-contained work of encoding one chunk.
 pub(super) struct Encode {
     file: FileId,
     against: Arc<Against>,
@@ -102,7 +102,7 @@ impl Worker {
         let is_outdated = |sent: &Sent| {
             !sent.has_baseline()
                 && sent.search.is_some()
-                && now.saturating_duration_since(sent.looked_up) > LOOK_AGAIN
+                && now.saturating_duration_since(sent.looked_up) > LOOKUP_INTERVAL
         };
         if let Some(sent) = self.encoding.files.get_mut(&file).filter(|sent| !is_outdated(sent)) {
             sent.used = now;
@@ -121,7 +121,7 @@ impl Worker {
         has_baseline
     }
 
-    /// Has a chunk encoded and then sent.
+    /// Queues a chunk to be encoded and then sent.
     pub(super) fn encode_delta(&mut self, lane: LaneId, file: FileId, chunk: OutgoingChunk) {
         self.encoding.queue.push(Request { lane, file, chunk });
         self.advance_encoding();
@@ -231,7 +231,7 @@ impl Worker {
 /// A baseline takes memory and a descriptor, so it is released after this much idle time.
 pub(super) const UNUSED_MAX: Duration = Duration::from_secs(5);
 /// A file may get a baseline after its first chunks were sent.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const LOOKUP_INTERVAL: Duration = Duration::from_millis(20);
 /// Memory of all workers together for windows into large baselines.
 const WINDOWS_BYTES_MAX: u64 = 48 << 20;
 /// Files for which a worker indexes sent chunks at the same time, so that later chunks can repeat them.

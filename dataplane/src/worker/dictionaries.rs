@@ -1,4 +1,4 @@
-//! Trained dictionaries on lanes: small packs that are coded with one, and what peers say of them.
+//! Compresses small packs with trained dictionaries, and exchanges the dictionaries with peers.
 use std::cell::OnceCell;
 use std::sync::Arc;
 
@@ -14,12 +14,12 @@ use super::transmit::PACK_START;
 use crate::dictionaries::{Holder, PACK_BYTES_MAX};
 use crate::node::Node;
 
-/// Where in the scratch a small pack is coded once more.
+/// Offset in the scratch buffer for a small pack's second encoding.
 const SECOND_START: usize = PACK_START + 2 * PACK_BYTES_MAX;
 
 impl Worker {
-    /// Codes a small pack also with a dictionary of files like those in it. What is shorter then lies in the scratch;
-    /// but it stays as it was `coded` while the peer does not have the dictionary.
+    /// Also compresses a small pack with a dictionary trained on similar files, and leaves the shorter result in the
+    /// scratch buffer. Until the peer has the dictionary, the result in `coded` is used.
     pub(super) fn use_dictionary(
         &mut self,
         id: LaneId,
@@ -34,7 +34,7 @@ impl Worker {
             return coded;
         }
         if was_sent {
-            // A dictionary that is not there any more may have been the reason.
+            // The pack may be retransmitted because the peer has lost a dictionary.
             self.node.dictionaries.doubt(holder);
             return coded;
         }
@@ -58,7 +58,7 @@ impl Worker {
         coded
     }
 
-    /// The peer gives a dictionary, or says that it has one of ours.
+    /// Handles a dictionary from the peer, or its confirmation of one of ours.
     pub(super) fn hear_dictionary(&mut self, id: LaneId, payload: Span) {
         let Some(holder) = self.lanes.get(id).and_then(|lane| lane.holder) else { return };
         let given = match GivenDictionary::decode(self.proactor.bytes(payload)) {
@@ -74,25 +74,25 @@ impl Worker {
         let answer = GivenDictionary { id: given.id, bytes: b"" };
         let mut payload = [0; CONTENT_ID_BYTES + 2];
         let written = answer.encode(&mut payload);
-        debug_assert!(written.is_ok(), "a name and a length have their size");
+        debug_assert!(written.is_ok(), "the buffer fits an ID and a length");
         self.engine_input(Input::Say { lane: id, kind: FrameKind::Dictionary, payload: &payload });
     }
 
-    /// What packs on a lane may name.
-    pub(super) fn given_on(&self, id: LaneId) -> GivenByPeer {
+    /// The dictionaries that packs on a lane may reference.
+    pub(super) fn given_on(&self, id: LaneId) -> PeerDictionaries {
         let holder = self.lanes.get(id).and_then(|lane| lane.holder);
-        GivenByPeer { node: Arc::clone(&self.node), holder, found: OnceCell::new() }
+        PeerDictionaries { node: Arc::clone(&self.node), holder, found: OnceCell::new() }
     }
 }
 
-/// Dictionaries of a peer. They are looked at only where a block names one.
-pub(super) struct GivenByPeer {
+/// A peer's dictionaries, looked up only if a block references one.
+pub(super) struct PeerDictionaries {
     node: Arc<Node>,
     holder: Option<Holder>,
     found: OnceCell<Option<Arc<Dictionary>>>,
 }
 
-impl Known for GivenByPeer {
+impl Known for PeerDictionaries {
     fn baseline(&self, _id: ContentId) -> Option<&dyn Baseline> {
         None
     }

@@ -144,18 +144,18 @@ impl FileTable {
     }
 }
 
-/// Numbers of files have 39 bits. Above them stands which part of a stream is meant, and 0 for a file that is an object as a
-/// whole: so all parts of a stream are one open file.
+/// File numbers have 39 bits. The bits above hold the part number of a stream, or 0 for an ordinary file, so all parts
+/// of a stream share one open file.
 const FILE_BITS: u32 = 39;
 const _: () = assert!(PARTS_MAX >> (u64::BITS - FILE_BITS) == 0, "every part has its number");
 
-/// One part of the file that a stream goes through.
+/// The ID of one part of a stream's file.
 #[must_use]
 pub fn part_of(file: FileId, part: StreamPart) -> FileId {
     FileId(file.0 | part.number() << FILE_BITS)
 }
 
-/// The open file, and where in it the object begins.
+/// Splits an ID into the open file and the object's offset in it.
 pub(super) fn whole(file: FileId) -> (FileId, u64) {
     let start = StreamPart::new(file.0 >> FILE_BITS).map_or(0, StreamPart::start);
     (FileId(file.0 & ((1 << FILE_BITS) - 1)), start)

@@ -172,7 +172,7 @@ impl Worker {
             Err(WriteError::Closed) => (Code::Io, CLOSED.to_owned()),
             Err(WriteError::System(errno @ (Errno::ENOSPC | Errno::EDQUOT))) => {
                 let path = self.node.files.path(chunk.file);
-                let text = format!("{path}: {}: make room at the receiver", errno.desc());
+                let text = format!("{path}: {}: free up space at the receiver", errno.desc());
                 self.node.files.note_lack(chunk.file, &text);
                 (Code::NoSpace, text)
             }
@@ -254,7 +254,7 @@ impl Worker {
         }
     }
 
-    /// Closes evicted files. Call it after a turn of the proactor, which closes their duplicates.
+    /// Closes evicted files. Call it after polling the proactor, which closes their duplicates.
     pub(super) fn close_evicted_files(&mut self) {
         for file in self.handles.closing.drain(..) {
             self.io.close(file.device, file, self.now);

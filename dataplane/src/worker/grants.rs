@@ -1,4 +1,4 @@
-//! What peers' jobs use by leave of an export: a job ends when a new plan takes its leave away.
+//! Tracks the export permissions that peers' jobs rely on, and stops a job if a new configuration revokes them.
 use dwcp_abi::link::Access;
 use dwcp_abi::wire::Code;
 use dwcp_engine::{Input, JobKey};
@@ -7,12 +7,12 @@ use super::Worker;
 use crate::jobs::Refusal;
 use crate::plan::Plan;
 
-/// The leave of one job of a peer.
+/// The permissions of one incoming job.
 pub(super) struct Grant {
     access: Access,
-    /// As the peer wrote them.
+    /// The paths, as the peer specified them.
     paths: Vec<Vec<u8>>,
-    /// Of the exports that the paths lie below, one for each, and whether the job is privileged there.
+    /// For each path, its export's directory and whether the job is privileged there.
     directories: Vec<(Vec<u8>, bool)>,
 }
 
@@ -24,7 +24,7 @@ impl Grant {
 }
 
 impl Worker {
-    /// Notes what a peer's job is about to use. Where it may not, its tree is refused.
+    /// Records the exports that a peer's job is about to use. If access is denied, opening its tree fails later.
     pub(super) fn note_grant(&mut self, job: JobKey, access: Access, paths: Vec<Vec<u8>>) {
         let directories = self.node.plan().directories(&self.node.peer_name(job.peer), &paths, access);
         if let Ok(directories) = directories {
@@ -32,13 +32,13 @@ impl Worker {
         }
     }
 
-    /// Ends jobs that the plan does not allow any more.
+    /// Stops the jobs that the configuration no longer allows.
     pub(super) fn review_grants(&mut self, plan: &Plan) {
         let refusal = |job: &JobKey, grant: &Grant| -> Option<Refusal> {
             let name = self.node.peer_name(job.peer);
             if plan.peer(&name).is_none() {
-                // It may be put back: what has arrived waits for it, as for one that is away.
-                return Some((Code::Again, "this node is no peer there any more".to_owned()));
+                // The peer may be added again, so keep the received data, as for an unreachable peer.
+                return Some((Code::Again, "this node was removed from the peer's configuration".to_owned()));
             }
             match plan.directories(&name, &grant.paths, grant.access) {
                 Ok(now) => changed(&grant.directories, &now).map(|text| (Code::Forbidden, text.to_owned())),
@@ -52,7 +52,7 @@ impl Worker {
             self.grants.remove(&job);
             let text = format!("{text} (changed during the transfer)");
             let result = Err((code, text.as_str()));
-            // The engine gives a job up whose tree cannot be had, at any time.
+            // The engine accepts an open failure at any time, and aborts the job.
             self.engine_input(if access == Access::Write {
                 Input::ReceiverOpened { job, result }
             } else {
@@ -62,13 +62,13 @@ impl Worker {
     }
 }
 
-/// What a job may not go on with. That it might do more now is no reason to end it.
+/// Returns why a job must stop, if it must. Gaining privileges is not a reason.
 fn changed(before: &[(Vec<u8>, bool)], now: &[(Vec<u8>, bool)]) -> Option<&'static str> {
     before.iter().zip(now).find_map(|((before, was_privileged), (now, is_privileged))| {
         if before != now {
-            Some("the export has another directory now")
+            Some("the export's directory has changed")
         } else if *was_privileged && !is_privileged {
-            Some("the export is not privileged any more")
+            Some("the export is no longer privileged")
         } else {
             None
         }
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_job_ends_where_it_may_do_less_than_it_does() {
+    fn a_job_stops_if_its_permissions_are_reduced() {
         let at = |path: &str, privileged| [(path.as_bytes().to_vec(), privileged)];
         assert_eq!(changed(&at("/a", false), &at("/a", true)), None);
         assert!(changed(&at("/a", true), &at("/a", false)).is_some());

@@ -1,4 +1,4 @@
-//! The driver's side of a lane: its socket, its two small buffers, its keys, and how far it is in both directions.
+//! The driver's state of a lane: its socket, two small buffers, keys, and progress in both directions.
 use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::FrameHeader;
@@ -11,8 +11,7 @@ use crate::door::Life;
 use crate::identity::Fingerprint;
 use crate::record::{Opener, Sealer};
 
-/// The lanes of a worker, by their numbers: these are small, and given again when a lane is gone. For each chunk its
-/// lane is looked up dozens of times.
+/// A worker's lanes, indexed by their small, reusable IDs. A lane is looked up dozens of times per chunk.
 #[derive(Default)]
 pub(super) struct Lanes(Vec<Option<Lane>>);
 
@@ -26,11 +25,11 @@ impl Lanes {
     }
 
     pub(super) fn insert(&mut self, id: LaneId, lane: Lane) {
-        let place = id.0 as usize;
-        if self.0.len() <= place {
-            self.0.resize_with(place + 1, || None);
+        let index = id.0 as usize;
+        if self.0.len() <= index {
+            self.0.resize_with(index + 1, || None);
         }
-        self.0[place] = Some(lane);
+        self.0[index] = Some(lane);
     }
 
     pub(super) fn remove(&mut self, id: LaneId) -> Option<Lane> {
@@ -53,9 +52,9 @@ impl Lanes {
 /// A lane of this worker.
 pub(super) struct Lane {
     pub(super) peer: PeerId,
-    /// Who that was when it came up.
+    /// The peer's identity when the lane was established.
     pub(super) fingerprint: Fingerprint,
-    /// Checksum of the peer's name, by which control knows it.
+    /// Checksum of the peer's name, by which control identifies it.
     pub(super) peer_crc: u32,
     pub(super) socket: Handle,
     /// Receives headers and small frames, or ciphertext.
@@ -67,42 +66,42 @@ pub(super) struct Lane {
     pub(super) receiving: bool,
     pub(super) sending: Option<Sending>,
     pub(super) closing: bool,
-    /// When it came up.
+    /// When the lane was established.
     pub(super) began: Instant,
-    /// Bytes came or went since the last look.
+    /// When bytes last arrived.
     pub(super) last_received: Instant,
     pub(super) last_used: Instant,
     pub(super) why: String,
-    /// Its ceiling in bytes per second; none = unpaced.
+    /// Its pacing rate in bytes per second; `None` means unpaced.
     pub(super) pacing: Option<u64>,
-    /// Above 0 it has a part of the operator's ceiling.
+    /// Measurements for which the lane keeps its share of the rate limit; 0 if it is idle.
     pub(super) shares: u8,
-    /// Whether little may wait in its socket.
+    /// Whether the socket's unsent data is limited.
     pub(super) short: bool,
-    /// What was chosen for it last, and when.
+    /// The congestion control that was last selected; `chosen` is when.
     pub(super) congestion: Congestion,
     pub(super) chosen: Instant,
     pub(super) seen: Seen,
     /// Its socket's TCP_USER_TIMEOUT.
     pub(super) user_timeout: Duration,
-    /// Its bytes go over a queue pair.
+    /// Whether the lane uses a queue pair.
     pub(super) rdma: bool,
-    /// What both ends have greeted with.
+    /// The negotiated feature bits.
     pub(super) features: u64,
-    /// Who has dictionaries at the other end; none = nobody takes any.
+    /// The peer process that holds dictionaries; `None` if it does not support them.
     pub(super) holder: Option<Holder>,
-    /// Where the plan had the peer when it was dialled; none = the peer dialled.
+    /// The configured address that was dialled; `None` if the peer dialled.
     pub(super) dialled: Option<String>,
-    /// Which process of the peer it leads to. Shows the door that this one has a lane.
+    /// The peer's incarnation. Holding it shows the connector that this process still has a lane.
     pub(super) life: Life,
 }
 
-/// What tells a damaged task from a sound one.
+/// How corruption of a task is detected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Guard {
     /// The CRC-32C in its header.
     Checksum,
-    /// The authentication tags of the records that it came in: a checksum beside them would find nothing more.
+    /// The authentication tags of its TLS records, which make a checksum redundant.
     Tags,
 }
 
@@ -119,49 +118,49 @@ pub(super) struct Keys {
     /// Ciphertext in the inbound buffer: `start..end`.
     pub(super) start: u32,
     pub(super) end: u32,
-    /// Plain bytes of a record that did not fit where they belong: `taken..` of it.
+    /// Plaintext of a record that did not fit its destination. The bytes from `taken` on are pending.
     pub(super) spill: Vec<u8>,
     pub(super) taken: usize,
 }
 
-/// What the next plain bytes of a lane are.
+/// What the lane's next plaintext bytes are.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Reception {
-    /// A frame's header; so many bytes of it are there.
+    /// A frame header, of which `have` bytes have arrived.
     Header { have: u32 },
     /// A small frame's payload.
     Small { header: FrameHeader, have: u32 },
-    /// Nothing yet: the task has no buffer.
+    /// Paused until the task gets a buffer.
     Starving { header: FrameHeader },
     /// A task's payload.
     Task { header: FrameHeader, buffer: Large, have: u32 },
-    /// Nothing yet: a delta is being decoded, or waits for the pages that it repeats.
+    /// Paused while a delta is decoded, or waits for the pages that it repeats.
     Decoding,
 }
 
-/// What is on its way to the kernel.
+/// A send operation in progress.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Sending {
     pub(super) bytes: u32,
     /// A staging buffer that becomes free afterwards.
     pub(super) staging: Option<BufferId>,
     pub(super) since: Instant,
-    /// When the peer was last seen to take any of it.
+    /// When the peer last acknowledged part of it.
     pub(super) moved: Instant,
 }
 
 impl Lane {
-    /// Operations of the lane that the kernel has not finished.
+    /// Whether the lane has no operation in progress.
     pub(super) fn is_quiet(&self) -> bool {
         !self.receiving && self.sending.is_none()
     }
 
-    /// The peer owes bytes: it announced a frame and has not sent all of it.
+    /// Whether the peer has started a frame and not sent all of it.
     pub(super) fn is_owed(&self) -> bool {
         match self.reception {
             Reception::Header { have } => have > 0,
             Reception::Small { .. } | Reception::Task { .. } => true,
-            // It waits for us.
+            // The lane is waiting for this side.
             Reception::Starving { .. } | Reception::Decoding => false,
         }
     }

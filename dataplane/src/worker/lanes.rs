@@ -1,4 +1,4 @@
-//! Lanes of a worker: from the door to the last completion.
+//! The lifecycle of a worker's lanes, from the connector's handover to the last completion.
 use std::time::Duration;
 
 use dwcp_abi::shm::WorkerCounter as Counter;
@@ -18,17 +18,17 @@ use crate::door::{Direction, LaneReady};
 use crate::plan::{Peer, Plan};
 use crate::record::{Opener, Sealer};
 
-/// A lane without any traffic, while its peer wants none, is closed after this.
+/// An unused lane is closed after this much idle time.
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(60);
-/// A peer that closes a lane so soon did not want it.
-const HARDLY_BEGUN: Duration = Duration::from_secs(1);
-/// [`IDLE_MAX`] for a lane in whose place there could be a better one.
-const IDLE_SUBSTITUTE: Duration = Duration::from_secs(1);
+/// A peer that closes a lane this soon has refused it.
+const EARLY_CLOSE: Duration = Duration::from_secs(1);
+/// Replaces [`IDLE_MAX`] for a TCP lane that RDMA could replace.
+const FALLBACK_IDLE_MAX: Duration = Duration::from_secs(1);
 /// A connection is dead if sent bytes stay unacknowledged for this long (RFC 5482).
 pub(super) const CONNECTION_DEAD: Duration = Duration::from_secs(25);
 
 impl Worker {
-    /// A lane from the door.
+    /// Takes over a lane from the connector.
     pub(super) fn lane_ready(&mut self, ready: LaneReady) {
         let peer_name = ready.peer.clone();
         let keys = match ready.secrets.as_ref().map(keys).transpose() {
@@ -39,13 +39,13 @@ impl Worker {
             }
         };
         let Some((id, inbound, outbound)) = self.place_for_lane(&ready) else {
-            let is_news = self.keeper(|keeper| {
+            let should_warn = self.keeper(|keeper| {
                 keeper.down(&peer_name);
                 keeper.refused(&peer_name, self.now)
             });
-            if is_news {
+            if should_warn {
                 let peer = shown(&peer_name.0);
-                tracing::warn!(%peer, "no room for more lanes of this peer: see transport.max_streams");
+                tracing::warn!(%peer, "lane limit reached for this peer: see transport.max_streams");
             }
             return;
         };
@@ -61,7 +61,7 @@ impl Worker {
                     let why = format!("a worker cannot use the queue pair: {error}");
                     self.node.rdma.broke(&peer_name, &why, self.now);
                 }
-                tracing::error!(%error, "a lane's socket was refused");
+                tracing::error!(%error, "cannot register a lane's socket");
                 self.free_lanes.push(id);
                 self.free_small.extend([inbound, outbound]);
                 return self.keeper(|keeper| keeper.down(&peer_name));
@@ -122,7 +122,7 @@ impl Worker {
         }
         self.receive_more(id);
         self.see_first(id);
-        // How long the path is, and so how many lanes it wants, is known from the handshake on.
+        // The handshake has measured the RTT, which determines the number of lanes.
         let span = self.pace_peer(peer);
         self.next_pace = self.next_pace.min(self.now + span);
         let lanes = self.lanes_of(peer);
@@ -130,21 +130,21 @@ impl Worker {
         tracing::debug!(peer = %shown(&peer_name.0), lane = id.0, remote = %ready.remote, encrypted, rdma, "lane up");
     }
 
-    /// Lets the kernel notice a peer that is gone without a word.
+    /// Enables TCP keepalive and a user timeout, to detect a peer that disappears silently.
     fn watch_connection(&self, socket: Handle) {
         let Some(fd) = self.proactor.fd(socket) else { return };
         let keepalive =
             Keepalive { idle: Duration::from_secs(10), interval: Duration::from_secs(5), probes: 3 };
         let set = set_keepalive(&fd, keepalive).and_then(|()| set_user_timeout(&fd, CONNECTION_DEAD));
         if let Err(error) = set {
-            tracing::debug!(%error, "a lane's connection is not watched by the kernel");
+            tracing::debug!(%error, "cannot set a lane's keepalive and user timeout");
         }
     }
 
     fn place_for_lane(&mut self, ready: &LaneReady) -> Option<(LaneId, BufferId, BufferId)> {
         let may = match ready.direction {
             Direction::Dialled => true,
-            Direction::Accepted => may_bring(self.lanes_of_life(ready), self.free_lanes.len()),
+            Direction::Accepted => may_open(self.lanes_of_life(ready), self.free_lanes.len()),
         };
         if !may || self.free_small.len() < 2 {
             return None;
@@ -152,8 +152,8 @@ impl Worker {
         Some((self.free_lanes.pop()?, self.free_small.pop()?, self.free_small.pop()?))
     }
 
-    /// Lanes to the same process of a peer. Those to a former one are closed when the first to this one is up: they
-    /// must not keep it out.
+    /// Counts the lanes to the same incarnation of a peer. Those of an older one are about to be closed and must not
+    /// block it.
     fn lanes_of_life(&self, ready: &LaneReady) -> usize {
         let (peer, life) = (self.node.peer_id(&ready.peer), ready.life.number());
         self.lanes.values().filter(|lane| lane.peer == peer && lane.life.number() == life).count()
@@ -163,7 +163,7 @@ impl Worker {
         self.lanes.values().filter(|lane| lane.peer == peer && !lane.closing).count() as u16
     }
 
-    /// Tells control anew how many lanes stand to each peer, where it may not know.
+    /// Resends the lane count of each peer if control may have missed it.
     pub(super) fn repeat_lanes(&mut self) {
         if !self.report.lanes_untold {
             return;
@@ -174,20 +174,21 @@ impl Worker {
             let encrypted = self.lanes.values().any(|lane| lane.peer == id && lane.keys.is_some());
             let lanes = self.lanes_of(id);
             if !self.report.lanes_stand(&peer.name.0, lanes, encrypted) {
-                // Again with the next chores.
+                // Retry at the next housekeeping.
                 return;
             }
         }
         self.report.lanes_untold = false;
     }
 
-    /// Ends a lane: nothing more is sent or received, and the engine hears of it when the last operation is over.
+    /// Starts closing a lane. Nothing more is sent or received, and the engine gets `LaneDown` after the last
+    /// operation.
     pub(super) fn lose_lane(&mut self, id: LaneId, code: Code, why: &str) {
         let Some(lane) = self.lanes.get_mut(id) else { return };
         if !lane.closing {
             lane.closing = true;
-            // What ends in good order is no news of the peer, unless it had hardly begun.
-            if code != Code::Ok || self.now.saturating_duration_since(lane.began) < HARDLY_BEGUN {
+            // A clean close is not reported as a problem, unless the lane had just opened.
+            if code != Code::Ok || self.now.saturating_duration_since(lane.began) < EARLY_CLOSE {
                 lane.why.push_str(why);
             }
             let (socket, peer, rdma) = (lane.socket, lane.peer, lane.rdma);
@@ -213,7 +214,7 @@ impl Worker {
             tracing::debug!(lane = id.0, "lane retired");
             return self.lose_lane(id, Code::Ok, "");
         }
-        let is_new = |lane: &&Lane| self.now.saturating_duration_since(lane.began) < HARDLY_BEGUN;
+        let is_new = |lane: &&Lane| self.now.saturating_duration_since(lane.began) < EARLY_CLOSE;
         if let Some(lane) = self.lanes.get(id).filter(is_new).filter(|lane| lane.dialled.is_some()) {
             let name = self.node.peer_name(lane.peer);
             self.keeper(|keeper| keeper.refused(&name, self.now));
@@ -222,20 +223,20 @@ impl Worker {
         self.lose_lane(id, code, why);
     }
 
-    /// A lane over a queue pair ends: what that says of RDMA towards its peer.
+    /// Records the end of an RDMA lane as a success or failure of RDMA to its peer.
     fn judge_pair(&mut self, socket: Handle, peer: dwcp_engine::PeerId, code: Code, why: &str) {
         let name = self.node.peer_name(peer);
         match self.proactor.pair_trouble(socket) {
-            Some(trouble) => self.node.rdma.broke(&name, trouble, self.now),
+            Some(error) => self.node.rdma.broke(&name, error, self.now),
             None if code == Code::Ok => return self.node.rdma.worked(&name),
-            // The peer went, and its connection with it.
+            // The peer went away, which is not a failure of RDMA.
             None if code == Code::Io => return,
             None => self.node.rdma.broke(&name, why, self.now),
         }
         self.figures.add(Counter::RdmaLanesLost, 1);
     }
 
-    /// Lets go of a closing lane once no operation of it is under way.
+    /// Releases a closing lane once it has no operation in progress.
     pub(super) fn finish_closing(&mut self, id: LaneId) {
         if !self.lanes.get(id).is_some_and(|lane| lane.closing && lane.is_quiet()) {
             return;
@@ -245,28 +246,28 @@ impl Worker {
         self.free_small.extend([lane.inbound, lane.outbound]);
         self.free_lanes.push(id);
         let name = self.node.peer_name(lane.peer);
-        let stood = self.now.saturating_duration_since(lane.began);
+        let lifetime = self.now.saturating_duration_since(lane.began);
         self.keeper(|keeper| {
             keeper.down(&name);
-            if stood >= HARDLY_BEGUN {
+            if lifetime >= EARLY_CLOSE {
                 keeper.left(&name, self.now);
             }
         });
         let lanes = self.lanes_of(lane.peer);
-        self.report.lane_down(&name.0, lanes, lane.keys.is_some(), stood, &lane.why);
+        self.report.lane_down(&name.0, lanes, lane.keys.is_some(), lifetime, &lane.why);
         self.engine_input(Input::LaneDown { lane: id });
     }
 
-    /// Closes lanes to whoever the plan does not have any more, or has with another identity or address.
+    /// Closes the lanes of peers that were removed, or whose identity or address has changed.
     pub(super) fn review_lanes(&mut self, plan: &Plan) {
         let why = |lane: &Lane| match plan.peer(&self.node.peer_name(lane.peer)) {
-            None => Some((Code::Forbidden, "the peer is not in the plan any more")),
+            None => Some((Code::Forbidden, "the peer was removed from the configuration")),
             Some(peer) if peer.fingerprint != lane.fingerprint => {
-                Some((Code::Forbidden, "the peer has another identity now"))
+                Some((Code::Forbidden, "the peer's identity has changed"))
             }
-            // Nobody may answer there any more, and a connection takes half a minute to notice.
+            // The old address may be dead, and TCP takes half a minute to detect that.
             Some(peer) if lane.dialled.as_ref().is_some_and(|address| *address != peer.address) => {
-                Some((Code::Ok, "the peer has another address now"))
+                Some((Code::Ok, "the peer's address has changed"))
             }
             Some(_) => None,
         };
@@ -277,11 +278,11 @@ impl Worker {
         }
     }
 
-    /// Closes lanes that owe us bytes, take none, or have had nothing to do for long.
+    /// Closes lanes on a read, write or idle timeout.
     pub(super) fn watch_lanes(&mut self) {
         self.follow_plan();
         let plan = self.node.plan();
-        // The door may have made one by the plan before.
+        // The connector may have established a lane under the previous configuration.
         self.review_lanes(&plan);
         let read_timeout = Duration::from_millis(u64::from(plan.transport.read_timeout_ms));
         let write_timeout = Duration::from_millis(u64::from(plan.transport.write_timeout_ms));
@@ -292,7 +293,7 @@ impl Worker {
             if lane.is_owed() && since(lane.last_received) > read_timeout {
                 late.push((id, Code::Timeout, "the peer stopped in the middle of a frame"));
             } else if lane.sending.is_some_and(|sending| since(sending.moved) > write_timeout) {
-                late.push((id, Code::Timeout, "the peer takes no bytes"));
+                late.push((id, Code::Timeout, "the peer is not reading"));
             } else if since(lane.last_used) > self.idle_max(lane, peer) && lane.sending.is_none() {
                 late.push((id, Code::Ok, "nothing to do"));
             }
@@ -305,19 +306,19 @@ impl Worker {
         }
     }
 
-    /// A lane that is a TCP connection only because RDMA failed does not stay longer than it must.
+    /// The idle timeout. It is short for a lane that uses TCP only because RDMA failed.
     fn idle_max(&self, lane: &Lane, peer: &Peer) -> Duration {
-        let is_substitute = !lane.rdma
+        let is_fallback = !lane.rdma
             && may_make_way(lane.dialled.is_some(), peer.stay_connected)
-            && self.now.saturating_duration_since(lane.last_used) > IDLE_SUBSTITUTE
+            && self.now.saturating_duration_since(lane.last_used) > FALLBACK_IDLE_MAX
             && self.node.rdma.is_due(&peer.name, self.now);
-        if is_substitute { IDLE_SUBSTITUTE } else { IDLE_MAX }
+        if is_fallback { FALLBACK_IDLE_MAX } else { IDLE_MAX }
     }
 
     pub(super) fn close_all_lanes(&mut self) {
         let lanes: Vec<LaneId> = self.lanes.iter().map(|(id, _)| id).collect();
         for id in lanes {
-            self.lose_lane(id, Code::Ok, "the dataplane stops");
+            self.lose_lane(id, Code::Ok, "the dataplane is stopping");
         }
     }
 
@@ -331,9 +332,9 @@ fn keys(secrets: &crate::record::LaneSecrets) -> Result<Keys, crate::record::Rec
     Ok(Keys { sealer, opener, start: CIPHER, end: CIPHER, spill: Vec::new(), taken: 0 })
 }
 
-/// Whether a peer that has so many lanes may bring another one while so many are free. Alone it gets half of them, and
-/// each further peer half of what the others have left: none can take them all.
-fn may_bring(lanes: usize, free: usize) -> bool {
+/// Whether a peer with `lanes` lanes may open another while `free` slots are left. Each peer gets at most half of what
+/// the others leave, so none can take all slots.
+fn may_open(lanes: usize, free: usize) -> bool {
     lanes <= free
 }
 
@@ -347,14 +348,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_that_brings_as_many_lanes_as_it_can_leaves_some_to_others() {
-        // As many as a worker has at least, and at most.
+    fn a_greedy_peer_leaves_lanes_for_others() {
+        // The smallest and largest lane limit of a worker.
         for (all, peers) in [(16, 4), (768, 9)] {
             let mut free = all;
             let mut taken = Vec::new();
             for _ in 0..peers {
                 let mut lanes = 0;
-                while may_bring(lanes, free) && free > 0 {
+                while may_open(lanes, free) && free > 0 {
                     (lanes, free) = (lanes + 1, free - 1);
                 }
                 taken.push(lanes);

@@ -1,4 +1,4 @@
-//! Where things lie in a large buffer, so that payload never moves.
+//! The layout of a large buffer, chosen so that payload is never moved.
 //!
 //! ```text
 //! 0                    4032          4064          4096                                528384
@@ -16,7 +16,7 @@ pub(super) const SMALL_BYTES: u32 = 68 * 1024;
 /// Where data starts.
 pub(super) const DATA: u32 = 4096;
 
-/// The large buffer that the engine means.
+/// Converts the engine's buffer ID to the proactor's.
 pub(super) const fn large(buffer: Large) -> BufferId {
     BufferId(buffer.0)
 }
@@ -26,7 +26,7 @@ pub(super) const fn data(buffer: Large, length: u32) -> Span {
     Span { buffer: large(buffer), start: DATA, length }
 }
 
-/// Where the payload of a task starts: its head, with the data behind it where it belongs.
+/// The offset of a task's payload, such that the data after its head starts at [`DATA`].
 pub(super) const fn payload_start(kind: FrameKind) -> u32 {
     match kind {
         FrameKind::Pack => DATA - PACK_HEAD_BYTES as u32,
@@ -34,7 +34,7 @@ pub(super) const fn payload_start(kind: FrameKind) -> u32 {
     }
 }
 
-/// Most bytes of a task's payload: its buffer ends there.
+/// The largest payload of a task that fits its buffer.
 pub(super) const fn payload_max(kind: FrameKind) -> u32 {
     LARGE_BYTES - payload_start(kind)
 }

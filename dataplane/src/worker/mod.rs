@@ -55,26 +55,26 @@ use crate::jobs::SendTree;
 use crate::node::{Inbox, Node};
 use crate::plan::Plan;
 
-/// What a worker is made with.
+/// A worker's start-up settings.
 pub struct WorkerConfig {
-    /// Which one, from 0.
+    /// The worker's index, from 0.
     pub worker: u16,
-    /// How many there are.
+    /// The number of workers.
     pub workers: u16,
-    /// The core to run on; none = wherever the system puts it.
+    /// The CPU to pin the thread to; `None` leaves it unpinned.
     pub core: Option<usize>,
-    /// Shape of the proactor: backend and hugepages; the worker sets sizes.
+    /// The proactor's backend and hugepage settings. The worker sets the sizes.
     pub proactor: Options,
     /// Bytes of large buffers.
     pub buffer_bytes: u64,
-    /// Most lanes of this worker.
+    /// This worker's lane limit.
     pub lanes_max: u16,
 }
 
-/// What a worker said when it came up.
+/// A worker's start-up report.
 #[derive(Debug)]
 pub struct WorkerUp {
-    /// What the kernel granted.
+    /// The kernel features in use.
     pub features: Features,
     /// The core that it is pinned to.
     pub core: Option<usize>,
@@ -83,25 +83,25 @@ pub struct WorkerUp {
 /// Why a worker did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum WorkerError {
-    /// No thread.
+    /// The thread cannot be created.
     #[error("cannot start a worker's thread: {0}")]
     Thread(#[from] std::io::Error),
-    /// No proactor.
-    #[error("a worker cannot have its buffers or its kernel interface: {0}{way_out}", way_out = way_out(.0))]
+    /// The proactor cannot be opened.
+    #[error("cannot set up a worker's buffers or I/O backend: {0}{hint}", hint = hint(.0))]
     Proactor(#[from] OpenError),
     /// Its rings are unusable.
     #[error("a worker cannot use its shared memory: {0}")]
     Ring(#[from] dwcp_abi::shm::RingError),
-    /// A descriptor was refused.
-    #[error("a worker's doorbell was refused: {0}")]
+    /// The doorbell cannot be registered.
+    #[error("cannot register a worker's doorbell: {0}")]
     Doorbell(#[from] dwcp_sys::proactor::AddError),
-    /// It ended before it was ready.
-    #[error("a worker ended before it was ready")]
+    /// The thread exited before it was ready.
+    #[error("a worker exited before it was ready")]
     Gone,
 }
 
-/// What an operator can do about it.
-fn way_out(error: &OpenError) -> &'static str {
+/// A hint for the operator on how to fix the error.
+fn hint(error: &OpenError) -> &'static str {
     match error {
         OpenError::Memory { .. } => {
             "; lower `dataplane.buffer_memory`, or raise the limit of address space (`ulimit -v`, `LimitAS=`)"
@@ -121,30 +121,30 @@ pub(crate) struct Worker {
     lanes: Lanes,
     free_lanes: Vec<LaneId>,
     free_small: Vec<BufferId>,
-    /// Large buffers for packs and ciphertext: one for each task that the engine lets be on its way.
+    /// Large buffers for packs and ciphertext: one for each task that the engine allows in flight.
     staging: Vec<BufferId>,
-    /// Rooms of packs that were sent, to be filled again.
+    /// Buffers of acknowledged packs, for reuse.
     rooms: Vec<Vec<u8>>,
     file_tasks: HashMap<TaskId, FileTask>,
     handles: Handles,
     io: io_threads::IoThreads,
     /// Whether the last report to `Node::stalls` listed a job.
     has_stalls: bool,
-    /// Local jobs: what only their driver needs to know.
+    /// The driver's state of local jobs.
     local: HashMap<JobKey, LocalJob>,
     send_trees: HashMap<JobKey, SendTree>,
-    /// What peers' jobs may do here.
+    /// The permissions of incoming jobs.
     grants: HashMap<JobKey, grants::Grant>,
-    /// Lines about failures, for the end of a job.
+    /// Failure messages, for the job's final report.
     failures: HashMap<JobKey, Vec<String>>,
     checksums: checksums::Checksums,
     coding: coding::Coding,
     encoding: delta_encoding::DeltaEncoding,
     decoding: delta_decoding::DeltaDecoding,
     waiting: waiting::Waiting,
-    /// What is known of the paths to peers.
+    /// The estimate of the path to each peer.
     links: HashMap<PeerId, coding::Link>,
-    /// Bytes to and from each peer since that counted as a sign of life.
+    /// Bytes exchanged with each peer since the last liveness signal to the engine.
     moved: HashMap<PeerId, u64>,
     figures: WorkerFigures,
     timing: timing::Timing,
@@ -155,12 +155,12 @@ pub(crate) struct Worker {
     now: Instant,
     next_chores: Instant,
     next_pace: Instant,
-    /// The plan that is followed; 0 = none came yet.
+    /// Generation of the applied configuration; 0 before the first.
     plan_generation: u64,
     stopping: bool,
 }
 
-/// What control ordered and the engine does not need.
+/// The parts of a job's command that the engine does not need.
 struct LocalJob {
     sources: Vec<Vec<u8>>,
     filters: Vec<u8>,
@@ -170,11 +170,11 @@ struct LocalJob {
     /// The safeguards of a fetch, which the peer does not get.
     max_delete: u64,
     backup_dir: Vec<u8>,
-    /// By the operator: its end is no failure.
+    /// The operator stopped the job, so its end is not a failure.
     stopped: bool,
 }
 
-/// Instants as the engine counts them.
+/// Converts instants to the engine's time.
 #[derive(Clone, Copy)]
 pub(crate) struct Clock {
     start: Instant,
@@ -204,7 +204,7 @@ pub fn start(
         let pinned = config.core.filter(|&core| match pin_current_thread(core) {
             Ok(()) => true,
             Err(error) => {
-                tracing::warn!(core, %error, "a worker stays unpinned");
+                tracing::warn!(core, %error, "cannot pin a worker to its CPU");
                 false
             }
         });
@@ -212,7 +212,7 @@ pub fn start(
             Ok(mut worker) => {
                 worker.figures.set(Counter::Core, pinned.map_or(0, |core| core as u64 + 1));
                 let features = worker.proactor.features().clone();
-                // Whoever waits for this has started us; it cannot be gone.
+                // The starting thread waits for this, so the send cannot fail.
                 drop(ready.send(Ok(WorkerUp { features, core: pinned })));
                 worker.run();
             }
@@ -261,7 +261,7 @@ impl Worker {
             packs_max: PACKS_MAX,
             objects_max: OBJECTS_MAX,
             jobs_max: JOBS_MAX,
-            patience: PATIENCE_NS,
+            patience: PEER_TIMEOUT_NS,
         });
         let (sender, inbox) = unbounded();
         node.add_worker(sender, proactor.waker());
@@ -314,8 +314,8 @@ impl Worker {
         self.engine.handle(now, input);
     }
 
-    /// Takes over a new plan's codecs, rates, numbers of lanes and exports. A job waits for a peer that is gone as long as a
-    /// connection may take.
+    /// Applies a new configuration's codecs, rates, lane counts and exports. A job waits for an unreachable peer for
+    /// the connect timeout.
     fn follow_plan(&mut self) {
         if self.node.plan_generation() == self.plan_generation {
             return;
@@ -324,7 +324,7 @@ impl Worker {
         self.plan_generation = plan.generation;
         let transport = &plan.transport;
         self.coding = coding::Coding::new(transport, self.node.worker_count());
-        // Rates are set in this turn, before anything more is sent.
+        // Set the rates in this iteration, before anything more is sent.
         self.next_pace = self.now;
         self.engine_input(Input::Settings {
             initial_streams: transport.initial_streams,
@@ -344,10 +344,10 @@ impl Worker {
         self.figures.set(Counter::JobsActive, self.engine.jobs() as u64);
         self.figures.set(Counter::JobsOfPeers, self.engine.jobs_of_peers() as u64);
         self.figures.set(Counter::BuffersFree, (send + receive + self.staging.len()) as u64);
-        let troubles = self.engine.troubles();
-        self.figures.set(Counter::ChunksResent, troubles.tasks_resent);
-        self.figures.set(Counter::BytesResent, troubles.bytes_resent);
-        self.figures.set(Counter::IntegrityFailures, troubles.refused);
+        let errors = self.engine.troubles();
+        self.figures.set(Counter::ChunksResent, errors.tasks_resent);
+        self.figures.set(Counter::BytesResent, errors.bytes_resent);
+        self.figures.set(Counter::IntegrityFailures, errors.refused);
         self.figures.set(Counter::Completions, counters.completions);
         self.figures.set(Counter::Submissions, counters.submissions);
         self.figures.set(Counter::QueueFull, counters.queue_full);
@@ -366,20 +366,20 @@ fn buffer_limit_warning(share_bytes: u64, workers: u16) -> Option<String> {
     })
 }
 
-/// A coded chunk with its headers, or a pack with its: both below a large buffer's size.
+/// Fits a compressed chunk or a pack with its headers; both are smaller than a large buffer.
 const SCRATCH_BYTES: usize = layout::LARGE_BYTES as usize;
-/// Large buffers of a worker: enough for a few lanes, and no more than anybody keeps hot.
+/// Bounds on a worker's large buffers: enough for a few lanes, and no more than can be kept in use.
 const LARGE_MIN: u64 = 16;
 const LARGE_MAX: u64 = 1024;
-/// Packs of all jobs that are filled and not acknowledged; each has up to 512 KiB. They wait for a lane, for a round trip and
-/// for the receiver's disk: half as many keep 1 Gbit/s over 100 ms full only while that never lags.
+/// Limit on unacknowledged packs of all jobs, at up to 512 KiB each. They wait for a lane, an RTT and the receiver's
+/// disk. Half as many fill 1 Gbit/s at 100 ms only if the disk never lags.
 const PACKS_MAX: u32 = 64;
-/// Objects of a job that are announced and not done; each is an open file at both ends.
+/// Limit on a job's announced and unfinished objects. Each is an open file on both sides.
 const OBJECTS_MAX: u32 = 128;
-/// Jobs of a worker.
+/// Limit on a worker's jobs.
 const JOBS_MAX: usize = 64;
-/// How long a job waits for a peer that is gone before it is interrupted, until the first plan says.
-const PATIENCE_NS: Time = 30_000_000_000;
+/// How long a job waits for an unreachable peer, until the first configuration sets it.
+const PEER_TIMEOUT_NS: Time = 30_000_000_000;
 
 #[cfg(test)]
 mod tests {
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn buffers_that_find_no_memory_name_their_key() {
+    fn a_buffer_allocation_failure_names_the_configuration_key() {
         let refused = OpenError::Memory { bytes: 174_059_520, errno: dwcp_sys::proactor::Errno::ENOMEM };
         let text = WorkerError::from(refused).to_string();
         assert!(text.contains("174059520 bytes") && text.contains("`dataplane.buffer_memory`"), "{text}");

@@ -1,4 +1,4 @@
-//! What the engine decided, carried out.
+//! Dispatches the engine's outputs, and passes the replies of job threads back to it.
 use dwcp_abi::link::{Access, Outcome, strings};
 use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::{CHUNK_BYTES, Code, Safeguards, TreeOptions};
@@ -17,14 +17,14 @@ use crate::node::Inbox;
 use crate::tree::{AskedNames, Filters, Options};
 
 impl Worker {
-    /// Carries out at most so many outputs, and codes no more than a chunk or two: what is coded shall leave before the
-    /// next ones are. True = there may be more.
+    /// Dispatches up to `outputs_max` outputs. It stops after compressing a chunk or two, so that they are sent before
+    /// more are compressed. Returns true if outputs may remain.
     pub(super) fn carry_out(&mut self, outputs_max: usize) -> bool {
-        let coded_max = self.figures.value(Counter::CompressBytesIn) + u64::from(CHUNK_BYTES);
+        let compressed_max = self.figures.value(Counter::CompressBytesIn) + u64::from(CHUNK_BYTES);
         for _ in 0..outputs_max {
             let Some(output) = self.engine.poll_output() else { return false };
             self.carry_out_one(output);
-            if self.figures.value(Counter::CompressBytesIn) >= coded_max {
+            if self.figures.value(Counter::CompressBytesIn) >= compressed_max {
                 break;
             }
         }
@@ -97,7 +97,7 @@ impl Worker {
                 self.grants.remove(&job);
                 self.node.stalls.remove_job(job);
                 if job.owner == Owner::Remote {
-                    // Its owner has heard of them in the packs.
+                    // The job's owner has received the failures in the packs.
                     self.failures.remove(&job);
                 }
             }
@@ -138,7 +138,7 @@ impl Worker {
         }
     }
 
-    /// What the operator stopped, the peer put off or waits for room is neither done nor failed.
+    /// Jobs that were stopped, postponed or are waiting for free space count as neither done nor failed.
     fn count_end(&mut self, outcome: Outcome, paused: bool) {
         let counter = match outcome {
             Outcome::Done => Counter::JobsDone,
@@ -153,16 +153,16 @@ impl Worker {
     fn want_lanes(&mut self, peer: PeerId, lanes: u16) {
         let name = self.node.peer_name(peer);
         let now = self.now;
-        // A peer without an address brings the lanes itself. Only while it has brought none, that is an error.
-        let is_out_of_reach = self.node.plan().peer(&name).is_some_and(|peer| peer.address.is_empty());
-        if lanes > 0 && is_out_of_reach && self.keeper(|keeper| keeper.lanes(&name).0) > 0 {
+        // A peer without an address opens the lanes itself. That is an error only while it has none.
+        let has_no_address = self.node.plan().peer(&name).is_some_and(|peer| peer.address.is_empty());
+        if lanes > 0 && has_no_address && self.keeper(|keeper| keeper.lanes(&name).0) > 0 {
             return;
         }
         let lanes = self.keeper(|keeper| keeper.want(&name, self.index, lanes, now));
         self.dial(&name, lanes);
     }
 
-    /// Orders as many lanes as the keeper has said.
+    /// Requests the lanes that the lane pool has allowed.
     pub(super) fn dial(&self, peer: &PeerName, lanes: u16) {
         if lanes == 0 {
             return;
@@ -193,7 +193,7 @@ impl Worker {
                 let filters = Filters::parse(&filters).map_err(|text| (Code::Protocol, text))?;
                 start_scanner(&self.node, self.index, job, (sources, filters, tree), attempt)
             };
-            started.map_err(|error| (Code::Busy, format!("no thread for the job: {error}")))
+            started.map_err(|error| (Code::Busy, format!("cannot start a thread for the job: {error}")))
         });
         match started {
             Ok(tree) => drop(self.send_trees.insert(job, tree)),
@@ -208,15 +208,15 @@ impl Worker {
         }
     }
 
-    /// Whether large files are looked at before they are announced, and differences of small ones are looked for. One
-    /// thread does that, so that the path must be one that a single core has time for. Of a peer that was not met yet,
-    /// only what it got before tells.
+    /// Whether the job's thread compares large files before announcing them, and computes deltas of small ones. The
+    /// path must be slow enough for a single core to keep up. For a peer without an estimate, this relies on what it
+    /// was sent before.
     fn compares(&self, peer: PeerId) -> bool {
         self.node.plan().transport.deltas && self.links.get(&peer).is_none_or(|link| link.differences_pay(1))
     }
 
     fn drop_pack(&mut self, pack: PackId) {
-        // New memory costs more than the pack that is put there.
+        // Reuse the buffer, because faulting in new memory costs more than filling the pack.
         if let Some(room) = self.node.packs.remove(pack)
             && self.rooms.len() < PACKS_MAX as usize
         {
@@ -260,14 +260,14 @@ impl Worker {
             if options.stream {
                 let destination = (destination, options.baselines);
                 return start_joiner(&self.node, self.index, (job, attempt), destination)
-                    .map_err(|error| (Code::Busy, format!("no thread for the job: {error}")));
+                    .map_err(|error| (Code::Busy, format!("cannot start a thread for the job: {error}")));
             }
             let filters = Filters::parse(filters).map_err(|text| (Code::Protocol, text))?;
             let options = Options { max_delete: safeguards.limit(), ..options };
             let backup_dir = safeguards.backup_dir.to_vec();
             let tree = ReceiveTree { job, attempt, destination, asked, filters, backup_dir, options };
             start_receiver(&self.node, self.index, tree)
-                .map_err(|error| (Code::Busy, format!("no thread for the job: {error}")))
+                .map_err(|error| (Code::Busy, format!("cannot start a thread for the job: {error}")))
         });
         if let Err((code, text)) = started {
             self.engine_input(Input::ReceiverOpened { job, result: Err((code, &text)) });
@@ -279,13 +279,13 @@ impl Worker {
         let (order, now) = (ReceiveOrder::Unpack { worker: self.index, task, attempt, pack }, self.now);
         match self.node.receive_trees.unpack(job, order, early.then_some(now)) {
             Taken::Yes => {}
-            // The job is over; its last word says how.
+            // The job has ended, and its final message gives the outcome.
             Taken::NoJob => self.hear_tree(nothing_unpacked(task)),
             Taken::NoRoom => self.hear_tree(TreeReply::Unclaimed { task }),
         }
     }
 
-    /// Ends a job, whether it had a tree or was refused: then nobody unpacks what waits for one.
+    /// Closes a receiving job, including one that was refused, and completes the packs that wait for its tree.
     fn close_receiver(&mut self, job: JobKey, leftovers: Leftovers) {
         self.grants.remove(&job);
         self.node.stalls.remove_job(job);
@@ -294,7 +294,7 @@ impl Worker {
         }
     }
 
-    /// Early packs whose job never came are not waited for any longer.
+    /// Releases early packs whose job did not start in time.
     pub(super) fn give_up_early_packs(&mut self) {
         for (worker, task) in self.node.receive_trees.take_late(self.now) {
             self.node.post(worker, Inbox::Tree { serial: 0, reply: TreeReply::Unclaimed { task } });
@@ -303,7 +303,7 @@ impl Worker {
 
     fn order_store(&mut self, job: JobKey, order: ReceiveOrder) {
         if let Some(orders) = self.node.receive_trees.get(job) {
-            // A thread that ended has said why.
+            // If the thread has exited, it has already reported why.
             drop(orders.send(order));
         }
     }
@@ -317,7 +317,7 @@ impl Worker {
         lines.join("\n")
     }
 
-    /// A job's tree answers; one that is closed already is not heard any more.
+    /// Handles a reply from a job's thread. Replies from a closed tree are dropped.
     pub(super) fn tree_reply(&mut self, serial: u64, reply: TreeReply) {
         if let TreeReply::Finished { job, changes, .. } = &reply {
             self.report.incoming_tree_finished(*job, changes, self.now);
@@ -336,7 +336,7 @@ impl Worker {
             | TreeReply::Committed { job, .. }
             | TreeReply::Signed { job, .. }
             | TreeReply::Finished { job, .. } => self.node.receive_trees.serial(*job),
-            // A task, which ends whatever became of its job.
+            // A task must complete, whatever has happened to its job.
             TreeReply::Unpacked { .. } | TreeReply::Unclaimed { .. } => Some(serial),
         };
         if current == Some(serial) {
@@ -415,5 +415,5 @@ impl Worker {
     }
 }
 
-/// Lines about failures that a job keeps.
+/// Limit on the failure messages kept per job.
 const FAILURE_LINES_MAX: usize = 20;

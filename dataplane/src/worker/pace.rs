@@ -1,6 +1,6 @@
-//! How fast a worker's lanes may send: the kernel's figures of each lane go to the paths, and each lane's part of what
-//! the path carries and the operator allows goes back into the sockets (SO_MAX_PACING_RATE: TCP paces itself, without
-//! rights and without `fq`). Queue pairs keep what is allowed in the proactor; of their paths TCP knows nothing.
+//! Paces a worker's lanes. It reports each lane's TCP statistics to [`crate::paths`], and applies the resulting rates
+//! with SO_MAX_PACING_RATE, which needs neither capabilities nor `fq`. RDMA lanes are paced by the proactor to the
+//! configured limit only, because TCP does not measure their path.
 use std::time::Duration;
 
 use dwcp_abi::link::CONGESTION_AUTO;
@@ -14,25 +14,24 @@ use super::coding::Link;
 use super::lanes::CONNECTION_DEAD;
 use crate::paths::{Measured, Terms};
 
-/// Between two measurements while no lane stands.
-const IDLE: Duration = Duration::from_millis(500);
-/// Between two measurements where the operator has set a ceiling: what a lane leaves goes to the others soon.
-const CEILING: Duration = Duration::from_millis(100);
-/// In which the lanes of a job get their first tasks: sixteen chunks are read and sealed.
-const BEGINNING: Duration = Duration::from_millis(5);
-/// In which lanes that are done leave their rates to the others.
-const ENDING: Duration = Duration::from_millis(10);
-/// Measurements for which a lane without work keeps its part: between two tasks it has none.
+/// Measurement interval while there are no lanes.
+const IDLE_INTERVAL: Duration = Duration::from_millis(500);
+/// Longest measurement interval under a rate limit, so that unused share is soon redistributed.
+const LIMITED_INTERVAL: Duration = Duration::from_millis(100);
+/// Time for a job's lanes to get their first tasks: reading and sealing sixteen chunks.
+const START_DELAY: Duration = Duration::from_millis(5);
+/// Delay before the rates of finished lanes are redistributed.
+const FINISH_DELAY: Duration = Duration::from_millis(10);
+/// Measurements for which an idle lane keeps its share, to bridge the gap between tasks.
 const SHARES: u8 = 2;
 
-/// Bytes that may wait unsent in the socket of a lane, unless it is alone on a short path: 10 ms at 100 Mbit/s.
+/// Limit on a socket's unsent bytes, unless it is the only lane on a short path: 10 ms at 100 Mbit/s.
 pub const UNSENT_BYTES: u32 = 128 * 1024;
 
-/// Bytes that count as a sign of life: many more than our own questions, which the kernel of a peer that is deaf takes
-/// too.
+/// Bytes that prove a peer alive. This far exceeds our own probes, which even a hung peer's kernel acknowledges.
 const ALIVE_BYTES: u64 = 16 * 1024;
 
-/// What was last seen of a lane's connection.
+/// The last sample of a lane's TCP counters.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Seen {
     arrived_bytes: u64,
@@ -45,15 +44,15 @@ pub(super) struct Seen {
 }
 
 impl Seen {
-    fn of(figures: &TcpFigures) -> Self {
+    fn of(info: &TcpFigures) -> Self {
         Self {
-            arrived_bytes: figures.arrived_bytes(),
-            sent_bytes: figures.sent_bytes,
-            resent_bytes: figures.resent_bytes,
-            received_bytes: figures.received_bytes,
-            busy_us: figures.busy_us,
-            receiver_us: figures.receiver_limited_us,
-            buffer_us: figures.buffer_limited_us,
+            arrived_bytes: info.arrived_bytes(),
+            sent_bytes: info.sent_bytes,
+            resent_bytes: info.resent_bytes,
+            received_bytes: info.received_bytes,
+            busy_us: info.busy_us,
+            receiver_us: info.receiver_limited_us,
+            buffer_us: info.buffer_limited_us,
         }
     }
 }
@@ -64,32 +63,33 @@ fn user_timeout(before: &Seen, now: &Seen, write_timeout: Duration) -> Duration 
     if now.receiver_us > before.receiver_us { write_timeout.max(CONNECTION_DEAD) } else { CONNECTION_DEAD }
 }
 
-/// What a lane leaves of its ceiling in the next round trip, although its window doubles: it has just come, or has lost much.
-fn spare_thousandths(figures: &TcpFigures, ceiling_bytes_per_s: u64) -> u32 {
-    let window = f64::from(figures.window_segments) * f64::from(figures.segment_bytes);
-    let most_bytes_per_s = 2.0 * window * 1e6 / f64::from(figures.rtt_us.max(1));
-    (1000.0 * (1.0 - most_bytes_per_s / ceiling_bytes_per_s as f64)).max(0.0) as u32
+/// The fraction of its rate that a lane cannot use in the next RTT even if its window doubles, because it is new or has
+/// had heavy loss.
+fn spare_thousandths(info: &TcpFigures, rate_bytes_per_s: u64) -> u32 {
+    let window = f64::from(info.window_segments) * f64::from(info.segment_bytes);
+    let most_bytes_per_s = 2.0 * window * 1e6 / f64::from(info.rtt_us.max(1));
+    (1000.0 * (1.0 - most_bytes_per_s / rate_bytes_per_s as f64)).max(0.0) as u32
 }
 
 impl Worker {
-    /// A lane begins to send after a rest. Rates are divided among those that send: once all that begin with it have
-    /// done so, they are divided anew.
+    /// Handles an idle lane that starts sending. Rates are redivided shortly after, once the other lanes have started
+    /// too.
     pub(super) fn wakes(&mut self, id: LaneId) {
         let Some(lane) = self.lanes.get(id).filter(|lane| lane.shares == 0) else { return };
-        // On a short path only a ceiling is divided.
+        // On a short path, only a configured limit is divided.
         if lane.pacing.is_some() || self.links.get(&lane.peer).is_some_and(|link| link.is_long) {
-            self.next_pace = self.next_pace.min(self.now + BEGINNING);
+            self.next_pace = self.next_pace.min(self.now + START_DELAY);
         }
     }
 
-    /// A lane has sent its last task. What it leaves goes to those that still send: all wait for the slowest. Where none
-    /// does, work comes piece by piece, and there is nothing to divide.
+    /// Handles a lane that has sent its last task. Its share goes to the lanes that still send, because the job waits
+    /// for the slowest. If none does, the job is app-limited and there is nothing to divide.
     pub(super) fn runs_dry(&mut self, peer: PeerId) {
         let is_ending = !self.engine.has_more_for(peer)
             && self.links.get(&peer).is_some_and(|link| link.is_long)
             && self.lanes.values().any(|lane| lane.peer == peer && lane.sending.is_some());
         if is_ending {
-            self.next_pace = self.next_pace.min(self.now + ENDING);
+            self.next_pace = self.next_pace.min(self.now + FINISH_DELAY);
         }
     }
 
@@ -99,10 +99,10 @@ impl Worker {
         peers.sort_unstable();
         peers.dedup();
         let spans = peers.into_iter().map(|peer| self.pace_peer(peer)).min();
-        self.next_pace = self.now + spans.unwrap_or(IDLE);
+        self.next_pace = self.now + spans.unwrap_or(IDLE_INTERVAL);
     }
 
-    /// Measures the lanes to a peer. Says when to do so again.
+    /// Measures and paces the lanes to a peer. Returns the time until the next measurement.
     pub(super) fn pace_peer(&mut self, peer: PeerId) -> Duration {
         let (measured, received) = self.measure(peer);
         let moved = self.moved.entry(peer).or_default();
@@ -112,83 +112,83 @@ impl Worker {
             self.engine_input(Input::Alive { peer });
         }
         let name = self.node.peer_name(peer);
-        let terms = self.node.plan().terms(&name);
+        let limits = self.node.plan().terms(&name);
         let mut paths = self.node.paths.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         paths.set_fairness(peer, self.node.plan().transport.fairness);
-        let advice = paths.report(peer, self.index, &measured, &terms, self.now);
+        let decision = paths.report(peer, self.index, &measured, &limits, self.now);
         drop(paths);
-        if let Some(known) = &advice.known {
+        if let Some(known) = &decision.known {
             let congestion = self.congestion_in_use(peer);
             self.report.path(&known.figures(&name.0, congestion.as_bytes()));
         }
-        let carried = advice.carried_bytes_per_s.into_iter().chain(terms.total).chain(terms.peer).min();
-        self.tell_rate(peer, &terms, (advice.found_bytes_per_s, measured.rtt_min_ns));
-        let bytes_per_s = advice.rates(false).of(true).filter(|_| terms.have_ceiling());
+        let carried = decision.carried_bytes_per_s.into_iter().chain(limits.total).chain(limits.peer).min();
+        self.tell_rate(peer, &limits, (decision.found_bytes_per_s, measured.rtt_min_ns));
+        let bytes_per_s = decision.rates(false).of(true).filter(|_| limits.have_ceiling());
         self.engine_input(Input::LaneRate { peer, bytes_per_s });
         let at_home = self.engine.sends_at_home(peer);
         let limit_bytes_per_s =
-            advice.found_bytes_per_s.into_iter().chain(terms.total).chain(terms.peer).min();
-        let link = Link { is_long: advice.is_long, bytes_per_s: carried, limit_bytes_per_s, at_home };
+            decision.found_bytes_per_s.into_iter().chain(limits.total).chain(limits.peer).min();
+        let link = Link { is_long: decision.is_long, bytes_per_s: carried, limit_bytes_per_s, at_home };
         self.links.insert(peer, link);
         let pay = self.node.plan().transport.deltas && link.differences_pay(self.node.worker_count());
         self.engine_input(Input::Deltas { peer, pay });
-        if let Some(lanes) = advice.lanes {
-            let window_bytes = if self.node.takes_ahead(peer) { advice.window_bytes } else { 0 };
+        if let Some(lanes) = decision.lanes {
+            let window_bytes = if self.node.takes_ahead(peer) { decision.window_bytes } else { 0 };
             self.engine_input(Input::PathLanes { peer, lanes, window_bytes });
         }
         let lanes: Vec<(LaneId, Option<u64>)> = (self.lanes.iter())
             .filter(|(_, lane)| lane.peer == peer)
-            .map(|(id, lane)| (id, advice.rates(lane.rdma).of(lane.shares > 0)))
+            .map(|(id, lane)| (id, decision.rates(lane.rdma).of(lane.shares > 0)))
             .collect();
         let are_several = lanes.len() > 1;
         let is_chosen = self.node.plan().transport.congestion == CONGESTION_AUTO;
-        for (id, ceiling) in lanes {
-            self.pace_lane(id, ceiling);
+        for (id, rate) in lanes {
+            self.pace_lane(id, rate);
             if is_chosen {
-                self.choose_congestion(id, &advice);
+                self.choose_congestion(id, &decision);
             }
-            self.shorten(id, advice.is_long || terms.have_ceiling() || are_several);
+            self.shorten(id, decision.is_long || limits.have_ceiling() || are_several);
         }
-        if let Some(decided) = &advice.decided {
-            // Asked of the kernel: it may have refused what was decided.
+        if let Some(decided) = &decision.decided {
+            // Query the kernel, because it may have refused the selected algorithm.
             let congestion = if is_chosen { self.congestion_in_use(peer) } else { String::new() };
             self.report.decision(&decided.event(&name.0, &congestion));
         }
-        let span = Duration::from_nanos(advice.span_ns);
-        if terms.have_ceiling() { span.min(CEILING) } else { span }
+        let span = Duration::from_nanos(decision.span_ns);
+        if limits.have_ceiling() { span.min(LIMITED_INTERVAL) } else { span }
     }
 
-    /// Tells the engine what all lanes to a peer may send together, as configured or found, and the path's round trip.
-    fn tell_rate(&mut self, peer: PeerId, terms: &Terms, (found, round_trip): (Option<u64>, u64)) {
-        let allowed = found.into_iter().chain(terms.total).chain(terms.peer).min();
-        // Where each lane has a ceiling of its own, few lanes do not reach that of all.
-        let bytes_per_s = allowed.filter(|&all| terms.lane.is_none_or(|lane| lane >= all));
+    /// Gives the engine the path's RTT and the total rate for a peer, as configured or measured.
+    fn tell_rate(&mut self, peer: PeerId, limits: &Terms, (found, round_trip): (Option<u64>, u64)) {
+        let allowed = found.into_iter().chain(limits.total).chain(limits.peer).min();
+        // With a per-lane limit, a few lanes cannot reach the total.
+        let bytes_per_s = allowed.filter(|&all| limits.lane.is_none_or(|lane| lane >= all));
         self.engine_input(Input::PathRate { peer, bytes_per_s, round_trip });
     }
 
-    /// Where it is this worker's first lane to a peer, the engine hears what is configured before it gives it tasks.
+    /// On this worker's first lane to a peer, gives the engine the configured rate before it assigns tasks.
     pub(super) fn expect_lane(&mut self, peer: PeerId) {
         if self.lanes.values().filter(|lane| lane.peer == peer).count() == 1 {
-            let terms = self.node.plan().terms(&self.node.peer_name(peer));
-            self.tell_rate(peer, &terms, (None, 0));
+            let limits = self.node.plan().terms(&self.node.peer_name(peer));
+            self.tell_rate(peer, &limits, (None, 0));
         }
     }
 
-    /// The kernel's name of what a lane to the peer uses; empty where it does not say.
+    /// The kernel's name of the congestion control on a lane to the peer; empty if unknown.
     fn congestion_in_use(&self, peer: PeerId) -> String {
         let lane = self.lanes.values().find(|lane| lane.peer == peer && !lane.rdma && !lane.closing);
         let fd = lane.and_then(|lane| self.proactor.fd(lane.socket));
         fd.and_then(|fd| congestion_control(&fd).ok()).unwrap_or_default()
     }
 
-    /// What a lane's handshake carried is no part of what is measured.
+    /// Takes a lane's first sample, so that the handshake is excluded from measurements.
     pub(super) fn see_first(&mut self, id: LaneId) {
         let Some(lane) = self.lanes.get_mut(id) else { return };
-        let figures = self.proactor.fd(lane.socket).and_then(|fd| tcp_figures(&fd).ok());
-        lane.seen = figures.as_ref().map_or(Seen::default(), Seen::of);
+        let info = self.proactor.fd(lane.socket).and_then(|fd| tcp_figures(&fd).ok());
+        lane.seen = info.as_ref().map_or(Seen::default(), Seen::of);
     }
 
-    /// What its lanes sent, and how many bytes came.
+    /// Returns the measurement of a peer's lanes, and the bytes received on them.
     fn measure(&mut self, peer: PeerId) -> (Measured, u64) {
         let write_timeout = Duration::from_millis(u64::from(self.node.plan().transport.write_timeout_ms));
         let mut received = 0;
@@ -196,10 +196,10 @@ impl Worker {
         let (mut weighted, mut weight) = (0u128, 0u128);
         for lane in self.lanes.values_mut().filter(|lane| lane.peer == peer && !lane.closing) {
             let Some(fd) = self.proactor.fd(lane.socket) else { continue };
-            // A connection that is gone says nothing; its lane hears of that by its next operation.
-            let Ok(figures) = tcp_figures(&fd) else { continue };
-            let (before, mut seen) = (lane.seen, Seen::of(&figures));
-            // Where there is a gap, what is acknowledged stands still and then leaps.
+            // Ignore a dead socket here; the lane's next operation reports the error.
+            let Ok(info) = tcp_figures(&fd) else { continue };
+            let (before, mut seen) = (lane.seen, Seen::of(&info));
+            // During a sequence gap the acknowledged count stalls and then jumps, so keep the estimate monotonic.
             seen.arrived_bytes = seen.arrived_bytes.max(before.arrived_bytes);
             lane.seen = seen;
             let timeout = user_timeout(&before, &seen, write_timeout);
@@ -215,10 +215,10 @@ impl Worker {
             measured.busy_us += seen.busy_us.saturating_sub(before.busy_us);
             measured.receiver_us += seen.receiver_us.saturating_sub(before.receiver_us);
             measured.buffer_us += seen.buffer_us.saturating_sub(before.buffer_us);
-            let came = seen.received_bytes.saturating_sub(before.received_bytes);
-            received += came;
-            // One operation may be a whole frame, which takes a slow lane minutes.
-            if came > 0 {
+            let arrived = seen.received_bytes.saturating_sub(before.received_bytes);
+            received += arrived;
+            // Count partial progress, because one operation can be a whole frame, which takes minutes on a slow lane.
+            if arrived > 0 {
                 lane.last_received = self.now;
             }
             if delivered > 0
@@ -226,13 +226,13 @@ impl Worker {
             {
                 sending.moved = self.now;
             }
-            if figures.rtt_min_us != u32::MAX && figures.rtt_min_us > 0 {
-                let rtt_min_ns = u64::from(figures.rtt_min_us) * 1000;
+            if info.rtt_min_us != u32::MAX && info.rtt_min_us > 0 {
+                let rtt_min_ns = u64::from(info.rtt_min_us) * 1000;
                 let known = measured.rtt_min_ns;
                 measured.rtt_min_ns = if known == 0 { rtt_min_ns } else { known.min(rtt_min_ns) };
             }
-            // What a queue pair carries is nothing that its silent connection knows of.
-            let is_busy = (figures.unsent_bytes > 0 || lane.sending.is_some()) && !lane.rdma;
+            // An RDMA lane's idle TCP connection does not measure its path.
+            let is_busy = (info.unsent_bytes > 0 || lane.sending.is_some()) && !lane.rdma;
             let has_work = is_busy || lane.sending.is_some();
             lane.shares = if has_work { SHARES } else { lane.shares.saturating_sub(1) };
             measured.standing += 1;
@@ -240,9 +240,9 @@ impl Worker {
             if is_busy {
                 measured.busy += 1;
                 measured.spare_thousandths +=
-                    lane.pacing.map_or(0, |ceiling| spare_thousandths(&figures, ceiling));
+                    lane.pacing.map_or(0, |rate| spare_thousandths(&info, rate));
                 let lane_weight = u128::from(delivered) + 1;
-                weighted += u128::from(figures.rtt_us) * 1000 * lane_weight;
+                weighted += u128::from(info.rtt_us) * 1000 * lane_weight;
                 weight += lane_weight;
             }
         }
@@ -251,10 +251,9 @@ impl Worker {
         (measured, received)
     }
 
-    /// On a long path, and under a ceiling, little waits in a lane's socket: a small frame soon gets its turn, and at
-    /// the end of an object no lane still has two chunks before it while others have none. Nor where lanes are
-    /// several: what waits leaves the cache, and is sent by whichever core takes the acknowledgements. Four lanes over
-    /// loopback are half as fast then.
+    /// Limits a socket's unsent bytes. On a long or rate-limited path this keeps small frames from queueing, and keeps
+    /// one lane from holding the last chunks of an object. With several lanes, queued data leaves the CPU cache and is
+    /// sent by whichever core handles the ACKs, which halves the speed of four lanes over loopback.
     fn shorten(&mut self, id: LaneId, wanted: bool) {
         let Some(lane) = self.lanes.get_mut(id) else { return };
         if std::mem::replace(&mut lane.short, wanted) == wanted {
@@ -262,24 +261,24 @@ impl Worker {
         }
         let Some(fd) = self.proactor.fd(lane.socket) else { return };
         if let Err(error) = set_unsent_bound(&fd, wanted.then_some(UNSENT_BYTES)) {
-            tracing::debug!(%error, "a lane keeps its send buffer");
+            tracing::debug!(%error, "cannot limit a lane's unsent bytes");
         }
     }
 
-    fn pace_lane(&mut self, id: LaneId, ceiling: Option<u64>) {
+    fn pace_lane(&mut self, id: LaneId, rate: Option<u64>) {
         let Some(lane) = self.lanes.get_mut(id) else { return };
-        if lane.pacing == ceiling {
+        if lane.pacing == rate {
             return;
         }
         if lane.rdma {
-            lane.pacing = ceiling;
-            return self.proactor.pace_pair(lane.socket, ceiling);
+            lane.pacing = rate;
+            return self.proactor.pace_pair(lane.socket, rate);
         }
         let Some(fd) = self.proactor.fd(lane.socket) else { return };
-        if let Err(error) = set_pacing_rate(&fd, ceiling) {
-            tracing::warn!(%error, "a lane cannot be paced");
+        if let Err(error) = set_pacing_rate(&fd, rate) {
+            tracing::warn!(%error, "cannot pace a lane");
         }
-        lane.pacing = ceiling;
+        lane.pacing = rate;
     }
 }
 

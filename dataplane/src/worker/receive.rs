@@ -1,7 +1,8 @@
-//! Receiving on a lane: bytes into frames, and tasks straight into the buffer that they are written from.
+//! Receives frames on a lane. A task goes directly into the buffer from which it is written.
 //!
-//! In clear a header is received first, then exactly its payload into its place. Under TLS records are received into
-//! the lane's small buffer and opened into that place; only the parts of records that straddle frames are copied.
+//! In plaintext, the header is received first, and then exactly the payload into its destination. With TLS, records are
+//! received into the lane's small buffer and decrypted into the destination. Only records that straddle frames are
+//! copied.
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::{
@@ -33,30 +34,30 @@ pub(super) struct IncomingChunk {
 }
 
 impl IncomingChunk {
-    /// The bytes behind its head, as they were received.
+    /// The bytes after its head, as they were received.
     pub(super) fn payload(&self) -> Span {
         layout::data(self.buffer, self.header.length - CHUNK_HEAD_BYTES as u32)
     }
 }
 
-/// Where the next plain bytes go.
-struct Place {
+/// The destination of the next plaintext bytes.
+struct Destination {
     buffer: BufferId,
     start: u32,
     length: u32,
 }
 
 impl Worker {
-    /// Asks for the lane's next bytes, unless they are asked for or must wait.
+    /// Starts a receive, unless one is in progress or the lane is paused.
     pub(super) fn receive_more(&mut self, id: LaneId) {
         let Some(lane) = self.lanes.get_mut(id) else { return };
         if lane.receiving || lane.closing {
             return;
         }
-        let Some(place) = place(lane) else { return };
+        let Some(destination) = destination(lane) else { return };
         match &lane.keys {
             None => {
-                let span = Span { buffer: place.buffer, start: place.start, length: place.length };
+                let span = Span { buffer: destination.buffer, start: destination.start, length: destination.length };
                 self.proactor.recv_all(lane.socket, span, Token::Receive(id).pack());
             }
             Some(keys) => {
@@ -94,7 +95,7 @@ impl Worker {
             }
             None => lane,
         };
-        let expected = place(lane).map_or(0, |place| place.length);
+        let expected = destination(lane).map_or(0, |destination| destination.length);
         advance(lane, count);
         if count < expected {
             return self.peer_left(id, Code::Io, "the connection ended in the middle of a frame");
@@ -103,12 +104,12 @@ impl Worker {
         self.receive_more(id);
     }
 
-    /// Opens as many records as are there and have somewhere to go.
+    /// Decrypts the buffered records, as long as they have a destination.
     fn open_records(&mut self, id: LaneId) {
         loop {
             self.use_spill(id);
             let Some(lane) = self.lanes.get_mut(id) else { return };
-            let Some(place) = place(lane).filter(|_| !lane.closing) else { return };
+            let Some(destination) = destination(lane).filter(|_| !lane.closing) else { return };
             let inbound = lane.inbound;
             let Some(keys) = &mut lane.keys else { return };
             if keys.taken < keys.spill.len() {
@@ -123,13 +124,13 @@ impl Worker {
             };
             let record = Span { length: length as u32, ..held };
             keys.start += length as u32;
-            let opened = if Opener::room_for(length) <= place.length as usize {
-                let room = Span { buffer: place.buffer, start: place.start, length: place.length };
-                if place.buffer == inbound {
+            let opened = if Opener::room_for(length) <= destination.length as usize {
+                let out = Span { buffer: destination.buffer, start: destination.start, length: destination.length };
+                if destination.buffer == inbound {
                     open_into_spill(keys, self.proactor.bytes_mut(record))
                 } else {
-                    let (record, room) = self.proactor.pair_mut(record, room);
-                    keys.opener.open(record, room).map(|opened| match opened {
+                    let (record, out) = self.proactor.pair_mut(record, out);
+                    keys.opener.open(record, out).map(|opened| match opened {
                         Opened::Data(count) => Some(count as u32),
                         Opened::CloseNotify => None,
                     })
@@ -139,7 +140,7 @@ impl Worker {
             };
             match opened {
                 Ok(Some(count)) => {
-                    let filled = place.length == count;
+                    let filled = destination.length == count;
                     advance(lane, count);
                     if filled {
                         self.complete(id);
@@ -156,24 +157,24 @@ impl Worker {
         self.receive_more(id);
     }
 
-    /// Moves what is left of a record to where it belongs, frame by frame.
+    /// Copies spilled plaintext to its destinations, frame by frame.
     fn use_spill(&mut self, id: LaneId) {
         loop {
             let Some(lane) = self.lanes.get_mut(id) else { return };
             if lane.closing {
                 return;
             }
-            let Some(place) = place(lane) else { return };
+            let Some(destination) = destination(lane) else { return };
             let Some(keys) = &mut lane.keys else { return };
             let rest = &keys.spill[keys.taken..];
             if rest.is_empty() {
                 return;
             }
-            let count = rest.len().min(place.length as usize);
-            let span = Span { buffer: place.buffer, start: place.start, length: count as u32 };
+            let count = rest.len().min(destination.length as usize);
+            let span = Span { buffer: destination.buffer, start: destination.start, length: count as u32 };
             self.proactor.bytes_mut(span).copy_from_slice(&rest[..count]);
             keys.taken += count;
-            let filled = count == place.length as usize;
+            let filled = count == destination.length as usize;
             advance(lane, count as u32);
             if filled {
                 self.complete(id);
@@ -181,7 +182,7 @@ impl Worker {
         }
     }
 
-    /// Moves the beginning of a record to the front of the inbound buffer, so that the rest fits behind it.
+    /// Moves a partial record to the front of the inbound buffer, so that the rest fits after it.
     fn make_room(&mut self, id: LaneId) {
         let Some(lane) = self.lanes.get_mut(id) else { return };
         let inbound = lane.inbound;
@@ -194,7 +195,7 @@ impl Worker {
         }
     }
 
-    /// All bytes of a header or payload are there.
+    /// Handles a complete header or payload.
     fn complete(&mut self, id: LaneId) {
         let Some(lane) = self.lanes.get_mut(id) else { return };
         match lane.reception {
@@ -228,7 +229,7 @@ impl Worker {
         let head = layout::DATA - layout::payload_start(header.kind);
         if !(head..=layout::payload_max(header.kind)).contains(&header.length) {
             self.figures.add(Counter::ProtocolErrors, 1);
-            return self.lose_lane(id, Code::Protocol, "the peer sent a task of an impossible length");
+            return self.lose_lane(id, Code::Protocol, "the peer sent a task with an invalid length");
         }
         lane.reception = Reception::Starving { header };
         if header.kind == FrameKind::Chunk {
@@ -256,9 +257,9 @@ impl Worker {
             self.hear_dictionary(id, span);
         }
         let passed_on = self.engine.passed_on() - passed_on;
-        // The frame is not lost, but whoever says more than other workers take in loses the lane.
+        // The frame is still delivered, but a peer that sends faster than other workers consume loses the lane.
         if passed_on > 0 && !self.node.frame_waits(peer, passed_on) {
-            self.lose_lane(id, Code::Busy, "the peer says more than the workers of its jobs take in");
+            self.lose_lane(id, Code::Busy, "the peer sends frames faster than the workers can process them");
         }
     }
 
@@ -281,7 +282,7 @@ impl Worker {
             return self.lose_lane(
                 id,
                 Code::Integrity,
-                "a chunk's checksum does not match: it is sent again",
+                "a chunk's checksum does not match; it will be retransmitted",
             );
         }
         if header.kind == FrameKind::Pack {
@@ -306,7 +307,7 @@ impl Worker {
             return self.chunk_decoded(id, chunk);
         }
         if head.length > u64::from(CHUNK_BYTES) {
-            return self.refuse_task(id, &format!("a chunk of {} bytes is larger than any", head.length));
+            return self.refuse_task(id, &format!("a chunk of {} bytes exceeds the maximum size", head.length));
         }
         let file = self.engine.target_file(id, &header, head.object);
         let is_delta = names_baseline(self.proactor.bytes(chunk.payload()));
@@ -329,7 +330,7 @@ impl Worker {
         }
     }
 
-    /// Gives the engine a chunk whose plain bytes are in its buffer.
+    /// Passes a decoded chunk to the engine.
     pub(super) fn chunk_decoded(
         &mut self,
         id: LaneId,
@@ -365,7 +366,7 @@ impl Worker {
     fn pack_complete(&mut self, id: LaneId, header: FrameHeader, head: PackHead, buffer: Large) {
         if head.plain_length > CHUNK_BYTES {
             return self
-                .refuse_task(id, &format!("a pack of {} bytes is larger than any", head.plain_length));
+                .refuse_task(id, &format!("a pack of {} bytes exceeds the maximum size", head.plain_length));
         }
         let coded = header.length - PACK_HEAD_BYTES as u32;
         if head.plain_length != 0
@@ -376,7 +377,7 @@ impl Worker {
         self.engine_input(Input::Pack { lane: id, header, head, buffer });
     }
 
-    /// Replaces a block in its buffer with its plain bytes. `known` must not read files.
+    /// Decodes a block in its buffer. `known` must not read files.
     fn decode_in_place(
         &mut self,
         buffer: Large,
@@ -391,13 +392,13 @@ impl Worker {
         self.coding.decode(block, length, known, plain).map(drop)
     }
 
-    /// What the peer sent is of no use: its lane goes, and what is owed on it comes again.
+    /// Closes the lane for a protocol error. The peer retransmits its unacknowledged tasks.
     pub(super) fn refuse_task(&mut self, id: LaneId, why: &str) {
         self.figures.add(Counter::ProtocolErrors, 1);
         self.lose_lane(id, Code::Protocol, why);
     }
 
-    /// The engine has found a buffer for an announced task.
+    /// Starts receiving an announced task into the buffer that the engine assigned.
     pub(super) fn receive_into(&mut self, id: LaneId, buffer: Large) {
         let Some(lane) = self.lanes.get_mut(id) else { return };
         let Reception::Starving { header } = lane.reception else { return };
@@ -406,7 +407,7 @@ impl Worker {
         self.go_on_receiving(id);
     }
 
-    /// A lane has waited for this end, and not the other way round.
+    /// Resumes a paused lane. The read timeout restarts, because this side caused the wait.
     pub(super) fn go_on_receiving(&mut self, id: LaneId) {
         let Some(lane) = self.lanes.get_mut(id) else { return };
         lane.last_received = self.now;
@@ -418,19 +419,19 @@ impl Worker {
     }
 }
 
-/// Ciphertext starts behind the place of small frames in the inbound buffer, which under TLS are opened to its front.
+/// Offset of ciphertext in the inbound buffer. The space before it holds decrypted small frames.
 pub(super) const CIPHER: u32 = HEADER + dwcp_abi::wire::CONTROL_PAYLOAD_MAX as u32;
 
-fn place(lane: &Lane) -> Option<Place> {
+fn destination(lane: &Lane) -> Option<Destination> {
     match lane.reception {
         Reception::Header { have } => {
-            Some(Place { buffer: lane.inbound, start: have, length: HEADER - have })
+            Some(Destination { buffer: lane.inbound, start: have, length: HEADER - have })
         }
         Reception::Small { header, have } => {
-            Some(Place { buffer: lane.inbound, start: HEADER + have, length: header.length - have })
+            Some(Destination { buffer: lane.inbound, start: HEADER + have, length: header.length - have })
         }
         Reception::Starving { .. } | Reception::Decoding => None,
-        Reception::Task { header, buffer, have } => Some(Place {
+        Reception::Task { header, buffer, have } => Some(Destination {
             buffer: layout::large(buffer),
             start: layout::payload_start(header.kind) + have,
             length: header.length - have,
@@ -447,7 +448,8 @@ fn advance(lane: &mut Lane, count: u32) {
     }
 }
 
-/// Opens a record aside; none at the end of the stream, else how many bytes went to their place (here: none yet).
+/// Decrypts a record into the spill buffer. Returns `None` at the end of the stream, otherwise the bytes delivered,
+/// which is 0.
 fn open_into_spill(keys: &mut Keys, record: &mut [u8]) -> Result<Option<u32>, crate::record::RecordError> {
     keys.spill.resize(Opener::room_for(record.len()), 0);
     keys.taken = 0;

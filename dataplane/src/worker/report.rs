@@ -1,5 +1,5 @@
-//! A worker and control: commands in, events and figures out, all through shared memory that control may have filled
-//! with anything. Ends of jobs are kept until control has stored them; progress may be dropped.
+//! A worker's channel to control: commands in, events and statistics out. It uses shared memory, whose contents are
+//! untrusted. Job results are kept until control has stored them; progress events may be dropped.
 use std::collections::{BTreeMap, VecDeque};
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
@@ -23,7 +23,7 @@ use super::incoming::IncomingJobs;
 use super::{Token, Worker, WorkerError};
 use crate::baselines::Answer;
 
-/// A worker's ends of the link.
+/// The worker's side of the shared-memory channel.
 pub(super) struct Report {
     commands: Consumer<Part>,
     events: Producer<Part>,
@@ -32,29 +32,29 @@ pub(super) struct Report {
     command_doorbell: OwnedFd,
     event_doorbell: Doorbell,
     must_ring: bool,
-    /// For an event that may be dropped.
+    /// Buffer for encoding an event that may be dropped.
     record: Vec<u8>,
-    /// For the command that is obeyed, which may have things to say.
+    /// Buffer for the current command. It is separate because the command may emit events.
     command: Vec<u8>,
-    /// Events that must not be lost and found no room.
+    /// Events that must not be lost and did not fit the ring.
     waiting: VecDeque<Vec<u8>>,
-    /// Ends of jobs that control has not stored yet.
+    /// Job results that control has not stored yet.
     finished: BTreeMap<u64, Vec<u8>>,
-    /// Where running jobs are.
+    /// The latest progress of each running job.
     running: BTreeMap<u64, JobProgress>,
     /// Jobs that peers started here.
     pub(super) incoming: IncomingJobs,
     dropped: u64,
-    /// Control may not know how many lanes stand: it is another one, or there was no room for what came and went.
+    /// Control may not know the lane counts, because it restarted or a lane event was dropped.
     pub(super) lanes_untold: bool,
     resets: u64,
-    /// The command ring was emptied since the last chores.
+    /// The command ring was reset since the last housekeeping.
     pub(super) damaged: bool,
 }
 
-/// Commands of one turn.
+/// Limit on commands per iteration.
 const COMMAND_BATCH: usize = 64;
-/// Events that may wait for room before lane changes are dropped.
+/// Limit on events queued for the ring. Beyond it, the oldest are dropped.
 const WAITING_MAX: usize = 1024;
 
 impl Report {
@@ -83,7 +83,7 @@ impl Report {
         })
     }
 
-    /// Lets the proactor hear control's doorbell.
+    /// Registers control's doorbell with the proactor.
     pub(super) fn listen(&self, proactor: &mut Proactor) -> Result<(), WorkerError> {
         Ok(proactor.doorbell(self.command_doorbell.try_clone()?, Token::Command.pack())?)
     }
@@ -106,12 +106,12 @@ impl Report {
         self.traces.publish(traces);
     }
 
-    /// Rings control's doorbell if anything was said while it slept.
+    /// Rings control's doorbell if an event was sent while it slept.
     pub(super) fn ring(&mut self) {
         if std::mem::take(&mut self.must_ring)
             && let Err(error) = self.event_doorbell.ring()
         {
-            tracing::warn!(%error, "control cannot be woken");
+            tracing::warn!(%error, "cannot wake control");
         }
     }
 
@@ -142,7 +142,7 @@ impl Report {
     ) {
         self.running.remove(&job);
         let text = &text.as_bytes()[..text.len().min(TEXT_MAX)];
-        // A peer says them: what is no longer than it may be fits the record.
+        // The changes come from a peer. Within their size limit they fit the record.
         let changes = if changes.len() > JOB_CHANGES_BYTES_MAX { &[] } else { changes };
         let event =
             Event::Finished(JobFinished { job, attempt, outcome, lanes, counts, elapsed_ns, text, changes });
@@ -154,35 +154,35 @@ impl Report {
     }
 
     pub(super) fn lane_up(&mut self, peer: &[u8], lanes: u16, encrypted: bool) {
-        let is_said = self.lanes_stand(peer, lanes, encrypted);
-        self.note_lane(is_said);
+        let is_sent = self.lanes_stand(peer, lanes, encrypted);
+        self.note_lane(is_sent);
     }
 
-    /// So many lanes stand to a peer. False where there is no room to say so.
+    /// Reports the number of lanes to a peer. Returns false if the ring is full.
     pub(super) fn lanes_stand(&mut self, peer: &[u8], lanes: u16, encrypted: bool) -> bool {
         let (up, stood_ms, text) = (lanes > 0, 0, &b""[..]);
         self.try_to_say(&Event::Lane(LaneChange { peer, up, lanes, encrypted, stood_ms, text }))
     }
 
-    /// `lanes` are those that are left, `stood` is how long this one did.
+    /// `lanes` is the number that remain, and `lifetime` is how long this one was open.
     pub(super) fn lane_down(
         &mut self,
         peer: &[u8],
         lanes: u16,
         encrypted: bool,
-        stood: Duration,
+        lifetime: Duration,
         text: &str,
     ) {
         let text = &text.as_bytes()[..text.len().min(TEXT_MAX)];
-        let stood_ms = stood.as_millis() as u64;
+        let stood_ms = lifetime.as_millis() as u64;
         let change = LaneChange { peer, up: false, lanes, encrypted, stood_ms, text };
-        let is_said = self.try_to_say(&Event::Lane(change));
-        self.note_lane(is_said);
+        let is_sent = self.try_to_say(&Event::Lane(change));
+        self.note_lane(is_sent);
     }
 
-    fn note_lane(&mut self, is_said: bool) {
-        self.dropped += u64::from(!is_said);
-        self.lanes_untold |= !is_said;
+    fn note_lane(&mut self, is_sent: bool) {
+        self.dropped += u64::from(!is_sent);
+        self.lanes_untold |= !is_sent;
     }
 
     pub(super) fn path(&mut self, figures: &PathFigures<'_>) {
@@ -199,7 +199,7 @@ impl Report {
 
     pub(super) fn pong(&mut self, token: u64, rtt_ns: u64, text: &str) {
         let text = &text.as_bytes()[..text.floor_char_boundary(TEXT_MAX)];
-        // Whoever asked waits for it.
+        // A client is waiting for this, so it must not be dropped.
         self.say_encoded(&Event::Pong(Pong { token, rtt_ns, text }));
     }
 
@@ -213,7 +213,7 @@ impl Report {
     }
 
     pub(super) fn snapshot(&mut self, token: u64) {
-        // What waits is part of the snapshot anyway.
+        // The snapshot supersedes queued events.
         self.waiting.clear();
         let running: Vec<JobProgress> = self.running.values().copied().collect();
         for progress in running {
@@ -265,7 +265,7 @@ impl Report {
         }
     }
 
-    /// Says something that must not be lost.
+    /// Sends an event that must not be lost, queueing it if necessary.
     fn say(&mut self, event: Vec<u8>) {
         self.waiting.push_back(event);
         self.retry();
@@ -275,7 +275,7 @@ impl Report {
         self.dropped += u64::from(!self.try_to_say(event));
     }
 
-    /// False where there is no room.
+    /// Returns false if the ring is full.
     fn try_to_say(&mut self, event: &Event<'_>) -> bool {
         let Ok(length) = event.encode(&mut self.record) else { return false };
         if !self.waiting.is_empty() {
@@ -300,15 +300,15 @@ impl Report {
             self.waiting.pop_front();
         }
         while self.waiting.len() > WAITING_MAX {
-            // A snapshot brings ends of jobs back.
+            // A snapshot recovers dropped job results.
             self.waiting.pop_front();
             self.dropped += 1;
         }
     }
 }
 
-/// Objects as records, as many together as fit an event; at least one part, and an object less where its path is too
-/// long.
+/// Encodes objects into parts that each fit an event. There is at least one part. An object whose path is too long is
+/// skipped.
 fn parts_of(objects: &[ObjectFigures]) -> Vec<Vec<u8>> {
     let (mut parts, mut record) = (vec![Vec::new()], vec![0; SHORT_BYTES_MAX]);
     for figures in objects {
@@ -335,13 +335,13 @@ fn parts_of(objects: &[ObjectFigures]) -> Vec<Vec<u8>> {
 const TEXT_MAX: usize = 8 * 1024;
 
 impl Worker {
-    /// Orders wait for the first plan, which says who the peers are; and after a damaged ring for the next chores, so
-    /// that a ring that stays damaged costs ten resets a second and not a core.
+    /// Commands wait for the first configuration, which lists the peers. After a ring reset they wait for the next
+    /// housekeeping, so that a persistently corrupt ring costs ten resets a second and not a whole core.
     pub(super) fn takes_orders(&self) -> bool {
         self.plan_generation > 0 && !self.report.damaged
     }
 
-    /// Takes what control has ordered.
+    /// Handles a batch of commands from control.
     pub(super) fn take_commands(&mut self) {
         if !self.takes_orders() {
             return;
@@ -352,17 +352,17 @@ impl Worker {
                 Ok(None) => break,
                 Ok(Some(length)) => match Command::decode(&record[..length]) {
                     Ok(command) => {
-                        // What was set before a job was ordered holds for it from its first byte on.
+                        // A configuration that was set before a job's command applies from the job's first byte.
                         self.follow_plan();
                         self.command(&command);
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "control sent a command that cannot be read");
+                        tracing::warn!(%error, "control sent an invalid command");
                         self.reset_commands();
                     }
                 },
                 Err(error) => {
-                    tracing::warn!(%error, "the command ring holds something impossible");
+                    tracing::warn!(%error, "the command ring is corrupt");
                     self.reset_commands();
                     break;
                 }

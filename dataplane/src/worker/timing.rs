@@ -1,8 +1,8 @@
-//! Where the time of chunks goes: one chunk of [`SAMPLE`] in each direction is timed from stage to stage. Always on: a timed
-//! chunk costs seven looks at the clock, which need no system call, and every other one a look at a list that is mostly empty.
+//! Latency tracing: one chunk in [`SAMPLE`] in each direction is timed through every stage. It is always on. A timed
+//! chunk costs seven clock reads, which need no system call, and any other chunk costs a scan of a mostly empty list.
 //!
-//! Nothing here changes what happens to a chunk, and no caller has to know whether its chunk is timed. A chunk is known
-//! by its buffer while it has one, by its lane while it is the only one there, at last by its lane and number.
+//! Tracing never affects a chunk, and callers need not know whether theirs is timed. A chunk is identified by its
+//! buffer while it has one, by its lane while it is the only one there, and finally by lane and sequence number.
 use std::time::Instant;
 
 use dwcp_abi::codec::Encoded;
@@ -11,19 +11,19 @@ use dwcp_abi::wire::{Ack, FLAG_OWNER};
 use dwcp_engine::{BufferId, LaneId};
 use dwcp_sys::clock::monotonic_ns;
 
-/// One chunk of so many is timed.
+/// One chunk in this many is timed.
 const SAMPLE: u32 = 16;
-/// Chunks that are timed at the same time; while there are more, none is begun.
+/// Limit on chunks timed concurrently. No trace starts while it is reached.
 const OPEN_MAX: usize = 32;
 
-/// Places in `SENT_STAGES`.
+/// Indices into `SENT_STAGES`.
 const READ: usize = 0;
 const HASH_READ: usize = 1;
 const QUEUE: usize = 2;
 const CODE: usize = 3;
 const SOCKET: usize = 4;
 const ACKNOWLEDGEMENT: usize = 5;
-/// Places in `RECEIVED_STAGES`.
+/// Indices into `RECEIVED_STAGES`.
 const BUFFER: usize = 0;
 const RECEIVE: usize = 1;
 const CHECK: usize = 2;
@@ -32,26 +32,26 @@ const PLACE: usize = 4;
 const HASH_WRITTEN: usize = 5;
 const WRITE: usize = 6;
 
-/// A stage that is over.
+/// A stage that a chunk has completed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Over {
     /// The file's bytes are in the buffer.
     Read,
-    /// They are hashed and may be sent.
+    /// The data is hashed and may be sent.
     HashRead,
-    /// All bytes that were received are the chunk that was sent.
+    /// The received data has passed its integrity check.
     Check,
-    /// They are plain.
+    /// The data is decoded.
     Decode,
-    /// It is known where they go.
+    /// The destination is known.
     Place,
-    /// They are hashed and may be written.
+    /// The data is hashed and may be written.
     HashWritten,
-    /// They are written.
+    /// The data is written.
     Write,
 }
 
-/// What a chunk belongs to.
+/// Identifies a chunk.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct About {
     pub(super) lane: LaneId,
@@ -62,7 +62,7 @@ pub(super) struct About {
     pub(super) bytes: u64,
 }
 
-/// The chunks that are being timed, and those that were.
+/// Open traces, and the statistics of completed ones.
 #[derive(Debug)]
 pub(super) struct Timing {
     open: Vec<Open>,
@@ -106,7 +106,7 @@ impl Timing {
         }
     }
 
-    /// What is announced on `lane` goes into `buffer`.
+    /// The chunk announced on `lane` is received into `buffer`.
     pub(super) fn received_into(&mut self, lane: LaneId, buffer: BufferId) {
         self.forget(buffer);
         if let Some(open) = self.on_lane(lane, true, BUFFER) {
@@ -115,14 +115,14 @@ impl Timing {
         }
     }
 
-    /// All bytes of it are there.
+    /// The chunk on `lane` has been received completely.
     pub(super) fn received(&mut self, lane: LaneId) {
         if let Some(open) = self.on_lane(lane, true, RECEIVE) {
             open.end(RECEIVE);
         }
     }
 
-    /// The chunk in `buffer` is through with a stage.
+    /// The chunk in `buffer` has completed a stage.
     pub(super) fn over(&mut self, buffer: BufferId, over: Over) {
         let (received, stage) = match over {
             Over::Read => (false, READ),
@@ -143,14 +143,14 @@ impl Timing {
         }
     }
 
-    /// It is known what the received chunk in `buffer` is.
+    /// Identifies the received chunk in `buffer`.
     pub(super) fn is_of(&mut self, buffer: BufferId, about: About) {
         if let Some(open) = self.open.iter_mut().find(|open| open.buffer == Some(buffer)) {
             open.set(about);
         }
     }
 
-    /// The chunk in `buffer` is about to be coded for its lane.
+    /// The chunk in `buffer` is about to be encoded for its lane.
     pub(super) fn codes(&mut self, buffer: BufferId, about: About) {
         let waiting = |open: &&mut Open| open.buffer == Some(buffer) && open.stage == QUEUE;
         if let Some(open) = self.open.iter_mut().find(waiting) {
@@ -160,14 +160,14 @@ impl Timing {
         }
     }
 
-    /// The kernel is given what `lane` sends.
+    /// A send on `lane` is submitted to the kernel.
     pub(super) fn sends(&mut self, lane: LaneId) {
         if let Some(open) = self.on_lane(lane, false, CODE) {
             open.end(CODE);
         }
     }
 
-    /// The kernel has taken what `lane` sent; the buffer is free again.
+    /// The send on `lane` has completed, and the buffer is free.
     pub(super) fn sent(&mut self, lane: LaneId) {
         if let Some(open) = self.on_lane(lane, false, SOCKET) {
             open.buffer = None;
@@ -175,7 +175,7 @@ impl Timing {
         }
     }
 
-    /// The payload of an `Ack` frame came over `lane`. The peer may be faster than our kernel's word that it has all bytes.
+    /// Handles the payload of an `Ack` frame on `lane`. It can arrive before the send's completion.
     pub(super) fn acknowledged(&mut self, lane: LaneId, payload: &[u8]) {
         let sent = |open: &Open| {
             open.lane == Some(lane) && !open.record.received && matches!(open.stage, SOCKET | ACKNOWLEDGEMENT)
@@ -196,17 +196,17 @@ impl Timing {
         }
     }
 
-    /// The chunk in `buffer` goes no further.
+    /// Drops the trace of the chunk in `buffer`.
     pub(super) fn forget(&mut self, buffer: BufferId) {
         self.open.retain(|open| open.buffer != Some(buffer));
     }
 
-    /// No chunk of `lane` goes any further.
+    /// Drops all traces of `lane`.
     pub(super) fn forget_lane(&mut self, lane: LaneId) {
         self.open.retain(|open| open.lane != Some(lane));
     }
 
-    /// What was timed, if anything was since the last call.
+    /// Returns the statistics if a trace has completed since the last call.
     pub(super) fn take_news(&mut self) -> Option<&TraceFigures> {
         std::mem::take(&mut self.changed).then_some(&self.figures)
     }
@@ -218,7 +218,7 @@ impl Timing {
         }
     }
 
-    /// The chunk at a stage that only one of a lane can be at.
+    /// The trace at a stage that only one chunk per lane can be in.
     fn on_lane(&mut self, lane: LaneId, received: bool, stage: usize) -> Option<&mut Open> {
         self.open
             .iter_mut()
@@ -240,7 +240,7 @@ impl Open {
         (self.stage, self.since) = (stage + 1, now);
     }
 
-    /// Frames say by a flag whether their sender has numbered the job.
+    /// `FLAG_OWNER` indicates whether the frame's sender owns the job.
     fn set(&mut self, about: About) {
         let by_sender = about.flags & FLAG_OWNER != 0;
         self.record.foreign = by_sender == self.record.received;
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn the_stages_of_a_received_chunk_are_those_of_its_way() {
+    fn a_received_chunk_is_traced_through_the_receive_stages() {
         let mut timing = Timing::default();
         timing.announced(LANE);
         timing.received_into(LANE, BufferId(2));
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledgement_may_come_before_the_kernels_word() {
+    fn an_acknowledgement_may_precede_the_send_completion() {
         let mut timing = Timing::default();
         send(&mut timing, BufferId(1), 4);
         acknowledge(&mut timing, 4);
@@ -341,9 +341,9 @@ mod tests {
     }
 
     #[test]
-    fn chunks_that_go_no_further_leave_nothing() {
+    fn abandoned_chunks_leave_no_open_trace() {
         let mut timing = Timing::default();
-        // A buffer that is read into again, a lane that is lost, an acknowledgement that is nonsense.
+        // A reused buffer, a malformed acknowledgement and a lost lane.
         timing.reads(BufferId(1));
         (0..SAMPLE).for_each(|_| timing.reads(BufferId(1)));
         assert_eq!(timing.open.len(), 1);
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_are_timed_at_once_than_there_is_room_for() {
+    fn open_traces_are_bounded() {
         let mut timing = Timing::default();
         let capacity = timing.open.capacity();
         (0..SAMPLE * 2 * OPEN_MAX as u32).for_each(|number| timing.reads(BufferId(number)));

@@ -1,16 +1,16 @@
-//! What a completion belongs to, packed into the 64 bits that the kernel carries for us.
+//! Identifies the operation of a completion, packed into the kernel's 64-bit user data.
 use dwcp_engine::{LaneId, TaskId};
 
 /// An operation of a worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Token {
-    /// Bytes for a lane.
+    /// A receive on a lane.
     Receive(LaneId),
-    /// Bytes of a lane.
+    /// A send on a lane.
     Send(LaneId),
-    /// A chunk from a source.
+    /// A read of a chunk from a source file.
     Read(TaskId),
-    /// Control rang.
+    /// Control's doorbell.
     Command,
 }
 
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_token_comes_back() {
+    fn every_token_round_trips() {
         for token in
             [Token::Receive(LaneId(0)), Token::Send(LaneId(u32::MAX)), Token::Read(TaskId(7)), Token::Command]
         {

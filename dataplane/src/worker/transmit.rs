@@ -1,6 +1,6 @@
-//! Sending on a lane: small frames from the engine's outbox, chunks out of the buffer that they were read into, packs
-//! and ciphertext out of staging buffers. One send of a lane is under way at a time; the socket's buffer keeps the
-//! link busy meanwhile.
+//! Sends on a lane: small frames from the engine's outbox, chunks from the buffer that they were read into, and packs
+//! and ciphertext from staging buffers. A lane has one send in progress at a time; the socket buffer keeps the link
+//! busy meanwhile.
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -27,13 +27,13 @@ use crate::tree::Proof;
 pub(super) const HEAD_BYTES: usize = FRAME_HEADER_BYTES + CHUNK_HEAD_BYTES;
 /// Where a pack's entries start in its frame.
 pub(super) const PACK_START: usize = FRAME_HEADER_BYTES + PACK_HEAD_BYTES;
-/// Stands for the packs of a job among its objects, for what is remembered of their compressibility.
+/// The object number under which the compressibility of a job's packs is tracked.
 const ALL_PACKS: u64 = u64::MAX;
-/// Plain bytes of small frames sent at once. Sealed they still fit the outbound buffer.
+/// Limit on the plaintext of small frames per send, so that it fits the outbound buffer when sealed.
 const OUTBOX_BYTES: usize = 32 * 1024;
 
-/// Acknowledgements and answers are shorter than what carries data.
-const ANSWER_BYTES_MAX: u32 = 4096;
+/// Sends up to this size are acknowledgements and replies, not data.
+const REPLY_BYTES_MAX: u32 = 4096;
 
 /// A chunk in its buffer that a lane is to send next.
 #[derive(Clone, Copy)]
@@ -52,13 +52,13 @@ impl Worker {
             return;
         }
         let span = Span { buffer: lane.outbound, start: 0, length: SMALL_BYTES };
-        let room = self.proactor.bytes_mut(span);
+        let out = self.proactor.bytes_mut(span);
         let length = match &mut lane.keys {
-            None => self.engine.outbox(id, &mut room[..OUTBOX_BYTES]),
+            None => self.engine.outbox(id, &mut out[..OUTBOX_BYTES]),
             Some(keys) => {
                 let plain = &mut self.scratch[..OUTBOX_BYTES];
                 let length = self.engine.outbox(id, plain);
-                match keys.sealer.seal(&plain[..length], room) {
+                match keys.sealer.seal(&plain[..length], out) {
                     Ok(length) => length,
                     Err(error) => return self.lose_lane(id, Code::Protocol, &error.to_string()),
                 }
@@ -69,7 +69,7 @@ impl Worker {
         self.start_send(id, span, None);
     }
 
-    /// Counts a task that is to leave on a lane. False where that is closing.
+    /// Counts a task that is about to be sent. Returns false if the lane is closing.
     fn begin_task(&mut self, id: LaneId) -> bool {
         if self.lanes.get(id).is_none_or(|lane| lane.closing) {
             return false;
@@ -106,7 +106,8 @@ impl Worker {
         }
     }
 
-    /// Sends a chunk: as the `delta` in the scratch, else compressed or as it is. The search for a delta `took` this long.
+    /// Sends a chunk as the `delta` in the scratch buffer, or else compressed or raw. `took` is the time spent on the
+    /// delta.
     pub(super) fn send_data(
         &mut self,
         id: LaneId,
@@ -138,9 +139,9 @@ impl Worker {
             return self.start_send(id, span, None);
         };
         let Some(staging) = self.staging.pop() else { return };
-        let room = Span { buffer: staging, start: 0, length: LARGE_BYTES };
-        let (plain, room) = self.proactor.pair(span, room);
-        match keys.sealer.seal(plain, room) {
+        let out = Span { buffer: staging, start: 0, length: LARGE_BYTES };
+        let (plain, out) = self.proactor.pair(span, out);
+        match keys.sealer.seal(plain, out) {
             Ok(sealed) => {
                 let span = Span { buffer: staging, start: 0, length: sealed as u32 };
                 self.start_send(id, span, Some(staging));
@@ -172,7 +173,8 @@ impl Worker {
         self.count_coded(head.length, coded, took + since.elapsed())
     }
 
-    /// Codes a pack into the scratch, behind room for its headers; none where that does not pay.
+    /// Compresses a pack into the scratch buffer, after space for its headers. Returns `None` if that is not
+    /// worthwhile.
     fn code_pack(&mut self, lane: LaneId, job: u64, pack: &Arc<Vec<u8>>, was_sent: bool) -> Option<usize> {
         let link = self.link_of(lane);
         if !self.coding.is_on(link) {
@@ -198,7 +200,7 @@ impl Worker {
         peer.and_then(|peer| self.links.get(&peer)).copied().unwrap_or_default()
     }
 
-    /// Sends the frame whose payload, but for its head, lies coded in the scratch.
+    /// Sends a frame whose compressed payload is in the scratch buffer.
     fn send_coded<'a>(
         &mut self,
         id: LaneId,
@@ -214,13 +216,13 @@ impl Worker {
             Guard::Checksum => crc32c(payload),
             Guard::Tags => 0,
         });
-        let room = self.proactor.bytes_mut(Span { buffer: staging, start: 0, length: LARGE_BYTES });
+        let out = self.proactor.bytes_mut(Span { buffer: staging, start: 0, length: LARGE_BYTES });
         let length = match &mut lane.keys {
             None => {
-                room[..frame.len()].copy_from_slice(frame);
+                out[..frame.len()].copy_from_slice(frame);
                 Ok(frame.len())
             }
-            Some(keys) => keys.sealer.seal(frame, room),
+            Some(keys) => keys.sealer.seal(frame, out),
         };
         match length {
             Ok(length) => {
@@ -239,17 +241,17 @@ impl Worker {
         self.send_small(id, &frame);
     }
 
-    /// Sends a few bytes out of the outbound buffer, which nothing else uses meanwhile.
+    /// Sends a few bytes from the outbound buffer, which must not be in use.
     fn send_small(&mut self, id: LaneId, plain: &[u8]) {
         let Some(lane) = self.lanes.get_mut(id) else { return };
         let whole = Span { buffer: lane.outbound, start: 0, length: SMALL_BYTES };
-        let room = self.proactor.bytes_mut(whole);
+        let out = self.proactor.bytes_mut(whole);
         let length = match &mut lane.keys {
             None => {
-                room[..plain.len()].copy_from_slice(plain);
+                out[..plain.len()].copy_from_slice(plain);
                 Ok(plain.len())
             }
-            Some(keys) => keys.sealer.seal(plain, room),
+            Some(keys) => keys.sealer.seal(plain, out),
         };
         match length {
             Ok(length) => self.start_send(id, Span { length: length as u32, ..whole }, None),
@@ -262,7 +264,7 @@ impl Worker {
             return;
         }
         let Some((bytes, was_sent)) = self.node.packs.to_send(pack) else {
-            return self.lose_lane(id, Code::Io, "a pack is gone before it was acknowledged");
+            return self.lose_lane(id, Code::Io, "a pack was dropped before it was acknowledged");
         };
         if let Some(coded) = self.code_pack(id, about.0, &bytes, was_sent) {
             let head = PackHead { plain_length: bytes.len() as u32, ..head };
@@ -276,7 +278,8 @@ impl Worker {
                 let span = Span { buffer: staging, start: 0, length: length as u32 };
                 let frame = self.proactor.bytes_mut(span);
                 frame[PACK_START..].copy_from_slice(&bytes);
-                // One that comes again is read for that: if memory has changed it, the receiver sees so by its digest.
+                // Recompute the checksum of a retransmitted pack. If it was corrupted in memory, its digest then
+                // reveals that.
                 let of_entries = if was_sent { None } else { Proof::checksum_in(&bytes) };
                 write_head(frame, FrameKind::Pack, about, &head, |payload| {
                     let Some(of_entries) = of_entries else { return crc32c(payload) };
@@ -340,12 +343,12 @@ impl Worker {
                         self.engine_input(Input::RetireLane { lane: id });
                     }
                     self.engine_input(Input::Sent { lane: id, bytes: u64::from(count) });
-                    if count > ANSWER_BYTES_MAX {
+                    if count > REPLY_BYTES_MAX {
                         self.runs_dry(peer);
                     }
                 }
             }
-            Ok(_) => self.lose_lane(id, Code::Io, "the connection took only part of a frame"),
+            Ok(_) => self.lose_lane(id, Code::Io, "the connection accepted only part of a frame"),
             Err(errno @ (Errno::ECONNRESET | Errno::EPIPE)) => {
                 self.peer_left(id, Code::Io, &format!("sending failed: {errno}"));
             }
@@ -354,7 +357,7 @@ impl Worker {
     }
 }
 
-/// Fills in the headers before the data that is in `frame` already.
+/// Writes the headers in front of the data that is already in `frame`.
 fn write_head<'a>(
     frame: &mut [u8],
     kind: FrameKind,
@@ -364,7 +367,7 @@ fn write_head<'a>(
 ) {
     let (header, payload) = frame.split_at_mut(FRAME_HEADER_BYTES);
     let encoded = head.encode(payload);
-    debug_assert!(encoded.is_ok(), "the head's place has its size");
+    debug_assert!(encoded.is_ok(), "the head fits its reserved space");
     let (length, payload_crc) = (payload.len() as u32, payload_crc(payload));
     header.copy_from_slice(&FrameHeader { kind, flags, length, job, sequence, payload_crc }.to_bytes());
 }

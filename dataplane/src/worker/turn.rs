@@ -1,4 +1,4 @@
-//! The loop of a worker.
+//! A worker's event loop.
 use std::time::{Duration, Instant};
 
 use dwcp_abi::shm::WorkerCounter as Counter;
@@ -9,10 +9,10 @@ use dwcp_sys::proactor::{Completion, Errno, Wait};
 use super::{Token, Worker};
 use crate::node::Inbox;
 
-/// Outputs of one turn before the kernel gets its turn.
+/// Limit on outputs per batch, before I/O is submitted.
 const OUTPUT_BATCH: usize = 4096;
-/// Between two looks at lanes that say nothing, files that nobody uses, and figures.
-const CHORES_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval for checking lane timeouts, closing unused files and publishing statistics.
+const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Worker {
     pub(super) fn run(&mut self) {
@@ -22,10 +22,10 @@ impl Worker {
         self.close_all_lanes();
     }
 
-    /// Commands, completions, messages; then what the engine makes of them; then sleep.
+    /// One iteration: commands, messages, completions, the engine's outputs, then sleep.
     ///
-    /// Completions are gathered before messages are handled and handled after them: whatever another worker said
-    /// before a frame left is known here before the frame's answer is looked at.
+    /// Completions are collected before messages are handled, but processed after them. A message that another worker
+    /// posted before sending a frame is therefore seen before the reply to that frame.
     fn turn(&mut self) {
         let busy_since = Instant::now();
         self.now = busy_since;
@@ -68,8 +68,8 @@ impl Worker {
         };
         let mut completions = core::mem::take(&mut self.completions);
         if let Err(error) = self.proactor.turn(wait, &mut completions) {
-            // Nothing can be sent or received any more: control sees the heartbeat stop and starts us anew.
-            tracing::error!(worker = self.index, %error, "a worker lost its kernel interface");
+            // No I/O is possible any more. Control sees the heartbeat stop and restarts the dataplane.
+            tracing::error!(worker = self.index, %error, "a worker's I/O backend failed");
             self.stopping = true;
         }
         self.completions = completions;
@@ -77,11 +77,11 @@ impl Worker {
         self.report.wake();
     }
 
-    /// Takes every message that is there already: one left behind might be what a completion is the consequence of.
-    /// False where the engine takes no more: then completions wait, too.
+    /// Handles all queued messages, because a completion may depend on any of them. Returns false if the engine accepts
+    /// no more input, in which case completions must wait too.
     fn take_messages(&mut self) -> bool {
         let waiting = self.inbox.len();
-        // Whoever sent them may follow a newer plan: what they bring must not go to who was a peer before.
+        // The senders may use a newer configuration, and their data must not go to a peer that it has removed.
         self.follow_plan();
         for _ in 0..waiting {
             if !self.engine.takes_more() {
@@ -100,7 +100,7 @@ impl Worker {
                 Inbox::DialFailed { peer, text } => {
                     let id = self.node.peer_id(&peer);
                     self.engine_input(Input::DialFailed { peer: id, text: &text });
-                    // Every worker hears of it; control wants to once.
+                    // Every worker gets this message, but control needs it only once.
                     if self.index == 0 {
                         self.report.lane_down(&peer.0, self.lanes_of(id), false, Duration::ZERO, &text);
                     }
@@ -123,7 +123,7 @@ impl Worker {
         true
     }
 
-    /// Handles what the kernel has finished. What the engine does not take now is the first in the next turn.
+    /// Handles completions. Those that the engine cannot accept now come first in the next iteration.
     fn take_completions(&mut self) {
         let mut completions = core::mem::take(&mut self.completions);
         let mut taken = 0;
@@ -141,7 +141,7 @@ impl Worker {
             Some(Token::Receive(lane)) => self.received(lane, result),
             Some(Token::Send(lane)) => self.sent(lane, result),
             Some(Token::Read(task)) => self.chunk_read(task, result),
-            // The commands are taken at the start of every turn.
+            // Commands are read at the start of every iteration.
             Some(Token::Command) | None => {}
         }
     }
@@ -154,7 +154,7 @@ impl Worker {
     }
 
     fn chores(&mut self) {
-        self.next_chores = self.now + CHORES_INTERVAL;
+        self.next_chores = self.now + HOUSEKEEPING_INTERVAL;
         self.report.damaged = false;
         self.engine_input(Input::Tick);
         self.watch_lanes();

@@ -24,11 +24,11 @@ struct Entry {
 }
 
 /// Other workers do not announce their writes, so decoding is retried with exponential backoff.
-const PAUSE_MIN: Duration = Duration::from_micros(250);
-const PAUSE_MAX: Duration = Duration::from_millis(16);
+const BACKOFF_MIN: Duration = Duration::from_micros(250);
+const BACKOFF_MAX: Duration = Duration::from_millis(16);
 
 /// Enough for a lost segment on a long path, and less than a sender tolerates a stalled lane.
-const PATIENCE: Duration = Duration::from_millis(500);
+const WAIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Waiting {
     pub(super) fn new(receive_buffers: usize) -> Self {
@@ -40,12 +40,12 @@ impl Waiting {
     pub(super) fn admit(&mut self, request: Request<IncomingChunk>, now: Instant) -> bool {
         if let Some(entry) = self.chunks.iter_mut().find(|entry| entry.request.lane == request.lane) {
             let waited = now.saturating_duration_since(entry.since);
-            entry.retry = Some(now + waited.clamp(PAUSE_MIN, PAUSE_MAX));
-            return waited <= PATIENCE;
+            entry.retry = Some(now + waited.clamp(BACKOFF_MIN, BACKOFF_MAX));
+            return waited <= WAIT_TIMEOUT;
         }
         let has_capacity = self.chunks.len() < self.chunks_max;
         if has_capacity {
-            self.chunks.push(Entry { request, since: now, retry: Some(now + PAUSE_MIN) });
+            self.chunks.push(Entry { request, since: now, retry: Some(now + BACKOFF_MIN) });
         }
         has_capacity
     }
