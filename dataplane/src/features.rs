@@ -23,9 +23,9 @@ pub struct Kernel {
     loading: Option<Loading>,
     policy: Policy,
     /// The report to show while no programs are active.
-    trouble: Option<Report>,
+    inactive_report: Option<Report>,
     /// When the policy was disabled and the programs began restoring the connections' original rates.
-    leaving: Option<Instant>,
+    disabled_at: Option<Instant>,
     read: Option<Instant>,
 }
 
@@ -35,8 +35,8 @@ impl Kernel {
     pub fn new(objects: Vec<PathBuf>) -> Self {
         let policy = Policy::default();
         let node = String::new();
-        let (programs, loading, trouble) = (None, None, None);
-        Self { objects, node, programs, loading, policy, trouble, leaving: None, read: None }
+        let (programs, loading, inactive_report) = (None, None, None);
+        Self { objects, node, programs, loading, policy, inactive_report, disabled_at: None, read: None }
     }
 
     /// Applies the policy now, or once loading finishes (see [`Kernel::poll_load`]). Lanes on the listening `ports` are
@@ -48,9 +48,9 @@ impl Kernel {
         self.policy = policy.clone();
         node.clone_into(&mut self.node);
         if policy.is_off {
-            self.trouble = Some(Report::off(OFF));
+            self.inactive_report = Some(Report::off(OFF));
             match self.programs.take() {
-                Some(programs) => self.leave(Ok(programs)),
+                Some(programs) => self.disable(Ok(programs)),
                 // A previous process's pins still limit connections, and only loaded programs can restore their rates.
                 None if crate::bpf::is_pinned(&pins(node)) => drop(self.load(ports)),
                 None => {}
@@ -62,34 +62,34 @@ impl Kernel {
                 self.programs = Some(programs);
                 self.text()
             }
-            Some(programs) => self.put_in_force(Ok(programs)),
+            Some(programs) => self.activate(Ok(programs)),
             None => self.load(ports),
         }
     }
 
     /// Adopts the programs if loading has finished, and returns the status line. This is cheap, so call it often.
-    pub fn settle(&mut self) -> Option<String> {
+    pub fn poll_load(&mut self) -> Option<String> {
         let loaded = self.loading.as_ref()?.finished()?;
         self.loading = None;
         if self.policy.is_off {
-            self.leave(loaded);
+            self.disable(loaded);
             return None;
         }
-        Some(self.put_in_force(loaded))
+        Some(self.activate(loaded))
     }
 
     /// Disables the policy. The programs stay loaded until all rates are restored; see [`Kernel::publish`].
-    fn leave(&mut self, loaded: Result<Programs, Unavailable>) {
+    fn disable(&mut self, loaded: Result<Programs, Unavailable>) {
         let left = loaded.and_then(|mut programs| programs.apply(&self.policy).map(|()| programs));
         self.programs = left.ok();
-        self.end_if_done();
+        self.unload_if_done();
     }
 
     /// Unloads the programs of a disabled policy once no connection is still rate-limited.
-    fn end_if_done(&mut self) {
+    fn unload_if_done(&mut self) {
         let held = self.programs.as_ref().and_then(|programs| programs.held().ok());
-        let waited = self.leaving.get_or_insert_with(Instant::now).elapsed();
-        self.trouble = Some(match held {
+        let waited = self.disabled_at.get_or_insert_with(Instant::now).elapsed();
+        self.inactive_report = Some(match held {
             Some(held @ 1..) if waited < UNLOAD_DELAY_MAX => Report::off(&format!(
                 "{OFF}; {held} connections get their original rates back at the next ACK"
             )),
@@ -97,7 +97,7 @@ impl Kernel {
             // sample.
             Some(_) if waited < UNLOAD_DELAY_MIN => Report::off(OFF),
             Some(_) | None => {
-                (self.programs, self.leaving) = (None, None);
+                (self.programs, self.disabled_at) = (None, None);
                 crate::bpf::forget(&pins(&self.node));
                 Report::off(OFF)
             }
@@ -115,23 +115,23 @@ impl Kernel {
             };
             match Loading::start(options) {
                 Ok(loading) => self.loading = Some(loading),
-                Err(error) => return self.put_in_force(Err(error)),
+                Err(error) => return self.activate(Err(error)),
             }
         }
-        self.trouble = Some(Report::off(LOADING));
+        self.inactive_report = Some(Report::off(LOADING));
         format!("ebpf classifier\toff\t{LOADING}\n")
     }
 
-    fn put_in_force(&mut self, loaded: Result<Programs, Unavailable>) -> String {
+    fn activate(&mut self, loaded: Result<Programs, Unavailable>) -> String {
         let applied = loaded.and_then(|mut programs| programs.apply(&self.policy).map(|()| programs));
         match applied {
             Ok(programs) => {
-                (self.programs, self.leaving) = (Some(programs), None);
+                (self.programs, self.disabled_at) = (Some(programs), None);
                 self.text()
             }
             Err(error) => {
                 tracing::warn!(%error, "packets are not counted by class; everything else works");
-                self.trouble = Some(error.report());
+                self.inactive_report = Some(error.report());
                 format!("ebpf classifier\toff\t{error}\n")
             }
         }
@@ -143,7 +143,7 @@ impl Kernel {
     }
 
     /// Sets the peers' addresses.
-    pub fn know(&mut self, addresses: BTreeSet<IpAddr>) {
+    pub fn set_peer_addresses(&mut self, addresses: BTreeSet<IpAddr>) {
         let Some(programs) = &mut self.programs else { return };
         if let Err(error) = programs.set_known(addresses) {
             tracing::warn!(%error, "cannot write the peers' addresses to the eBPF maps");
@@ -157,7 +157,7 @@ impl Kernel {
             && let Err(error) = count(programs, stats)
         {
             tracing::warn!(%error, "cannot read the eBPF counters; unloading the programs");
-            self.trouble = Some(error.report());
+            self.inactive_report = Some(error.report());
             self.programs = None;
         }
         let now = Instant::now();
@@ -166,16 +166,16 @@ impl Kernel {
         }
         self.read = Some(now);
         if is_off && self.programs.is_some() {
-            self.end_if_done();
+            self.unload_if_done();
         }
         let mut programs = self.programs.as_mut().filter(|_| !is_off);
         if let Some(programs) = &mut programs {
             programs.refresh();
         }
-        let report = match (&programs, &self.trouble) {
+        let report = match (&programs, &self.inactive_report) {
             (Some(programs), _) => programs.report(),
-            (None, Some(trouble)) => trouble.clone(),
-            (None, None) => Report::off(NO_PLAN),
+            (None, Some(inactive_report)) => inactive_report.clone(),
+            (None, None) => Report::off(NO_CONFIG),
         };
         region.kernel_writer().publish(report.text());
         let flows = programs.map_or(Ok(Vec::new()), |programs| programs.flows(now));
@@ -260,7 +260,7 @@ pub fn publish(link: &Link, workers: &[WorkerUp], rest: &str, published: &mut St
 /// Returns the lines that have not been logged yet, except for transient start-up states.
 fn new_lines<'a>(text: &'a str, published: &str) -> Vec<&'a str> {
     let is_known = |line: &str| published.lines().any(|known| known == line);
-    let is_transient = |line: &str| [NO_PLAN, LOADING].iter().any(|reason| line.ends_with(*reason));
+    let is_transient = |line: &str| [NO_CONFIG, LOADING].iter().any(|reason| line.ends_with(*reason));
     text.lines().filter(|line| !is_known(line) && !is_transient(line)).collect()
 }
 
@@ -271,7 +271,7 @@ fn pins(node: &str) -> (PathBuf, String) {
 }
 
 /// The reason shown for a feature until the first configuration arrives.
-pub(crate) const NO_PLAN: &str = "no configuration received yet";
+pub(crate) const NO_CONFIG: &str = "no configuration received yet";
 const OFF: &str = "ebpf.enabled is false";
 const LOADING: &str = "the kernel is still verifying the programs";
 /// Interval for reading flows and program state. Each reading costs one or two system calls per flow.
@@ -292,7 +292,7 @@ mod tests {
     fn settled(kernel: &mut Kernel) -> String {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            if let Some(text) = kernel.settle() {
+            if let Some(text) = kernel.poll_load() {
                 return text;
             }
             assert!(Instant::now() < deadline, "loading timed out");
@@ -302,7 +302,8 @@ mod tests {
 
     #[test]
     fn a_line_is_logged_once_and_not_before_it_is_decided() {
-        let published = format!("workers\ton\t2\nebpf classifier\toff\t{NO_PLAN}\nrdma\toff\t{NO_PLAN}\n");
+        let published =
+            format!("workers\ton\t2\nebpf classifier\toff\t{NO_CONFIG}\nrdma\toff\t{NO_CONFIG}\n");
         assert_eq!(new_lines(&published, ""), ["workers\ton\t2"]);
         let text = format!("workers\ton\t2\nebpf classifier\toff\t{LOADING}\nrdma\toff\tno device\n");
         assert_eq!(new_lines(&text, &published), ["rdma\toff\tno device"]);
@@ -316,12 +317,12 @@ mod tests {
         // Another configuration does not start a second thread.
         assert!(kernel.apply(&on, &[], "features-test").contains(LOADING));
         assert!(settled(&mut kernel).contains("/nonexistent/object"));
-        assert_eq!(kernel.settle(), None);
+        assert_eq!(kernel.poll_load(), None);
         assert!(kernel.apply(&on, &[], "features-test").contains(LOADING));
         assert!(kernel.apply(&off, &[], "features-test").contains("ebpf.enabled"));
         let deadline = Instant::now() + TIMEOUT;
         while kernel.loading.is_some() {
-            assert_eq!(kernel.settle(), None);
+            assert_eq!(kernel.poll_load(), None);
             assert!(Instant::now() < deadline, "loading timed out");
         }
         assert!(kernel.apply(&on, &[], "features-test").contains(LOADING));

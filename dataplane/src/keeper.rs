@@ -7,7 +7,7 @@ use crate::door::PeerName;
 
 /// Lanes of all peers.
 #[derive(Debug, Default)]
-pub struct Keeper {
+pub struct LanePool {
     peers: HashMap<PeerName, PeerLanes>,
 }
 
@@ -19,24 +19,24 @@ struct PeerLanes {
     failures: u32,
     not_before: Option<Instant>,
     /// Delays redialling the persistent lane.
-    only: GrowingPause,
+    redial: Backoff,
     /// The worker that sends keepalives to the peer.
-    kept_by: Option<u16>,
+    keepalive_worker: Option<u16>,
     /// While this is active, the peer accepts no more lanes.
-    full: GrowingPause,
+    full: Backoff,
 }
 
 /// Exponential backoff. The delay doubles each time that the failure recurs soon.
 #[derive(Debug, Default)]
-pub(crate) struct GrowingPause {
+pub(crate) struct Backoff {
     until: Option<Instant>,
     length: Duration,
 }
 
-impl GrowingPause {
+impl Backoff {
     /// Records a failure. Failures during the delay are ignored.
     pub(crate) fn begin(&mut self, now: Instant) {
-        if self.lasts(now) {
+        if self.is_active(now) {
             return;
         }
         let is_again = self.until.is_some_and(|until| now.saturating_duration_since(until) < BACKOFF_MAX);
@@ -49,7 +49,7 @@ impl GrowingPause {
         self.until = self.until.map(|until| until.min(now));
     }
 
-    pub(crate) fn lasts(&self, now: Instant) -> bool {
+    pub(crate) fn is_active(&self, now: Instant) -> bool {
         self.until.is_some_and(|until| now < until)
     }
 }
@@ -58,7 +58,7 @@ impl GrowingPause {
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(8);
 
-impl Keeper {
+impl LanePool {
     /// Records the total number of lanes that a worker wants to a peer. Returns how many to dial now.
     pub fn want(&mut self, peer: &PeerName, worker: u16, lanes: u16, now: Instant) -> u16 {
         let state = self.peers.entry(peer.clone()).or_default();
@@ -68,22 +68,22 @@ impl Keeper {
     }
 
     /// Maintains one lane to a peer, or doubles the current number up to `most`. Returns how many to dial now.
-    pub fn keep(&mut self, peer: &PeerName, most: u16, now: Instant) -> u16 {
+    pub fn maintain(&mut self, peer: &PeerName, most: u16, now: Instant) -> u16 {
         let state = self.peers.entry(peer.clone()).or_default();
         if state.up == 0 {
-            return state.dial_only(now);
+            return state.dial_persistent(now);
         }
         let wanted = state.up.saturating_mul(2).min(most.max(1));
         state.dial(wanted, now)
     }
 
     /// Whether this worker sends keepalives to the peer. The first worker with a lane does, until it has none.
-    pub fn keeps(&mut self, peer: &PeerName, worker: u16, has_lane: bool) -> bool {
+    pub fn sends_keepalives(&mut self, peer: &PeerName, worker: u16, has_lane: bool) -> bool {
         let state = self.peers.entry(peer.clone()).or_default();
-        if !has_lane && state.kept_by == Some(worker) {
-            state.kept_by = None;
+        if !has_lane && state.keepalive_worker == Some(worker) {
+            state.keepalive_worker = None;
         }
-        has_lane && *state.kept_by.get_or_insert(worker) == worker
+        has_lane && *state.keepalive_worker.get_or_insert(worker) == worker
     }
 
     /// Records that a dialled lane was established.
@@ -107,7 +107,7 @@ impl Keeper {
         let pause = BACKOFF_MIN.saturating_mul(1 << state.failures.min(8)).min(BACKOFF_MAX);
         state.failures = state.failures.saturating_add(1);
         state.not_before = Some(now + pause);
-        state.only = GrowingPause::default();
+        state.redial = Backoff::default();
     }
 
     /// Records that a lane closed.
@@ -117,7 +117,7 @@ impl Keeper {
     }
 
     /// Records that a long-lived lane closed, which frees a slot for another one.
-    pub fn left(&mut self, peer: &PeerName, now: Instant) {
+    pub fn slot_freed(&mut self, peer: &PeerName, now: Instant) {
         self.peers.entry(peer.clone()).or_default().full.end(now);
     }
 
@@ -126,7 +126,7 @@ impl Keeper {
     /// this starts a new delay.
     pub fn refused(&mut self, peer: &PeerName, now: Instant) -> bool {
         let full = &mut self.peers.entry(peer.clone()).or_default().full;
-        let is_new = !full.lasts(now);
+        let is_new = !full.is_active(now);
         full.begin(now);
         is_new
     }
@@ -153,7 +153,7 @@ impl PeerLanes {
             return 0;
         }
         // The first lane is always dialled, because nothing can progress without it.
-        let wanted = if self.full.lasts(now) { wanted.min(1) } else { wanted };
+        let wanted = if self.full.is_active(now) { wanted.min(1) } else { wanted };
         let missing = wanted.saturating_sub(self.up + self.dialling);
         // After a failure, a single lane probes whether the peer is back.
         let missing = if self.failures > 0 { missing.min(1) } else { missing };
@@ -163,13 +163,13 @@ impl PeerLanes {
 
     /// Dials the persistent lane. It backs off even if dials succeed, because a peer may accept lanes and close them
     /// immediately.
-    fn dial_only(&mut self, now: Instant) -> u16 {
-        if self.only.lasts(now) {
+    fn dial_persistent(&mut self, now: Instant) -> u16 {
+        if self.redial.is_active(now) {
             return 0;
         }
         let missing = self.dial(1, now);
         if missing > 0 {
-            self.only.begin(now);
+            self.redial.begin(now);
         }
         missing
     }
@@ -182,7 +182,7 @@ mod tests {
 
     #[test]
     fn dials_missing_lanes_once_and_backs_off_after_failures() {
-        let (mut pool, start) = (Keeper::default(), Instant::now());
+        let (mut pool, start) = (LanePool::default(), Instant::now());
         let peer = PeerName(Arc::from(&b"b"[..]));
         assert_eq!(pool.want(&peer, 0, 4, start), 4);
         assert_eq!(pool.want(&peer, 1, 6, start), 2);
@@ -200,50 +200,50 @@ mod tests {
 
     #[test]
     fn one_lane_is_kept_and_more_while_they_are_used() {
-        let (mut pool, start) = (Keeper::default(), Instant::now());
+        let (mut pool, start) = (LanePool::default(), Instant::now());
         let peer = PeerName(Arc::from(&b"b"[..]));
-        assert_eq!(pool.keep(&peer, 1, start), 1);
-        assert_eq!(pool.keep(&peer, 1, start), 0, "it is being dialled");
+        assert_eq!(pool.maintain(&peer, 1, start), 1);
+        assert_eq!(pool.maintain(&peer, 1, start), 0, "it is being dialled");
         pool.failed(&peer, start);
         assert!(pool.is_failing(&peer));
-        assert_eq!(pool.keep(&peer, 1, start), 0, "the backoff is still active");
-        assert_eq!(pool.keep(&peer, 1, start + BACKOFF_MIN), 1);
+        assert_eq!(pool.maintain(&peer, 1, start), 0, "the backoff is still active");
+        assert_eq!(pool.maintain(&peer, 1, start + BACKOFF_MIN), 1);
         pool.dialled(&peer);
         assert!(!pool.is_failing(&peer));
-        assert_eq!(pool.keep(&peer, 1, start), 0);
+        assert_eq!(pool.maintain(&peer, 1, start), 0);
         for more in [1, 2, 1, 0] {
-            assert_eq!(pool.keep(&peer, 5, start), more);
+            assert_eq!(pool.maintain(&peer, 5, start), more);
             (0..more).for_each(|_| pool.dialled(&peer));
         }
         (0..5).for_each(|_| pool.down(&peer));
-        assert_eq!(pool.keep(&peer, 1, start + BACKOFF_MAX), 1);
+        assert_eq!(pool.maintain(&peer, 1, start + BACKOFF_MAX), 1);
     }
 
     #[test]
     fn a_lane_that_closes_immediately_is_redialled_with_backoff() {
-        let (mut pool, mut now) = (Keeper::default(), Instant::now());
+        let (mut pool, mut now) = (LanePool::default(), Instant::now());
         let peer = PeerName(Arc::from(&b"b"[..]));
         for times in [1, 2, 4, 8, 16, 32, 32] {
-            assert_eq!(pool.keep(&peer, 1, now), 1);
+            assert_eq!(pool.maintain(&peer, 1, now), 1);
             pool.dialled(&peer);
             pool.down(&peer);
-            assert_eq!(pool.keep(&peer, 1, now + BACKOFF_MIN * times / 2), 0, "{times}");
+            assert_eq!(pool.maintain(&peer, 1, now + BACKOFF_MIN * times / 2), 0, "{times}");
             now += BACKOFF_MIN * times;
         }
         now += BACKOFF_MAX;
-        assert_eq!(pool.keep(&peer, 1, now), 1);
+        assert_eq!(pool.maintain(&peer, 1, now), 1);
         pool.dialled(&peer);
         pool.down(&peer);
-        assert_eq!(pool.keep(&peer, 1, now + BACKOFF_MIN), 1, "the previous lane was long-lived");
+        assert_eq!(pool.maintain(&peer, 1, now + BACKOFF_MIN), 1, "the previous lane was long-lived");
     }
 
     #[test]
     fn a_peer_at_its_lane_limit_is_retried_with_backoff() {
-        let (mut pool, mut now) = (Keeper::default(), Instant::now());
+        let (mut pool, mut now) = (LanePool::default(), Instant::now());
         let peer = PeerName(Arc::from(&b"b"[..]));
         assert_eq!(pool.want(&peer, 0, 1, now), 1);
         pool.dialled(&peer);
-        let refuse = |pool: &mut Keeper, lanes: u16, now| {
+        let refuse = |pool: &mut LanePool, lanes: u16, now| {
             for _ in 0..lanes {
                 pool.dialled(&peer);
                 pool.down(&peer);
@@ -272,9 +272,9 @@ mod tests {
 
     #[test]
     fn a_lost_lane_is_replaced_even_if_the_peer_was_full() {
-        let (mut pool, now) = (Keeper::default(), Instant::now());
+        let (mut pool, now) = (LanePool::default(), Instant::now());
         let peer = PeerName(Arc::from(&b"b"[..]));
-        let refuse = |pool: &mut Keeper| {
+        let refuse = |pool: &mut LanePool| {
             pool.dialled(&peer);
             pool.down(&peer);
             pool.refused(&peer, now);
@@ -284,7 +284,7 @@ mod tests {
         refuse(&mut pool);
         assert_eq!(pool.want(&peer, 0, 4, now), 0);
         pool.down(&peer);
-        pool.left(&peer, now);
+        pool.slot_freed(&peer, now);
         assert_eq!(pool.want(&peer, 0, 4, now), 2);
         pool.dialled(&peer);
         refuse(&mut pool);
@@ -294,13 +294,13 @@ mod tests {
 
     #[test]
     fn one_worker_keeps_a_lane_until_it_has_none() {
-        let mut pool = Keeper::default();
+        let mut pool = LanePool::default();
         let peer = PeerName(Arc::from(&b"b"[..]));
-        assert!(!pool.keeps(&peer, 0, false));
-        assert!(pool.keeps(&peer, 1, true));
-        assert!(!pool.keeps(&peer, 0, true), "one lane is enough");
-        assert!(!pool.keeps(&peer, 2, false) && pool.keeps(&peer, 1, true));
-        assert!(!pool.keeps(&peer, 1, false));
-        assert!(pool.keeps(&peer, 0, true) && !pool.keeps(&peer, 1, true));
+        assert!(!pool.sends_keepalives(&peer, 0, false));
+        assert!(pool.sends_keepalives(&peer, 1, true));
+        assert!(!pool.sends_keepalives(&peer, 0, true), "one lane is enough");
+        assert!(!pool.sends_keepalives(&peer, 2, false) && pool.sends_keepalives(&peer, 1, true));
+        assert!(!pool.sends_keepalives(&peer, 1, false));
+        assert!(pool.sends_keepalives(&peer, 0, true) && !pool.sends_keepalives(&peer, 1, true));
     }
 }

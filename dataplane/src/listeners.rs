@@ -15,14 +15,14 @@ use nix::sys::socket::{Shutdown, getsockopt, shutdown, sockopt};
 #[derive(Debug, Default)]
 pub struct Listeners {
     notifier: Arc<Notifier>,
-    former: Mutex<HashMap<String, OwnedFd>>,
+    inherited: Mutex<HashMap<String, OwnedFd>>,
 }
 
 impl Listeners {
     /// Takes the descriptors inherited from the previous process.
     #[must_use]
-    pub fn new(notifier: Arc<Notifier>, former: Vec<(String, OwnedFd)>) -> Self {
-        Self { notifier, former: Mutex::new(former.into_iter().collect()) }
+    pub fn new(notifier: Arc<Notifier>, inherited: Vec<(String, OwnedFd)>) -> Self {
+        Self { notifier, inherited: Mutex::new(inherited.into_iter().collect()) }
     }
 
     /// Returns the previous process's listener for `address`, with its queued connections, or a new one. The listener is
@@ -51,8 +51,8 @@ impl Listeners {
         bind: fn(SocketAddr) -> io::Result<TcpListener>,
     ) -> io::Result<TcpListener> {
         let name = name(address);
-        let former = self.lock().remove(&name).and_then(|descriptor| usable(descriptor, address));
-        let listener = match former {
+        let inherited = self.lock().remove(&name).and_then(|descriptor| usable(descriptor, address));
+        let listener = match inherited {
             Some(listener) if is_suitable(&listener) => {
                 tracing::info!(%address, "listening socket inherited from the previous process");
                 listener
@@ -85,9 +85,9 @@ impl Listeners {
     /// Closes the inherited listeners on a port. Returns whether there were any.
     fn release_port(&self, port: u16) -> bool {
         let end = format!("_{port}");
-        let mut former = self.lock();
-        let before = former.len();
-        former.retain(|name, descriptor| {
+        let mut inherited = self.lock();
+        let before = inherited.len();
+        inherited.retain(|name, descriptor| {
             let stays = !name.ends_with(&end);
             if !stays {
                 self.notifier.forget(name);
@@ -95,7 +95,7 @@ impl Listeners {
             }
             stays
         });
-        former.len() < before
+        inherited.len() < before
     }
 
     /// Removes a listener permanently and frees its port immediately.
@@ -107,7 +107,7 @@ impl Listeners {
     }
 
     /// Closes inherited listeners that were not requested, because the configuration changed across the restart.
-    pub fn release_rest(&self) {
+    pub fn close_unused(&self) {
         for (name, descriptor) in self.lock().drain() {
             tracing::info!(name, "closing an inherited listening socket that is no longer needed");
             self.notifier.forget(&name);
@@ -116,7 +116,7 @@ impl Listeners {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, OwnedFd>> {
-        self.former.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inherited.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -151,9 +151,7 @@ pub(crate) fn explain(listen: &impl ToString, error: &io::Error) -> String {
             format!("{listen} is not an address of this host: `ip address` lists them")
         }
         io::ErrorKind::PermissionDenied => {
-            format!(
-                "this user may not listen on {listen}: ports below 1024 need CAP_NET_BIND_SERVICE"
-            )
+            format!("this user may not listen on {listen}: ports below 1024 need CAP_NET_BIND_SERVICE")
         }
         _ => format!("cannot listen on {listen}: {error}"),
     }
@@ -243,7 +241,7 @@ mod tests {
         let before = TcpListener::bind("127.0.9.2:0").unwrap();
         let address = before.local_addr().unwrap();
         let listeners = Listeners::new(Arc::default(), vec![(name(address), before.into())]);
-        listeners.release_rest();
+        listeners.close_unused();
         assert_eq!(TcpStream::connect(address).unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
     }
 

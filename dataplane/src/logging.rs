@@ -27,7 +27,7 @@ pub fn start() {
 const COMPONENT: &str = "dataplane";
 
 /// Applies the log level from control.
-pub(crate) fn follow(level: LogLevel) {
+pub(crate) fn set_level(level: LogLevel) {
     let Some(filter) = FILTER.get() else { return };
     let is_new = filter.with_current(|filter| filter.to_string() != name(level)).unwrap_or(false);
     if is_new && let Err(error) = filter.reload(EnvFilter::new(name(level))) {

@@ -19,7 +19,7 @@ use crate::dictionaries::Dictionaries;
 use crate::door::{LaneReady, PeerName};
 use crate::identity::Fingerprint;
 use crate::jobs::{FirstSeen, ReceiveTrees, Streamers, TreeReply};
-use crate::keeper::Keeper;
+use crate::keeper::LanePool;
 use crate::listeners::Listeners;
 use crate::packs::PackTable;
 use crate::paths::Paths;
@@ -64,7 +64,7 @@ pub struct Node {
     /// Threads of receiving jobs.
     pub receive_trees: ReceiveTrees,
     /// The wanted and established lanes of each peer.
-    pub keeper: Mutex<Keeper>,
+    pub lane_pool: Mutex<LanePool>,
     /// The handle of the tunnel thread, once it has started.
     pub tunnels: OnceLock<crate::tunnel::Tunnels>,
     /// The pacing state of each peer.
@@ -79,12 +79,12 @@ pub struct Node {
     plan: RwLock<Arc<Plan>>,
     /// Generation of the current configuration. Relaxed ordering is enough, because a thread that depends on a
     /// configuration learns of it from a later message or command.
-    plan_generation: AtomicU64,
+    config_generation: AtomicU64,
     /// Peer names, indexed by `PeerId`.
     peers: RwLock<Vec<PeerName>>,
     /// Bytes of each peer's frames that are queued for their home workers. This costs one atomic operation per frame
     /// and no lock.
-    waiting: [AtomicU64; QUEUED_COUNTERS],
+    queued_bytes: [AtomicU64; QUEUED_COUNTERS],
     /// Feature bits of the latest lane to each peer.
     features: Mutex<BTreeMap<PeerId, u64>>,
     workers: RwLock<Vec<(Sender<Inbox>, Waker)>>,
@@ -144,16 +144,16 @@ impl Node {
             flusher: Flusher::default(),
             stalls: Stalls::default(),
             receive_trees: ReceiveTrees::default(),
-            keeper: Mutex::new(Keeper::default()),
+            lane_pool: Mutex::new(LanePool::default()),
             tunnels: OnceLock::new(),
             paths: Mutex::new(Paths::default()),
             rdma: Arc::default(),
             known: Mutex::new(BTreeSet::new()),
             serials: AtomicU64::new(0),
             plan: RwLock::new(Arc::new(Plan::default())),
-            plan_generation: AtomicU64::new(0),
+            config_generation: AtomicU64::new(0),
             peers: RwLock::new(Vec::new()),
-            waiting: [const { AtomicU64::new(0) }; QUEUED_COUNTERS],
+            queued_bytes: [const { AtomicU64::new(0) }; QUEUED_COUNTERS],
             features: Mutex::new(BTreeMap::new()),
             workers: RwLock::new(Vec::new()),
             all_workers: OnceLock::new(),
@@ -174,12 +174,12 @@ impl Node {
 
     /// The configuration's generation. Workers poll it in each iteration, without a lock.
     #[must_use]
-    pub fn plan_generation(&self) -> u64 {
-        self.plan_generation.load(Ordering::Relaxed)
+    pub fn config_generation(&self) -> u64 {
+        self.config_generation.load(Ordering::Relaxed)
     }
 
     /// Installs a new runtime configuration.
-    pub fn set_plan(&self, plan: Arc<Plan>) {
+    pub fn set_config(&self, plan: Arc<Plan>) {
         let transport = &plan.transport;
         self.kept.limit(VersionRules {
             chain_max: u32::from(transport.baseline_chain_max),
@@ -187,12 +187,12 @@ impl Node {
             bytes_max: transport.baseline_store_bytes,
         });
         let mut current = self.plan.write().unwrap_or_else(PoisonError::into_inner);
-        self.plan_generation.store(plan.generation, Ordering::Relaxed);
+        self.config_generation.store(plan.generation, Ordering::Relaxed);
         *current = plan;
     }
 
     /// Records a peer address. Returns whether it is new.
-    pub fn know_address(&self, address: IpAddr) -> bool {
+    pub fn add_peer_address(&self, address: IpAddr) -> bool {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         known.len() < KNOWN_MAX && known.insert(address.to_canonical())
     }
@@ -233,17 +233,17 @@ impl Node {
     /// Accounts for a frame that is forwarded to another worker. Returns false if the peer exceeds its limit, which
     /// keeps it from exhausting memory.
     #[must_use]
-    pub fn frame_waits(&self, peer: PeerId, bytes: u64) -> bool {
-        self.waiting_of(peer).fetch_add(bytes, Ordering::Relaxed) + bytes <= QUEUED_BYTES_MAX
+    pub fn queue_frame(&self, peer: PeerId, bytes: u64) -> bool {
+        self.queued_bytes_of(peer).fetch_add(bytes, Ordering::Relaxed) + bytes <= QUEUED_BYTES_MAX
     }
 
     /// Accounts for a forwarded frame that its worker has received.
-    pub fn frame_taken(&self, peer: PeerId, bytes: u64) {
-        self.waiting_of(peer).fetch_sub(bytes, Ordering::Relaxed);
+    pub fn dequeue_frame(&self, peer: PeerId, bytes: u64) {
+        self.queued_bytes_of(peer).fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    fn waiting_of(&self, peer: PeerId) -> &AtomicU64 {
-        &self.waiting[usize::from(peer.0) % QUEUED_COUNTERS]
+    fn queued_bytes_of(&self, peer: PeerId) -> &AtomicU64 {
+        &self.queued_bytes[usize::from(peer.0) % QUEUED_COUNTERS]
     }
 
     /// The fingerprint that is configured for a peer's name; `None` if the peer was removed. Sent data is recorded by
@@ -254,7 +254,7 @@ impl Node {
     }
 
     /// Records the feature bits from a peer's handshake. They can change if it is upgraded.
-    pub fn greeted(&self, peer: PeerId, features: u64) {
+    pub fn set_peer_features(&self, peer: PeerId, features: u64) {
         self.features.lock().unwrap_or_else(PoisonError::into_inner).insert(peer, features);
     }
 
@@ -355,11 +355,11 @@ fn post_to(workers: &[(Sender<Inbox>, Waker)], worker: u16, message: Inbox) {
 
 /// Assigns each peer's new lanes to the workers in round-robin order.
 #[derive(Debug, Default)]
-pub struct Turns {
+pub struct RoundRobin {
     next: HashMap<PeerName, u16>,
 }
 
-impl Turns {
+impl RoundRobin {
     /// The worker of a peer's next lane.
     pub fn take(&mut self, peer: &PeerName, workers: u16) -> u16 {
         let next = self.next.entry(peer.clone()).or_default();
@@ -407,12 +407,12 @@ mod tests {
         let node = Node::alone(directory.path());
         let [loud, quiet] = ["loud", "quiet"].map(|name| node.peer_id(&PeerName::from(name)));
         let frame = 16 << 10;
-        let frames = (1..).find(|_| !node.frame_waits(loud, frame)).unwrap();
+        let frames = (1..).find(|_| !node.queue_frame(loud, frame)).unwrap();
         assert_eq!(frames, QUEUED_BYTES_MAX / frame + 1);
-        assert!(node.frame_waits(quiet, frame));
+        assert!(node.queue_frame(quiet, frame));
         for _ in 0..frames {
-            node.frame_taken(loud, frame);
+            node.dequeue_frame(loud, frame);
         }
-        assert!(node.frame_waits(loud, QUEUED_BYTES_MAX), "all of its frames were taken");
+        assert!(node.queue_frame(loud, QUEUED_BYTES_MAX), "all of its frames were taken");
     }
 }

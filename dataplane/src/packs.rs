@@ -8,7 +8,7 @@ use dwcp_engine::PackId;
 /// Packs of the process by number.
 #[derive(Debug, Default)]
 pub struct PackTable {
-    kept: Mutex<Table>,
+    table: Mutex<Table>,
 }
 
 #[derive(Debug, Default)]
@@ -26,17 +26,17 @@ struct Pack {
 impl PackTable {
     /// Adds a pack and returns its ID.
     pub fn insert(&self, pack: Vec<u8>) -> PackId {
-        let mut kept = self.lock();
-        kept.last += 1;
-        let id = PackId(kept.last);
-        kept.packs.insert(id, Pack { bytes: Arc::new(pack), is_sent: false });
+        let mut table = self.lock();
+        table.last += 1;
+        let id = PackId(table.last);
+        table.packs.insert(id, Pack { bytes: Arc::new(pack), is_sent: false });
         id
     }
 
     /// Returns the pack for sending, unless it was removed, and whether it has been sent before.
     pub fn to_send(&self, id: PackId) -> Option<(Arc<Vec<u8>>, bool)> {
-        let mut kept = self.lock();
-        let pack = kept.packs.get_mut(&id)?;
+        let mut table = self.lock();
+        let pack = table.packs.get_mut(&id)?;
         Some((Arc::clone(&pack.bytes), std::mem::replace(&mut pack.is_sent, true)))
     }
 
@@ -47,6 +47,6 @@ impl PackTable {
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

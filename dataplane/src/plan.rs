@@ -13,7 +13,7 @@ use nix::sys::stat::Mode;
 use crate::door::PeerName;
 use crate::identity::Fingerprint;
 use crate::jobs::Refusal;
-use crate::paths::Terms;
+use crate::paths::PathLimits;
 use crate::tree::{Base, ExportDirectory, Root, Source, open_inside, refusal};
 
 /// Peers, exports and settings.
@@ -34,7 +34,7 @@ pub struct Plan {
     /// The eBPF policy.
     pub kernel: crate::bpf::Policy,
     /// The RDMA settings.
-    pub rdma: crate::rdma::Wanted,
+    pub rdma: crate::rdma::RdmaConfig,
     /// Whether peers may start jobs on this node.
     pub open: bool,
 }
@@ -129,7 +129,7 @@ impl Default for Plan {
             tunnels: Vec::new(),
             tunnel_allow: Vec::new(),
             kernel: crate::bpf::Policy::default(),
-            rdma: crate::rdma::Wanted::not(crate::rdma::NOT_WANTED),
+            rdma: crate::rdma::RdmaConfig::disabled(crate::rdma::DISABLED),
             open: true,
         }
     }
@@ -180,15 +180,15 @@ impl Plan {
 
     /// The lane and rate limits for a peer.
     #[must_use]
-    pub fn terms(&self, name: &PeerName) -> Terms {
+    pub fn path_limits(&self, name: &PeerName) -> PathLimits {
         let some = |rate: u64| Some(rate).filter(|&rate| rate > 0);
         let transport = &self.transport;
         let (lanes_min, lanes_max) = match transport.tcp_streams.min(transport.max_streams) {
             0 => (transport.min_streams, transport.max_streams),
             fixed => (fixed, fixed),
         };
-        Terms {
-            wish: PathWish {
+        PathLimits {
+            config: PathWish {
                 mode: match transport.links {
                     Links::Hybrid => None,
                     Links::Datacenter => Some(PathMode::Datacenter),
@@ -415,8 +415,8 @@ mod tests {
         let mut plan = Plan::default();
         let mut lanes = |tcp_streams, scaling_thousandths| {
             plan.transport = Transport { tcp_streams, scaling_thousandths, ..plan.transport };
-            let wish = plan.terms(&peer("b")).wish;
-            (wish.lanes_min, wish.lanes_max, wish.scaling_thousandths)
+            let config = plan.path_limits(&peer("b")).config;
+            (config.lanes_min, config.lanes_max, config.scaling_thousandths)
         };
         assert_eq!(lanes(0, 1500), (16, 256, 1500));
         assert_eq!(lanes(8, 2000), (8, 8, 2000));
@@ -446,10 +446,7 @@ mod tests {
         ] {
             assert_eq!(plan.allows_tunnel(&peer(name), host, port), expected, "{name} {host}:{port}");
         }
-        assert!(
-            !Plan::default().allows_tunnel(&peer("a"), "127.0.0.1", 22),
-            "the default is to deny"
-        );
+        assert!(!Plan::default().allows_tunnel(&peer("a"), "127.0.0.1", 22), "the default is to deny");
     }
 
     #[test]

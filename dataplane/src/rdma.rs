@@ -13,7 +13,7 @@ use crate::door::PeerName;
 
 /// The RDMA configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Wanted {
+pub struct RdmaConfig {
     /// Why RDMA must not be used; `None` if it may.
     pub refusal: Option<&'static str>,
     /// Name of the device; empty to choose one for each lane.
@@ -25,21 +25,21 @@ pub struct Wanted {
 }
 
 /// The reason shown if the configuration disables RDMA.
-pub const NOT_WANTED: &str = "transport.enable_rdma is false";
+pub const DISABLED: &str = "transport.enable_rdma is false";
 
-impl Wanted {
+impl RdmaConfig {
     /// Converts an IPC message.
     #[must_use]
     pub fn from_message(message: &dwcp_abi::link::Rdma<'_>) -> Self {
         let device = String::from_utf8_lossy(message.device).into_owned();
-        let refusal = (!message.wanted).then_some(NOT_WANTED);
+        let refusal = (!message.wanted).then_some(DISABLED);
         let dwcp_abi::link::Rdma { port, traffic_class, service_level, pkey_index, .. } = *message;
         Self { refusal, device, port, path: PathOptions { traffic_class, service_level, pkey_index } }
     }
 
     /// A configuration that disables RDMA for this reason.
     #[must_use]
-    pub fn not(refusal: &'static str) -> Self {
+    pub fn disabled(refusal: &'static str) -> Self {
         Self { refusal: Some(refusal), ..Self::default() }
     }
 }
@@ -50,41 +50,41 @@ pub struct Rdma(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
-    wanted: Wanted,
+    config: RdmaConfig,
     /// The ports that are open.
     devices: Vec<Arc<Device>>,
     /// NUMA nodes of the workers.
-    near: Vec<usize>,
+    numa_nodes: Vec<usize>,
     /// The shared receive queue of each peer, while it has lanes.
     receives: HashMap<Fingerprint, Weak<SharedReceives>>,
-    trust: PeerBackoff,
+    backoff: PeerBackoff,
 }
 
 impl Default for Rdma {
     fn default() -> Self {
-        let wanted = Wanted::not(crate::features::NO_PLAN);
+        let config = RdmaConfig::disabled(crate::features::NO_CONFIG);
         Self(Mutex::new(State {
-            wanted,
+            config,
             devices: Vec::new(),
-            near: Vec::new(),
+            numa_nodes: Vec::new(),
             receives: HashMap::new(),
-            trust: PeerBackoff::default(),
+            backoff: PeerBackoff::default(),
         }))
     }
 }
 
 impl Rdma {
     /// Sets the workers' NUMA nodes. Devices on these nodes are preferred.
-    pub fn run_at(&self, nodes: Vec<usize>) {
-        self.state().near = nodes;
+    pub fn set_numa_nodes(&self, nodes: Vec<usize>) {
+        self.state().numa_nodes = nodes;
     }
 
     /// Applies a new configuration. Existing lanes keep their queue pairs.
-    pub fn want(&self, wanted: Wanted) {
+    pub fn configure(&self, config: RdmaConfig) {
         let mut state = self.state();
-        if state.wanted != wanted {
+        if state.config != config {
             state.devices.drain(..).for_each(|device| device.retire());
-            state.wanted = wanted;
+            state.config = config;
         }
     }
 
@@ -92,7 +92,7 @@ impl Rdma {
     #[must_use]
     pub fn offers(&self, peer: &PeerName, now: Instant) -> bool {
         let mut state = self.state();
-        state.wanted.refusal.is_none() && state.trust.allows(peer, now) && state.any_device().is_ok()
+        state.config.refusal.is_none() && state.backoff.allows(peer, now) && state.any_device().is_ok()
     }
 
     /// Creates a queue pair on the port that best fits the TCP connection, whose local address is `near`; see [`Device::prepare`].
@@ -112,30 +112,30 @@ impl Rdma {
     }
 
     /// Records that a queue pair to this peer failed. Its new lanes use TCP for a while.
-    pub fn broke(&self, peer: &PeerName, why: &str, now: Instant) {
-        let pause = self.state().trust.broke(peer, now);
+    pub fn record_failure(&self, peer: &PeerName, why: &str, now: Instant) {
+        let pause = self.state().backoff.record_failure(peer, now);
         if let Some(pause) = pause {
             tracing::warn!(%peer, why, pause_s = pause.as_secs(), "RDMA failed; lanes to this peer use TCP until it is retried");
         }
     }
 
     /// Records that an RDMA lane to this peer worked, which resets the backoff.
-    pub fn worked(&self, peer: &PeerName) {
-        self.state().trust.worked(peer);
+    pub fn record_success(&self, peer: &PeerName) {
+        self.state().backoff.record_success(peer);
     }
 
     /// Whether a TCP lane to this peer should be replaced by an RDMA lane, because the backoff after a failure has
     /// expired.
     #[must_use]
-    pub fn is_due(&self, peer: &PeerName, now: Instant) -> bool {
-        self.state().trust.is_due(peer, now)
+    pub fn is_retry_due(&self, peer: &PeerName, now: Instant) -> bool {
+        self.state().backoff.is_retry_due(peer, now)
     }
 
     /// The line for the feature report: name, state, and the device or the reason.
     #[must_use]
     pub fn line(&self) -> String {
         let mut state = self.state();
-        if let Some(refusal) = state.wanted.refusal {
+        if let Some(refusal) = state.config.refusal {
             return format!("rdma\toff\t{refusal}\n");
         }
         match state.any_device() {
@@ -179,12 +179,13 @@ impl State {
         local: Option<IpAddr>,
         theirs: Option<&PairEnd>,
     ) -> Result<Arc<Device>, RdmaError> {
-        if let Some(refusal) = self.wanted.refusal {
+        if let Some(refusal) = self.config.refusal {
             return Err(RdmaError::Unavailable(refusal.to_owned()));
         }
         self.close_unusable();
-        let Wanted { device, port, path, .. } = &self.wanted;
-        let facts = PortRequest { device, port: *port, memory_nodes: &self.near, local, theirs }.choose()?;
+        let RdmaConfig { device, port, path, .. } = &self.config;
+        let facts =
+            PortRequest { device, port: *port, memory_nodes: &self.numa_nodes, local, theirs }.choose()?;
         if let Some(open) = self.devices.iter().find(|device| device.is(&facts)) {
             return Ok(Arc::clone(open));
         }
@@ -219,12 +220,12 @@ impl PeerBackoff {
         self.peers.get(peer).is_none_or(|failed| now >= failed.until)
     }
 
-    fn is_due(&self, peer: &PeerName, now: Instant) -> bool {
+    fn is_retry_due(&self, peer: &PeerName, now: Instant) -> bool {
         self.peers.get(peer).is_some_and(|failed| now >= failed.until)
     }
 
     /// Returns the new delay. All lanes of a path fail together, so failures during a delay are ignored.
-    fn broke(&mut self, peer: &PeerName, now: Instant) -> Option<Duration> {
+    fn record_failure(&mut self, peer: &PeerName, now: Instant) -> Option<Duration> {
         if !self.allows(peer, now) {
             return None;
         }
@@ -233,7 +234,7 @@ impl PeerBackoff {
         Some(pause)
     }
 
-    fn worked(&mut self, peer: &PeerName) {
+    fn record_success(&mut self, peer: &PeerName) {
         self.peers.remove(peer);
     }
 }
@@ -244,36 +245,45 @@ mod tests {
 
     #[test]
     fn failures_back_off_exponentially_per_peer() {
-        let (mut trust, start) = (PeerBackoff::default(), Instant::now());
+        let (mut backoff, start) = (PeerBackoff::default(), Instant::now());
         let (peer, other) = (PeerName::from("b"), PeerName::from("c"));
-        assert!(trust.allows(&peer, start));
-        assert_eq!(trust.broke(&peer, start), Some(BACKOFF_MIN));
-        assert_eq!(trust.broke(&peer, start), None, "its other lanes broke with it");
-        assert!(!trust.allows(&peer, start) && trust.allows(&other, start));
+        assert!(backoff.allows(&peer, start));
+        assert_eq!(backoff.record_failure(&peer, start), Some(BACKOFF_MIN));
+        assert_eq!(backoff.record_failure(&peer, start), None, "its other lanes broke with it");
+        assert!(!backoff.allows(&peer, start) && backoff.allows(&other, start));
         let again = start + BACKOFF_MIN;
-        assert!(trust.allows(&peer, again));
-        assert!(trust.is_due(&peer, again) && !trust.is_due(&peer, start) && !trust.is_due(&other, again));
-        assert_eq!(trust.broke(&peer, again), Some(BACKOFF_MIN * 2));
+        assert!(backoff.allows(&peer, again));
+        assert!(
+            backoff.is_retry_due(&peer, again)
+                && !backoff.is_retry_due(&peer, start)
+                && !backoff.is_retry_due(&other, again)
+        );
+        assert_eq!(backoff.record_failure(&peer, again), Some(BACKOFF_MIN * 2));
         let mut now = again;
         for _ in 0..20 {
             now += BACKOFF_MAX;
-            trust.broke(&peer, now);
+            backoff.record_failure(&peer, now);
         }
-        assert!(!trust.allows(&peer, now) && trust.allows(&peer, now + BACKOFF_MAX));
-        trust.worked(&peer);
-        assert!(trust.allows(&peer, now));
-        assert_eq!(trust.broke(&peer, now), Some(BACKOFF_MIN));
+        assert!(!backoff.allows(&peer, now) && backoff.allows(&peer, now + BACKOFF_MAX));
+        backoff.record_success(&peer);
+        assert!(backoff.allows(&peer, now));
+        assert_eq!(backoff.record_failure(&peer, now), Some(BACKOFF_MIN));
     }
 
     #[test]
     fn the_feature_report_gives_the_reason_for_no_rdma() {
         let rdma = Rdma::default();
         assert_eq!(rdma.line(), "rdma\toff\tno configuration received yet\n");
-        rdma.want(Wanted { refusal: None, device: "no-such-device".into(), port: 1, ..Wanted::default() });
+        rdma.configure(RdmaConfig {
+            refusal: None,
+            device: "no-such-device".into(),
+            port: 1,
+            ..RdmaConfig::default()
+        });
         assert!(rdma.line().starts_with("rdma\tunavailable\t"), "{}", rdma.line());
         assert!(!rdma.offers(&PeerName::from("b"), Instant::now()));
         assert!(rdma.prepare(IpAddr::from([127, 0, 0, 1]), None, None).is_err());
-        rdma.want(Wanted::not("transport.enable_rdma is false"));
+        rdma.configure(RdmaConfig::disabled("transport.enable_rdma is false"));
         assert_eq!(rdma.line(), "rdma\toff\ttransport.enable_rdma is false\n");
     }
 }

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant, SystemTime};
 
 /// The wall clock, monitored for jumps since the process started.
 #[derive(Debug)]
-pub struct SteadyClock(Mutex<Watch>);
+pub struct SteadyClock(Mutex<JumpDetector>);
 
 impl Default for SteadyClock {
     fn default() -> Self {
-        Self(Mutex::new(Watch::begin(now())))
+        Self(Mutex::new(JumpDetector::begin(now())))
     }
 }
 
@@ -19,44 +19,44 @@ impl SteadyClock {
     /// Files last modified before this time are abandoned. Returns `None` while the wall clock is not trusted.
     pub fn abandoned_before(&self) -> Option<SystemTime> {
         let now = now();
-        let is_steady = self.0.lock().unwrap_or_else(PoisonError::into_inner).look(now);
-        is_steady.then(|| now.told.checked_sub(RETENTION)).flatten()
+        let is_steady = self.0.lock().unwrap_or_else(PoisonError::into_inner).check(now);
+        is_steady.then(|| now.wall.checked_sub(RETENTION)).flatten()
     }
 }
 
 /// A reading of both clocks.
 #[derive(Debug, Clone, Copy)]
 struct Moment {
-    passed: Instant,
-    told: SystemTime,
+    monotonic: Instant,
+    wall: SystemTime,
 }
 
 fn now() -> Moment {
-    Moment { passed: Instant::now(), told: SystemTime::now() }
+    Moment { monotonic: Instant::now(), wall: SystemTime::now() }
 }
 
 #[derive(Debug)]
-struct Watch {
+struct JumpDetector {
     /// When the wall clock becomes trusted.
     trusted_from: Instant,
-    looked: Moment,
+    last: Moment,
 }
 
-impl Watch {
+impl JumpDetector {
     fn begin(now: Moment) -> Self {
-        Self { trusted_from: now.passed + STEADY_MIN, looked: now }
+        Self { trusted_from: now.monotonic + STEADY_MIN, last: now }
     }
 
     /// Checks for a jump, and returns whether the wall clock has been steady for long enough.
-    fn look(&mut self, now: Moment) -> bool {
-        let expected = self.looked.told + now.passed.saturating_duration_since(self.looked.passed);
-        let difference = now.told.duration_since(expected).unwrap_or_else(|error| error.duration());
+    fn check(&mut self, now: Moment) -> bool {
+        let expected = self.last.wall + now.monotonic.saturating_duration_since(self.last.monotonic);
+        let difference = now.wall.duration_since(expected).unwrap_or_else(|error| error.duration());
         if difference > JUMP_MAX {
             tracing::warn!("the wall clock jumped; abandoned files are not removed for a week");
-            self.trusted_from = now.passed + RETENTION;
+            self.trusted_from = now.monotonic + RETENTION;
         }
-        self.looked = now;
-        now.passed >= self.trusted_from
+        self.last = now;
+        now.monotonic >= self.trusted_from
     }
 }
 
@@ -76,17 +76,17 @@ mod tests {
         let start = now();
         let minutes = |passed: u64| Duration::from_secs(60 * passed);
         let at = |passed, ahead| Moment {
-            passed: start.passed + minutes(passed),
-            told: start.told + minutes(passed) + minutes(ahead),
+            monotonic: start.monotonic + minutes(passed),
+            wall: start.wall + minutes(passed) + minutes(ahead),
         };
         let (week, fortnight) = (7 * 24 * 60, 14 * 24 * 60);
-        let mut watch = Watch::begin(start);
-        assert!(!watch.look(at(59, 0)), "the clock may not be set yet when a machine starts");
-        assert!(watch.look(at(60, 9)), "slewed");
-        assert!(!watch.look(at(61, fortnight)), "forwards");
-        assert!(!watch.look(at(60 + week, fortnight)), "a file may have been changed just before that");
-        assert!(watch.look(at(61 + week, fortnight)));
-        assert!(!watch.look(at(62 + week, 0)), "and back");
+        let mut watch = JumpDetector::begin(start);
+        assert!(!watch.check(at(59, 0)), "the clock may not be set yet when a machine starts");
+        assert!(watch.check(at(60, 9)), "slewed");
+        assert!(!watch.check(at(61, fortnight)), "forwards");
+        assert!(!watch.check(at(60 + week, fortnight)), "a file may have been changed just before that");
+        assert!(watch.check(at(61 + week, fortnight)));
+        assert!(!watch.check(at(62 + week, 0)), "and back");
         assert_eq!(SteadyClock::default().abandoned_before(), None);
     }
 }

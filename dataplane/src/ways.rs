@@ -10,19 +10,19 @@ use dwcp_sys::{scheduling, trial};
 
 /// The selected mode, shared by all workers.
 #[derive(Debug, Default)]
-pub struct Ways {
+pub struct RecvMode {
     paths: Paths,
     /// The reason for the selection, for the feature report.
     reason: Arc<Mutex<String>>,
 }
 
-impl Ways {
+impl RecvMode {
     /// Uses the result cached in `state`, or schedules a measurement.
     #[must_use]
     pub fn open(state: &Path) -> Self {
         let mode = Self::default();
         if let Some(receive) = trial::remembered(state) {
-            mode.choice().take(receive);
+            mode.choice().apply(receive);
             return mode;
         }
         set_reason(&mode.reason, "not measured yet");
@@ -59,7 +59,7 @@ struct Choice {
 }
 
 impl Choice {
-    fn take(&self, receive: ReceivePath) {
+    fn apply(&self, receive: ReceivePath) {
         self.paths.set(SendPath::Measured, receive);
         let reason = match receive {
             ReceivePath::LowWater => "measured: waiting for large frames saves CPU time",
@@ -82,7 +82,7 @@ fn measure(state: &Path, choice: &Choice) {
         }
         match trial::choose_receive_path() {
             Ok(Some(receive)) => {
-                choice.take(receive);
+                choice.apply(receive);
                 tracing::info!(?receive, "measured the receive mode for large frames");
                 if let Err(error) = trial::remember(state, receive) {
                     tracing::warn!(%error, "cannot cache the receive mode; it is measured again at the next start");
@@ -114,7 +114,7 @@ mod tests {
         let _jobs = FirstSeen::open(state.path()).unwrap();
         for receive in [ReceivePath::LowWater, ReceivePath::WaitAll] {
             trial::remember(state.path(), receive).unwrap();
-            let mode = Ways::open(state.path());
+            let mode = RecvMode::open(state.path());
             assert_eq!(mode.paths().receive(), receive);
             assert!(mode.line().contains("measured: "), "{}", mode.line());
         }

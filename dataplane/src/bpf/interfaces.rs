@@ -25,7 +25,7 @@ impl Host {
     ///
     /// # Errors
     /// Fails if `getifaddrs` fails.
-    pub(super) fn look(wanted: &Interfaces) -> Result<Self, nix::Error> {
+    pub(super) fn scan(wanted: &Interfaces) -> Result<Self, nix::Error> {
         let mut host = Self::default();
         for entry in getifaddrs()? {
             let Some(address) = entry.address else { continue };
@@ -34,7 +34,8 @@ impl Host {
             }
             let Some(link) = address.as_link_addr() else { continue };
             let Ok(index) = u32::try_from(link.ifindex()) else { continue };
-            let found = Interface { name: &entry.interface_name, flags: entry.flags, hardware: link.hatype() };
+            let found =
+                Interface { name: &entry.interface_name, flags: entry.flags, hardware: link.hatype() };
             if host.eligible.len() < INTERFACES_MAX && found.is_eligible(wanted) {
                 host.eligible.insert(index, entry.interface_name.clone());
             }
@@ -138,7 +139,7 @@ mod tests {
 
     #[test]
     fn addresses_of_this_host_are_found() {
-        let host = Host::look(&Interfaces::External).unwrap();
+        let host = Host::scan(&Interfaces::External).unwrap();
         assert!(host.addresses.contains(&IpAddr::from([127, 0, 0, 1])), "{host:?}");
     }
 }

@@ -16,7 +16,7 @@ use dwcp_abi::bpf::{Direction, GUARD_PROGRAM};
 use dwcp_sys::queueing::filters::Side;
 
 use super::order;
-use super::pins::{Held, Pins};
+use super::pins::{BpfLink, Pins};
 
 /// A program that is attached to interfaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,7 +91,7 @@ struct Attached {
 #[derive(Debug)]
 enum Link {
     /// A tcx link.
-    Held(Held),
+    Held(BpfLink),
     /// A clsact filter (kernels before 6.6).
     Filter(Filter),
 }
@@ -100,13 +100,13 @@ enum Link {
 #[derive(Debug)]
 struct Filter {
     link: Option<SchedClassifierLink>,
-    is_lasting: bool,
+    is_persistent: bool,
 }
 
 impl Drop for Filter {
     fn drop(&mut self) {
         let link = self.link.take();
-        if self.is_lasting {
+        if self.is_persistent {
             // The destructor would detach the filter. It owns no resource of this process, so nothing leaks.
             std::mem::forget(link);
         }
@@ -133,9 +133,9 @@ impl Interfaces {
         self.attached.values().flat_map(|attached| {
             attached.links.iter().map(|(&hook, link)| {
                 let persistence = match link {
-                    Link::Held(Held::Pinned(_)) => Some("pinned"),
-                    Link::Filter(Filter { is_lasting: true, .. }) => Some("persistent tc filter"),
-                    Link::Held(Held::Open(_)) | Link::Filter(_) => None,
+                    Link::Held(BpfLink::Pinned(_)) => Some("pinned"),
+                    Link::Filter(Filter { is_persistent: true, .. }) => Some("persistent tc filter"),
+                    Link::Held(BpfLink::Open(_)) | Link::Filter(_) => None,
                 };
                 (attached.name.as_str(), hook, persistence)
             })
@@ -144,7 +144,7 @@ impl Interfaces {
 
     /// Attaches `hooks` to the `eligible` interfaces and detaches everything else. Pins the attachments if `pins` is
     /// given.
-    pub(super) fn follow(
+    pub(super) fn reconcile(
         &mut self,
         ebpf: &mut Ebpf,
         eligible: BTreeMap<u32, String>,
@@ -161,11 +161,18 @@ impl Interfaces {
         }
         self.refused.retain(|index| eligible.contains_key(index));
         for (index, name) in eligible {
-            self.follow_one(ebpf, index, name, hooks, pins);
+            self.reconcile_one(ebpf, index, name, hooks, pins);
         }
     }
 
-    fn follow_one(&mut self, ebpf: &mut Ebpf, index: u32, name: String, hooks: &[Hook], pins: Option<&Pins>) {
+    fn reconcile_one(
+        &mut self,
+        ebpf: &mut Ebpf,
+        index: u32,
+        name: String,
+        hooks: &[Hook],
+        pins: Option<&Pins>,
+    ) {
         let is_new = !self.attached.contains_key(&index);
         let attached = self.attached.entry(index).or_insert(Attached { name, links: BTreeMap::new() });
         let unwanted: Vec<Hook> =
@@ -186,7 +193,11 @@ impl Interfaces {
                 }
                 Err(error) => {
                     let error = super::first_line(&*error);
-                    tracing::warn!(interface = attached.name, error, "cannot attach to the interface; its packets are not counted");
+                    tracing::warn!(
+                        interface = attached.name,
+                        error,
+                        "cannot attach to the interface; its packets are not counted"
+                    );
                     self.refused.insert(index);
                 }
             }
@@ -245,7 +256,7 @@ impl Interfaces {
                         }
                         (Link::Held(held), None) => Link::Held(held.unpinned()?),
                         (Link::Filter(mut filter), _) => {
-                            filter.is_lasting = pins.is_some();
+                            filter.is_persistent = pins.is_some();
                             Link::Filter(filter)
                         }
                     };
@@ -256,7 +267,7 @@ impl Interfaces {
     }
 
     /// Removes the pins of attachments that are no longer needed.
-    pub(super) fn sweep(&self, pins: &Pins) {
+    pub(super) fn remove_stale_pins(&self, pins: &Pins) {
         let wanted: BTreeSet<String> = self
             .attached
             .iter()
@@ -265,12 +276,12 @@ impl Interfaces {
         for name in
             pins.links().iter().filter(|name| *name != super::socket::PIN_NAME && !wanted.contains(*name))
         {
-            pins.forget_link(name);
+            pins.remove_link(name);
         }
     }
 
     /// Removes a previous process's filters that are no longer needed.
-    pub(super) fn sweep_filters(&self) {
+    pub(super) fn remove_stale_filters(&self) {
         for attached in self.attached.values().filter(|_| self.by_filters) {
             let unwanted = Hook::ALL.into_iter().filter(|hook| !attached.links.contains_key(hook));
             unwanted.for_each(|hook| remove_filter(&attached.name, hook));
@@ -279,7 +290,7 @@ impl Interfaces {
 }
 
 /// Removes DWCP's filters from all interfaces, including those of previous processes.
-pub(super) fn forget_filters() {
+pub(super) fn remove_filters() {
     let interfaces = match nix::net::if_::if_nameindex() {
         Ok(interfaces) => interfaces,
         Err(error) => {
@@ -311,7 +322,7 @@ fn attach(ebpf: &mut Ebpf, hook: Hook, target: Target<'_>, pins: Option<&Pins>) 
     let Target { index, name, by_filters } = target;
     if by_filters {
         let link = Some(attach_filter(program, hook, name)?);
-        return Ok(Link::Filter(Filter { link, is_lasting: pins.is_some() }));
+        return Ok(Link::Filter(Filter { link, is_persistent: pins.is_some() }));
     }
     let pin = pins.map(|pins| pins.link(&hook.pin_name(index)));
     let earlier = pin.as_ref().and_then(|pin| PinnedLink::from_pin(pin).ok()).map(FdLink::from);
@@ -334,7 +345,7 @@ fn attach(ebpf: &mut Ebpf, hook: Hook, target: Target<'_>, pins: Option<&Pins>) 
             TcAttachOptions::TcxOrder(LinkOrder::first()),
         )?,
     };
-    let held = Held::Open(FdLink::try_from(program.take_link(id)?)?);
+    let held = BpfLink::Open(FdLink::try_from(program.take_link(id)?)?);
     match &pin {
         Some(pin) => Ok(Link::Held(held.pinned(pin).ok_or("cannot pin the attachment")?)),
         None => Ok(Link::Held(held)),
@@ -388,7 +399,7 @@ type AttachError = Box<dyn std::error::Error>;
 fn detach(link: Link) {
     match link {
         Link::Held(held) => drop(held.unpinned()),
-        Link::Filter(mut filter) => filter.is_lasting = false,
+        Link::Filter(mut filter) => filter.is_persistent = false,
     }
 }
 

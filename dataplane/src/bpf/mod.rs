@@ -115,7 +115,7 @@ pub fn forget((root, node): &(PathBuf, String)) {
     let Ok(pins) = pins::Pins::new(root, node) else { return };
     // Filters persist only together with pins. If this node has no pins, any filters belong to another node.
     if pins.remove() {
-        links::forget_filters();
+        links::remove_filters();
     }
 }
 

@@ -27,30 +27,29 @@ impl Pins {
         let existing = root.ancestors().find(|ancestor| ancestor.exists());
         let kind = existing.and_then(|existing| statfs(existing).ok()).map(|found| found.filesystem_type());
         if kind != Some(BPF_FS_MAGIC) {
-            let text =
-                "is not on a bpf file system, so pacing stops when the dataplane exits; run `mount -t bpf bpf /sys/fs/bpf`";
+            let text = "is not on a bpf file system, so pacing stops when the dataplane exits; run `mount -t bpf bpf /sys/fs/bpf`";
             return Err(format!("{} {text}", root.display()));
         }
         Ok(Self { node: root.join(node) })
     }
 
-    pub(super) fn folder(&self) -> PathBuf {
+    pub(super) fn directory(&self) -> PathBuf {
         self.node.join(format!("v{LAYOUT_VERSION}"))
     }
 
     /// Path of a map's pin.
     pub(super) fn map(&self, name: &str) -> PathBuf {
-        self.folder().join("maps").join(name)
+        self.directory().join("maps").join(name)
     }
 
     /// Path of a link's pin.
     pub(super) fn link(&self, name: &str) -> PathBuf {
-        self.folder().join("links").join(name)
+        self.directory().join("links").join(name)
     }
 
     /// Whether pins of this layout version exist.
     pub(super) fn exist(&self) -> bool {
-        self.folder().join("maps").is_dir()
+        self.directory().join("maps").is_dir()
     }
 
     /// Creates the directories.
@@ -58,25 +57,25 @@ impl Pins {
     /// # Errors
     /// Fails without permission.
     pub(super) fn create(&self) -> io::Result<()> {
-        fs::create_dir_all(self.folder().join("maps"))?;
-        fs::create_dir_all(self.folder().join("links"))
+        fs::create_dir_all(self.directory().join("maps"))?;
+        fs::create_dir_all(self.directory().join("links"))
     }
 
     /// Names of the links that are pinned.
     pub(super) fn links(&self) -> Vec<String> {
-        let Ok(entries) = fs::read_dir(self.folder().join("links")) else { return Vec::new() };
+        let Ok(entries) = fs::read_dir(self.directory().join("links")) else { return Vec::new() };
         entries.take(LINKS_MAX).flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect()
     }
 
     /// Removes a link's pin. The program is detached unless a process still holds the link.
-    pub(super) fn forget_link(&self, name: &str) {
+    pub(super) fn remove_link(&self, name: &str) {
         remove_pin(&self.link(name));
     }
 
     /// Removes the pins of other layout versions.
-    pub(super) fn sweep_other_layouts(&self) {
+    pub(super) fn remove_other_layouts(&self) {
         let Ok(entries) = fs::read_dir(&self.node) else { return };
-        for entry in entries.flatten().filter(|entry| entry.path() != self.folder()) {
+        for entry in entries.flatten().filter(|entry| entry.path() != self.directory()) {
             tracing::info!(folder = %entry.path().display(), "removing the pins of another version");
             remove_tree(&entry.path());
         }
@@ -92,14 +91,14 @@ impl Pins {
 
 /// An attachment that this process holds.
 #[derive(Debug)]
-pub(super) enum Held {
+pub(super) enum BpfLink {
     /// Detached when this process exits.
     Open(FdLink),
     /// Stays until its pin is removed.
     Pinned(PinnedLink),
 }
 
-impl Held {
+impl BpfLink {
     /// Pins the link, replacing any pin at `path`. On failure the link is dropped and `None` is returned.
     pub(super) fn pinned(self, path: &Path) -> Option<Self> {
         let Self::Open(link) = self else { return Some(self) };

@@ -35,7 +35,7 @@ impl Policy {
 
     /// The effective policy. A disabled policy keeps only its cgroup, whose connections get their original rates back.
     #[must_use]
-    pub(super) fn in_force(&self) -> Self {
+    pub(super) fn effective(&self) -> Self {
         if !self.is_off {
             return self.clone();
         }

@@ -18,7 +18,7 @@ use dwcp_abi::bpf::{
 use super::{
     CoreCounters, FlowReading, GuardMode, GuardPolicy, Options, Policy, Snapshot, Unavailable, flows, guard,
     interfaces::Host,
-    links::{Hook, Interfaces, forget_filters},
+    links::{Hook, Interfaces, remove_filters},
     log::ToTracing,
     pins::Pins,
     report::{Report, State},
@@ -36,8 +36,8 @@ pub struct Programs {
     interfaces: Interfaces,
     socket: Attachment,
     pins: Result<Pins, String>,
-    is_lasting: bool,
-    wants_lasting: bool,
+    is_persistent: bool,
+    wants_persistent: bool,
     guard: Result<bool, String>,
     policy: Policy,
     /// Until the first policy has been applied, the previous process's guard may still be attached.
@@ -49,7 +49,7 @@ pub struct Programs {
     arrays: Arrays,
     fq: BTreeSet<u32>,
     meter: flows::Meter,
-    complaints: Vec<String>,
+    warnings: Vec<String>,
 }
 
 impl Programs {
@@ -64,7 +64,7 @@ impl Programs {
             None => Err("pinning is not requested".to_owned()),
         };
         let earlier = pins.as_ref().ok().filter(|pins| pins.exist() && pins_are_compatible(&options, pins));
-        let (mut ebpf, is_lasting) = match load_object(&options, earlier) {
+        let (mut ebpf, is_persistent) = match load_object(&options, earlier) {
             Ok(ebpf) => (ebpf, earlier.is_some()),
             Err(error) => {
                 // The verifier can reject pinned maps even if their sizes match.
@@ -89,21 +89,21 @@ impl Programs {
             interfaces: Interfaces::new(options.by_filters),
             socket: Attachment::Off("no policy received yet".to_owned()),
             pins,
-            is_lasting,
-            wants_lasting: is_lasting,
+            is_persistent,
+            wants_persistent: is_persistent,
             guard: Ok(false),
             policy: Policy::default(),
             has_policy: false,
             groups: Vec::new(),
             known: BTreeSet::new(),
             rules: GuardRules::default(),
-            arrays: Arrays::new(if is_lasting { Maps::TakenOver } else { Maps::New }),
+            arrays: Arrays::new(if is_persistent { Maps::Adopted } else { Maps::New }),
             fq: BTreeSet::new(),
             meter: flows::Meter::default(),
-            complaints: Vec::new(),
+            warnings: Vec::new(),
             options,
         };
-        if !is_lasting {
+        if !is_persistent {
             // Pinned maps keep their contents until the first policy arrives.
             programs.write_tables()?;
         }
@@ -119,27 +119,27 @@ impl Programs {
     /// # Errors
     /// [`Unavailable::Map`].
     pub fn apply(&mut self, policy: &Policy) -> Result<(), Unavailable> {
-        self.policy = policy.in_force();
+        self.policy = policy.effective();
         self.write_tables()?;
         self.set_guard(self.policy.guard)?;
-        self.wants_lasting = self.policy.is_lasting();
-        self.set_lasting(self.wants_lasting);
+        self.wants_persistent = self.policy.is_lasting();
+        self.set_persistent(self.wants_persistent);
         self.attach_socket();
         self.refresh();
         match &self.pins {
-            Ok(pins) if self.is_lasting => {
-                self.interfaces.sweep(pins);
-                pins.sweep_other_layouts();
+            Ok(pins) if self.is_persistent => {
+                self.interfaces.remove_stale_pins(pins);
+                pins.remove_other_layouts();
             }
             Ok(pins) => {
                 // A previous process may have left filters on interfaces that this one never attached to.
                 if pins.remove() && self.policy.is_off {
-                    forget_filters();
+                    remove_filters();
                 }
             }
             Err(_) => {}
         }
-        self.interfaces.sweep_filters();
+        self.interfaces.remove_stale_filters();
         self.has_policy = true;
         Ok(())
     }
@@ -174,7 +174,7 @@ impl Programs {
         if let Some(logger) = &mut self.logger {
             logger.flush();
         }
-        let host = match Host::look(&self.options.interfaces) {
+        let host = match Host::scan(&self.options.interfaces) {
             Ok(host) => host,
             Err(error) => {
                 tracing::warn!(%error, "cannot list interfaces; keeping the current attachments");
@@ -184,15 +184,15 @@ impl Programs {
         let eligible = if self.policy.is_off { BTreeMap::new() } else { host.eligible };
         let is_guarding = matches!(self.guard, Ok(true));
         let hooks = Hook::ALL.into_iter().filter(|hook| *hook != Hook::Guard || is_guarding);
-        let pins = self.pins.as_ref().ok().filter(|_| self.is_lasting);
-        self.interfaces.follow(&mut self.ebpf, eligible, &hooks.collect::<Vec<_>>(), pins);
+        let pins = self.pins.as_ref().ok().filter(|_| self.is_persistent);
+        self.interfaces.reconcile(&mut self.ebpf, eligible, &hooks.collect::<Vec<_>>(), pins);
         if self.has_policy {
             self.interfaces.check_order(&mut self.ebpf);
         }
         if self.socket.is_stale() {
             self.attach_socket();
         }
-        if let Err(error) = self.follow(&host.addresses) {
+        if let Err(error) = self.update_host(&host.addresses) {
             tracing::warn!(%error, "cannot update the host's addresses and interfaces in the eBPF maps");
         }
     }
@@ -270,14 +270,14 @@ impl Programs {
             interfaces: &self.interfaces,
             socket: &self.socket,
             pins: self.pins.as_ref().map_err(String::as_str),
-            is_lasting: self.is_lasting,
-            wants_lasting: self.wants_lasting,
+            is_persistent: self.is_persistent,
+            wants_persistent: self.wants_persistent,
             guard: self.guard.as_ref().map_err(String::as_str),
             guarded: self.guarded().unwrap_or_default(),
             fq: self.fq.len(),
             uses_departure,
             departures: self.departures().unwrap_or_default(),
-            complaints: &self.complaints,
+            warnings: &self.warnings,
         })
     }
 
@@ -302,7 +302,7 @@ impl Programs {
     }
 
     fn attach_socket(&mut self) {
-        let pins = self.pins.as_ref().ok().filter(|_| self.is_lasting);
+        let pins = self.pins.as_ref().ok().filter(|_| self.is_persistent);
         self.socket.set(&mut self.ebpf, self.policy.cgroup.as_deref(), pins);
     }
 
@@ -310,8 +310,8 @@ impl Programs {
         // Resolve the ids before writing the tables, so that the next refresh detects a concurrent change.
         self.groups = tables::groups(&self.policy);
         let (policy, ports) = (&self.policy, &self.options.ports);
-        self.complaints = tables::write(&mut self.ebpf, policy, ports, &mut self.arrays)?;
-        for complaint in &self.complaints {
+        self.warnings = tables::write(&mut self.ebpf, policy, ports, &mut self.arrays)?;
+        for complaint in &self.warnings {
             tracing::warn!(complaint, "a selector is not fully applied");
         }
         Ok(())
@@ -344,12 +344,12 @@ impl Programs {
     }
 
     /// Pins or unpins everything.
-    fn set_lasting(&mut self, is_lasting: bool) {
+    fn set_persistent(&mut self, is_persistent: bool) {
         let Ok(pins) = &self.pins else { return };
-        if is_lasting == self.is_lasting {
+        if is_persistent == self.is_persistent {
             return;
         }
-        if is_lasting {
+        if is_persistent {
             let pinned = pins.create().map_err(|error| error.to_string()).and_then(|()| {
                 self.ebpf.maps().filter(|(name, _)| is_shared(name)).try_for_each(|(name, map)| {
                     map.pin(pins.map(name)).map_err(|error| format!("{name}: {error}"))
@@ -362,14 +362,14 @@ impl Programs {
                 return;
             }
         }
-        self.is_lasting = is_lasting;
-        let pins = Some(pins).filter(|_| is_lasting);
+        self.is_persistent = is_persistent;
+        let pins = Some(pins).filter(|_| is_persistent);
         self.interfaces.set_pins(pins);
         self.socket.set_pins(pins);
     }
 
     /// Updates the maps with the host's addresses, cgroups and `fq` interfaces.
-    fn follow(&mut self, addresses: &BTreeSet<IpAddr>) -> Result<(), Unavailable> {
+    fn update_host(&mut self, addresses: &BTreeSet<IpAddr>) -> Result<(), Unavailable> {
         self.arrays.set_local(&mut self.ebpf, addresses)?;
         if tables::groups(&self.policy) != self.groups {
             self.write_tables()?;

@@ -10,7 +10,7 @@ use dwcp_abi::bpf::{DepartureCounter, Guarded};
 
 use super::{
     links::Interfaces,
-    pins::{Held, Pins},
+    pins::{BpfLink, Pins},
     socket::Attachment,
 };
 
@@ -26,15 +26,15 @@ pub(super) struct State<'a> {
     pub(super) interfaces: &'a Interfaces,
     pub(super) socket: &'a Attachment,
     pub(super) pins: Result<&'a Pins, &'a str>,
-    pub(super) is_lasting: bool,
+    pub(super) is_persistent: bool,
     /// The policy has settings that should outlive this process.
-    pub(super) wants_lasting: bool,
+    pub(super) wants_persistent: bool,
     pub(super) guard: Result<&'a bool, &'a str>,
     pub(super) guarded: [u64; Guarded::COUNT as usize],
     pub(super) fq: usize,
     pub(super) uses_departure: bool,
     pub(super) departures: [u64; DepartureCounter::COUNT as usize],
-    pub(super) complaints: &'a [String],
+    pub(super) warnings: &'a [String],
 }
 
 impl Report {
@@ -66,7 +66,7 @@ impl Report {
         report.departures(state);
         report.guard(state);
         report.pins(state);
-        for complaint in state.complaints {
+        for complaint in state.warnings {
             report.line("trouble", "selector", complaint);
         }
         report
@@ -111,7 +111,7 @@ impl Report {
         }
         match state.socket {
             Attachment::On { cgroup, link, .. } => {
-                let persistence = if matches!(link, Held::Pinned(_)) { ", pinned" } else { "" };
+                let persistence = if matches!(link, BpfLink::Pinned(_)) { ", pinned" } else { "" };
                 let detail = format!("cgroup {}{persistence}", cgroup.display());
                 self.line("attached", dwcp_abi::bpf::SOCKET_PROGRAM, &detail);
             }
@@ -154,10 +154,10 @@ impl Report {
     }
 
     fn pins(&mut self, state: &State<'_>) {
-        match (state.pins, state.is_lasting) {
-            (Ok(pins), true) => self.line("pins", "yes", &pins.folder().display().to_string()),
+        match (state.pins, state.is_persistent) {
+            (Ok(pins), true) => self.line("pins", "yes", &pins.directory().display().to_string()),
             (Ok(_), false) => self.line("pins", "none", "the policy has nothing to persist"),
-            (Err(reason), _) if state.wants_lasting => self.line("trouble", "pins", reason),
+            (Err(reason), _) if state.wants_persistent => self.line("trouble", "pins", reason),
             (Err(reason), _) => self.line("pins", "none", reason),
         }
     }

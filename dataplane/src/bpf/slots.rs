@@ -10,7 +10,7 @@ use super::{
 
 /// One array map.
 #[derive(Debug)]
-pub(super) struct Slots<V> {
+pub(super) struct SparseArray<V> {
     map: &'static str,
     length: u32,
     /// The entries last written; `None` if the contents are unknown, after adopting the map or a failed write.
@@ -23,10 +23,10 @@ pub(super) enum Maps {
     /// Newly created and empty.
     New,
     /// Adopted from a previous process.
-    TakenOver,
+    Adopted,
 }
 
-impl<V: Pod + Default + PartialEq> Slots<V> {
+impl<V: Pod + Default + PartialEq> SparseArray<V> {
     pub(super) fn new(maps: Maps, map: &'static str, length: u32) -> Self {
         Self { map, length, written: (maps == Maps::New).then(BTreeMap::new) }
     }

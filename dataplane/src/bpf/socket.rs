@@ -10,7 +10,7 @@ use dwcp_abi::bpf::SOCKET_PROGRAM;
 
 use super::{
     cgroup,
-    pins::{Held, Pins},
+    pins::{BpfLink, Pins},
 };
 
 /// The socket program's attachment state.
@@ -22,7 +22,7 @@ pub(super) enum Attachment {
         cgroup: PathBuf,
         /// The cgroup id, which changes if the cgroup is recreated.
         id: u64,
-        link: Held,
+        link: BpfLink,
     },
     /// This cgroup does not exist.
     Missing(PathBuf),
@@ -57,7 +57,7 @@ impl Attachment {
         match attach(ebpf, &directory) {
             Ok(link) => {
                 tracing::info!(cgroup = %directory.display(), "connections are tracked and paced per class");
-                *self = Self::On { cgroup: directory, id, link: Held::Open(link) };
+                *self = Self::On { cgroup: directory, id, link: BpfLink::Open(link) };
                 self.set_pins(pins);
             }
             Err(error) => self.off(format!("{}: {}", directory.display(), super::first_line(&*error))),

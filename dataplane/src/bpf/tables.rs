@@ -19,16 +19,16 @@ use dwcp_abi::bpf::{
 
 use super::{
     Policy, Selector, Unavailable, cgroup,
-    slots::{Maps, Slots},
+    slots::{Maps, SparseArray},
 };
 
 /// The large arrays.
 #[derive(Debug)]
 pub(super) struct Arrays {
-    ports: Slots<u64>,
-    known: Slots<[u32; 4]>,
-    local: Slots<[u32; 4]>,
-    fq: Slots<u32>,
+    ports: SparseArray<u64>,
+    known: SparseArray<[u32; 4]>,
+    local: SparseArray<[u32; 4]>,
+    fq: SparseArray<u32>,
 }
 
 /// The desired contents of the tables.
@@ -53,10 +53,10 @@ impl Tables {
 impl Arrays {
     pub(super) fn new(maps: Maps) -> Self {
         Self {
-            ports: Slots::new(maps, PORTS_MAP, PORTS_LENGTH),
-            known: Slots::new(maps, KNOWN_MAP, KNOWN_LENGTH),
-            local: Slots::new(maps, LOCAL_MAP, LOCAL_LENGTH),
-            fq: Slots::new(maps, FQ_MAP, FQ_LENGTH),
+            ports: SparseArray::new(maps, PORTS_MAP, PORTS_LENGTH),
+            known: SparseArray::new(maps, KNOWN_MAP, KNOWN_LENGTH),
+            local: SparseArray::new(maps, LOCAL_MAP, LOCAL_LENGTH),
+            fq: SparseArray::new(maps, FQ_MAP, FQ_LENGTH),
         }
     }
 
@@ -300,7 +300,10 @@ mod tests {
         assert!(warnings(&policy).is_empty());
         policy.classes[Class::Tunnel as usize].flow_bytes_per_s = 1;
         let messages = warnings(&policy);
-        assert!(messages.len() == 1 && messages[0].contains("flow_rate and congestion of tunnel"), "{messages:?}");
+        assert!(
+            messages.len() == 1 && messages[0].contains("flow_rate and congestion of tunnel"),
+            "{messages:?}"
+        );
     }
 
     #[test]

@@ -14,7 +14,7 @@ use crate::listeners::Listeners;
 
 /// One listening address.
 #[derive(Debug)]
-pub(super) struct Gate {
+pub(super) struct Acceptor {
     listener: TcpListener,
     pause: Option<Pause>,
 }
@@ -27,17 +27,17 @@ struct Pause {
 
 /// The result of one `accept` call.
 #[derive(Debug)]
-pub(super) enum Arrival {
+pub(super) enum AcceptResult {
     Connection(TcpStream, SocketAddr),
     /// No connection is pending.
-    Nobody,
+    WouldBlock,
     /// The connection was aborted, or its socket could not be configured.
     Lost(io::Error),
     /// The process is out of resources, so the listener is paused.
     Paused(io::Error),
 }
 
-impl Gate {
+impl Acceptor {
     pub(super) fn open(address: SocketAddr, listeners: &Listeners) -> io::Result<Self> {
         Ok(Self { listener: listeners.listen_dual_stack(address)?, pause: None })
     }
@@ -55,28 +55,28 @@ impl Gate {
         self.pause.map(|pause| pause.until).filter(|until| *until > now)
     }
 
-    pub(super) fn accept(&mut self, now: Instant, options: &SocketOptions) -> Arrival {
+    pub(super) fn accept(&mut self, now: Instant, options: &SocketOptions) -> AcceptResult {
         match self.listener.accept() {
             Ok((stream, remote)) => {
                 self.pause = None;
                 match socket::prepare_accepted(&stream, options) {
-                    Ok(()) => Arrival::Connection(stream, canonical(remote)),
-                    Err(error) => Arrival::Lost(error),
+                    Ok(()) => AcceptResult::Connection(stream, canonical(remote)),
+                    Err(error) => AcceptResult::Lost(error),
                 }
             }
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Arrival::Nobody,
-            Err(error) if is_shortage(&error) => {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => AcceptResult::WouldBlock,
+            Err(error) if is_resource_exhaustion(&error) => {
                 let length = self.pause.map_or(PAUSE_MIN, |pause| (pause.length * 2).min(PAUSE_MAX));
                 self.pause = Some(Pause { until: now + length, length });
-                Arrival::Paused(error)
+                AcceptResult::Paused(error)
             }
             // accept(2) also reports errors of the new connection; the next one may succeed.
-            Err(error) => Arrival::Lost(error),
+            Err(error) => AcceptResult::Lost(error),
         }
     }
 }
 
-impl AsFd for Gate {
+impl AsFd for Acceptor {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.listener.as_fd()
     }
@@ -92,7 +92,7 @@ pub(super) fn source_of(remote: SocketAddr) -> IpAddr {
 }
 
 /// Whether the error means that the process or the host is out of file descriptors or memory.
-pub(crate) fn is_shortage(error: &io::Error) -> bool {
+pub(crate) fn is_resource_exhaustion(error: &io::Error) -> bool {
     let shortages = [Errno::EMFILE, Errno::ENFILE, Errno::ENOBUFS, Errno::ENOMEM];
     error.raw_os_error().is_some_and(|code| shortages.contains(&Errno::from_raw(code)))
 }
@@ -116,11 +116,11 @@ mod tests {
 
     #[test]
     fn an_ipv4_client_of_a_dual_stack_listener_has_an_ipv4_address() {
-        let mut gate = Gate::open("[::]:0".parse().unwrap(), &Listeners::default()).unwrap();
+        let mut gate = Acceptor::open("[::]:0".parse().unwrap(), &Listeners::default()).unwrap();
         let client = TcpStream::connect(("127.0.0.1", gate.address().unwrap().port())).unwrap();
         gate.listener.set_nonblocking(false).unwrap();
         let arrival = gate.accept(Instant::now(), &SocketOptions::default());
-        let Arrival::Connection(_, remote) = arrival else { panic!("{arrival:?}") };
+        let AcceptResult::Connection(_, remote) = arrival else { panic!("{arrival:?}") };
         assert_eq!(remote, client.local_addr().unwrap());
     }
 }

@@ -7,7 +7,7 @@ use nix::poll::PollFlags;
 use super::Direction;
 use super::dial::Dial;
 use super::handshake::{Handshake, Progress};
-use super::parting::Parting;
+use super::parting::Linger;
 use super::plan::PeerName;
 
 /// A connecting socket and its remote address.
@@ -27,7 +27,7 @@ pub(super) enum Origin {
     Dialled(Dial),
     Accepted,
     /// The failure has already been reported.
-    Over(Direction),
+    Failed(Direction),
 }
 
 pub(super) enum Phase {
@@ -36,13 +36,13 @@ pub(super) enum Phase {
         until: Instant,
         others: Vec<Connecting>,
     },
-    Greeting {
+    Handshake {
         handshake: Box<Handshake>,
         wanted: Progress,
         /// When to report that the peer has not responded; `None` if that was already reported or is not needed.
         silent: Option<Instant>,
     },
-    Parting(Parting),
+    Linger(Linger),
 }
 
 impl Attempt {
@@ -54,14 +54,14 @@ impl Attempt {
     pub(super) fn due(&self) -> Instant {
         match self.phase {
             Phase::Connecting { until, .. } => until.min(self.deadline),
-            Phase::Greeting { silent, .. } => silent.unwrap_or(self.deadline).min(self.deadline),
-            Phase::Parting(_) => self.deadline,
+            Phase::Handshake { silent, .. } => silent.unwrap_or(self.deadline).min(self.deadline),
+            Phase::Linger(_) => self.deadline,
         }
     }
 
     /// Suppresses the no-response report, because another connection to this peer has made it.
-    pub(super) fn forget_silence(&mut self, of: &PeerName) {
-        if let (Origin::Dialled(dial), Phase::Greeting { silent, .. }) = (&self.origin, &mut self.phase)
+    pub(super) fn cancel_silence_report(&mut self, of: &PeerName) {
+        if let (Origin::Dialled(dial), Phase::Handshake { silent, .. }) = (&self.origin, &mut self.phase)
             && dial.peer.name == *of
         {
             *silent = None;
@@ -75,7 +75,7 @@ impl Attempt {
 
     /// Whether it waits for another thread instead of its socket.
     pub(super) fn awaits_task(&self) -> bool {
-        matches!(self.phase, Phase::Greeting { wanted: Progress::Task, .. })
+        matches!(self.phase, Phase::Handshake { wanted: Progress::Task, .. })
     }
 
     /// The remote addresses of the sockets.
@@ -87,19 +87,19 @@ impl Attempt {
     fn others(&self) -> &[Connecting] {
         match &self.phase {
             Phase::Connecting { others, .. } => others,
-            Phase::Greeting { .. } | Phase::Parting(_) => &[],
+            Phase::Handshake { .. } | Phase::Linger(_) => &[],
         }
     }
 
     pub(super) fn interest(&self) -> PollFlags {
         match &self.phase {
-            Phase::Connecting { .. } | Phase::Greeting { wanted: Progress::Writable, .. } => {
+            Phase::Connecting { .. } | Phase::Handshake { wanted: Progress::Writable, .. } => {
                 PollFlags::POLLOUT
             }
-            Phase::Greeting { wanted: Progress::Readable | Progress::Complete, .. } | Phase::Parting(_) => {
+            Phase::Handshake { wanted: Progress::Readable | Progress::Complete, .. } | Phase::Linger(_) => {
                 PollFlags::POLLIN
             }
-            Phase::Greeting { wanted: Progress::Task, .. } => PollFlags::empty(),
+            Phase::Handshake { wanted: Progress::Task, .. } => PollFlags::empty(),
         }
     }
 }
@@ -109,7 +109,7 @@ impl Origin {
         match self {
             Self::Dialled(_) => Direction::Dialled,
             Self::Accepted => Direction::Accepted,
-            Self::Over(direction) => *direction,
+            Self::Failed(direction) => *direction,
         }
     }
 }

@@ -15,7 +15,7 @@ pub struct Counters {
     pauses: AtomicU64,
     paused_ns: AtomicU64,
     half_open: AtomicU64,
-    turns: AtomicU64,
+    iterations: AtomicU64,
 }
 
 /// A copy of the [`Counters`].
@@ -41,7 +41,7 @@ pub struct Figures {
 
 /// The counter that a failed connection is added to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum FailureKind {
     Failed,
     TimedOut,
     Refused,
@@ -65,28 +65,28 @@ impl Counters {
 
     /// Iterations of the event loop. It runs at least once a second, so an unchanged value means that it hangs.
     #[must_use]
-    pub fn turns(&self) -> u64 {
-        self.turns.load(Relaxed)
+    pub fn iterations(&self) -> u64 {
+        self.iterations.load(Relaxed)
     }
 
-    pub(super) fn count_turn(&self) {
-        self.turns.fetch_add(1, Relaxed);
+    pub(super) fn count_iteration(&self) {
+        self.iterations.fetch_add(1, Relaxed);
     }
 
     pub(super) fn count_success(&self) {
         self.succeeded.fetch_add(1, Relaxed);
     }
 
-    pub(super) fn count(&self, verdict: Verdict) {
+    pub(super) fn count(&self, verdict: FailureKind) {
         let counter = match verdict {
-            Verdict::Failed => &self.failed,
-            Verdict::TimedOut => &self.timed_out,
-            Verdict::Refused => &self.refused,
+            FailureKind::Failed => &self.failed,
+            FailureKind::TimedOut => &self.timed_out,
+            FailureKind::Refused => &self.refused,
         };
         counter.fetch_add(1, Relaxed);
     }
 
-    pub(super) fn count_turned_away(&self) {
+    pub(super) fn count_over_limit(&self) {
         self.turned_away.fetch_add(1, Relaxed);
     }
 

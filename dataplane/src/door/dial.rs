@@ -13,7 +13,7 @@ use super::resolve::{Resolved, Resolver};
 
 /// A request with lanes that have not been started.
 #[derive(Debug)]
-pub(super) struct Waiting {
+pub(super) struct QueuedDial {
     id: u64,
     pub(super) peer: Arc<PlanPeer>,
     pub(super) token: u64,
@@ -45,7 +45,7 @@ pub(super) struct Dial {
 /// A FIFO queue of requests, subject to the per-peer limit.
 #[derive(Debug, Default)]
 pub(super) struct DialQueue {
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<QueuedDial>,
     next_id: u64,
     /// The address of the latest successful dial to each peer.
     preferred: BTreeMap<PeerName, SocketAddr>,
@@ -65,13 +65,13 @@ impl DialQueue {
             Err(_) => Resolution::Needed,
         };
         let peer = Arc::new(peer);
-        self.waiting.push_back(Waiting { id, peer, token, purpose, lanes, resolution, resolve_by });
+        self.waiting.push_back(QueuedDial { id, peer, token, purpose, lanes, resolution, resolve_by });
     }
 
     /// Starts DNS lookups and collects their results. Returns the requests whose lookup failed.
-    pub(super) fn resolve(&mut self, resolver: &mut Resolver) -> Vec<(Waiting, io::Error)> {
+    pub(super) fn resolve(&mut self, resolver: &mut Resolver) -> Vec<(QueuedDial, io::Error)> {
         let mut failed = Vec::new();
-        while let Some(Resolved { order, addresses }) = resolver.take() {
+        while let Some(Resolved { request: order, addresses }) = resolver.take() {
             let Some(at) = self.waiting.iter().position(|waiting| waiting.id == order) else { continue };
             match addresses {
                 Ok(addresses) => self.waiting[at].resolution = Resolution::Known(addresses),
@@ -79,7 +79,7 @@ impl DialQueue {
             }
         }
         for waiting in &mut self.waiting {
-            if !matches!(waiting.resolution, Resolution::Needed) || !resolver.has_room() {
+            if !matches!(waiting.resolution, Resolution::Needed) || !resolver.has_capacity() {
                 continue;
             }
             match resolver.start(waiting.id, waiting.peer.address.clone()) {
@@ -130,17 +130,17 @@ impl DialQueue {
     }
 
     /// Removes the requests whose lookup timed out.
-    pub(super) fn take_overdue(&mut self, now: Instant) -> Vec<Waiting> {
+    pub(super) fn take_overdue(&mut self, now: Instant) -> Vec<QueuedDial> {
         self.take_if(|waiting| !waiting.is_resolved() && waiting.resolve_by <= now)
     }
 
     /// Removes all requests for a peer that proved unreachable.
-    pub(super) fn take_of_peer(&mut self, peer: &PeerName) -> Vec<Waiting> {
+    pub(super) fn take_of_peer(&mut self, peer: &PeerName) -> Vec<QueuedDial> {
         self.take_if(|waiting| waiting.peer.name == *peer)
     }
 
     /// Removes all requests.
-    pub(super) fn take_all(&mut self) -> Vec<Waiting> {
+    pub(super) fn take_all(&mut self) -> Vec<QueuedDial> {
         self.take_if(|_| true)
     }
 
@@ -150,7 +150,7 @@ impl DialQueue {
         unresolved.map(|waiting| waiting.resolve_by).min()
     }
 
-    fn take_if(&mut self, matches: impl Fn(&Waiting) -> bool) -> Vec<Waiting> {
+    fn take_if(&mut self, matches: impl Fn(&QueuedDial) -> bool) -> Vec<QueuedDial> {
         let all = std::mem::take(&mut self.waiting);
         let (taken, kept): (VecDeque<_>, VecDeque<_>) = all.into_iter().partition(matches);
         self.waiting = kept;
@@ -158,7 +158,7 @@ impl DialQueue {
     }
 }
 
-impl Waiting {
+impl QueuedDial {
     fn is_resolved(&self) -> bool {
         matches!(self.resolution, Resolution::Known(_))
     }

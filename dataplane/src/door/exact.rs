@@ -6,7 +6,7 @@ use crate::record::{BODY_MAX, HEADER_LENGTH};
 
 /// Reads records one by one.
 #[derive(Debug, Default)]
-pub(super) struct ExactReader {
+pub(super) struct RecordReader {
     record: Vec<u8>,
     total: usize,
 }
@@ -22,7 +22,7 @@ pub(super) enum Step<'a> {
 
 /// Why a record could not be read.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ExactError {
+pub(super) enum RecordReadError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error("closed by the other end")]
@@ -30,12 +30,12 @@ pub(super) enum ExactError {
     #[error("the received data is not TLS")]
     NotTls,
     #[error("more than {HANDSHAKE_BYTES_MAX} bytes before the handshake was complete")]
-    TooMuch,
+    TooLong,
 }
 
-impl ExactReader {
+impl RecordReader {
     /// Continues reading, at most to the end of the current record.
-    pub(super) fn read(&mut self, stream: &mut impl Read) -> Result<Step<'_>, ExactError> {
+    pub(super) fn read(&mut self, stream: &mut impl Read) -> Result<Step<'_>, RecordReadError> {
         if self.record.len() >= HEADER_LENGTH && self.record.len() == self.wanted()? {
             self.record.clear();
         }
@@ -49,14 +49,14 @@ impl ExactReader {
             let read = stream.read(&mut self.record[have..]);
             self.record.truncate(have + *read.as_ref().unwrap_or(&0));
             match read {
-                Ok(0) => return Err(ExactError::Closed),
+                Ok(0) => return Err(RecordReadError::Closed),
                 Ok(count) => self.total += count,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(Step::Waiting),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error.into()),
             }
             if self.total > HANDSHAKE_BYTES_MAX {
-                return Err(ExactError::TooMuch);
+                return Err(RecordReadError::TooLong);
             }
         }
     }
@@ -67,12 +67,12 @@ impl ExactReader {
     }
 
     /// The length to read up to: the header until it is complete, then the whole record.
-    fn wanted(&self) -> Result<usize, ExactError> {
+    fn wanted(&self) -> Result<usize, RecordReadError> {
         let Some(header) = self.record.first_chunk::<HEADER_LENGTH>() else { return Ok(HEADER_LENGTH) };
         let [content_type, major, _, high, low] = *header;
         let length = usize::from(u16::from_be_bytes([high, low]));
         if !CONTENT_TYPES.contains(&content_type) || major != 3 || length == 0 || length > BODY_MAX {
-            return Err(ExactError::NotTls);
+            return Err(RecordReadError::NotTls);
         }
         Ok(HEADER_LENGTH + length)
     }
@@ -119,7 +119,7 @@ mod tests {
         let stream = [record(22, 300), record(20, 1), record(23, BODY_MAX), vec![1, 2, 3]].concat();
         for step in [1, 4, 7, 1000, usize::MAX] {
             let mut trickle = Trickle { bytes: &stream, step, blocked: false };
-            let mut reader = ExactReader::default();
+            let mut reader = RecordReader::default();
             let mut left = Vec::new();
             while left.len() < 3 {
                 if let Step::Record(_) = reader.read(&mut trickle).expect("record") {
@@ -139,23 +139,23 @@ mod tests {
             &[24, 3, 3, 0, 1],
             &[22, 3, 1, 0, 0],
         ] {
-            let failed = ExactReader::default().read(&mut &bytes[..]).expect_err("refused");
-            assert!(matches!(failed, ExactError::NotTls), "{bytes:?}");
+            let failed = RecordReader::default().read(&mut &bytes[..]).expect_err("refused");
+            assert!(matches!(failed, RecordReadError::NotTls), "{bytes:?}");
         }
     }
 
     #[test]
     fn ends_with_the_stream_and_at_its_limit() {
-        let failed = ExactReader::default().read(&mut &[22, 3, 1][..]).expect_err("closed");
-        assert!(matches!(failed, ExactError::Closed));
+        let failed = RecordReader::default().read(&mut &[22, 3, 1][..]).expect_err("closed");
+        assert!(matches!(failed, RecordReadError::Closed));
         let endless = record(22, BODY_MAX).repeat(8);
         let mut endless = &endless[..];
-        let mut reader = ExactReader::default();
+        let mut reader = RecordReader::default();
         let failed = loop {
             if let Err(failed) = reader.read(&mut endless) {
                 break failed;
             }
         };
-        assert!(matches!(failed, ExactError::TooMuch));
+        assert!(matches!(failed, RecordReadError::TooLong));
     }
 }

@@ -5,8 +5,8 @@ use dwcp_abi::codec::CodecError;
 use dwcp_abi::wire::hello::VersionRange;
 use dwcp_sys::rdma::RdmaError;
 
-use super::exact::ExactError;
-use super::lives::Former;
+use super::exact::RecordReadError;
+use super::lives::StaleIncarnation;
 use crate::identity::Fingerprint;
 use crate::record::RecordError;
 
@@ -16,7 +16,7 @@ pub(super) enum HandshakeError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
-    Stream(#[from] ExactError),
+    Stream(#[from] RecordReadError),
     #[error("TLS: {0}")]
     Tls(#[from] rustls::Error),
     #[error("the other end is {presented}")]
@@ -24,15 +24,15 @@ pub(super) enum HandshakeError {
     #[error("the other end does not speak `dwcp/1` over TLS")]
     Alpn,
     #[error("handshake: {0}")]
-    Greeting(#[from] CodecError),
+    Decode(#[from] CodecError),
     #[error("handshake: {0}")]
-    Order(&'static str),
+    Protocol(&'static str),
     #[error("no version in common: this node speaks {ours}, the other end {theirs}")]
     Version { ours: VersionRange, theirs: VersionRange },
     #[error("the other end's version does not support tunnels: update it")]
     NoTunnels,
     #[error(transparent)]
-    Former(#[from] Former),
+    StaleIncarnation(#[from] StaleIncarnation),
     #[error("refused by the other end: {text}")]
     Refused { code: u16, text: String },
     #[error("secrets: {0}")]

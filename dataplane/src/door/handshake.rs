@@ -31,10 +31,10 @@ use dwcp_sys::rdma::{Prepared, QueuePair};
 use rustls::Connection;
 
 use super::Purpose;
-use super::exact::{ExactError, ExactReader, Step};
+use super::exact::{RecordReadError, RecordReader, Step};
 use super::failure::HandshakeError;
-use super::lives::{Former, Lives, Process};
-use super::pairing::{Connected, Connecting, Pairing, log_unpaired};
+use super::lives::{Incarnations, Process, StaleIncarnation};
+use super::pairing::{Connected, Connecting, RdmaSetup, log_unpaired};
 use super::plan::{Payload, Plan, PlanPeer};
 use super::tls::{ALPN, Tls};
 use super::verify::{Verifier, presented};
@@ -43,16 +43,16 @@ use crate::record::LaneSecrets;
 
 /// The current state that decides which peers are admitted. A peer removed during its handshake gets no `Welcome`.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Known<'a> {
+pub(super) struct Admission<'a> {
     pub(super) plan: &'a Plan,
-    pub(super) lives: &'a Lives,
+    pub(super) incarnations: &'a Incarnations,
     /// The start of the connection and the current time.
     pub(super) times: (Instant, Instant),
 }
 
 /// The parameters that this node offers.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Terms {
+pub(super) struct LocalParams {
     pub(super) versions: VersionRange,
     pub(super) features: u64,
     pub(super) instance: u64,
@@ -62,7 +62,7 @@ pub(super) struct Terms {
 
 /// The negotiated parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Agreement {
+pub(super) struct Negotiated {
     pub(super) version: u16,
     pub(super) features: u64,
     pub(super) instance: u64,
@@ -74,14 +74,14 @@ pub(super) struct Agreement {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LanePayload {
     Encrypted,
-    Clear,
+    Plaintext,
 }
 
 /// The result of a successful handshake.
 #[derive(Debug)]
-pub(super) struct Greeted {
+pub(super) struct Established {
     pub(super) fingerprint: Fingerprint,
-    pub(super) agreement: Agreement,
+    pub(super) agreement: Negotiated,
     /// `None` if the lane continues in plaintext.
     pub(super) secrets: Option<LaneSecrets>,
     /// `None` if the lane uses TCP.
@@ -103,10 +103,10 @@ pub(super) enum Progress {
 pub(super) struct Handshake {
     connection: Connection,
     verifier: Arc<Verifier>,
-    incoming: ExactReader,
+    incoming: RecordReader,
     received: Vec<u8>,
-    terms: Terms,
-    pairing: Pairing,
+    params: LocalParams,
+    pairing: RdmaSetup,
     /// This node's address of the connection.
     local: IpAddr,
     pair: Option<QueuePair>,
@@ -118,29 +118,33 @@ enum State {
     /// The dialler, until its `Hello` is written.
     Dialling { token: u64, purpose: Purpose },
     /// The dialler, waiting for `Welcome` or `Refuse`.
-    Asked { token: u64, purpose: Purpose },
+    AwaitingWelcome { token: u64, purpose: Purpose },
     /// The acceptor, waiting for `Hello`.
     Accepting,
     /// The acceptor, waiting for the dialler's queue pair.
-    AwaitingPair(Agreement),
+    AwaitingPair(Negotiated),
     /// The dialler, waiting for the acceptor's queue pair.
-    Paired(Agreement, Prepared),
+    Paired(Negotiated, Prepared),
     /// Either side, while its queue pair is being connected.
-    Connecting(Agreement, Connecting),
+    Connecting(Negotiated, Connecting),
     /// Negotiation is complete; buffered output must still be flushed.
-    Agreed(Agreement),
+    Agreed(Negotiated),
     /// The refusal must still be flushed.
     Refusing(Option<HandshakeError>),
 }
 
-impl Known<'_> {
+impl Admission<'_> {
     /// Rejects a stale incarnation of a peer.
-    fn judge(&self, identity: Option<Fingerprint>, instance: u64) -> Result<(), Former> {
+    fn check_incarnation(
+        &self,
+        identity: Option<Fingerprint>,
+        instance: u64,
+    ) -> Result<(), StaleIncarnation> {
         let Some(peer) = identity.and_then(|identity| self.plan.by_fingerprint(&identity)) else {
             return Ok(());
         };
         let process = Process { identity: peer.fingerprint, instance };
-        self.lives.judge(&peer.name, process, self.times)
+        self.incarnations.check(&peer.name, process, self.times)
     }
 }
 
@@ -150,13 +154,13 @@ impl Handshake {
         tls: &Tls,
         expected: Fingerprint,
         stream: &TcpStream,
-        terms: Terms,
+        params: LocalParams,
         order: (u64, Purpose),
-        pairing: Pairing,
+        pairing: RdmaSetup,
     ) -> Result<Self, HandshakeError> {
         let (token, purpose) = order;
         let (connection, verifier) = tls.dial(expected, stream.peer_addr()?.ip())?;
-        Self::new(connection.into(), verifier, terms, pairing, stream, State::Dialling { token, purpose })
+        Self::new(connection.into(), verifier, params, pairing, stream, State::Dialling { token, purpose })
     }
 
     /// Starts the acceptor's side.
@@ -164,34 +168,34 @@ impl Handshake {
         tls: &Tls,
         stream: &TcpStream,
         plan: Arc<Plan>,
-        terms: Terms,
-        pairing: Pairing,
+        params: LocalParams,
+        pairing: RdmaSetup,
     ) -> Result<Self, HandshakeError> {
         let (connection, verifier) = tls.accept(plan)?;
-        Self::new(connection.into(), verifier, terms, pairing, stream, State::Accepting)
+        Self::new(connection.into(), verifier, params, pairing, stream, State::Accepting)
     }
 
     fn new(
         connection: Connection,
         verifier: Arc<Verifier>,
-        terms: Terms,
-        pairing: Pairing,
+        params: LocalParams,
+        pairing: RdmaSetup,
         stream: &TcpStream,
         state: State,
     ) -> Result<Self, HandshakeError> {
         let local = stream.local_addr()?.ip().to_canonical();
-        let (incoming, received) = (ExactReader::default(), Vec::new());
-        Ok(Self { connection, verifier, incoming, received, terms, pairing, local, pair: None, state })
+        let (incoming, received) = (RecordReader::default(), Vec::new());
+        Ok(Self { connection, verifier, incoming, received, params, pairing, local, pair: None, state })
     }
 
     /// Advances until the handshake is complete or would block.
     pub(super) fn advance(
         &mut self,
         stream: &mut TcpStream,
-        known: Known<'_>,
+        known: Admission<'_>,
     ) -> Result<Progress, HandshakeError> {
         loop {
-            self.greet()?;
+            self.send_hello()?;
             self.poll_queue_pair()?;
             if !self.flush(stream)? {
                 return Ok(Progress::Writable);
@@ -200,10 +204,10 @@ impl Handshake {
                 State::Agreed(_) => return Ok(Progress::Complete),
                 State::Connecting(..) => return Ok(Progress::Task),
                 State::Refusing(why) => {
-                    return Err(why.take().unwrap_or(HandshakeError::Order("refused")));
+                    return Err(why.take().unwrap_or(HandshakeError::Protocol("refused")));
                 }
                 State::Dialling { .. }
-                | State::Asked { .. }
+                | State::AwaitingWelcome { .. }
                 | State::Accepting
                 | State::AwaitingPair(_)
                 | State::Paired(..) => {}
@@ -215,12 +219,12 @@ impl Handshake {
                     identify(error, &self.verifier)
                 })?,
             }
-            self.take_plain(known)?;
+            self.read_plaintext(known)?;
         }
     }
 
     /// Sends a pending TLS alert, if that does not block.
-    pub(super) fn say_farewell(&mut self, stream: &mut TcpStream) {
+    pub(super) fn send_alert(&mut self, stream: &mut TcpStream) {
         // The connection has failed already: an alert that cannot be sent changes nothing.
         let _ = self.flush(stream);
     }
@@ -231,41 +235,41 @@ impl Handshake {
     }
 
     /// Extracts the secrets. Call it only after [`Progress::Complete`].
-    pub(super) fn finish(mut self) -> Result<Greeted, HandshakeError> {
+    pub(super) fn finish(mut self) -> Result<Established, HandshakeError> {
         let State::Agreed(agreement) = self.state else {
-            return Err(HandshakeError::Order("incomplete"));
+            return Err(HandshakeError::Protocol("incomplete"));
         };
         let fingerprint =
-            presented(&self.verifier).ok_or(HandshakeError::Order("the peer is not authenticated"))?;
+            presented(&self.verifier).ok_or(HandshakeError::Protocol("the peer is not authenticated"))?;
         if self.connection.process_new_packets()?.plaintext_bytes_to_read() != 0 {
-            return Err(HandshakeError::Order("trailing bytes after the message"));
+            return Err(HandshakeError::Protocol("trailing bytes after the message"));
         }
         let secrets = match agreement.payload {
-            LanePayload::Clear => None,
+            LanePayload::Plaintext => None,
             LanePayload::Encrypted => {
                 Some(LaneSecrets::from_extracted(self.connection.dangerous_extract_secrets()?)?)
             }
         };
-        Ok(Greeted { fingerprint, agreement, secrets, pair: self.pair })
+        Ok(Established { fingerprint, agreement, secrets, pair: self.pair })
     }
 
     /// Sends the dialler's `Hello` once the TLS handshake is complete.
-    fn greet(&mut self) -> Result<(), HandshakeError> {
+    fn send_hello(&mut self) -> Result<(), HandshakeError> {
         let State::Dialling { token, purpose } = self.state else { return Ok(()) };
         if self.connection.is_handshaking() {
             return Ok(());
         }
         self.check_alpn()?;
         let hello = Hello {
-            versions: self.terms.versions,
-            features: self.terms.features,
-            instance: self.terms.instance,
+            versions: self.params.versions,
+            features: self.params.features,
+            instance: self.params.instance,
             token,
-            clear: self.terms.payload == Payload::ClearIfBoth,
-            chunk_length_max: self.terms.chunk_length_max,
+            clear: self.params.payload == Payload::ClearIfBoth,
+            chunk_length_max: self.params.chunk_length_max,
         };
-        self.say(&Greeting::Hello(hello))?;
-        self.state = State::Asked { token, purpose };
+        self.send(&Greeting::Hello(hello))?;
+        self.state = State::AwaitingWelcome { token, purpose };
         Ok(())
     }
 
@@ -274,14 +278,14 @@ impl Handshake {
         let State::Connecting(agreement, task) = &self.state else { return Ok(()) };
         let Some(Connected { answer, pair }) = task.poll()?.transpose()? else { return Ok(()) };
         (self.state, self.pair) = (State::Agreed(*agreement), pair);
-        answer.map_or(Ok(()), |answer| self.say(&answer.greeting()))
+        answer.map_or(Ok(()), |answer| self.send(&answer.to_wire()))
     }
 
     fn check_alpn(&self) -> Result<(), HandshakeError> {
         if self.connection.alpn_protocol() == Some(ALPN) { Ok(()) } else { Err(HandshakeError::Alpn) }
     }
 
-    fn say(&mut self, greeting: &Greeting<'_>) -> Result<(), HandshakeError> {
+    fn send(&mut self, greeting: &Greeting<'_>) -> Result<(), HandshakeError> {
         let mut bytes = [0; GREETING_MAX];
         let length = greeting.encode_framed(&mut bytes)?;
         Ok(self.connection.writer().write_all(&bytes[..length])?)
@@ -301,13 +305,13 @@ impl Handshake {
     }
 
     /// Reads decrypted data, which may hold at most one message and no trailing bytes.
-    fn take_plain(&mut self, known: Known<'_>) -> Result<(), HandshakeError> {
+    fn read_plaintext(&mut self, known: Admission<'_>) -> Result<(), HandshakeError> {
         let had = self.received.len();
         self.received.resize(had + GREETING_MAX, 0);
         let read = io::Read::read(&mut self.connection.reader(), &mut self.received[had..]);
         self.received.truncate(had + *read.as_ref().unwrap_or(&0));
         match read {
-            Ok(0) => return Err(ExactError::Closed.into()),
+            Ok(0) => return Err(RecordReadError::Closed.into()),
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
             Err(error) => return Err(error.into()),
@@ -318,17 +322,17 @@ impl Handshake {
             return Ok(());
         };
         if taken != received.len() {
-            return Err(HandshakeError::Order("trailing bytes after the message"));
+            return Err(HandshakeError::Protocol("trailing bytes after the message"));
         }
-        self.hear(greeting, known)
+        self.handle_message(greeting, known)
     }
 
-    fn hear(&mut self, greeting: Greeting<'_>, known: Known<'_>) -> Result<(), HandshakeError> {
+    fn handle_message(&mut self, greeting: Greeting<'_>, known: Admission<'_>) -> Result<(), HandshakeError> {
         match (&self.state, greeting) {
-            (State::Accepting, Greeting::Hello(hello)) => self.answer(hello, known),
-            (State::Asked { token, purpose }, Greeting::Welcome(welcome)) => {
+            (State::Accepting, Greeting::Hello(hello)) => self.handle_hello(hello, known),
+            (State::AwaitingWelcome { token, purpose }, Greeting::Welcome(welcome)) => {
                 let agreement = self.accept_welcome(welcome, *token, *purpose)?;
-                known.judge(presented(&self.verifier), agreement.instance)?;
+                known.check_incarnation(presented(&self.verifier), agreement.instance)?;
                 self.agree_as_dialler(agreement)
             }
             (State::AwaitingPair(agreement), Greeting::Pair(theirs)) => {
@@ -347,13 +351,13 @@ impl Handshake {
                 self.state = State::Agreed(*agreement);
                 Ok(())
             }
-            (State::Asked { .. }, Greeting::Refuse(refuse)) => Err(HandshakeError::Refused {
+            (State::AwaitingWelcome { .. }, Greeting::Refuse(refuse)) => Err(HandshakeError::Refused {
                 code: refuse.code,
                 text: String::from_utf8_lossy(refuse.text).into_owned(),
             }),
             (
                 State::Dialling { .. }
-                | State::Asked { .. }
+                | State::AwaitingWelcome { .. }
                 | State::Accepting
                 | State::AwaitingPair(_)
                 | State::Paired(..)
@@ -361,51 +365,52 @@ impl Handshake {
                 | State::Agreed(_)
                 | State::Refusing(_),
                 _,
-            ) => Err(HandshakeError::Order("unexpected message")),
+            ) => Err(HandshakeError::Protocol("unexpected message")),
         }
     }
 
     /// The authenticated peer. It may have been removed from the configuration since the TLS handshake.
     fn peer<'a>(&self, plan: &'a Plan) -> Result<&'a PlanPeer, HandshakeError> {
-        let presented = presented(&self.verifier).ok_or(HandshakeError::Order("the peer is not authenticated"))?;
+        let presented =
+            presented(&self.verifier).ok_or(HandshakeError::Protocol("the peer is not authenticated"))?;
         plan.by_fingerprint(&presented).ok_or(HandshakeError::Identity { presented })
     }
 
     /// Sends the acceptor's `Welcome` or `Refuse`.
-    fn answer(&mut self, hello: Hello, known: Known<'_>) -> Result<(), HandshakeError> {
+    fn handle_hello(&mut self, hello: Hello, known: Admission<'_>) -> Result<(), HandshakeError> {
         self.check_alpn()?;
         let peer = self.peer(known.plan)?;
         if Purpose::of(hello.features) == Purpose::Jobs && self.pairing.offers(&peer.name) {
-            self.terms.features |= FEATURE_RDMA;
+            self.params.features |= FEATURE_RDMA;
         }
-        let (ours, theirs) = (self.terms.versions, hello.versions);
+        let (ours, theirs) = (self.params.versions, hello.versions);
         let Some(version) = ours.common(theirs) else {
             let text = format!(
                 "this node speaks versions {ours}, the dialler {theirs}: update the older of the two"
             );
             return self.refuse(REFUSE_VERSION, &text, HandshakeError::Version { ours, theirs });
         };
-        if let Err(stale) = known.judge(Some(peer.fingerprint), hello.instance) {
+        if let Err(stale) = known.check_incarnation(Some(peer.fingerprint), hello.instance) {
             let text = format!("another process uses this node's identity, from {}", stale.other);
-            let code = if stale.is_copy() { REFUSE_COPY } else { REFUSE_FORMER };
+            let code = if stale.is_clone() { REFUSE_COPY } else { REFUSE_FORMER };
             return self.refuse(code, &text, stale.into());
         }
         let clear = hello.clear && known.plan.payload == Payload::ClearIfBoth;
         let welcome = Welcome {
             version,
-            features: self.terms.features & hello.features,
-            instance: self.terms.instance,
+            features: self.params.features & hello.features,
+            instance: self.params.instance,
             clear,
-            chunk_length_max: self.terms.chunk_length_max,
+            chunk_length_max: self.params.chunk_length_max,
         };
-        self.say(&Greeting::Welcome(welcome))?;
-        let agreement = Agreement {
+        self.send(&Greeting::Welcome(welcome))?;
+        let agreement = Negotiated {
             version,
             features: welcome.features,
             instance: hello.instance,
             token: hello.token,
-            payload: if clear { LanePayload::Clear } else { LanePayload::Encrypted },
-            chunk_length_max: hello.chunk_length_max.min(self.terms.chunk_length_max),
+            payload: if clear { LanePayload::Plaintext } else { LanePayload::Encrypted },
+            chunk_length_max: hello.chunk_length_max.min(self.params.chunk_length_max),
         };
         let paired = agreement.features & FEATURE_RDMA != 0;
         self.state = if paired { State::AwaitingPair(agreement) } else { State::Agreed(agreement) };
@@ -413,11 +418,11 @@ impl Handshake {
     }
 
     /// If both sides have RDMA, sends this node's queue pair or the reason why it has none.
-    fn agree_as_dialler(&mut self, agreement: Agreement) -> Result<(), HandshakeError> {
+    fn agree_as_dialler(&mut self, agreement: Negotiated) -> Result<(), HandshakeError> {
         self.state = State::Agreed(agreement);
         if agreement.features & FEATURE_RDMA != 0 {
             let (message, prepared) = self.pairing.offer(self.local, presented(&self.verifier));
-            self.say(&message.greeting())?;
+            self.send(&message.to_wire())?;
             if let Some(prepared) = prepared {
                 self.state = State::Paired(agreement, prepared);
             }
@@ -427,8 +432,8 @@ impl Handshake {
 
     /// Sends `Refuse`. `text` is shown to the dialler's operator.
     fn refuse(&mut self, code: u16, text: &str, why: HandshakeError) -> Result<(), HandshakeError> {
-        let refuse = Refuse { code, versions: self.terms.versions, text: text.as_bytes() };
-        self.say(&Greeting::Refuse(refuse))?;
+        let refuse = Refuse { code, versions: self.params.versions, text: text.as_bytes() };
+        self.send(&Greeting::Refuse(refuse))?;
         self.connection.send_close_notify();
         self.state = State::Refusing(Some(why));
         Ok(())
@@ -440,29 +445,31 @@ impl Handshake {
         welcome: Welcome,
         token: u64,
         purpose: Purpose,
-    ) -> Result<Agreement, HandshakeError> {
-        if Purpose::of(welcome.features & self.terms.features) != purpose {
+    ) -> Result<Negotiated, HandshakeError> {
+        if Purpose::of(welcome.features & self.params.features) != purpose {
             return Err(HandshakeError::NoTunnels);
         }
-        let ours = self.terms.versions;
+        let ours = self.params.versions;
         let chosen = VersionRange { min: welcome.version, max: welcome.version };
         if ours.common(chosen).is_none() {
             return Err(HandshakeError::Version { ours, theirs: chosen });
         }
-        let payload = match (welcome.clear, self.terms.payload) {
+        let payload = match (welcome.clear, self.params.payload) {
             (false, _) => LanePayload::Encrypted,
-            (true, Payload::ClearIfBoth) => LanePayload::Clear,
+            (true, Payload::ClearIfBoth) => LanePayload::Plaintext,
             (true, Payload::Encrypted) => {
-                return Err(HandshakeError::Order("the peer chose plaintext, which this node does not allow"));
+                return Err(HandshakeError::Protocol(
+                    "the peer chose plaintext, which this node does not allow",
+                ));
             }
         };
-        Ok(Agreement {
+        Ok(Negotiated {
             version: welcome.version,
-            features: welcome.features & self.terms.features,
+            features: welcome.features & self.params.features,
             instance: welcome.instance,
             token,
             payload,
-            chunk_length_max: welcome.chunk_length_max.min(self.terms.chunk_length_max),
+            chunk_length_max: welcome.chunk_length_max.min(self.params.chunk_length_max),
         })
     }
 }
@@ -471,7 +478,7 @@ impl Handshake {
 fn feed(connection: &mut Connection, mut record: &[u8]) -> Result<(), HandshakeError> {
     while !record.is_empty() {
         if connection.read_tls(&mut record)? == 0 {
-            return Err(ExactError::Closed.into());
+            return Err(RecordReadError::Closed.into());
         }
         connection.process_new_packets()?;
     }

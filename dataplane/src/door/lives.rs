@@ -17,7 +17,7 @@ use crate::identity::Fingerprint;
 
 /// The latest process of each peer.
 #[derive(Debug, Default)]
-pub(super) struct Lives {
+pub(super) struct Incarnations {
     peers: BTreeMap<PeerName, Latest>,
     numbers: u64,
 }
@@ -32,7 +32,7 @@ pub(super) struct Process {
 /// A process that was superseded by another one with the same identity.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("another process uses that identity, from {other}")]
-pub(super) struct Former {
+pub(super) struct StaleIncarnation {
     pub(super) peer: PeerName,
     /// The address of the newer process.
     pub(super) other: IpAddr,
@@ -42,9 +42,9 @@ pub(super) struct Former {
 
 /// Identifies the peer process that a lane leads to. The lane holds it while it is open.
 #[derive(Debug)]
-pub struct Life {
+pub struct Incarnation {
     number: u64,
-    stood: Arc<Mutex<Instant>>,
+    last_lane_closed: Arc<Mutex<Instant>>,
 }
 
 #[derive(Debug)]
@@ -54,41 +54,47 @@ struct Latest {
     since: Instant,
     address: IpAddr,
     /// When a lane to this process last closed. Each open lane holds a reference.
-    stood: Arc<Mutex<Instant>>,
-    former: VecDeque<u64>,
+    last_lane_closed: Arc<Mutex<Instant>>,
+    superseded: VecDeque<u64>,
     /// How often a superseded process has reconnected, and when it was last refused.
     refusals: u32,
     refused: Instant,
 }
 
-impl Lives {
+impl Incarnations {
     /// Checks whether a process may open a lane whose connection began at `began`.
-    pub(super) fn judge(
+    pub(super) fn check(
         &self,
         peer: &PeerName,
         process: Process,
         (began, now): (Instant, Instant),
-    ) -> Result<(), Former> {
+    ) -> Result<(), StaleIncarnation> {
         let Some(latest) = self.peers.get(peer) else { return Ok(()) };
         let is_stale =
-            latest.process.identity == process.identity && latest.former.contains(&process.instance);
+            latest.process.identity == process.identity && latest.superseded.contains(&process.instance);
         if !is_stale || latest.is_gone(now) {
             return Ok(());
         }
         let times = latest.refusals.saturating_add(u32::from(began > latest.refused));
-        Err(Former { peer: peer.clone(), other: latest.address, times })
+        Err(StaleIncarnation { peer: peer.clone(), other: latest.address, times })
     }
 
     /// Records a new lane to a process, which becomes the latest incarnation.
-    pub(super) fn meet(&mut self, peer: &PeerName, process: Process, address: IpAddr, now: Instant) -> Life {
+    pub(super) fn register(
+        &mut self,
+        peer: &PeerName,
+        process: Process,
+        address: IpAddr,
+        now: Instant,
+    ) -> Incarnation {
         self.numbers += 1;
-        let new = |former| Latest {
+        let new = |superseded| Latest {
             process,
             number: self.numbers,
             since: now,
             address,
-            stood: Arc::new(Mutex::new(now)),
-            former,
+            last_lane_closed: Arc::new(Mutex::new(now)),
+            superseded,
             refusals: 0,
             refused: now,
         };
@@ -97,53 +103,54 @@ impl Lives {
             Entry::Occupied(entry) => {
                 let latest = entry.into_mut();
                 if latest.process != process {
-                    *latest = new(latest.followed_by(process));
+                    *latest = new(latest.superseded_after(process));
                 }
                 latest
             }
         };
         latest.address = address;
-        Life { number: latest.number, stood: Arc::clone(&latest.stood) }
+        Incarnation { number: latest.number, last_lane_closed: Arc::clone(&latest.last_lane_closed) }
     }
 
     /// Records the refusal of a stale incarnation. Returns true if this refusal first proves that the peer was cloned.
-    pub(super) fn is_news(&mut self, former: &Former, now: Instant) -> bool {
-        let latest = self.peers.get_mut(&former.peer).filter(|latest| former.times > latest.refusals);
+    pub(super) fn record_refusal(&mut self, superseded: &StaleIncarnation, now: Instant) -> bool {
+        let latest = self.peers.get_mut(&superseded.peer).filter(|latest| superseded.times > latest.refusals);
         let Some(latest) = latest else { return false };
-        (latest.refusals, latest.refused) = (former.times, now);
-        former.times == CLONE_REFUSALS
+        (latest.refusals, latest.refused) = (superseded.times, now);
+        superseded.times == CLONE_REFUSALS
     }
 }
 
-impl Former {
+impl StaleIncarnation {
     /// Whether both processes are known to be running. Before that, this may be a late handshake of a dead process.
-    pub(super) fn is_copy(&self) -> bool {
+    pub(super) fn is_clone(&self) -> bool {
         self.times >= CLONE_REFUSALS
     }
 }
 
 impl Latest {
     /// The list of superseded instances once `process` replaces this one.
-    fn followed_by(&mut self, process: Process) -> VecDeque<u64> {
-        let mut former = std::mem::take(&mut self.former);
+    fn superseded_after(&mut self, process: Process) -> VecDeque<u64> {
+        let mut superseded = std::mem::take(&mut self.superseded);
         if process.identity != self.process.identity {
             return VecDeque::new();
         }
-        former.retain(|&instance| instance != process.instance);
-        former.truncate(SUPERSEDED_MAX - 1);
-        former.push_front(self.process.instance);
-        former
+        superseded.retain(|&instance| instance != process.instance);
+        superseded.truncate(SUPERSEDED_MAX - 1);
+        superseded.push_front(self.process.instance);
+        superseded
     }
 
     /// Whether the process is presumed dead. The grace period is no longer than the time for which it was connected.
     fn is_gone(&self, now: Instant) -> bool {
-        let stood = *self.stood.lock().unwrap_or_else(PoisonError::into_inner);
-        let grace = RECONNECT_GRACE.min(stood.saturating_duration_since(self.since));
-        Arc::strong_count(&self.stood) == 1 && now.saturating_duration_since(stood) >= grace
+        let last_lane_closed = *self.last_lane_closed.lock().unwrap_or_else(PoisonError::into_inner);
+        let grace = RECONNECT_GRACE.min(last_lane_closed.saturating_duration_since(self.since));
+        Arc::strong_count(&self.last_lane_closed) == 1
+            && now.saturating_duration_since(last_lane_closed) >= grace
     }
 }
 
-impl Life {
+impl Incarnation {
     /// Greater than the numbers of all earlier incarnations.
     #[must_use]
     pub fn number(&self) -> u64 {
@@ -151,9 +158,9 @@ impl Life {
     }
 }
 
-impl Drop for Life {
+impl Drop for Incarnation {
     fn drop(&mut self) {
-        *self.stood.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        *self.last_lane_closed.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
 }
 
@@ -175,49 +182,54 @@ mod tests {
 
     #[test]
     fn a_superseded_process_is_refused_as_a_clone_until_the_latest_is_gone() {
-        let (mut lives, now) = (Lives::default(), Instant::now());
+        let (mut incarnations, now) = (Incarnations::default(), Instant::now());
         let start = now.checked_sub(Duration::from_secs(100)).unwrap();
         let (peer, one, other) = (PeerName::from("peer"), [10, 0, 0, 1].into(), [10, 0, 0, 2].into());
         let at = |seconds| start + Duration::from_secs(seconds);
-        let first = lives.meet(&peer, process(1, 5), one, at(0));
-        let second = lives.meet(&peer, process(1, 3), other, at(1));
+        let first = incarnations.register(&peer, process(1, 5), one, at(0));
+        let second = incarnations.register(&peer, process(1, 3), other, at(1));
         assert!(second.number() > first.number());
-        let judge = |lives: &Lives, candidate, began, now| lives.judge(&peer, candidate, (at(began), at(now)));
-        assert_eq!(judge(&lives, process(1, 3), 2, 2), Ok(()));
-        let late = judge(&lives, process(1, 5), 1, 2).unwrap_err();
-        assert!(!lives.is_news(&late, at(2)), "it connected before the other one appeared");
-        for (began, is_copy) in [(3, false), (4, false), (5, true)] {
-            let together = [(); 2].map(|()| judge(&lives, process(1, 5), began, began).unwrap_err());
-            assert_eq!((together[0].other, together[0].is_copy()), (other, is_copy));
-            assert_eq!(together.map(|former| lives.is_news(&former, at(began))), [is_copy, false]);
+        let check = |incarnations: &Incarnations, candidate, began, now| {
+            incarnations.check(&peer, candidate, (at(began), at(now)))
+        };
+        assert_eq!(check(&incarnations, process(1, 3), 2, 2), Ok(()));
+        let late = check(&incarnations, process(1, 5), 1, 2).unwrap_err();
+        assert!(!incarnations.record_refusal(&late, at(2)), "it connected before the other one appeared");
+        for (began, is_clone) in [(3, false), (4, false), (5, true)] {
+            let together = [(); 2].map(|()| check(&incarnations, process(1, 5), began, began).unwrap_err());
+            assert_eq!((together[0].other, together[0].is_clone()), (other, is_clone));
+            assert_eq!(
+                together.map(|superseded| incarnations.record_refusal(&superseded, at(began))),
+                [is_clone, false]
+            );
         }
 
-        assert!(judge(&lives, process(1, 5), 9_000, 9_000).is_err(), "a lane to the other is open");
+        assert!(check(&incarnations, process(1, 5), 9_000, 9_000).is_err(), "a lane to the other is open");
         drop(second);
-        assert!(judge(&lives, process(1, 5), 101, 101).is_err(), "the other may come back");
-        assert_eq!(judge(&lives, process(1, 5), 9_000, 9_000), Ok(()));
-        let third = lives.meet(&peer, process(1, 5), one, at(9_000));
+        assert!(check(&incarnations, process(1, 5), 101, 101).is_err(), "the other may come back");
+        assert_eq!(check(&incarnations, process(1, 5), 9_000, 9_000), Ok(()));
+        let third = incarnations.register(&peer, process(1, 5), one, at(9_000));
         assert!(third.number() > first.number(), "it counts as a new incarnation");
-        assert!(judge(&lives, process(1, 3), 9_001, 9_001).is_err());
+        assert!(check(&incarnations, process(1, 3), 9_001, 9_001).is_err());
     }
 
     #[test]
     fn a_late_handshake_of_a_dead_process_does_not_block_the_running_one() {
-        let (mut lives, start) = (Lives::default(), Instant::now());
+        let (mut incarnations, start) = (Incarnations::default(), Instant::now());
         let (peer, address) = (PeerName::from("peer"), [10, 0, 0, 1].into());
-        let _lane = lives.meet(&peer, process(1, 5), address, start);
-        drop(lives.meet(&peer, process(1, 3), address, start));
+        let _lane = incarnations.register(&peer, process(1, 5), address, start);
+        drop(incarnations.register(&peer, process(1, 3), address, start));
         let later = start + RECONNECT_GRACE / 2;
-        assert_eq!(lives.judge(&peer, process(1, 5), (later, later)), Ok(()));
+        assert_eq!(incarnations.check(&peer, process(1, 5), (later, later)), Ok(()));
     }
 
     #[test]
     fn a_new_identity_for_a_name_clears_its_superseded_processes() {
-        let (mut lives, now) = (Lives::default(), Instant::now());
+        let (mut incarnations, now) = (Incarnations::default(), Instant::now());
         let (peer, address) = (PeerName::from("peer"), [10, 0, 0, 1].into());
         let numbers = [process(1, 5), process(2, 6), process(1, 5)].map(|candidate| {
-            assert_eq!(lives.judge(&peer, candidate, (now, now)), Ok(()));
-            lives.meet(&peer, candidate, address, now).number()
+            assert_eq!(incarnations.check(&peer, candidate, (now, now)), Ok(()));
+            incarnations.register(&peer, candidate, address, now).number()
         });
         assert!(numbers.is_sorted() && numbers[0] < numbers[2]);
     }

@@ -41,9 +41,9 @@ use dwcp_abi::wire::hello::{
 use dwcp_sys::rdma::QueuePair;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
-pub(crate) use accept::is_shortage;
+pub(crate) use accept::is_resource_exhaustion;
 pub use counters::{Counters, Figures};
-pub use lives::Life;
+pub use lives::Incarnation;
 pub use plan::{Payload, PeerName, Plan, PlanPeer, SocketOptions};
 pub(crate) use report::{no_address, no_peer};
 
@@ -51,7 +51,7 @@ use crate::identity::{Fingerprint, Identity};
 use crate::listeners::{Listeners, explain};
 use crate::rdma::Rdma;
 use crate::record::LaneSecrets;
-use accept::Gate;
+use accept::Acceptor;
 
 /// The connector's fixed settings. Those in [`PeerConfig`] can change at run time.
 #[derive(Debug, Clone)]
@@ -87,7 +87,7 @@ pub struct DoorLimits {
     /// Incomplete outgoing handshakes per peer. Above the peer's `accepting_per_source_max`, it would reject some.
     pub dialling_per_peer_max: usize,
     /// Queued dial requests. Further requests fail.
-    pub orders_max: usize,
+    pub queued_dials_max: usize,
     /// Concurrent DNS lookups.
     pub resolvers_max: usize,
 }
@@ -109,7 +109,7 @@ pub struct LaneReady {
     /// The peer's `instance`.
     pub instance: u64,
     /// The peer's incarnation. Hold it while the lane is open.
-    pub life: Life,
+    pub incarnation: Incarnation,
     /// The token of the [`DialRequest`], on both sides.
     pub token: u64,
     /// The protocol version to speak.
@@ -202,7 +202,7 @@ pub enum DialFailure {
     /// No protocol version in common.
     Version,
     /// Another process uses this node's identity, or the peer's.
-    Copied,
+    Cloned,
     /// The remote side is not a working DWCP node, or closed the connection.
     Broken,
     /// The dial queue is full, or the connector is stopping.
@@ -221,7 +221,7 @@ impl DialFailure {
             | Self::WrongIdentity
             | Self::NotAccepted
             | Self::Version
-            | Self::Copied => true,
+            | Self::Cloned => true,
             Self::Broken | Self::Busy => false,
         }
     }
@@ -247,7 +247,7 @@ pub trait LaneSink: Send {
     /// Requested lanes could not be established.
     fn dial_failed(&mut self, failed: DialFailed);
     /// Two processes use a peer's identity. `text` gives their addresses and the fix.
-    fn peer_copied(&mut self, _peer: &PeerName, _text: &str) {}
+    fn peer_cloned(&mut self, _peer: &PeerName, _text: &str) {}
     /// A peer's address accepts connections but has not responded, as `text` explains. The dial continues.
     fn dial_unanswered(&mut self, _peer: &PeerName, _text: &str) {}
     /// A peer is about to be dialled at this address.
@@ -257,7 +257,7 @@ pub trait LaneSink: Send {
 /// A running connector. Dropping it stops the thread.
 #[derive(Debug)]
 pub struct Door {
-    handle: DoorHandle,
+    handle: ConnectorHandle,
     addresses: Vec<SocketAddr>,
     counters: Arc<Counters>,
     thread: Option<JoinHandle<()>>,
@@ -265,14 +265,14 @@ pub struct Door {
 
 /// Sends commands to a connector from any thread.
 #[derive(Debug, Clone)]
-pub struct DoorHandle {
-    orders: Sender<Order>,
+pub struct ConnectorHandle {
+    commands: Sender<Command>,
     wake: Arc<EventFd>,
 }
 
 /// Why a connector cannot start.
 #[derive(Debug, thiserror::Error)]
-pub enum DoorError {
+pub enum ConnectorError {
     /// Listening on an address failed.
     #[error("`peer.listen`: {}", explain(.address, .source))]
     Listen {
@@ -289,11 +289,11 @@ pub enum DoorError {
 /// The connector's command queue is full, or the connector has stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the connector is busy or has stopped")]
-pub struct DoorBusy;
+pub struct ConnectorBusy;
 
 #[derive(Debug)]
-enum Order {
-    SetPlan(Arc<Plan>),
+enum Command {
+    SetConfig(Arc<Plan>),
     Dial(DialOrder),
     Stop,
 }
@@ -333,7 +333,7 @@ impl Default for DoorLimits {
             accepting_per_source_max: 16,
             dialling_max: 32,
             dialling_per_peer_max: 16,
-            orders_max: 1024,
+            queued_dials_max: 1024,
             resolvers_max: 4,
         }
     }
@@ -344,29 +344,43 @@ impl Door {
     ///
     /// # Errors
     /// [`ConnectorError`].
-    pub fn open(config: DoorConfig, identity: &Identity, sink: Box<dyn LaneSink>) -> Result<Self, DoorError> {
-        let mut gates = Vec::with_capacity(config.listen.len());
+    pub fn open(
+        config: DoorConfig,
+        identity: &Identity,
+        sink: Box<dyn LaneSink>,
+    ) -> Result<Self, ConnectorError> {
+        let mut acceptors = Vec::with_capacity(config.listen.len());
         let mut addresses = Vec::with_capacity(config.listen.len());
         for &address in &config.listen {
-            let failed = |source| DoorError::Listen { address, source };
-            let gate = Gate::open(address, &config.listeners).map_err(failed)?;
-            addresses.push(gate.address().map_err(failed)?);
-            gates.push(gate);
+            let failed = |source| ConnectorError::Listen { address, source };
+            let acceptor = Acceptor::open(address, &config.listeners).map_err(failed)?;
+            addresses.push(acceptor.address().map_err(failed)?);
+            acceptors.push(acceptor);
         }
         let flags = EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK;
         let wake = Arc::new(EventFd::from_flags(flags).map_err(io::Error::from)?);
-        let (sender, orders) = bounded(COMMAND_QUEUE_LENGTH);
+        let (sender, commands) = bounded(COMMAND_QUEUE_LENGTH);
         let counters = Arc::new(Counters::default());
-        let parts =
-            turn::Parts { gates, orders, wake: Arc::clone(&wake), counters: Arc::clone(&counters), sink };
-        let turn = turn::Turn::new(config, identity, parts);
-        let thread = thread::Builder::new().name("dwcp-door".to_owned()).spawn(move || turn.run())?;
-        Ok(Self { handle: DoorHandle { orders: sender, wake }, addresses, counters, thread: Some(thread) })
+        let parts = turn::Parts {
+            acceptors,
+            commands,
+            wake: Arc::clone(&wake),
+            counters: Arc::clone(&counters),
+            sink,
+        };
+        let event_loop = turn::EventLoop::new(config, identity, parts);
+        let thread = thread::Builder::new().name("dwcp-door".to_owned()).spawn(move || event_loop.run())?;
+        Ok(Self {
+            handle: ConnectorHandle { commands: sender, wake },
+            addresses,
+            counters,
+            thread: Some(thread),
+        })
     }
 
     /// Returns a handle for sending commands.
     #[must_use]
-    pub fn handle(&self) -> DoorHandle {
+    pub fn handle(&self) -> ConnectorHandle {
         self.handle.clone()
     }
 
@@ -394,12 +408,12 @@ impl Drop for Door {
     }
 }
 
-impl DoorHandle {
+impl ConnectorHandle {
     /// Replaces the configuration. It also applies to handshakes in progress, which fail if their peer was removed.
-    pub fn set_plan(&self, plan: Arc<Plan>) {
+    pub fn set_plan(&self, config: Arc<Plan>) {
         // Sending fails only if the connector has stopped.
-        if self.orders.send(Order::SetPlan(plan)).is_ok() {
-            self.ring();
+        if self.commands.send(Command::SetConfig(config)).is_ok() {
+            self.wake_loop();
         }
     }
 
@@ -407,24 +421,24 @@ impl DoorHandle {
     ///
     /// # Errors
     /// [`ConnectorBusy`] if the request was not queued.
-    pub fn dial(&self, order: DialOrder) -> Result<(), DoorBusy> {
-        match self.orders.try_send(Order::Dial(order)) {
+    pub fn dial(&self, request: DialOrder) -> Result<(), ConnectorBusy> {
+        match self.commands.try_send(Command::Dial(request)) {
             Ok(()) => {
-                self.ring();
+                self.wake_loop();
                 Ok(())
             }
-            Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) => Err(DoorBusy),
+            Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) => Err(ConnectorBusy),
         }
     }
 
     fn stop(&self) {
         // Sending fails only if the connector has already stopped.
-        if self.orders.send(Order::Stop).is_ok() {
-            self.ring();
+        if self.commands.send(Command::Stop).is_ok() {
+            self.wake_loop();
         }
     }
 
-    fn ring(&self) {
+    fn wake_loop(&self) {
         // This fails only if the counter is full, and then the loop wakes up anyway.
         let _ = self.wake.write(1);
     }

@@ -5,21 +5,21 @@ use std::time::{Duration, Instant};
 
 use super::accept::source_of;
 use super::attempt::{Attempt, Origin, Phase};
-use super::counters::Verdict;
-use super::dial::{Dial, Waiting};
+use super::counters::FailureKind;
+use super::dial::{Dial, QueuedDial};
 use super::failure::HandshakeError;
-use super::handshake::Greeted;
-use super::lives::{Former, Process};
-use super::parting::{PARTING_TIME, Parting};
+use super::handshake::Established;
+use super::lives::{Process, StaleIncarnation};
+use super::parting::{LINGER_TIMEOUT, Linger};
 use super::plan::PeerName;
 use super::report::{self, Dialled};
-use super::turn::Turn;
+use super::turn::EventLoop;
 use super::{DialFailed, DialFailure, LaneReady, Purpose};
 
-impl Turn {
-    pub(super) fn finish_greeting(&mut self, attempt: Attempt) {
+impl EventLoop {
+    pub(super) fn finish_handshake(&mut self, attempt: Attempt) {
         let Attempt { stream, remote, started, origin, phase, .. } = attempt;
-        let Phase::Greeting { handshake, .. } = phase else { return };
+        let Phase::Handshake { handshake, .. } = phase else { return };
         let finished = handshake.finish().and_then(|established| {
             stream.set_nonblocking(false)?;
             Ok(established)
@@ -35,13 +35,13 @@ impl Turn {
         stream: TcpStream,
         (remote, started): (SocketAddr, Instant),
         origin: &Origin,
-        established: Greeted,
+        established: Established,
     ) {
-        let Greeted { fingerprint, agreement, secrets, pair } = established;
-        let peer = self.plan.by_fingerprint(&fingerprint).map(|peer| peer.name.clone());
+        let Established { fingerprint, agreement, secrets, pair } = established;
+        let peer = self.peer_config.by_fingerprint(&fingerprint).map(|peer| peer.name.clone());
         let expected = match origin {
             Origin::Dialled(dial) => Some(&dial.peer.name),
-            Origin::Accepted | Origin::Over(_) => peer.as_ref(),
+            Origin::Accepted | Origin::Failed(_) => peer.as_ref(),
         };
         let Some(peer) = peer.as_ref().filter(|peer| Some(*peer) == expected) else {
             // The configuration changed during the handshake.
@@ -50,7 +50,7 @@ impl Turn {
         };
         let process = Process { identity: fingerprint, instance: agreement.instance };
         let now = Instant::now();
-        if let Err(stale) = self.lives.judge(peer, process, (started, now)) {
+        if let Err(stale) = self.incarnations.check(peer, process, (started, now)) {
             // A newer incarnation connected during the handshake.
             return self.report_failure(origin, remote, &stale.into());
         }
@@ -65,7 +65,7 @@ impl Turn {
             direction: origin.direction(),
             purpose: Purpose::of(agreement.features),
             instance: agreement.instance,
-            life: self.lives.meet(peer, process, remote.ip().to_canonical(), now),
+            incarnation: self.incarnations.register(peer, process, remote.ip().to_canonical(), now),
             token: agreement.token,
             version: agreement.version,
             features: agreement.features,
@@ -76,37 +76,38 @@ impl Turn {
         });
     }
 
-    pub(super) fn fail_greeting(&mut self, id: u64, attempt: Attempt, error: &HandshakeError) {
+    pub(super) fn fail_handshake(&mut self, id: u64, attempt: Attempt, error: &HandshakeError) {
         let Attempt { stream, remote, started, deadline, origin, .. } = attempt;
-        let over = Origin::Over(origin.direction());
+        let over = Origin::Failed(origin.direction());
         match (origin, error) {
             (Origin::Dialled(mut dial), error)
                 if !dial.addresses.is_empty() && report::may_be_elsewhere(error) =>
             {
                 // A private address may belong to another node at this site, so try the peer's other addresses.
-                self.parts.counters.count(report::verdict(error));
+                self.parts.counters.count(report::failure_kind(error));
                 dial.note_failure(remote, error);
                 self.connect(dial, Vec::new(), (started, deadline));
             }
             (origin, _) => self.report_failure(&origin, remote, error),
         }
-        let Some(linger) = Parting::begin(&stream) else { return };
-        let (origin, deadline) = (over, deadline.min(Instant::now() + PARTING_TIME));
-        let phase = Phase::Parting(linger);
+        let Some(linger) = Linger::begin(&stream) else { return };
+        let (origin, deadline) = (over, deadline.min(Instant::now() + LINGER_TIMEOUT));
+        let phase = Phase::Linger(linger);
         self.attempts.insert(id, Attempt { stream, remote, started, deadline, origin, phase });
         self.advance(id);
     }
 
     fn report_failure(&mut self, origin: &Origin, remote: SocketAddr, error: &HandshakeError) {
         if let (HandshakeError::Rdma(why), Origin::Dialled(dial)) = (error, origin) {
-            self.rdma().broke(&dial.peer.name, &why.to_string(), Instant::now());
+            self.rdma().record_failure(&dial.peer.name, &why.to_string(), Instant::now());
         }
-        let verdict = report::verdict(error);
-        self.parts.counters.count(verdict);
-        if let HandshakeError::Former(stale) = error {
-            self.note_former(stale, remote);
+        let kind = report::failure_kind(error);
+        self.parts.counters.count(kind);
+        if let HandshakeError::StaleIncarnation(stale) = error {
+            self.report_stale_incarnation(stale, remote);
         }
-        let is_unauthorized = verdict == Verdict::Refused && !matches!(error, HandshakeError::Former(_));
+        let is_unauthorized =
+            kind == FailureKind::Refused && !matches!(error, HandshakeError::StaleIncarnation(_));
         match origin {
             Origin::Dialled(dial) => {
                 let dialled = Dialled { peer: &dial.peer, remote, own: self.own };
@@ -115,37 +116,37 @@ impl Turn {
             }
             Origin::Accepted if is_unauthorized => self.warn(|| match error {
                 HandshakeError::Identity { presented } => {
-                    let next = report::admitting(presented);
+                    let next = report::add_peer_hint(presented);
                     tracing::warn!(%remote, %error, next, "a connection was refused");
                 }
                 _ => tracing::warn!(%remote, %error, "a connection was refused"),
             }),
-            Origin::Accepted | Origin::Over(_) => tracing::debug!(%remote, %error, "a connection failed"),
+            Origin::Accepted | Origin::Failed(_) => tracing::debug!(%remote, %error, "a connection failed"),
         }
     }
 
     /// Reports a cloned identity once, however often the stale incarnation retries.
-    fn note_former(&mut self, stale: &Former, remote: SocketAddr) {
-        if self.lives.is_news(stale, Instant::now()) {
-            let Former { peer, other, .. } = stale;
-            let text = report::copied(peer, remote.ip().to_canonical(), *other);
+    fn report_stale_incarnation(&mut self, stale: &StaleIncarnation, remote: SocketAddr) {
+        if self.incarnations.record_refusal(stale, Instant::now()) {
+            let StaleIncarnation { peer, other, .. } = stale;
+            let text = report::cloned(peer, remote.ip().to_canonical(), *other);
             tracing::warn!(%peer, "{text}");
-            self.parts.sink.peer_copied(peer, &text);
+            self.parts.sink.peer_cloned(peer, &text);
         }
     }
 
     pub(super) fn fail_dial(&mut self, dial: &Dial, failure: DialFailure, reason: String) {
         if failure.concerns_peer() {
             for waiting in self.queue.take_of_peer(&dial.peer.name) {
-                self.drop_waiting(waiting, failure, reason.clone());
+                self.fail_queued(waiting, failure, reason.clone());
             }
         }
         let (peer, token, purpose) = (dial.peer.name.clone(), dial.token, dial.purpose);
         self.parts.sink.dial_failed(DialFailed { peer, token, purpose, lanes: 1, failure, reason });
     }
 
-    pub(super) fn drop_waiting(&mut self, waiting: Waiting, failure: DialFailure, reason: String) {
-        let Waiting { token, purpose, lanes, .. } = waiting;
+    pub(super) fn fail_queued(&mut self, waiting: QueuedDial, failure: DialFailure, reason: String) {
+        let QueuedDial { token, purpose, lanes, .. } = waiting;
         let peer = waiting.peer.name.clone();
         self.parts.sink.dial_failed(DialFailed { peer, token, purpose, lanes, failure, reason });
     }
@@ -154,7 +155,7 @@ impl Turn {
         let now = Instant::now();
         for waiting in self.queue.take_overdue(now) {
             let reason = report::unresolved(&waiting.peer, "no answer in time");
-            self.drop_waiting(waiting, DialFailure::Unresolved, reason);
+            self.fail_queued(waiting, DialFailure::Unresolved, reason);
         }
         // When all slots are in use, idle unauthenticated clients must not block peers for the full timeout.
         let is_full = self.is_full();
@@ -166,18 +167,18 @@ impl Turn {
                 (Origin::Dialled(_), Phase::Connecting { .. }) if now < attempt.deadline => {
                     self.try_next(attempt);
                 }
-                (Origin::Dialled(_), Phase::Greeting { .. }) if now < attempt.deadline => {
-                    self.note_silence(id, attempt);
+                (Origin::Dialled(_), Phase::Handshake { .. }) if now < attempt.deadline => {
+                    self.report_silence(id, attempt);
                 }
                 (Origin::Dialled(dial), _) => {
-                    self.parts.counters.count(Verdict::TimedOut);
+                    self.parts.counters.count(FailureKind::TimedOut);
                     let seconds = attempt.deadline.duration_since(attempt.started).as_secs_f32();
                     let tried = [&dial.failures[..], &attempt.remotes()[..]].concat().join("; ");
                     let reason = report::timed_out(&dial.peer.name, &tried, seconds);
                     self.fail_dial(dial, DialFailure::TimedOut, reason);
                 }
-                (Origin::Accepted, _) => self.count_late(&attempt),
-                (Origin::Over(_), _) => {}
+                (Origin::Accepted, _) => self.count_timeout(&attempt),
+                (Origin::Failed(_), _) => {}
             }
         }
     }
@@ -188,26 +189,26 @@ impl Turn {
         let is_one = |attempt: &Attempt| source_of(attempt.remote) == source && is_slow(attempt, now);
         let oldest = self.attempts.iter().find(|(_, attempt)| is_one(attempt)).map(|(id, _)| *id);
         let Some(attempt) = oldest.and_then(|id| self.attempts.remove(&id)) else { return false };
-        self.count_late(&attempt);
+        self.count_timeout(&attempt);
         true
     }
 
-    fn count_late(&self, attempt: &Attempt) {
-        self.parts.counters.count(Verdict::TimedOut);
+    fn count_timeout(&self, attempt: &Attempt) {
+        self.parts.counters.count(FailureKind::TimedOut);
         tracing::debug!(remote = %attempt.remote, "handshake timed out");
     }
 
     /// Reports early that the peer does not respond, since another process may hold the listener of a dead dataplane.
     /// The handshake continues, because a dataplane that is starting responds eventually.
-    fn note_silence(&mut self, id: u64, mut attempt: Attempt) {
+    fn report_silence(&mut self, id: u64, mut attempt: Attempt) {
         let Attempt { remote, origin, phase, .. } = &mut attempt;
-        if let (Origin::Dialled(dial), Phase::Greeting { handshake, silent, .. }) = (origin, phase)
+        if let (Origin::Dialled(dial), Phase::Handshake { handshake, silent, .. }) = (origin, phase)
             && silent.take().is_some()
             && !handshake.is_answered()
         {
             let peer = &dial.peer.name;
             // Report once for all concurrent dials to the peer.
-            self.attempts.values_mut().for_each(|other| other.forget_silence(peer));
+            self.attempts.values_mut().for_each(|other| other.cancel_silence_report(peer));
             self.parts.sink.dial_unanswered(peer, &report::unanswered(*remote));
         }
         self.attempts.insert(id, attempt);
@@ -223,7 +224,7 @@ impl Turn {
         }
         for waiting in self.queue.take_all() {
             let reason = reason(&waiting.peer.name);
-            self.drop_waiting(waiting, DialFailure::Busy, reason);
+            self.fail_queued(waiting, DialFailure::Busy, reason);
         }
         self.parts.counters.set_half_open(0);
     }

@@ -22,7 +22,7 @@ use crate::rdma::Rdma;
 
 /// What one side needs to set up a queue pair.
 #[derive(Debug, Clone)]
-pub(super) struct Pairing {
+pub(super) struct RdmaSetup {
     rdma: Arc<Rdma>,
     /// Wakes the handshake loop when a task has finished.
     wake: Arc<EventFd>,
@@ -30,7 +30,7 @@ pub(super) struct Pairing {
 
 /// The message that one side sends about its queue pair.
 #[derive(Debug)]
-pub(super) enum Said {
+pub(super) enum PairMessage {
     Pair(PairEnd),
     None(String),
 }
@@ -39,7 +39,7 @@ pub(super) enum Said {
 #[derive(Debug)]
 pub(super) struct Connected {
     /// The acceptor's answer; the dialler sends none.
-    pub(super) answer: Option<Said>,
+    pub(super) answer: Option<PairMessage>,
     /// `None` if the lane uses the TCP connection.
     pub(super) pair: Option<QueuePair>,
 }
@@ -47,7 +47,7 @@ pub(super) struct Connected {
 /// A queue pair that is being connected. An error means that there is no lane.
 pub(super) type Connecting = Task<Result<Connected, RdmaError>>;
 
-impl Pairing {
+impl RdmaSetup {
     pub(super) fn new(rdma: &Arc<Rdma>, wake: &Arc<EventFd>) -> Self {
         Self { rdma: Arc::clone(rdma), wake: Arc::clone(wake) }
     }
@@ -59,12 +59,12 @@ impl Pairing {
 
     /// Creates the dialler's queue pair; `local` is this node's address of the TCP connection. If that fails, the lane
     /// uses TCP and the acceptor sends no answer.
-    pub(super) fn offer(&self, local: IpAddr, peer: Option<Fingerprint>) -> (Said, Option<Prepared>) {
+    pub(super) fn offer(&self, local: IpAddr, peer: Option<Fingerprint>) -> (PairMessage, Option<Prepared>) {
         match self.rdma.prepare(local, None, peer) {
-            Ok(prepared) => (Said::Pair(*prepared.end()), Some(prepared)),
+            Ok(prepared) => (PairMessage::Pair(*prepared.end()), Some(prepared)),
             Err(error) => {
                 tracing::warn!(%error, "cannot create a queue pair; the lane uses TCP");
-                (Said::None(error.to_string()), None)
+                (PairMessage::None(error.to_string()), None)
             }
         }
     }
@@ -77,13 +77,13 @@ impl Pairing {
             let checked = theirs.check().map_err(|error| RdmaError::End(error.to_string()));
             let connected = checked.and_then(|()| {
                 let prepared = rdma.prepare(local, Some(&theirs), Some(fingerprint))?;
-                let answer = Some(Said::Pair(*prepared.end()));
+                let answer = Some(PairMessage::Pair(*prepared.end()));
                 Ok(Connected { answer, pair: Some(prepared.connect(&theirs)?) })
             });
             Ok(connected.unwrap_or_else(|error| {
                 let reason = error.to_string();
-                rdma.broke(&name, &reason, Instant::now());
-                Connected { answer: Some(Said::None(reason)), pair: None }
+                rdma.record_failure(&name, &reason, Instant::now());
+                Connected { answer: Some(PairMessage::None(reason)), pair: None }
             }))
         })
     }
@@ -95,9 +95,9 @@ impl Pairing {
     }
 }
 
-impl Said {
+impl PairMessage {
     /// The wire message.
-    pub(super) fn greeting(&self) -> Greeting<'_> {
+    pub(super) fn to_wire(&self) -> Greeting<'_> {
         match self {
             Self::Pair(end) => Greeting::Pair(*end),
             Self::None(text) => {

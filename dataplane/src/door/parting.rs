@@ -7,11 +7,11 @@ use std::time::Duration;
 
 /// A connection that is being closed.
 #[derive(Debug)]
-pub(super) struct Parting {
+pub(super) struct Linger {
     bytes_left: usize,
 }
 
-impl Parting {
+impl Linger {
     /// Shuts down the sending direction. Returns `None` if the connection is already closed.
     pub(super) fn begin(stream: &TcpStream) -> Option<Self> {
         stream.shutdown(Shutdown::Write).ok()?;
@@ -35,6 +35,6 @@ impl Parting {
 }
 
 /// How long the other end may take to close.
-pub(super) const PARTING_TIME: Duration = Duration::from_secs(1);
+pub(super) const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
 const BYTES_MAX: usize = 64 * 1024;

@@ -5,8 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use dwcp_abi::wire::hello::{REFUSE_COPY, REFUSE_VERSION};
 use rustls::{AlertDescription, Error as TlsError};
 
-use super::counters::Verdict;
-use super::exact::ExactError;
+use super::counters::FailureKind;
+use super::exact::RecordReadError;
 use super::failure::HandshakeError;
 use super::plan::PlanPeer;
 use super::{DialFailure, PeerName};
@@ -21,18 +21,18 @@ pub(super) struct Dialled<'a> {
 }
 
 /// Selects the counter for a failed handshake.
-pub(super) fn verdict(error: &HandshakeError) -> Verdict {
+pub(super) fn failure_kind(error: &HandshakeError) -> FailureKind {
     match kind(error) {
         DialFailure::WrongIdentity
         | DialFailure::NotAccepted
         | DialFailure::Version
-        | DialFailure::Copied => Verdict::Refused,
-        DialFailure::TimedOut => Verdict::TimedOut,
+        | DialFailure::Cloned => FailureKind::Refused,
+        DialFailure::TimedOut => FailureKind::TimedOut,
         DialFailure::NoPeer
         | DialFailure::Unresolved
         | DialFailure::Unreachable
         | DialFailure::Broken
-        | DialFailure::Busy => Verdict::Failed,
+        | DialFailure::Busy => FailureKind::Failed,
     }
 }
 
@@ -52,8 +52,8 @@ pub(super) fn handshake_failed(dialled: Dialled<'_>, error: &HandshakeError) -> 
              there, with this node's name and address"
         ),
         DialFailure::Version => format!("the peer `{name}` at {remote} speaks another protocol: {error}"),
-        DialFailure::Copied => match error {
-            HandshakeError::Former(stale) => copied(name, remote.ip(), stale.other),
+        DialFailure::Cloned => match error {
+            HandshakeError::StaleIncarnation(stale) => cloned(name, remote.ip(), stale.other),
             other => format!("no lane to the peer `{name}` at {remote}: {other}. {CLONE_HINT}"),
         },
         DialFailure::NoPeer
@@ -70,12 +70,12 @@ pub(super) fn handshake_failed(dialled: Dialled<'_>, error: &HandshakeError) -> 
 }
 
 /// Hint on how to add an unknown node as a peer.
-pub(super) fn admitting(presented: &Fingerprint) -> String {
+pub(super) fn add_peer_hint(presented: &Fingerprint) -> String {
     format!("to accept it as a peer, run `dwcp peers add NAME ADDRESS {presented}`")
 }
 
 /// Message for two processes that use one peer's identity.
-pub(super) fn copied(name: &PeerName, one: IpAddr, other: IpAddr) -> String {
+pub(super) fn cloned(name: &PeerName, one: IpAddr, other: IpAddr) -> String {
     format!("two nodes use the identity of the peer `{name}`, at {one} and at {other}. {CLONE_HINT}")
 }
 
@@ -89,7 +89,9 @@ pub(super) fn timed_out(name: &PeerName, tried: &str, seconds: f32) -> String {
 
 /// Message for a handshake that has had no response yet.
 pub(super) fn unanswered(remote: SocketAddr) -> String {
-    format!("{remote} accepts connections, but does not respond: the dwcp-dataplane there is starting or stuck")
+    format!(
+        "{remote} accepts connections, but does not respond: the dwcp-dataplane there is starting or stuck"
+    )
 }
 
 /// Message for a dial whose addresses all failed.
@@ -128,7 +130,9 @@ pub(crate) fn no_address(name: &PeerName) -> String {
 pub(super) fn may_be_elsewhere(error: &HandshakeError) -> bool {
     matches!(
         error,
-        HandshakeError::Identity { .. } | HandshakeError::Stream(ExactError::NotTls) | HandshakeError::Alpn
+        HandshakeError::Identity { .. }
+            | HandshakeError::Stream(RecordReadError::NotTls)
+            | HandshakeError::Alpn
     )
 }
 
@@ -137,20 +141,23 @@ fn kind(error: &HandshakeError) -> DialFailure {
         HandshakeError::Identity { .. } => DialFailure::WrongIdentity,
         HandshakeError::Version { .. } | HandshakeError::NoTunnels => DialFailure::Version,
         HandshakeError::Refused { code, .. } if *code == REFUSE_VERSION => DialFailure::Version,
-        HandshakeError::Refused { code, .. } if *code == REFUSE_COPY => DialFailure::Copied,
-        HandshakeError::Former(stale) if stale.is_copy() => DialFailure::Copied,
+        HandshakeError::Refused { code, .. } if *code == REFUSE_COPY => DialFailure::Cloned,
+        HandshakeError::StaleIncarnation(stale) if stale.is_clone() => DialFailure::Cloned,
         HandshakeError::Tls(TlsError::AlertReceived(alert)) if REFUSALS.contains(alert) => {
             DialFailure::NotAccepted
         }
         HandshakeError::Io(_)
         | HandshakeError::Stream(
-            ExactError::Io(_) | ExactError::Closed | ExactError::NotTls | ExactError::TooMuch,
+            RecordReadError::Io(_)
+            | RecordReadError::Closed
+            | RecordReadError::NotTls
+            | RecordReadError::TooLong,
         )
         | HandshakeError::Tls(_)
         | HandshakeError::Alpn
-        | HandshakeError::Greeting(_)
-        | HandshakeError::Order(_)
-        | HandshakeError::Former(_)
+        | HandshakeError::Decode(_)
+        | HandshakeError::Protocol(_)
+        | HandshakeError::StaleIncarnation(_)
         | HandshakeError::Refused { .. }
         | HandshakeError::Secrets(_)
         | HandshakeError::Rdma(_) => DialFailure::Broken,

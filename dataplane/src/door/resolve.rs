@@ -13,7 +13,7 @@ use nix::sys::eventfd::EventFd;
 pub(crate) struct Resolver {
     wake: Arc<EventFd>,
     sender: Sender<Resolved>,
-    answers: Receiver<Resolved>,
+    results: Receiver<Resolved>,
     running: usize,
     threads_max: usize,
 }
@@ -21,26 +21,26 @@ pub(crate) struct Resolver {
 /// The result of one lookup.
 #[derive(Debug)]
 pub(crate) struct Resolved {
-    pub(crate) order: u64,
+    pub(crate) request: u64,
     pub(crate) addresses: io::Result<Arc<[SocketAddr]>>,
 }
 
 impl Resolver {
     /// `wake` is signalled whenever a result is available.
     pub(crate) fn new(threads_max: usize, wake: Arc<EventFd>) -> Self {
-        let (sender, answers) = bounded(threads_max.max(1));
-        Self { wake, sender, answers, running: 0, threads_max: threads_max.max(1) }
+        let (sender, results) = bounded(threads_max.max(1));
+        Self { wake, sender, results, running: 0, threads_max: threads_max.max(1) }
     }
 
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.running < self.threads_max
     }
 
     /// Resolves `address` (`host:port`); the result carries `request`. Call it only if [`Self::has_capacity`].
-    pub(crate) fn start(&mut self, order: u64, address: String) -> io::Result<()> {
+    pub(crate) fn start(&mut self, request: u64, address: String) -> io::Result<()> {
         let (sender, wake) = (self.sender.clone(), Arc::clone(&self.wake));
         let spawned = thread::Builder::new().name("dwcp-resolve".to_owned()).spawn(move || {
-            let resolved = Resolved { order, addresses: look_up(&address) };
+            let resolved = Resolved { request, addresses: look_up(&address) };
             // These fail only if the owner has stopped and no longer needs the result.
             if sender.send(resolved).is_ok() {
                 let _ = wake.write(1);
@@ -51,7 +51,7 @@ impl Resolver {
 
     /// Returns the next result, if any.
     pub(crate) fn take(&mut self) -> Option<Resolved> {
-        let resolved = self.answers.try_recv().ok()?;
+        let resolved = self.results.try_recv().ok()?;
         self.running -= 1;
         Some(resolved)
     }

@@ -36,7 +36,7 @@ pub(crate) fn connected(stream: &TcpStream) -> io::Result<()> {
 }
 
 /// Whether a socket from [`start_connect`] is connected; false while it is still connecting.
-pub(super) fn stands(stream: &TcpStream) -> io::Result<bool> {
+pub(super) fn is_connected(stream: &TcpStream) -> io::Result<bool> {
     connected(stream)?;
     match stream.peer_addr() {
         Ok(_) => Ok(true),

@@ -15,7 +15,7 @@ use rustls::Connection;
 use super::dial::Dial;
 use super::tls::Tls;
 use super::tls::testing::impostor;
-use super::turn::{Parts, Turn};
+use super::turn::{EventLoop, Parts};
 use super::*;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -40,13 +40,13 @@ impl LaneSink for Forward {
     fn dial_unanswered(&mut self, _: &PeerName, text: &str) {
         self.0.send(Event::Unanswered(text.to_owned())).ok();
     }
-    fn peer_copied(&mut self, _: &PeerName, text: &str) {
+    fn peer_cloned(&mut self, _: &PeerName, text: &str) {
         self.0.send(Event::Copied(text.to_owned())).ok();
     }
 }
 
 struct Node {
-    door: Door,
+    connector: Door,
     identity: Identity,
     events: Receiver<Event>,
 }
@@ -62,17 +62,17 @@ impl Node {
         let (sender, events) = unbounded();
         let mut config = DoorConfig::new(vec![SocketAddr::from(([127, 0, 0, 1], 0))], 1, 1 << 20);
         adjust(&mut config);
-        let door = Door::open(config, &identity, Box::new(Forward(sender))).expect("open");
+        let connector = Door::open(config, &identity, Box::new(Forward(sender))).expect("open");
         let (name, address) = (PeerName::from("peer"), address.to_owned());
         let peers = vec![PlanPeer { name, fingerprint: peer.fingerprint(), address }];
-        door.handle().set_plan(Arc::new(Plan { peers, ..Plan::default() }));
-        Self { door, identity, events }
+        connector.handle().set_plan(Arc::new(Plan { peers, ..Plan::default() }));
+        Self { connector, identity, events }
     }
 
     fn until(&self, condition: impl Fn(Figures) -> bool) {
         let started = Instant::now();
-        while !condition(self.door.counters().figures()) {
-            assert!(started.elapsed() < TIMEOUT, "{:?}", self.door.counters().figures());
+        while !condition(self.connector.counters().figures()) {
+            assert!(started.elapsed() < TIMEOUT, "{:?}", self.connector.counters().figures());
             thread::yield_now();
         }
     }
@@ -86,7 +86,7 @@ impl Node {
 
     /// Connects to this node and completes the dialler's side of the TLS handshake.
     fn dialled_by(&self, tls: &Tls) -> Client {
-        let mut stream = TcpStream::connect(self.door.addresses()[0]).expect("connection");
+        let mut stream = TcpStream::connect(self.connector.addresses()[0]).expect("connection");
         stream.set_read_timeout(Some(TIMEOUT)).expect("socket");
         let address = [127, 0, 0, 1].into();
         let (connection, _) = tls.dial(self.identity.fingerprint(), address).expect("connection");
@@ -206,7 +206,7 @@ fn an_acceptor_that_cannot_connect_a_queue_pair_uses_tcp_and_records_the_failure
     client.send(&framed(&Greeting::Hello(Hello { features: FEATURE_RDMA, ..hello() })));
     assert!(matches!(Greeting::decode_framed(&client.receive(1)), Ok(Some((Greeting::Welcome(_), _)))));
     let (peer, much_later) = (PeerName::from("peer"), Instant::now() + Duration::from_secs(3600));
-    assert!(!rdma.is_due(&peer, much_later));
+    assert!(!rdma.is_retry_due(&peer, much_later));
     client.send(&framed(&Greeting::Pair(PairEnd {
         queue_pair: 1,
         packet_sequence: 0,
@@ -220,7 +220,7 @@ fn an_acceptor_that_cannot_connect_a_queue_pair_uses_tcp_and_records_the_failure
     })));
     assert!(matches!(Greeting::decode_framed(&client.receive(1)), Ok(Some((Greeting::Unpaired(_), _)))));
     assert!(matches!(node.events.recv_timeout(TIMEOUT), Ok(Event::Lane(lane)) if lane.pair.is_none()));
-    assert!(rdma.is_due(&peer, much_later), "RDMA is retried after a pause");
+    assert!(rdma.is_retry_due(&peer, much_later), "RDMA is retried after a pause");
 }
 
 #[test]
@@ -313,8 +313,8 @@ fn dial_answered_with(answer: Vec<u8>, tls: impl FnOnce(&Identity) -> Tls) -> Di
     let (address, thread) = acceptor(tls(&peer), &node.identity, answer);
     let (name, fingerprint) = (PeerName::from("peer"), peer.fingerprint());
     let peers = vec![PlanPeer { name: name.clone(), fingerprint, address: address.clone() }];
-    node.door.handle().set_plan(Arc::new(Plan { peers, ..Plan::default() }));
-    node.door
+    node.connector.handle().set_plan(Arc::new(Plan { peers, ..Plan::default() }));
+    node.connector
         .handle()
         .dial(DialOrder { peer: name, lanes: 1, token: 0, purpose: Purpose::Jobs })
         .expect("queue capacity");
@@ -354,7 +354,7 @@ fn a_refusal_is_passed_on() {
     let refuse = |code| Greeting::Refuse(Refuse { code, versions: VERSIONS, text: b"not at this hour" });
     for (code, expected) in [
         (REFUSE_VERSION, DialFailure::Version),
-        (REFUSE_COPY, DialFailure::Copied),
+        (REFUSE_COPY, DialFailure::Cloned),
         (77, DialFailure::Broken),
     ] {
         let failed = dial_answered_with(framed(&refuse(code)), Tls::new);
@@ -368,18 +368,18 @@ fn a_refusal_is_passed_on() {
 fn the_next_address_is_tried_if_another_node_answers_first() {
     let identity = Identity::generate().expect("identity");
     let (other, peer) = (Node::with_peer(&identity, ""), Node::with_peer(&identity, ""));
-    let [wrong, right] = [&other, &peer].map(|node| node.door.addresses()[0]);
+    let [wrong, right] = [&other, &peer].map(|node| node.connector.addresses()[0]);
     let idle = nix::sys::socket::socket(AddressFamily::Inet, SockType::Stream, SockFlag::empty(), None);
     let slow = (right, TcpStream::from(idle.expect("socket")));
     for (addresses, others) in [(vec![wrong, right], vec![]), (vec![wrong], vec![slow])] {
         let ((sender, events), (orders, taken)) = (unbounded(), unbounded());
         let wake = Arc::new(EventFd::from_flags(EfdFlags::EFD_NONBLOCK).expect("descriptor"));
         let (counters, sink) = (Arc::default(), Box::new(Forward(sender)));
-        let parts = Parts { gates: Vec::new(), orders: taken, wake: Arc::clone(&wake), counters, sink };
-        let mut event_loop = Turn::new(DoorConfig::new(Vec::new(), 1, 1 << 20), &identity, parts);
+        let parts = Parts { acceptors: Vec::new(), commands: taken, wake: Arc::clone(&wake), counters, sink };
+        let mut event_loop = EventLoop::new(DoorConfig::new(Vec::new(), 1, 1 << 20), &identity, parts);
         let (name, fingerprint) = (PeerName::from("peer"), peer.identity.fingerprint());
         let known = PlanPeer { name, fingerprint, address: String::new() };
-        event_loop.plan = Arc::new(Plan { peers: vec![known.clone()], ..Plan::default() });
+        event_loop.peer_config = Arc::new(Plan { peers: vec![known.clone()], ..Plan::default() });
         let (addresses, failures) = (addresses.into(), Vec::new());
         let dial = Dial { peer: Arc::new(known), token: 0, purpose: Purpose::Jobs, addresses, failures };
         let now = Instant::now();
@@ -387,7 +387,7 @@ fn the_next_address_is_tried_if_another_node_answers_first() {
         let running = thread::spawn(move || event_loop.run());
         let Ok(Event::Lane(lane)) = events.recv_timeout(TIMEOUT) else { panic!("no lane") };
         assert_eq!(lane.remote, right);
-        orders.send(Order::Stop).expect("queue capacity");
+        orders.send(Command::Stop).expect("queue capacity");
         wake.write(1).expect("awake");
         running.join().expect("the connector thread");
     }
@@ -404,7 +404,7 @@ fn an_unresponsive_peer_is_reported_once_and_the_dial_continues() {
     let address = peer.addresses()[0].to_string();
     let node = Node::with_peer(&identity, &address);
     let order = DialOrder { peer: PeerName::from("peer"), lanes: 3, token: 0, purpose: Purpose::Jobs };
-    node.door.handle().dial(order).expect("queue capacity");
+    node.connector.handle().dial(order).expect("queue capacity");
     let event = node.events.recv_timeout(TIMEOUT);
     assert!(matches!(&event, Ok(Event::Unanswered(text)) if text.starts_with(&address)), "{event:?}");
     let (name, fingerprint) = (PeerName::from("dialler"), node.identity.fingerprint());
@@ -423,10 +423,10 @@ fn idle_connections_do_not_block_others_from_the_same_source() {
     let ((sender, _events), (_orders, taken)) = (unbounded(), unbounded());
     let wake = Arc::new(EventFd::from_flags(EfdFlags::EFD_NONBLOCK).expect("descriptor"));
     let (counters, sink) = (Arc::<Counters>::default(), Box::new(Forward(sender)));
-    let parts = Parts { gates: Vec::new(), orders: taken, wake, counters: Arc::clone(&counters), sink };
+    let parts = Parts { acceptors: Vec::new(), commands: taken, wake, counters: Arc::clone(&counters), sink };
     let limits = DoorLimits { accepting_per_source_max: 2, ..DoorLimits::default() };
     let config = DoorConfig { limits, ..DoorConfig::new(Vec::new(), 1, 1 << 20) };
-    let mut event_loop = Turn::new(config, &identity, parts);
+    let mut event_loop = EventLoop::new(config, &identity, parts);
     let listener = TcpListener::bind("127.0.0.1:0").expect("port");
     let address = listener.local_addr().expect("port");
     let mut connect = |at: Instant| {

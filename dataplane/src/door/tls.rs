@@ -13,7 +13,7 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, ClientConnection, Error, ServerConfig, ServerConnection};
 
 use super::plan::Plan;
-use super::verify::{Known, Verifier, verifier};
+use super::verify::{Trusted, Verifier, verifier};
 use crate::identity::{Fingerprint, Identity};
 
 /// The ALPN protocol that both sides must select.
@@ -23,7 +23,7 @@ pub(super) const ALPN: &[u8] = b"dwcp/1";
 #[derive(Debug)]
 pub(crate) struct Tls {
     provider: Arc<CryptoProvider>,
-    shown: Arc<SingleCertAndKey>,
+    certificate: Arc<SingleCertAndKey>,
     aes: Aes,
 }
 
@@ -44,8 +44,8 @@ impl Tls {
             Aes::Software => vec![CHACHA20, AES_128, AES_256],
         };
         let provider = Arc::new(CryptoProvider { cipher_suites, ..default_provider() });
-        let shown = Arc::new(SingleCertAndKey::from(Arc::clone(identity.certified())));
-        Self { provider, shown, aes }
+        let certificate = Arc::new(SingleCertAndKey::from(Arc::clone(identity.certified())));
+        Self { provider, certificate, aes }
     }
 
     /// Creates the dialler's side of a connection to the peer with fingerprint `expected`.
@@ -54,12 +54,12 @@ impl Tls {
         expected: Fingerprint,
         address: IpAddr,
     ) -> Result<(ClientConnection, Arc<Verifier>), Error> {
-        let verifier = Arc::new(self.verifier(Known::One(expected)));
+        let verifier = Arc::new(self.verifier(Trusted::One(expected)));
         let mut config = ClientConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(Arc::clone(&verifier) as _)
-            .with_client_cert_resolver(Arc::clone(&self.shown) as _);
+            .with_client_cert_resolver(Arc::clone(&self.certificate) as _);
         config.alpn_protocols = vec![ALPN.to_vec()];
         config.resumption = Resumption::disabled();
         config.enable_sni = false;
@@ -71,11 +71,11 @@ impl Tls {
 
     /// Creates the acceptor's side of a connection from any configured peer.
     pub(super) fn accept(&self, plan: Arc<Plan>) -> Result<(ServerConnection, Arc<Verifier>), Error> {
-        let verifier = Arc::new(self.verifier(Known::Plan(plan)));
+        let verifier = Arc::new(self.verifier(Trusted::Configured(plan)));
         let mut config = ServerConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(Arc::clone(&verifier) as _)
-            .with_cert_resolver(Arc::clone(&self.shown) as _);
+            .with_cert_resolver(Arc::clone(&self.certificate) as _);
         config.alpn_protocols = vec![ALPN.to_vec()];
         // The dialler's order decides unless this CPU lacks AES, so ChaCha20 is chosen if either side lacks it.
         config.ignore_client_order = self.aes == Aes::Software;
@@ -86,7 +86,7 @@ impl Tls {
         Ok((ServerConnection::new(Arc::new(config))?, verifier))
     }
 
-    fn verifier(&self, known: Known) -> Verifier {
+    fn verifier(&self, known: Trusted) -> Verifier {
         verifier(known, self.provider.signature_verification_algorithms)
     }
 }
@@ -148,31 +148,32 @@ pub(crate) mod testing {
         let (acceptor, _) = acceptor(&far).accept(plan).expect("acceptor");
         let (mut dialler, mut acceptor) = (Connection::from(dialler), Connection::from(acceptor));
         while dialler.is_handshaking() || acceptor.is_handshaking() {
-            carry(&mut dialler, &mut acceptor);
-            carry(&mut acceptor, &mut dialler);
+            transfer(&mut dialler, &mut acceptor);
+            transfer(&mut acceptor, &mut dialler);
         }
         (dialler, acceptor)
     }
 
     /// Presents one node's certificate with another node's key.
-    pub(crate) fn impostor(shown: &Identity, own: &Identity) -> Tls {
-        let certified = CertifiedKey::new(shown.certified().cert.clone(), Arc::clone(&own.certified().key));
+    pub(crate) fn impostor(certificate: &Identity, own: &Identity) -> Tls {
+        let certified =
+            CertifiedKey::new(certificate.certified().cert.clone(), Arc::clone(&own.certified().key));
         let mut tls = Tls::new(own);
-        tls.shown = Arc::new(SingleCertAndKey::from(certified));
+        tls.certificate = Arc::new(SingleCertAndKey::from(certified));
         tls
     }
 
     /// Delivers all pending output of `from` to `to`.
-    pub(crate) fn carry(from: &mut Connection, to: &mut Connection) {
+    pub(crate) fn transfer(from: &mut Connection, to: &mut Connection) {
         let mut bytes = Vec::new();
         while from.wants_write() {
             from.write_tls(&mut bytes).expect("memory");
         }
-        hear(to, &bytes);
+        deliver(to, &bytes);
     }
 
     /// Delivers `bytes` to `to`.
-    pub(crate) fn hear(to: &mut Connection, mut bytes: &[u8]) {
+    pub(crate) fn deliver(to: &mut Connection, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             to.read_tls(&mut bytes).expect("memory");
             to.process_new_packets().expect("valid records");

@@ -13,39 +13,39 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::eventfd::EventFd;
 
-use super::accept::{Arrival, Gate, source_of};
+use super::accept::{AcceptResult, Acceptor, source_of};
 use super::attempt::{Attempt, Connecting, Origin, Phase};
-use super::counters::{Counters, Verdict};
+use super::counters::{Counters, FailureKind};
 use super::dial::{Dial, DialQueue};
-use super::handshake::{Handshake, Known, Progress, Terms};
-use super::lives::Lives;
-use super::pairing::Pairing;
+use super::handshake::{Admission, Handshake, LocalParams, Progress};
+use super::lives::Incarnations;
+use super::pairing::RdmaSetup;
 use super::plan::{PeerName, Plan, SocketOptions};
 use super::report;
 use super::resolve::Resolver;
 use super::tls::Tls;
-use super::{DialFailed, DialFailure, DialOrder, Direction, DoorConfig, LaneSink, Order, Purpose, socket};
+use super::{Command, DialFailed, DialFailure, DialOrder, Direction, DoorConfig, LaneSink, Purpose, socket};
 use crate::identity::{Fingerprint, Identity};
 use crate::rdma::Rdma;
 
 /// The resources that the thread is started with.
 pub(super) struct Parts {
-    pub(super) gates: Vec<Gate>,
-    pub(super) orders: Receiver<Order>,
+    pub(super) acceptors: Vec<Acceptor>,
+    pub(super) commands: Receiver<Command>,
     pub(super) wake: Arc<EventFd>,
     pub(super) counters: Arc<Counters>,
     pub(super) sink: Box<dyn LaneSink>,
 }
 
 /// The thread's state.
-pub(super) struct Turn {
+pub(super) struct EventLoop {
     config: DoorConfig,
     pub(super) parts: Parts,
     tls: Tls,
     pub(super) own: Fingerprint,
-    pub(super) plan: Arc<Plan>,
-    has_plan: bool,
-    pub(super) lives: Lives,
+    pub(super) peer_config: Arc<Plan>,
+    is_configured: bool,
+    pub(super) incarnations: Incarnations,
     pub(super) queue: DialQueue,
     resolver: Resolver,
     pub(super) attempts: BTreeMap<u64, Attempt>,
@@ -56,16 +56,16 @@ pub(super) struct Turn {
 /// An event source that `poll` reported as ready.
 #[derive(Clone, Copy)]
 enum Ready {
-    Gate(usize),
+    Acceptor(usize),
     Attempt(u64),
 }
 
 enum Flow {
-    GoOn,
+    Continue,
     Stop,
 }
 
-impl Turn {
+impl EventLoop {
     pub(super) fn new(config: DoorConfig, identity: &Identity, parts: Parts) -> Self {
         let resolver = Resolver::new(config.limits.resolvers_max, Arc::clone(&parts.wake));
         Self {
@@ -73,9 +73,9 @@ impl Turn {
             parts,
             tls: Tls::new(identity),
             own: identity.fingerprint(),
-            plan: Arc::default(),
-            has_plan: false,
-            lives: Lives::default(),
+            peer_config: Arc::default(),
+            is_configured: false,
+            incarnations: Incarnations::default(),
             queue: DialQueue::default(),
             resolver,
             attempts: BTreeMap::new(),
@@ -88,17 +88,17 @@ impl Turn {
     /// connection that arrives after it was set.
     pub(super) fn run(mut self) {
         loop {
-            self.parts.counters.count_turn();
+            self.parts.counters.count_iteration();
             self.resolve();
             self.start_dials();
             self.parts.counters.set_half_open(self.attempts.len());
             let ready = self.wait();
-            if matches!(self.take_orders(), Flow::Stop) {
+            if matches!(self.handle_commands(), Flow::Stop) {
                 return self.close();
             }
             for ready in ready {
                 match ready {
-                    Ready::Gate(index) => self.accept(index),
+                    Ready::Acceptor(index) => self.accept(index),
                     Ready::Attempt(id) => self.advance(id),
                 }
             }
@@ -107,22 +107,22 @@ impl Turn {
         }
     }
 
-    fn take_orders(&mut self) -> Flow {
+    fn handle_commands(&mut self) -> Flow {
         // Clear the eventfd before draining the channel, so that no wake-up is lost. An error means that it was not
         // signalled.
         let _ = self.parts.wake.read();
         for _ in 0..COMMANDS_PER_ITERATION {
-            match self.parts.orders.try_recv() {
-                Ok(Order::SetPlan(plan)) => self.set_plan(plan),
-                Ok(Order::Dial(request)) => self.take_order(request),
-                Ok(Order::Stop) => return Flow::Stop,
-                Err(_) => return Flow::GoOn,
+            match self.parts.commands.try_recv() {
+                Ok(Command::SetConfig(peer_config)) => self.set_config(peer_config),
+                Ok(Command::Dial(request)) => self.queue_dial(request),
+                Ok(Command::Stop) => return Flow::Stop,
+                Err(_) => return Flow::Continue,
             }
         }
         // More commands may be queued, so the next iteration must not sleep. An error means that the eventfd is already
         // signalled.
         let _ = self.parts.wake.write(1);
-        Flow::GoOn
+        Flow::Continue
     }
 
     /// Advances the handshakes that wait for another thread. The eventfd was read before, so no wake-up is lost.
@@ -133,30 +133,30 @@ impl Turn {
         }
     }
 
-    fn set_plan(&mut self, plan: Arc<Plan>) {
-        if plan.socket != self.plan.socket {
-            socket::warn_of_capped_buffers(&plan.socket);
+    fn set_config(&mut self, peer_config: Arc<Plan>) {
+        if peer_config.socket != self.peer_config.socket {
+            socket::warn_of_capped_buffers(&peer_config.socket);
         }
-        for acceptor in &self.parts.gates {
-            acceptor.set_options(&plan.socket);
+        for acceptor in &self.parts.acceptors {
+            acceptor.set_options(&peer_config.socket);
         }
-        self.plan = plan;
-        self.has_plan = true;
+        self.peer_config = peer_config;
+        self.is_configured = true;
     }
 
-    fn take_order(&mut self, request: DialOrder) {
+    fn queue_dial(&mut self, request: DialOrder) {
         let DialOrder { peer, lanes, token, purpose } = request;
         let refuse =
             |failure, reason| DialFailed { peer: peer.clone(), token, purpose, lanes, failure, reason };
-        let failed = match self.plan.by_name(&peer) {
+        let failed = match self.peer_config.by_name(&peer) {
             None => refuse(DialFailure::NoPeer, report::no_peer(&peer)),
             Some(known) if known.address.is_empty() => refuse(DialFailure::NoPeer, report::no_address(&peer)),
-            Some(_) if self.queue.len() >= self.config.limits.orders_max => {
+            Some(_) if self.queue.len() >= self.config.limits.queued_dials_max => {
                 refuse(DialFailure::Busy, format!("cannot dial the peer `{peer}`: too many dials are queued"))
             }
             Some(_) if lanes == 0 => return,
             Some(known) => {
-                let resolve_by = Instant::now() + self.plan.connect_timeout;
+                let resolve_by = Instant::now() + self.peer_config.connect_timeout;
                 return self.queue.push(known.clone(), lanes, (token, purpose), resolve_by);
             }
         };
@@ -166,7 +166,7 @@ impl Turn {
     fn resolve(&mut self) {
         for (waiting, error) in self.queue.resolve(&mut self.resolver) {
             let reason = report::unresolved(&waiting.peer, &error.to_string());
-            self.drop_waiting(waiting, DialFailure::Unresolved, reason);
+            self.fail_queued(waiting, DialFailure::Unresolved, reason);
         }
     }
 
@@ -184,7 +184,7 @@ impl Turn {
             }
             let Some(dial) = self.queue.next(&in_progress, limits.dialling_per_peer_max) else { return };
             let now = Instant::now();
-            self.connect(dial, Vec::new(), (now, now + self.plan.connect_timeout));
+            self.connect(dial, Vec::new(), (now, now + self.peer_config.connect_timeout));
         }
     }
 
@@ -198,7 +198,7 @@ impl Turn {
     ) {
         while let Some(remote) = dial.addresses.pop_front() {
             self.parts.sink.dialling(remote);
-            let options = SocketOptions { dscp: dial.purpose.dscp(), ..self.plan.socket };
+            let options = SocketOptions { dscp: dial.purpose.dscp(), ..self.peer_config.socket };
             match socket::start_connect(remote, &options) {
                 Ok(stream) => {
                     others.push((remote, stream));
@@ -209,10 +209,11 @@ impl Turn {
         }
         let Some((remote, stream)) = others.pop() else {
             let reason = report::unreachable(&dial.peer.name, &dial.failures.join("; "));
-            self.parts.counters.count(Verdict::Failed);
+            self.parts.counters.count(FailureKind::Failed);
             return self.fail_dial(&dial, DialFailure::Unreachable, reason);
         };
-        let until = if dial.addresses.is_empty() { deadline } else { Instant::now() + CONNECTION_ATTEMPT_DELAY };
+        let until =
+            if dial.addresses.is_empty() { deadline } else { Instant::now() + CONNECTION_ATTEMPT_DELAY };
         let (origin, phase) = (Origin::Dialled(dial), Phase::Connecting { until, others });
         self.add(Attempt { stream, remote, started, deadline, origin, phase });
     }
@@ -237,14 +238,15 @@ impl Turn {
                 return;
             }
             let now = Instant::now();
-            let Some(acceptor) = self.parts.gates.get_mut(index) else { return };
-            match acceptor.accept(now, &self.plan.socket) {
-                Arrival::Connection(stream, remote) => self.admit(stream, remote, now),
-                Arrival::Nobody => return,
-                Arrival::Lost(error) => tracing::debug!(%error, "an incoming connection was lost"),
-                Arrival::Paused(error) => {
+            let Some(acceptor) = self.parts.acceptors.get_mut(index) else { return };
+            match acceptor.accept(now, &self.peer_config.socket) {
+                AcceptResult::Connection(stream, remote) => self.admit(stream, remote, now),
+                AcceptResult::WouldBlock => return,
+                AcceptResult::Lost(error) => tracing::debug!(%error, "an incoming connection was lost"),
+                AcceptResult::Paused(error) => {
                     self.parts.counters.count_pause();
-                    return self.warn(|| tracing::warn!(%error, "cannot accept connections; pausing the listener"));
+                    return self
+                        .warn(|| tracing::warn!(%error, "cannot accept connections; pausing the listener"));
                 }
             }
         }
@@ -256,20 +258,25 @@ impl Turn {
         let of_source = accepted.filter(|attempt| source_of(attempt.remote) == source).count();
         let is_full = of_source >= self.config.limits.accepting_per_source_max;
         if is_full && !self.replace_slow(source, started) {
-            self.parts.counters.count_turned_away();
+            self.parts.counters.count_over_limit();
             return self.warn(|| tracing::warn!(%remote, "too many incomplete handshakes from one source"));
         }
-        let terms = self.terms(Purpose::Tunnels);
-        let handshake =
-            match Handshake::accept(&self.tls, &stream, Arc::clone(&self.plan), terms, self.pairing()) {
-                Ok(handshake) => Box::new(handshake),
-                Err(error) => {
-                    self.parts.counters.count(Verdict::Failed);
-                    return tracing::error!(%error, "cannot set up TLS");
-                }
-            };
-        let deadline = started + self.plan.connect_timeout;
-        let phase = Phase::Greeting { handshake, wanted: Progress::Readable, silent: None };
+        let params = self.params(Purpose::Tunnels);
+        let handshake = match Handshake::accept(
+            &self.tls,
+            &stream,
+            Arc::clone(&self.peer_config),
+            params,
+            self.pairing(),
+        ) {
+            Ok(handshake) => Box::new(handshake),
+            Err(error) => {
+                self.parts.counters.count(FailureKind::Failed);
+                return tracing::error!(%error, "cannot set up TLS");
+            }
+        };
+        let deadline = started + self.peer_config.connect_timeout;
+        let phase = Phase::Handshake { handshake, wanted: Progress::Readable, silent: None };
         self.add(Attempt { stream, remote, started, deadline, origin: Origin::Accepted, phase });
     }
 
@@ -277,23 +284,23 @@ impl Turn {
         let Some(mut attempt) = self.attempts.remove(&id) else { return };
         match &mut attempt.phase {
             Phase::Connecting { .. } => self.finish_connect(id, attempt),
-            Phase::Greeting { handshake, wanted, .. } => {
+            Phase::Handshake { handshake, wanted, .. } => {
                 let times = (attempt.started, Instant::now());
-                let known = Known { plan: &self.plan, lives: &self.lives, times };
+                let known = Admission { plan: &self.peer_config, incarnations: &self.incarnations, times };
                 match handshake.advance(&mut attempt.stream, known) {
-                    Ok(Progress::Complete) => self.finish_greeting(attempt),
+                    Ok(Progress::Complete) => self.finish_handshake(attempt),
                     Ok(progress) => {
                         *wanted = progress;
                         self.attempts.insert(id, attempt);
                     }
                     Err(error) => {
-                        handshake.say_farewell(&mut attempt.stream);
-                        self.fail_greeting(id, attempt, &error);
+                        handshake.send_alert(&mut attempt.stream);
+                        self.fail_handshake(id, attempt, &error);
                     }
                 }
             }
-            Phase::Parting(parting) => {
-                if !parting.drain(&mut attempt.stream) {
+            Phase::Linger(linger) => {
+                if !linger.drain(&mut attempt.stream) {
                     self.attempts.insert(id, attempt);
                 }
             }
@@ -310,7 +317,7 @@ impl Turn {
         others.push((remote, stream));
         let (mut first, mut waiting) = (None, Vec::new());
         for (remote, stream) in others {
-            match socket::stands(&stream) {
+            match socket::is_connected(&stream) {
                 Ok(true) if first.is_none() => first = Some((remote, stream)),
                 Ok(_) => waiting.push((remote, stream)),
                 Err(error) => dial.note_failure(remote, &error),
@@ -319,13 +326,13 @@ impl Turn {
         match first {
             Some(connected) => {
                 dial.addresses.extend(waiting.into_iter().map(|(remote, _)| remote));
-                self.greet(id, dial, connected, (started, deadline));
+                self.start_handshake(id, dial, connected, (started, deadline));
             }
             None => self.connect(dial, waiting, (started, deadline)),
         }
     }
 
-    fn greet(
+    fn start_handshake(
         &mut self,
         id: u64,
         dial: Dial,
@@ -334,24 +341,24 @@ impl Turn {
     ) {
         let (expected, token, purpose) = (dial.peer.fingerprint, dial.token, dial.purpose);
         let rdma = &self.config.rdma;
-        let mut terms = self.terms(purpose);
+        let mut params = self.params(purpose);
         if purpose == Purpose::Jobs && rdma.offers(&dial.peer.name, Instant::now()) {
-            terms.features |= FEATURE_RDMA;
+            params.features |= FEATURE_RDMA;
         }
         let handshake =
-            Handshake::dial(&self.tls, expected, &stream, terms, (token, purpose), self.pairing());
+            Handshake::dial(&self.tls, expected, &stream, params, (token, purpose), self.pairing());
         let attempt =
             |phase| Attempt { stream, remote, started, deadline, origin: Origin::Dialled(dial), phase };
         match handshake {
             Ok(handshake) => {
                 let (handshake, wanted) = (Box::new(handshake), Progress::Writable);
                 let silent = Some(Instant::now() + SILENCE_TIMEOUT);
-                self.attempts.insert(id, attempt(Phase::Greeting { handshake, wanted, silent }));
+                self.attempts.insert(id, attempt(Phase::Handshake { handshake, wanted, silent }));
                 self.advance(id);
             }
             Err(error) => {
                 let phase = Phase::Connecting { until: deadline, others: Vec::new() };
-                self.fail_greeting(id, attempt(phase), &error);
+                self.fail_handshake(id, attempt(phase), &error);
             }
         }
     }
@@ -362,10 +369,10 @@ impl Turn {
         let mut sources = Vec::new();
         let mut polled = Vec::new();
         // No peer can be authenticated before the first configuration, so connections wait in the backlog until then.
-        let open = self.has_plan && !self.is_full();
-        for (index, acceptor) in self.parts.gates.iter().enumerate() {
+        let open = self.is_configured && !self.is_full();
+        for (index, acceptor) in self.parts.acceptors.iter().enumerate() {
             if open && acceptor.paused_until(now).is_none() {
-                sources.push(Ready::Gate(index));
+                sources.push(Ready::Acceptor(index));
                 polled.push(PollFd::new(acceptor.as_fd(), PollFlags::POLLIN));
             }
         }
@@ -393,7 +400,7 @@ impl Turn {
 
     fn timeout(&self, now: Instant) -> PollTimeout {
         let attempts = self.attempts.values().map(Attempt::due);
-        let pauses = self.parts.gates.iter().filter_map(|acceptor| acceptor.paused_until(now));
+        let pauses = self.parts.acceptors.iter().filter_map(|acceptor| acceptor.paused_until(now));
         let due = attempts.chain(pauses).chain(self.queue.next_deadline());
         // Wake up even when idle, because the watchdog checks the iteration count.
         let until = due.chain([now + IDLE_INTERVAL]).min().unwrap_or(now);
@@ -411,8 +418,8 @@ impl Turn {
         &self.config.rdma
     }
 
-    fn pairing(&self) -> Pairing {
-        Pairing::new(&self.config.rdma, &self.parts.wake)
+    fn pairing(&self) -> RdmaSetup {
+        RdmaSetup::new(&self.config.rdma, &self.parts.wake)
     }
 
     fn count(&self, direction: Direction) -> usize {
@@ -420,13 +427,13 @@ impl Turn {
     }
 
     /// The parameters to offer. A dialler offers the features of one purpose; an acceptor offers all of them.
-    fn terms(&self, purpose: Purpose) -> Terms {
-        Terms {
+    fn params(&self, purpose: Purpose) -> LocalParams {
+        LocalParams {
             versions: self.config.versions,
             features: self.config.features | purpose.features(),
             instance: self.config.instance,
             chunk_length_max: self.config.chunk_length_max,
-            payload: self.plan.payload,
+            payload: self.peer_config.payload,
         }
     }
 

@@ -10,36 +10,36 @@ use crate::identity::Fingerprint;
 
 /// The certificates to accept.
 #[derive(Debug)]
-pub(super) enum Known {
+pub(super) enum Trusted {
     /// The one peer that was dialled.
     One(Fingerprint),
     /// Any configured peer.
-    Plan(Arc<Plan>),
+    Configured(Arc<Plan>),
 }
 
 /// The accepted certificates, and the one presented on this connection.
 #[derive(Debug)]
-pub(super) struct Met {
-    known: Known,
+pub(super) struct PeerCheck {
+    known: Trusted,
     presented: OnceLock<Fingerprint>,
 }
 
-impl Accept for Met {
+impl Accept for PeerCheck {
     fn accepts(&self, shown: &Fingerprint) -> bool {
         let presented = *self.presented.get_or_init(|| *shown);
         let known = match &self.known {
-            Known::One(expected) => expected == shown,
-            Known::Plan(plan) => plan.by_fingerprint(shown).is_some(),
+            Trusted::One(expected) => expected == shown,
+            Trusted::Configured(plan) => plan.by_fingerprint(shown).is_some(),
         };
         known && presented == *shown
     }
 }
 
 /// Verifies the other end of one connection.
-pub(super) type Verifier = PinnedVerifier<Met>;
+pub(super) type Verifier = PinnedVerifier<PeerCheck>;
 
-pub(super) fn verifier(known: Known, algorithms: WebPkiSupportedAlgorithms) -> Verifier {
-    PinnedVerifier::new(Met { known, presented: OnceLock::new() }, algorithms)
+pub(super) fn verifier(known: Trusted, algorithms: WebPkiSupportedAlgorithms) -> Verifier {
+    PinnedVerifier::new(PeerCheck { known, presented: OnceLock::new() }, algorithms)
 }
 
 /// The fingerprint that the remote side presented, even if it was rejected.

@@ -8,7 +8,7 @@ use dwcp_abi::link::{CONGESTION_AUTO, Setup};
 use crate::door::{Payload, PeerName, PlanPeer, SocketOptions};
 use crate::identity::Fingerprint;
 use crate::plan::{Export, Peer, Plan, Tunnel, TunnelAllow};
-use crate::rdma::Wanted;
+use crate::rdma::RdmaConfig;
 
 /// Maximum length of each list in a configuration.
 const PEERS_MAX: usize = 4096;
@@ -16,7 +16,7 @@ const PEERS_MAX: usize = 4096;
 /// Collects the messages of one configuration.
 #[derive(Debug, Default)]
 pub(super) struct Builder {
-    plan: Plan,
+    config: Plan,
 }
 
 impl Builder {
@@ -27,10 +27,10 @@ impl Builder {
     pub(super) fn take(&mut self, message: &Setup<'_>) -> Result<Option<Plan>, CodecError> {
         match message {
             Setup::Attach(_) => return Err(CodecError::Unknown { field: "second attach", value: 0 }),
-            Setup::Transport(transport) => self.plan.transport = *transport,
+            Setup::Transport(transport) => self.config.transport = *transport,
             Setup::Peer(peer) => {
-                check("peers", self.plan.peers.len())?;
-                self.plan.peers.push(Peer {
+                check("peers", self.config.peers.len())?;
+                self.config.peers.push(Peer {
                     name: PeerName(Arc::from(peer.name)),
                     fingerprint: Fingerprint(peer.fingerprint),
                     address: String::from_utf8_lossy(peer.address).into_owned(),
@@ -39,38 +39,38 @@ impl Builder {
                 });
             }
             Setup::Export(export) => {
-                check("exports", self.plan.exports.len())?;
-                self.plan.exports.push(Export::from_message(export)?);
+                check("exports", self.config.exports.len())?;
+                self.config.exports.push(Export::from_message(export)?);
             }
             Setup::Tunnel(tunnel) => {
-                check("tunnels", self.plan.tunnels.len())?;
-                self.plan.tunnels.push(Tunnel {
+                check("tunnels", self.config.tunnels.len())?;
+                self.config.tunnels.push(Tunnel {
                     listen: String::from_utf8_lossy(tunnel.listen).into_owned(),
                     peer: PeerName(Arc::from(tunnel.peer)),
                     target: String::from_utf8_lossy(tunnel.target).into_owned(),
                 });
             }
             Setup::TunnelAllow(allow) => {
-                check("tunnel allow rules", self.plan.tunnel_allow.len())?;
-                self.plan.tunnel_allow.push(TunnelAllow {
+                check("tunnel allow rules", self.config.tunnel_allow.len())?;
+                self.config.tunnel_allow.push(TunnelAllow {
                     peer: allow.peer.to_vec(),
                     host: String::from_utf8_lossy(allow.host).into_owned(),
                     ports: allow.port_first..=allow.port_last,
                 });
             }
-            Setup::Kernel(kernel) => self.plan.kernel.begin(kernel),
-            Setup::Class(class) => self.plan.kernel.set_class(class)?,
+            Setup::Kernel(kernel) => self.config.kernel.begin(kernel),
+            Setup::Class(class) => self.config.kernel.set_class(class)?,
             Setup::Selector(selector) => {
-                check("selectors", self.plan.kernel.selectors.len())?;
-                self.plan.kernel.add_selector(selector)?;
+                check("selectors", self.config.kernel.selectors.len())?;
+                self.config.kernel.add_selector(selector)?;
             }
-            Setup::Rdma(rdma) => self.plan.rdma = Wanted::from_message(rdma),
-            Setup::Admission(admission) => self.plan.open = admission.open,
+            Setup::Rdma(rdma) => self.config.rdma = RdmaConfig::from_message(rdma),
+            Setup::Admission(admission) => self.config.open = admission.open,
             Setup::PlanEnd(end) => {
-                let mut plan = std::mem::take(&mut self.plan);
-                plan.generation = end.generation;
-                plan.kernel.peer_ports = plan.peers.iter().filter_map(port).collect();
-                return Ok(Some(plan));
+                let mut config = std::mem::take(&mut self.config);
+                config.generation = end.generation;
+                config.kernel.peer_ports = config.peers.iter().filter_map(port).collect();
+                return Ok(Some(config));
             }
         }
         Ok(None)
@@ -90,9 +90,9 @@ fn check(field: &'static str, count: usize) -> Result<(), CodecError> {
 }
 
 /// Extracts the connector's part of a configuration.
-pub(super) fn for_door(plan: &Plan) -> crate::door::Plan {
-    let transport = &plan.transport;
-    let peers = plan.peers.iter().map(|peer| PlanPeer {
+pub(super) fn for_connector(config: &Plan) -> crate::door::Plan {
+    let transport = &config.transport;
+    let peers = config.peers.iter().map(|peer| PlanPeer {
         name: peer.name.clone(),
         fingerprint: peer.fingerprint,
         address: peer.address.clone(),

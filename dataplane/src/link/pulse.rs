@@ -11,17 +11,17 @@ use super::start::Running;
 
 /// Tracks when each loop last made progress.
 #[derive(Debug)]
-pub(super) struct Pulse {
+pub(super) struct Watchdog {
     notifier: Arc<Notifier>,
     /// Each loop's heartbeat and when it last changed, in the order of [`heartbeats`].
     seen: Vec<(u64, Instant)>,
     fed: Option<Instant>,
-    is_well: bool,
+    is_healthy: bool,
 }
 
-impl Pulse {
+impl Watchdog {
     pub(super) fn new(notifier: Arc<Notifier>) -> Self {
-        Self { notifier, seen: Vec::new(), fed: None, is_well: true }
+        Self { notifier, seen: Vec::new(), fed: None, is_healthy: true }
     }
 
     /// Call this in every iteration of the main loop.
@@ -31,19 +31,19 @@ impl Pulse {
         }
         self.fed = Some(now);
         let heartbeats = running.map(heartbeats).unwrap_or_default();
-        let stalled = self.longest_still(&heartbeats, now);
-        let is_well = stalled <= STALL_MAX;
-        if is_well {
+        let stalled = self.longest_stall(&heartbeats, now);
+        let is_healthy = stalled <= STALL_MAX;
+        if is_healthy {
             self.notifier.send("WATCHDOG=1");
-        } else if self.is_well {
+        } else if self.is_healthy {
             let stalled_s = stalled.as_secs();
             tracing::error!(stalled_s, "a thread is unresponsive; no longer feeding the watchdog");
         }
-        self.is_well = is_well;
+        self.is_healthy = is_healthy;
     }
 
     /// The longest time for which any loop has made no progress.
-    fn longest_still(&mut self, heartbeats: &[u64], now: Instant) -> Duration {
+    fn longest_stall(&mut self, heartbeats: &[u64], now: Instant) -> Duration {
         self.seen.resize(heartbeats.len(), (0, now));
         for (seen, beat) in self.seen.iter_mut().zip(heartbeats) {
             if seen.0 != *beat {
@@ -61,7 +61,7 @@ fn heartbeats(running: &Running) -> Vec<u64> {
         // A page that is being written is read again on the next call.
         worker.region.stats().map_or(0, |stats| stats.value(WorkerCounter::HeartbeatNs))
     });
-    workers.chain([running.door.counters().turns(), running.tunnels.turns()]).collect()
+    workers.chain([running.connector.counters().iterations(), running.tunnels.iterations()]).collect()
 }
 
 const FEED_INTERVAL: Duration = Duration::from_millis(500);
@@ -74,14 +74,14 @@ mod tests {
 
     #[test]
     fn the_longest_stall_of_any_loop_is_reported() {
-        let mut watchdog = Pulse::new(Arc::default());
+        let mut watchdog = Watchdog::new(Arc::default());
         let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);
-        assert_eq!(watchdog.longest_still(&[], start), Duration::ZERO);
-        assert_eq!(watchdog.longest_still(&[1, 1, 1], after(1)), Duration::ZERO);
-        assert_eq!(watchdog.longest_still(&[2, 2, 2], after(2)), Duration::ZERO);
-        assert_eq!(watchdog.longest_still(&[3, 2, 3], after(6)), Duration::from_secs(4));
-        assert_eq!(watchdog.longest_still(&[4, 2, 4], after(9)), Duration::from_secs(7));
-        assert_eq!(watchdog.longest_still(&[5, 3, 5], after(10)), Duration::ZERO);
+        assert_eq!(watchdog.longest_stall(&[], start), Duration::ZERO);
+        assert_eq!(watchdog.longest_stall(&[1, 1, 1], after(1)), Duration::ZERO);
+        assert_eq!(watchdog.longest_stall(&[2, 2, 2], after(2)), Duration::ZERO);
+        assert_eq!(watchdog.longest_stall(&[3, 2, 3], after(6)), Duration::from_secs(4));
+        assert_eq!(watchdog.longest_stall(&[4, 2, 4], after(9)), Duration::from_secs(7));
+        assert_eq!(watchdog.longest_stall(&[5, 3, 5], after(10)), Duration::ZERO);
     }
 }

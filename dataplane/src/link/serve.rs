@@ -20,10 +20,10 @@ use dwcp_sys::service::Notifier;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-use super::plan::{Builder, for_door};
-use super::pulse::Pulse;
+use super::plan::{Builder, for_connector};
+use super::pulse::Watchdog;
 use super::start::Running;
-use crate::door::DoorError;
+use crate::door::ConnectorError;
 use crate::features;
 use crate::identity::{Identity, IdentityError};
 use crate::listeners::Listeners;
@@ -66,7 +66,7 @@ pub enum ServeError {
     },
     /// The connector cannot be started.
     #[error("{0}")]
-    Door(#[from] DoorError),
+    Connector(#[from] ConnectorError),
     /// A worker cannot be started.
     #[error("{0}")]
     Worker(#[from] WorkerError),
@@ -84,7 +84,7 @@ pub enum ServeError {
 /// How long to wait for a killed dataplane to exit.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often node statistics are published and exited workers are detected.
-const CHORES_INTERVAL: Duration = Duration::from_millis(500);
+const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(500);
 /// How long control may take for one message.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -102,7 +102,7 @@ pub struct Manager {
 /// # Errors
 /// [`ServeError`]; the supervisor then restarts the process.
 pub fn serve(paths: &Paths, manager: Manager, stopped: &dyn Fn() -> bool) -> Result<(), ServeError> {
-    let _claim = claim(&paths.runtime)?;
+    let _claim = lock_runtime_dir(&paths.runtime)?;
     let identity = Identity::load_or_create(&paths.state)?;
     let listener = listen(paths)?;
     let streams = Arc::new(Streams::new(&paths.state));
@@ -119,10 +119,10 @@ pub fn serve(paths: &Paths, manager: Manager, stopped: &dyn Fn() -> bool) -> Res
         instance: instance(),
         running: None,
         control: None,
-        figures: Status::new(),
+        status: Status::new(),
         listeners: manager.listeners,
         streams,
-        pulse: Pulse::new(Arc::clone(&manager.notifier)),
+        watchdog: Watchdog::new(Arc::clone(&manager.notifier)),
     };
     let result = server.run(&listener, stopped);
     manager.notifier.send("STOPPING=1");
@@ -139,26 +139,26 @@ struct Server {
     running: Option<Running>,
     /// The attached control, and the configuration that it is sending.
     control: Option<(UnixStream, Builder)>,
-    figures: Status,
+    status: Status,
     listeners: Arc<Listeners>,
     streams: Arc<Streams>,
-    pulse: Pulse,
+    watchdog: Watchdog,
 }
 
 struct Status {
     published: Option<Instant>,
     kernel: features::Kernel,
     /// The status line of the eBPF programs.
-    said_of_kernel: String,
+    ebpf_line: String,
     /// The feature report that was last published.
-    said: String,
+    features_text: String,
 }
 
 impl Status {
     fn new() -> Self {
         let kernel = features::Kernel::new(crate::bpf::object_candidates());
-        let said_of_kernel = format!("ebpf classifier\toff\t{}\n", features::NO_PLAN);
-        Self { published: None, kernel, said_of_kernel, said: String::new() }
+        let ebpf_line = format!("ebpf classifier\toff\t{}\n", features::NO_CONFIG);
+        Self { published: None, kernel, ebpf_line, features_text: String::new() }
     }
 }
 
@@ -170,7 +170,7 @@ impl Server {
                 polled.push(PollFd::new(control.as_fd(), PollFlags::POLLIN));
             }
             if let Some(running) = &self.running {
-                polled.push(PollFd::new(running.met.as_fd(), PollFlags::POLLIN));
+                polled.push(PollFd::new(running.new_address.as_fd(), PollFlags::POLLIN));
             }
             let timeout = PollTimeout::try_from(HOUSEKEEPING_INTERVAL).unwrap_or(PollTimeout::ZERO);
             match poll(&mut polled, timeout) {
@@ -179,13 +179,13 @@ impl Server {
             }
             let ready = |index: usize| polled.get(index).and_then(PollFd::any).unwrap_or(false);
             let (is_new, is_message) = (ready(0), self.control.is_some() && ready(1));
-            self.meet();
+            self.update_peer_addresses();
             if is_message {
-                self.hear();
+                self.handle_message();
             }
             if is_new {
                 match listener.accept() {
-                    Ok((socket, _)) => self.welcome(socket)?,
+                    Ok((socket, _)) => self.attach(socket)?,
                     Err(error) => {
                         tracing::warn!(%error, "cannot accept a connection from control");
                         if !is_message {
@@ -195,22 +195,22 @@ impl Server {
                     }
                 }
             }
-            self.chores()?;
+            self.housekeeping()?;
         }
         Ok(())
     }
 
     /// Passes a new peer address to the eBPF programs immediately, because the guard would rate-limit its lanes.
-    fn meet(&mut self) {
+    fn update_peer_addresses(&mut self) {
         let Some(running) = &self.running else { return };
         // An error means that the eventfd was not signalled.
-        if running.met.read().is_ok() {
-            self.figures.kernel.know(running.node.known_addresses());
+        if running.new_address.read().is_ok() {
+            self.status.kernel.set_peer_addresses(running.node.known_addresses());
         }
     }
 
     /// Attaches a new control, which replaces any previous one.
-    fn welcome(&mut self, socket: UnixStream) -> Result<(), ServeError> {
+    fn attach(&mut self, socket: UnixStream) -> Result<(), ServeError> {
         let credentials = peer_credentials(socket.as_fd())?;
         let own = nix::unistd::geteuid();
         if credentials.uid() != own.as_raw() && credentials.uid() != 0 {
@@ -247,7 +247,7 @@ impl Server {
                 }
             })?;
             self.running = Some(running);
-            self.say_features();
+            self.publish_features();
         }
         let workers = self.running.as_ref().map_or(0, |running| running.link.workers.len()) as u16;
         let attached = Attached {
@@ -271,7 +271,7 @@ impl Server {
     }
 
     /// Handles one message from control.
-    fn hear(&mut self) {
+    fn handle_message(&mut self) {
         let Some((socket, builder)) = &mut self.control else { return };
         let mut buffer = Vec::new();
         let taken = match receive_message(socket, &mut buffer) {
@@ -297,17 +297,18 @@ impl Server {
                     exports = plan.exports.len(),
                     "applying configuration"
                 );
-                crate::logging::follow(plan.transport.log_level);
-                running.node.rdma.want(plan.rdma.clone());
-                running.door.handle().set_plan(Arc::new(for_door(&plan)));
+                crate::logging::set_level(plan.transport.log_level);
+                running.node.rdma.configure(plan.rdma.clone());
+                running.connector.handle().set_plan(Arc::new(for_connector(&plan)));
                 let plan = Arc::new(plan);
-                running.node.set_plan(Arc::clone(&plan));
-                running.tunnels.post(crate::tunnel::Message::Plan(Arc::clone(&plan)));
-                self.figures.kernel.know(running.node.known_addresses());
-                let ports: Vec<u16> = running.door.addresses().iter().map(|address| address.port()).collect();
-                self.figures.said_of_kernel =
-                    self.figures.kernel.apply(&plan.kernel, &ports, &self.identity.fingerprint().short());
-                self.say_features();
+                running.node.set_config(Arc::clone(&plan));
+                running.tunnels.post(crate::tunnel::Message::Config(Arc::clone(&plan)));
+                self.status.kernel.set_peer_addresses(running.node.known_addresses());
+                let ports: Vec<u16> =
+                    running.connector.addresses().iter().map(|address| address.port()).collect();
+                self.status.ebpf_line =
+                    self.status.kernel.apply(&plan.kernel, &ports, &self.identity.fingerprint().short());
+                self.publish_features();
             }
             Err(error) => {
                 tracing::warn!(%error, "control sent an invalid message");
@@ -317,41 +318,41 @@ impl Server {
     }
 
     /// Publishes the feature report if it has changed, for example because a device appeared.
-    fn say_features(&mut self) {
+    fn publish_features(&mut self) {
         let Some(running) = &self.running else { return };
-        let (ways, rdma) = (running.ways.line(), running.node.rdma.line());
-        let text = format!("{ways}{}{rdma}", self.figures.said_of_kernel);
-        features::publish(&running.link, &running.workers, &text, &mut self.figures.said);
+        let (recv_mode, rdma) = (running.recv_mode.line(), running.node.rdma.line());
+        let text = format!("{recv_mode}{}{rdma}", self.status.ebpf_line);
+        features::publish(&running.link, &running.workers, &text, &mut self.status.features_text);
     }
 
-    fn chores(&mut self) -> Result<(), ServeError> {
-        self.pulse.feed(self.running.as_ref(), Instant::now());
+    fn housekeeping(&mut self) -> Result<(), ServeError> {
+        self.watchdog.feed(self.running.as_ref(), Instant::now());
         let Some(running) = &self.running else { return Ok(()) };
         if running.is_broken() {
             return Err(ServeError::WorkerGone);
         }
-        if self.figures.published.is_some_and(|at| at.elapsed() < HOUSEKEEPING_INTERVAL) {
+        if self.status.published.is_some_and(|at| at.elapsed() < HOUSEKEEPING_INTERVAL) {
             return Ok(());
         }
-        self.figures.published = Some(Instant::now());
-        if let Some(text) = self.figures.kernel.settle() {
-            self.figures.said_of_kernel = text;
+        self.status.published = Some(Instant::now());
+        if let Some(text) = self.status.kernel.poll_load() {
+            self.status.ebpf_line = text;
         }
-        self.say_features();
+        self.publish_features();
         let Some(running) = &self.running else { return Ok(()) };
-        let mut figures = NodeFigures::default();
-        let door = running.door.counters().figures();
+        let mut stats = NodeFigures::default();
+        let connector = running.connector.counters().figures();
         let baselines = running.node.kept.figures();
         let counted = [
             (NodeCounter::StartUnixNs, start_unix_ns()),
             (NodeCounter::ResidentBytes, dwcp_sys::process::resident_bytes().unwrap_or(0)),
             (NodeCounter::PlanGeneration, running.node.plan().generation),
-            (NodeCounter::HandshakesOk, door.succeeded),
-            (NodeCounter::HandshakesFailed, door.failed),
-            (NodeCounter::HandshakesTimedOut, door.timed_out),
-            (NodeCounter::HandshakesRefused, door.refused + door.turned_away),
-            (NodeCounter::HalfOpen, door.half_open),
-            (NodeCounter::AcceptFailedNs, door.paused_ns),
+            (NodeCounter::HandshakesOk, connector.succeeded),
+            (NodeCounter::HandshakesFailed, connector.failed),
+            (NodeCounter::HandshakesTimedOut, connector.timed_out),
+            (NodeCounter::HandshakesRefused, connector.refused + connector.turned_away),
+            (NodeCounter::HalfOpen, connector.half_open),
+            (NodeCounter::AcceptFailedNs, connector.paused_ns),
             (NodeCounter::Workers, running.link.workers.len() as u64),
             (NodeCounter::HeartbeatNs, monotonic_ns()),
             (NodeCounter::BaselinesKept, baselines.kept),
@@ -359,28 +360,28 @@ impl Server {
             (NodeCounter::BaselinesNamed, baselines.named),
             (NodeCounter::BaselinesFound, baselines.found),
             (NodeCounter::DictionaryBytes, running.node.dictionaries.memory_bytes()),
-            (NodeCounter::TunnelMemoryBytes, running.tunnels.past_bytes()),
+            (NodeCounter::TunnelMemoryBytes, running.tunnels.context_bytes()),
         ];
         for (counter, value) in counted {
-            figures.set(counter, value);
+            stats.set(counter, value);
         }
-        self.figures.kernel.know(running.node.known_addresses());
-        self.figures.kernel.publish(&mut figures, &running.link.node, monotonic_ns());
+        self.status.kernel.set_peer_addresses(running.node.known_addresses());
+        self.status.kernel.publish(&mut stats, &running.link.node, monotonic_ns());
         running.link.node.stalls_writer().publish(&running.node.stalls.poll(Instant::now()));
-        running.link.node.stats_writer().publish(&figures);
+        running.link.node.stats_writer().publish(&stats);
         Ok(())
     }
 }
 
 /// Locks the runtime directory against other dataplanes. Returns `None` if it cannot be locked.
-fn claim(runtime: &Path) -> Result<Option<Claim>, ServeError> {
+fn lock_runtime_dir(runtime: &Path) -> Result<Option<Claim>, ServeError> {
     let failed = |source| ServeError::Socket { path: runtime.to_owned(), source };
     if let Some(warning) = directory::make(runtime, RUNTIME_MODE).map_err(failed)? {
         tracing::warn!(directory = %runtime.display(), "{warning}");
     }
     match Claim::take(runtime, LOCK_TIMEOUT) {
         Ok(None) => Err(ServeError::Taken(runtime.to_owned())),
-        Ok(claim) => Ok(claim),
+        Ok(lock_runtime_dir) => Ok(lock_runtime_dir),
         Err(error) => {
             tracing::warn!(%error, directory = %runtime.display(), "cannot lock the runtime directory against a second dataplane");
             Ok(None)

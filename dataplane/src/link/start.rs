@@ -21,22 +21,22 @@ use crate::door::{DialFailed, Direction, Door, DoorConfig, LaneReady, LaneSink, 
 use crate::identity::Identity;
 use crate::jobs::FirstSeen;
 use crate::listeners::Listeners;
-use crate::node::{Inbox, Node, Turns};
+use crate::node::{Inbox, Node, RoundRobin};
 use crate::streams::Streams;
 use crate::tunnel::{self, Message, Tunnels};
-use crate::ways::Ways;
+use crate::ways::RecvMode;
 use crate::worker::{WorkerConfig, WorkerUp, start};
 
 /// A running dataplane.
 pub(super) struct Running {
     pub(super) node: Arc<Node>,
     pub(super) link: Link,
-    pub(super) door: Door,
+    pub(super) connector: Door,
     pub(super) workers: Vec<WorkerUp>,
     pub(super) tunnels: Tunnels,
-    pub(super) ways: Ways,
+    pub(super) recv_mode: RecvMode,
     /// Signalled when a new peer address is seen.
-    pub(super) met: Arc<EventFd>,
+    pub(super) new_address: Arc<EventFd>,
     threads: Vec<JoinHandle<()>>,
 }
 
@@ -64,43 +64,43 @@ impl Running {
         let (seen, kept) = (FirstSeen::open(state)?, Arc::clone(listeners));
         let node =
             Arc::new(Node::new((instance, identity.fingerprint()), seen, stores, kept, Arc::clone(streams)));
-        node.rdma.run_at(memory_nodes(&topology, &cores));
+        node.rdma.set_numa_nodes(memory_nodes(&topology, &cores));
         let link = Link::create(count, instance)?;
         let (tunnels, tunnel_inbox) = Tunnels::channel()?;
-        let met = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);
-        let met = Arc::new(met.map_err(io::Error::from)?);
-        let (turns, bell) = (Turns::default(), Arc::clone(&met));
-        let sink = Sink { node: Arc::clone(&node), turns, tunnels: tunnels.clone(), met: bell };
+        let new_address = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);
+        let new_address = Arc::new(new_address.map_err(io::Error::from)?);
+        let (round_robin, bell) = (RoundRobin::default(), Arc::clone(&new_address));
+        let sink = Sink { node: Arc::clone(&node), round_robin, tunnels: tunnels.clone(), new_address: bell };
         let mut config = DoorConfig::new(listen(attach)?, instance, CHUNK_BYTES);
         config.listeners = Arc::clone(listeners);
         config.rdma = Arc::clone(&node.rdma);
-        let door = Door::open(config, identity, Box::new(sink))?;
-        let ways = Ways::open(state);
+        let connector = Door::open(config, identity, Box::new(sink))?;
+        let recv_mode = RecvMode::open(state);
         let (workers, threads) = (Vec::new(), Vec::new());
-        let mut running = Self { node, link, door, workers, tunnels, ways, met, threads };
+        let mut running = Self { node, link, connector, workers, tunnels, recv_mode, new_address, threads };
         for (worker, core) in (0..count).zip(cores) {
             let config = WorkerConfig {
                 worker,
                 workers: count,
                 core,
-                proactor: Options { paths: running.ways.paths(), ..proactor(attach) },
+                proactor: Options { paths: running.recv_mode.paths(), ..proactor(attach) },
                 buffer_bytes: attach.buffer_bytes / u64::from(count),
                 lanes_max: (LANES_MAX / count).max(LANES_OF_WORKER_MIN),
             };
             let (up, thread) = start(
                 config,
                 &running.node,
-                running.door.handle(),
+                running.connector.handle(),
                 &running.link.workers[usize::from(worker)],
             )?;
             running.workers.push(up);
             running.threads.push(thread);
         }
         running.node.close_workers();
-        let (door, node) = (running.door.handle(), Arc::clone(&running.node));
+        let (connector, node) = (running.connector.handle(), Arc::clone(&running.node));
         // This is the only place that sets it.
         drop(node.tunnels.set(running.tunnels.clone()));
-        running.threads.push(tunnel::start(tunnel_inbox, door, node)?);
+        running.threads.push(tunnel::start(tunnel_inbox, connector, node)?);
         Ok(running)
     }
 
@@ -174,16 +174,16 @@ fn listen(attach: &Attach<'_>) -> Result<Vec<SocketAddr>, ServeError> {
 /// Passes lanes from the connector to the workers.
 struct Sink {
     node: Arc<Node>,
-    turns: Turns,
+    round_robin: RoundRobin,
     tunnels: Tunnels,
-    met: Arc<EventFd>,
+    new_address: Arc<EventFd>,
 }
 
 impl LaneSink for Sink {
     fn dialling(&mut self, remote: SocketAddr) {
-        if self.node.know_address(remote.ip()) {
+        if self.node.add_peer_address(remote.ip()) {
             // This fails only if the counter is full, and then the reader wakes up anyway.
-            let _ = self.met.write(1);
+            let _ = self.new_address.write(1);
         }
     }
 
@@ -192,8 +192,8 @@ impl LaneSink for Sink {
         if lane.purpose == Purpose::Tunnels {
             return self.tunnels.post(Message::Lane(Box::new(lane)));
         }
-        let worker = self.turns.take(&lane.peer, self.node.worker_count());
-        let mut pool = self.node.keeper.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let worker = self.round_robin.take(&lane.peer, self.node.worker_count());
+        let mut pool = self.node.lane_pool.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let was_failing = pool.is_failing(&lane.peer);
         match lane.direction {
             Direction::Dialled => pool.dialled(&lane.peer),
@@ -207,13 +207,13 @@ impl LaneSink for Sink {
         self.node.post(worker, Inbox::Lane(Box::new(lane)));
     }
 
-    fn peer_copied(&mut self, peer: &PeerName, text: &str) {
+    fn peer_cloned(&mut self, peer: &PeerName, text: &str) {
         // One worker is enough to notify control.
         self.node.post(0, Inbox::DialFailed { peer: peer.clone(), text: text.into() });
     }
 
     fn dial_unanswered(&mut self, peer: &PeerName, text: &str) {
-        let pool = self.node.keeper.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let pool = self.node.lane_pool.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let (lanes, _) = pool.lanes(peer);
         drop(pool);
         tracing::debug!(%peer, lanes, text, "a dial is not answered yet");
@@ -226,7 +226,7 @@ impl LaneSink for Sink {
         if failed.purpose == Purpose::Tunnels {
             return self.tunnels.post(Message::DialFailed(failed));
         }
-        let mut pool = self.node.keeper.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut pool = self.node.lane_pool.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let is_known = pool.is_failing(&failed.peer);
         for _ in 0..failed.lanes {
             pool.failed(&failed.peer, Instant::now());

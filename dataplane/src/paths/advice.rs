@@ -8,11 +8,11 @@ use super::verdict::{self, Evidence};
 
 /// The settings that a worker applies to its lanes on a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Advice {
+pub struct PacingDecision {
     /// Rates of TCP lanes.
-    pub(super) lanes_rates: Rates,
+    pub(super) tcp_rates: Rates,
     /// Rates of RDMA lanes, which follow only the configured limit.
-    pub(super) pairs_rates: Rates,
+    pub(super) rdma_rates: Rates,
     /// The target number of lanes; `None` means as configured.
     pub lanes: Option<u16>,
     /// The congestion control algorithm for the path.
@@ -20,24 +20,24 @@ pub struct Advice {
     /// Whether the RTT is longer than on a LAN.
     pub is_long: bool,
     /// The highest recent delivery rate, or the pacing rate.
-    pub carried_bytes_per_s: Option<u64>,
+    pub peak_bytes_per_s: Option<u64>,
     /// The bottleneck rate, if it was found by saturating the path.
-    pub found_bytes_per_s: Option<u64>,
+    pub bottleneck_bytes_per_s: Option<u64>,
     /// The bandwidth-delay product in bytes. Until it is known, one piece per lane.
     pub window_bytes: u64,
     /// When to measure next, in nanoseconds from now.
-    pub span_ns: u64,
+    pub interval_ns: u64,
     /// A status update for control, if one is due.
-    pub known: Option<Known>,
+    pub status: Option<PathStatus>,
     /// A changed decision, if there is one.
-    pub decided: Option<Decided>,
+    pub change: Option<PathChange>,
 }
 
-impl Advice {
+impl PacingDecision {
     /// The rates of RDMA lanes if `is_pair`, otherwise of TCP lanes.
     #[must_use]
     pub fn rates(&self, is_pair: bool) -> Rates {
-        if is_pair { self.pairs_rates } else { self.lanes_rates }
+        if is_pair { self.rdma_rates } else { self.tcp_rates }
     }
 }
 
@@ -47,20 +47,20 @@ pub struct Rates {
     /// For a lane that recently had data to send.
     pub(super) sharing: Option<u64>,
     /// The initial rate of an idle lane.
-    pub(super) resting: Option<u64>,
+    pub(super) idle: Option<u64>,
 }
 
 impl Rates {
     /// The rate of a recently active lane if `shares`, otherwise of an idle one.
     #[must_use]
     pub fn of(&self, shares: bool) -> Option<u64> {
-        if shares { self.sharing } else { self.resting }
+        if shares { self.sharing } else { self.idle }
     }
 }
 
 /// A decision that applies to all lanes of a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Decided {
+pub struct PathChange {
     pub(super) mode: PathMode,
     pub(super) active: u16,
     pub(super) target: Option<u16>,
@@ -71,7 +71,7 @@ pub struct Decided {
     pub(super) rate: u64,
 }
 
-impl Decided {
+impl PathChange {
     /// Converts to an event. `congestion` is the kernel's name of the algorithm in use, or empty if it is fixed by
     /// configuration. An algorithm that the kernel refused is not reported.
     #[must_use]
@@ -95,12 +95,12 @@ impl Decided {
 
 /// The bottleneck rate last reported to control, and when.
 #[derive(Debug)]
-pub(super) struct RateTold {
+pub(super) struct ReportedRate {
     bytes_per_s: u64,
     since: Instant,
 }
 
-impl RateTold {
+impl ReportedRate {
     pub(super) fn new(now: Instant) -> Self {
         Self { bytes_per_s: 0, since: now }
     }
@@ -110,7 +110,7 @@ impl RateTold {
     }
 
     /// Whether to report `found` (0 if unknown) as the new rate. Small fluctuations are not reported.
-    pub(super) fn follow(&mut self, found: u64, now: Instant) -> bool {
+    pub(super) fn update(&mut self, found: u64, now: Instant) -> bool {
         let has_changed = found.abs_diff(self.bytes_per_s) > self.bytes_per_s / 4;
         // A radio link fluctuates constantly and must not crowd out other events.
         let is_due = self.bytes_per_s == 0 || now.saturating_duration_since(self.since) >= RATE_INTERVAL;
@@ -124,7 +124,7 @@ impl RateTold {
 
 /// A path's status, as reported to control.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Known {
+pub struct PathStatus {
     pub(super) mode: PathMode,
     pub(super) evidence: Evidence,
     pub(super) rtt_us: u32,
@@ -133,10 +133,10 @@ pub struct Known {
     pub(super) transitions: u32,
 }
 
-impl Known {
+impl PathStatus {
     /// Converts to an event. `congestion` is the kernel's name of the algorithm in use.
     #[must_use]
-    pub fn figures<'a>(&self, peer: &'a [u8], congestion: &'a [u8]) -> PathFigures<'a> {
+    pub fn to_event<'a>(&self, peer: &'a [u8], congestion: &'a [u8]) -> PathFigures<'a> {
         PathFigures {
             peer,
             internet: self.mode == PathMode::Internet,
@@ -145,7 +145,7 @@ impl Known {
             rtt_min_us: self.rtt_min_us,
             resent_millionths: self.evidence.resent_millionths,
             delivered_bytes_per_s: self.evidence.delivered,
-            ceiling_bytes_per_s: self.evidence.ceiling.unwrap_or(0),
+            ceiling_bytes_per_s: self.evidence.pacing_rate.unwrap_or(0),
             busy: self.busy,
             transitions: self.transitions,
             configured_bytes_per_s: self.evidence.configured.unwrap_or(0),

@@ -3,7 +3,7 @@ use std::time::{Duration, Instant};
 
 /// One worker's measurements of its lanes to a peer since its previous report.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub struct Measured {
+pub struct Measurement {
     /// Bytes acknowledged by the peer's kernel.
     pub delivered_bytes: u64,
     /// Bytes sent by the local kernel.
@@ -21,7 +21,7 @@ pub struct Measured {
     /// Lanes that recently had data to send.
     pub sharing: u16,
     /// All established lanes.
-    pub standing: u16,
+    pub established: u16,
     /// Time with data in flight or queued, in microseconds, summed over all lanes.
     pub busy_us: u64,
     /// The part of `busy_us` that was limited by the receive window.
@@ -29,12 +29,12 @@ pub struct Measured {
     /// The part of `busy_us` that was limited by the send buffer.
     pub buffer_us: u64,
     /// Whether all pending data is held back by per-job rate limits.
-    pub rationed: bool,
+    pub job_limited: bool,
 }
 
 /// What all workers measured since the last sample.
 #[derive(Debug, Default)]
-pub(super) struct Gathered {
+pub(super) struct SampleTotals {
     pub(super) delivered_bytes: u64,
     pub(super) sent_bytes: u64,
     pub(super) resent_bytes: u64,
@@ -46,11 +46,11 @@ pub(super) struct Gathered {
     busy_us: u64,
     receiver_us: u64,
     buffer_us: u64,
-    rationed: bool,
+    job_limited: bool,
 }
 
-impl Gathered {
-    pub(super) fn add(&mut self, measured: &Measured) {
+impl SampleTotals {
+    pub(super) fn add(&mut self, measured: &Measurement) {
         self.delivered_bytes += measured.delivered_bytes;
         self.sent_bytes += measured.sent_bytes;
         self.resent_bytes += measured.resent_bytes;
@@ -66,7 +66,7 @@ impl Gathered {
         self.busy_us += measured.busy_us;
         self.receiver_us += measured.receiver_us;
         self.buffer_us += measured.buffer_us;
-        self.rationed |= measured.rationed;
+        self.job_limited |= measured.job_limited;
         self.samples += 1;
         self.samples_busy += u32::from(measured.busy > 0);
     }
@@ -74,7 +74,7 @@ impl Gathered {
 
 /// Totals since the last status report to control.
 #[derive(Debug)]
-pub(super) struct Lately {
+pub(super) struct ReportTotals {
     pub(super) since: Instant,
     /// The configured rate limit while there was data to send, in bytes per second; `None` means unlimited.
     pub(super) configured: Option<u64>,
@@ -85,13 +85,13 @@ pub(super) struct Lately {
     pub(super) busy_us: u64,
     pub(super) receiver_us: u64,
     pub(super) buffer_us: u64,
-    pub(super) rationed: bool,
+    pub(super) job_limited: bool,
     /// The number of samples, and of those in which the path was in use.
     pub(super) samples: u32,
     pub(super) samples_used: u32,
 }
 
-impl Lately {
+impl ReportTotals {
     pub(super) fn new(since: Instant) -> Self {
         Self {
             since,
@@ -103,7 +103,7 @@ impl Lately {
             busy_us: 0,
             receiver_us: 0,
             buffer_us: 0,
-            rationed: false,
+            job_limited: false,
             samples: 0,
             samples_used: 0,
         }
@@ -114,7 +114,7 @@ impl Lately {
         self.samples_used * 4 >= self.samples * 3
     }
 
-    pub(super) fn add(&mut self, gathered: &Gathered, rtt_ns: u64) {
+    pub(super) fn add(&mut self, gathered: &SampleTotals, rtt_ns: u64) {
         let is_used = gathered.samples_busy > 0 || gathered.delivered_bytes > IDLE_BYTES_MAX;
         self.samples += 1;
         self.samples_used += u32::from(is_used);
@@ -123,7 +123,7 @@ impl Lately {
         self.busy_us += gathered.busy_us;
         self.receiver_us += gathered.receiver_us;
         self.buffer_us += gathered.buffer_us;
-        self.rationed |= gathered.rationed;
+        self.job_limited |= gathered.job_limited;
         if rtt_ns > 0 {
             self.rtt_ns = rtt_ns;
         }
@@ -135,13 +135,13 @@ impl Lately {
 
 /// The peak delivery rate over the last 10 to 20 seconds of activity.
 #[derive(Debug)]
-pub(super) struct Carried {
+pub(super) struct PeakRate {
     since: Instant,
     latest: u64,
     before: u64,
 }
 
-impl Carried {
+impl PeakRate {
     pub(super) fn new(since: Instant) -> Self {
         Self { since, latest: 0, before: 0 }
     }
@@ -153,9 +153,9 @@ impl Carried {
         self.latest = self.latest.max(bytes_per_s);
     }
 
-    pub(super) fn most(&self) -> Option<u64> {
-        let most = self.latest.max(self.before);
-        (most > 0).then_some(most)
+    pub(super) fn max(&self) -> Option<u64> {
+        let max = self.latest.max(self.before);
+        (max > 0).then_some(max)
     }
 }
 

@@ -15,10 +15,10 @@ use dwcp_engine::{
     Congestion, Demand, Guidance, LONG_RTT_NS, PathControl, PathMode, PathSample, PathWish, PeerId, Reason,
 };
 
-use advice::RateTold;
-pub use advice::{Advice, Decided, Known, Rates};
-pub use measured::Measured;
-use measured::{Carried, Gathered, Lately};
+use advice::ReportedRate;
+pub use advice::{PacingDecision, PathChange, PathStatus, Rates};
+pub use measured::Measurement;
+use measured::{PeakRate, ReportTotals, SampleTotals};
 use shares::{Claim, each_lane, first_rate};
 use verdict::Evidence;
 
@@ -30,9 +30,9 @@ pub struct Paths {
 
 /// The configured limits for the lanes to a peer. Rates are in bytes per second; `None` means unlimited.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub struct Terms {
+pub struct PathLimits {
     /// The path mode and the minimum and maximum number of lanes.
-    pub wish: PathWish,
+    pub config: PathWish,
     /// Limit for all lanes to all peers.
     pub total: Option<u64>,
     /// Limit for all lanes to this peer.
@@ -41,10 +41,10 @@ pub struct Terms {
     pub lane: Option<u64>,
 }
 
-impl Terms {
+impl PathLimits {
     /// Whether any rate limit is set.
     #[must_use]
-    pub fn have_ceiling(&self) -> bool {
+    pub fn has_rate_limit(&self) -> bool {
         self.total.or(self.peer).or(self.lane).is_some()
     }
 }
@@ -53,24 +53,24 @@ impl Terms {
 struct Path {
     control: PathControl,
     /// Totals for the next status report.
-    lately: Lately,
+    totals: ReportTotals,
     since: Instant,
-    gathered: Gathered,
-    carried: Carried,
+    sample: SampleTotals,
+    backlogged_peak: PeakRate,
     /// The peak rate, including app-limited samples.
-    most: Carried,
+    peak: PeakRate,
     /// Whether there was data to send throughout the last interval.
     was_busy: bool,
     rtt_min_ns: u64,
-    terms: Terms,
+    limits: PathLimits,
     lanes: HashMap<u16, Lanes>,
     /// The tunnels' rate in bytes per second, and when it was reported.
     tunnels: Option<(u64, Instant)>,
-    told: (PathMode, Option<u16>, Reason, Congestion),
-    told_rate: RateTold,
+    reported: (PathMode, Option<u16>, Reason, Congestion),
+    reported_rate: ReportedRate,
     /// Whether control has received a status from a period in which the path was in use.
-    is_known: bool,
-    decided: Option<Decided>,
+    has_reported: bool,
+    change: Option<PathChange>,
 }
 
 /// One worker's lanes to a peer.
@@ -79,7 +79,7 @@ struct Lanes {
     busy: u16,
     spare_thousandths: u32,
     sharing: u16,
-    standing: u16,
+    established: u16,
     seen: Instant,
 }
 
@@ -104,16 +104,16 @@ impl Paths {
         &mut self,
         peer: PeerId,
         worker: u16,
-        measured: &Measured,
-        terms: &Terms,
+        measured: &Measurement,
+        limits: &PathLimits,
         now: Instant,
-    ) -> Advice {
+    ) -> PacingDecision {
         let path = self.paths.entry(peer).or_insert_with(|| Path::new(now));
-        let Measured { busy, spare_thousandths, sharing, standing, .. } = *measured;
-        path.lanes.insert(worker, Lanes { busy, spare_thousandths, sharing, standing, seen: now });
-        path.terms = *terms;
-        path.control.wish(terms.wish);
-        path.gathered.add(measured);
+        let Measurement { busy, spare_thousandths, sharing, established, .. } = *measured;
+        path.lanes.insert(worker, Lanes { busy, spare_thousandths, sharing, established, seen: now });
+        path.limits = *limits;
+        path.control.wish(limits.config);
+        path.sample.add(measured);
         path.control.meet(measured.rtt_min_ns);
         if measured.rtt_min_ns > 0 {
             path.rtt_min_ns = measured.rtt_min_ns;
@@ -125,7 +125,11 @@ impl Paths {
         }
         let share = self.share(peer, now);
         let path = self.paths.entry(peer).or_insert_with(|| Path::new(now));
-        Advice { known: path.known(share.all, now), decided: path.decided.take(), ..path.advice(&share) }
+        PacingDecision {
+            status: path.status(share.all, now),
+            change: path.change.take(),
+            ..path.decision(&share)
+        }
     }
 
     /// Records the rate of a peer's tunnels, in bytes per second, and the number of their busy lanes. Returns the
@@ -134,7 +138,7 @@ impl Paths {
         &mut self,
         peer: PeerId,
         (bytes_per_s, lanes): (u64, u16),
-        terms: &Terms,
+        limits: &PathLimits,
         now: Instant,
     ) -> Option<u64> {
         let path = self.paths.entry(peer).or_insert_with(|| Path::new(now));
@@ -142,7 +146,7 @@ impl Paths {
         let lanes = u64::from(lanes.max(1));
         let users = self.paths.values().filter(|path| path.tunnels_use(now) > 0).count().max(1) as u64;
         let each = |rate: u64| (rate - rate / BULK_MIN_DIVISOR) / lanes;
-        [terms.total.map(|rate| each(rate) / users), terms.peer.map(each)]
+        [limits.total.map(|rate| each(rate) / users), limits.peer.map(each)]
             .into_iter()
             .flatten()
             .map(|rate| rate.max(1))
@@ -151,34 +155,36 @@ impl Paths {
 
     /// Computes a peer's share of the configured limits.
     fn share(&self, peer: PeerId, now: Instant) -> Share {
-        let none = Share { rates: Rates { sharing: None, resting: None }, all: None };
-        let Some(path) = self.paths.get(&peer).filter(|path| path.terms.have_ceiling()) else { return none };
+        let none = Share { rates: Rates { sharing: None, idle: None }, all: None };
+        let Some(path) = self.paths.get(&peer).filter(|path| path.limits.has_rate_limit()) else {
+            return none;
+        };
         let tunnels = self.paths.values().map(|path| path.tunnels_use(now)).sum();
-        let total = path.terms.total.map(|rate| bulk_share(rate, tunnels));
-        let own = path.terms.peer.map(|rate| bulk_share(rate, path.tunnels_use(now)));
+        let total = path.limits.total.map(|rate| bulk_share(rate, tunnels));
+        let own = path.limits.peer.map(|rate| bulk_share(rate, path.tunnels_use(now)));
         let claims = self.paths.values().map(|path| path.claim(now));
         let lanes = path.claim(now).lanes;
         let sending = claims.clone().map(|claim| claim.lanes).sum();
-        let all_lanes = self.paths.values().map(|path| path.standing(now)).sum();
+        let all_lanes = self.paths.values().map(|path| path.established(now)).sum();
         let least = |rates: [Option<u64>; 3]| rates.into_iter().flatten().min().map(|rate| rate.max(1));
         let sharing = least([
             total.map(|rate| each_lane(rate, claims)),
             own.map(|rate| rate / lanes.max(1)),
-            path.terms.lane,
+            path.limits.lane,
         ]);
         // On a long path the kernel sends no large bursts, so an idle lane starts at its equal share of the total.
         let is_long = path.rtt_min_ns >= LONG_RTT_NS;
-        let first = |rate, sending, standing| {
-            let competing = if is_long { standing } else { sending };
-            first_rate(rate, competing, standing)
+        let first = |rate, sending, established| {
+            let competing = if is_long { established } else { sending };
+            first_rate(rate, competing, established)
         };
-        let resting = least([
+        let idle = least([
             total.map(|rate| first(rate, sending, all_lanes)),
-            own.map(|rate| first(rate, lanes, path.standing(now))),
-            path.terms.lane,
+            own.map(|rate| first(rate, lanes, path.established(now))),
+            path.limits.lane,
         ]);
         let all = sharing.map(|each| each.saturating_mul(lanes)).filter(|&all| all > 0);
-        Share { rates: Rates { sharing, resting }, all }
+        Share { rates: Rates { sharing, idle }, all }
     }
 }
 
@@ -188,7 +194,7 @@ fn bulk_share(rate: u64, tunnels: u64) -> u64 {
 }
 
 /// Lanes that start or stop between measurements exceed their share by about 3% (measured over loopback).
-fn held(rate: u64) -> u64 {
+fn with_margin(rate: u64) -> u64 {
     (rate - rate / 32).max(1)
 }
 
@@ -204,23 +210,23 @@ const SILENCE: Duration = Duration::from_secs(2);
 impl Path {
     fn new(now: Instant) -> Self {
         let control = PathControl::default();
-        let told = (control.guidance().mode, None, control.reason(), control.guidance().congestion);
+        let reported = (control.guidance().mode, None, control.reason(), control.guidance().congestion);
         Self {
             control,
-            lately: Lately::new(now),
+            totals: ReportTotals::new(now),
             since: now,
-            gathered: Gathered::default(),
-            carried: Carried::new(now),
-            most: Carried::new(now),
+            sample: SampleTotals::default(),
+            backlogged_peak: PeakRate::new(now),
+            peak: PeakRate::new(now),
             was_busy: false,
             rtt_min_ns: 0,
-            terms: Terms::default(),
+            limits: PathLimits::default(),
             lanes: HashMap::new(),
             tunnels: None,
-            told,
-            told_rate: RateTold::new(now),
-            is_known: false,
-            decided: None,
+            reported,
+            reported_rate: ReportedRate::new(now),
+            has_reported: false,
+            change: None,
         }
     }
 
@@ -232,15 +238,15 @@ impl Path {
         self.lanes(now).map(|lanes| lanes.busy).sum()
     }
 
-    fn standing(&self, now: Instant) -> u64 {
-        self.lanes(now).map(|lanes| u64::from(lanes.standing)).sum()
+    fn established(&self, now: Instant) -> u64 {
+        self.lanes(now).map(|lanes| u64::from(lanes.established)).sum()
     }
 
     /// The path's demand on a shared limit.
     fn claim(&self, now: Instant) -> Claim {
-        let most = [self.terms.peer, self.control.guidance().rate_bytes_per_s];
+        let caps = [self.limits.peer, self.control.guidance().rate_bytes_per_s];
         let lanes = self.lanes(now).map(|lanes| u64::from(lanes.sharing)).sum();
-        Claim { lanes, most: most.into_iter().flatten().min() }
+        Claim { lanes, most: caps.into_iter().flatten().min() }
     }
 
     fn tunnels_use(&self, now: Instant) -> u64 {
@@ -248,65 +254,67 @@ impl Path {
         self.tunnels.filter(|&(_, seen)| is_new(seen)).map_or(0, |(rate, _)| rate)
     }
 
-    fn step(&mut self, peer: PeerId, span_ns: u64, now: Instant) {
-        let gathered = std::mem::take(&mut self.gathered);
+    fn step(&mut self, peer: PeerId, interval_ns: u64, now: Instant) {
+        let sample = std::mem::take(&mut self.sample);
         let began = std::mem::replace(&mut self.since, now);
-        if self.lately.delivered_bytes == 0 && (gathered.samples_busy == 0 || self.lately.busy_us == 0) {
+        if self.totals.delivered_bytes == 0 && (sample.samples_busy == 0 || self.totals.busy_us == 0) {
             // Idle time before the first bytes must not lower the reported rate.
-            self.lately = Lately { configured: self.lately.configured, ..Lately::new(began) };
+            self.totals = ReportTotals { configured: self.totals.configured, ..ReportTotals::new(began) };
         }
-        let rtt_ns = (gathered.rtt_weighted / gathered.rtt_weight.max(1)) as u64;
-        let is_busy = gathered.samples_busy == gathered.samples;
+        let rtt_ns = (sample.rtt_weighted / sample.rtt_weight.max(1)) as u64;
+        let is_busy = sample.samples_busy == sample.samples;
         let was_busy = std::mem::replace(&mut self.was_busy, is_busy);
         // On a short path a job may start and finish within an interval, so one busy interval is not a reliable sample.
-        let arrived = gathered.delivered_bytes.saturating_mul(1_000_000_000) / span_ns.max(1);
+        let arrived = sample.delivered_bytes.saturating_mul(1_000_000_000) / interval_ns.max(1);
         if is_busy && (was_busy || self.rtt_min_ns >= LONG_RTT_NS) {
-            self.carried.add(arrived, now);
+            self.backlogged_peak.add(arrived, now);
         }
-        self.most.add(arrived, now);
-        self.lately.add(&gathered, rtt_ns);
+        self.peak.add(arrived, now);
+        self.totals.add(&sample, rtt_ns);
         self.control.handle(&PathSample {
-            span_ns,
-            delivered_bytes: gathered.delivered_bytes,
-            sent_bytes: gathered.sent_bytes,
-            resent_bytes: gathered.resent_bytes,
-            rtt_ns: if rtt_ns == 0 { gathered.rtt_min_ns } else { rtt_ns },
-            rtt_min_ns: gathered.rtt_min_ns,
+            span_ns: interval_ns,
+            delivered_bytes: sample.delivered_bytes,
+            sent_bytes: sample.sent_bytes,
+            resent_bytes: sample.resent_bytes,
+            rtt_ns: if rtt_ns == 0 { sample.rtt_min_ns } else { rtt_ns },
+            rtt_min_ns: sample.rtt_min_ns,
             demand: if is_busy { Demand::Enough } else { Demand::Little },
         });
         let Guidance { rate_bytes_per_s, lanes, mode, congestion } = self.control.guidance();
         tracing::trace!(
             peer = peer.0,
-            delivered_bytes_per_s = gathered.delivered_bytes * 1000 / (span_ns / 1_000_000).max(1),
-            resent_bytes = gathered.resent_bytes,
+            delivered_bytes_per_s = sample.delivered_bytes * 1000 / (interval_ns / 1_000_000).max(1),
+            resent_bytes = sample.resent_bytes,
             rtt_us = rtt_ns / 1000,
-            rtt_min_us = gathered.rtt_min_ns / 1000,
+            rtt_min_us = sample.rtt_min_ns / 1000,
             rate_bytes_per_s,
             reason = ?self.control.reason(),
             "path measured"
         );
-        self.tell((peer, now), rate_bytes_per_s, (mode, lanes, self.control.reason(), congestion));
+        self.report_changes((peer, now), rate_bytes_per_s, (mode, lanes, self.control.reason(), congestion));
     }
 
     /// The bottleneck rate in bytes per second, if it was found by saturating the path.
-    fn found(&self) -> Option<u64> {
+    fn bottleneck_rate(&self) -> Option<u64> {
         let is_found = !matches!(self.control.reason(), Reason::Unknown | Reason::Searching);
         self.control.guidance().rate_bytes_per_s.filter(|_| is_found)
     }
 
-    fn tell(
+    fn report_changes(
         &mut self,
         (peer, instant): (PeerId, Instant),
         rate_bytes_per_s: Option<u64>,
         now: (PathMode, Option<u16>, Reason, Congestion),
     ) {
-        let before = std::mem::replace(&mut self.told, now);
+        let before = std::mem::replace(&mut self.reported, now);
         let active = self.busy(instant);
-        let found = self.found().unwrap_or(0);
-        if self.told_rate.follow(found, instant) || (before.0, before.1, before.3) != (now.0, now.1, now.3) {
+        let bottleneck_rate = self.bottleneck_rate().unwrap_or(0);
+        if self.reported_rate.update(bottleneck_rate, instant)
+            || (before.0, before.1, before.3) != (now.0, now.1, now.3)
+        {
             let ((mode, target, reason, congestion), rtt_min_us) = (now, clamped(self.rtt_min_ns / 1000));
-            let rate = self.told_rate.bytes_per_s();
-            self.decided = Some(Decided { mode, active, target, reason, congestion, rtt_min_us, rate });
+            let rate = self.reported_rate.bytes_per_s();
+            self.change = Some(PathChange { mode, active, target, reason, congestion, rtt_min_us, rate });
         }
         if before.0 != now.0 {
             tracing::info!(peer = peer.0, mode = ?now.0, "path mode changed");
@@ -324,73 +332,73 @@ impl Path {
     }
 
     /// Returns a status report about once a second, while there is data to send.
-    fn known(&mut self, configured: Option<u64>, now: Instant) -> Option<Known> {
+    fn status(&mut self, configured: Option<u64>, now: Instant) -> Option<PathStatus> {
         // Keep the last limit, because lanes that have finished no longer have a share.
-        self.lately.configured = configured.or(self.lately.configured);
-        let elapsed = now.saturating_duration_since(self.lately.since);
-        let is_silent = self.lately.delivered_bytes == 0;
+        self.totals.configured = configured.or(self.totals.configured);
+        let elapsed = now.saturating_duration_since(self.totals.since);
+        let is_silent = self.totals.delivered_bytes == 0;
         if elapsed < if is_silent { SILENCE } else { REPORT_INTERVAL }
-            || is_silent && self.lately.busy_us == 0
+            || is_silent && self.totals.busy_us == 0
         {
             return None;
         }
-        let lately = std::mem::replace(&mut self.lately, Lately::new(now));
+        let totals = std::mem::replace(&mut self.totals, ReportTotals::new(now));
         // Always report that sent data is not being delivered.
-        let is_use = is_silent || lately.was_used();
-        if self.is_known && !is_use {
+        let is_use = is_silent || totals.was_used();
+        if self.has_reported && !is_use {
             return None;
         }
-        self.is_known |= is_use;
-        let sent = (lately.delivered_bytes + lately.resent_bytes).max(1);
+        self.has_reported |= is_use;
+        let sent = (totals.delivered_bytes + totals.resent_bytes).max(1);
         let Guidance { rate_bytes_per_s, mode, .. } = self.control.guidance();
-        Some(Known {
+        Some(PathStatus {
             mode,
             evidence: Evidence {
                 reason: self.control.reason(),
-                delivered: (lately.delivered_bytes as f64 / elapsed.as_secs_f64()) as u64,
-                most: self.most.most().unwrap_or(0),
-                ceiling: rate_bytes_per_s,
-                configured: lately.configured,
-                resent_millionths: clamped(lately.resent_bytes * 1_000_000 / sent),
-                busy_us: lately.busy_us,
-                receiver_us: lately.receiver_us,
-                buffer_us: lately.buffer_us,
-                rationed: lately.rationed,
+                delivered: (totals.delivered_bytes as f64 / elapsed.as_secs_f64()) as u64,
+                peak: self.peak.max().unwrap_or(0),
+                pacing_rate: rate_bytes_per_s,
+                configured: totals.configured,
+                resent_millionths: clamped(totals.resent_bytes * 1_000_000 / sent),
+                busy_us: totals.busy_us,
+                receiver_us: totals.receiver_us,
+                buffer_us: totals.buffer_us,
+                job_limited: totals.job_limited,
             },
-            rtt_us: clamped(lately.rtt_ns / 1000),
-            rtt_min_us: clamped(lately.rtt_min_ns / 1000),
+            rtt_us: clamped(totals.rtt_ns / 1000),
+            rtt_min_us: clamped(totals.rtt_min_ns / 1000),
             busy: self.busy(now),
             transitions: clamped(self.control.transitions()),
         })
     }
 
-    fn advice(&self, share: &Share) -> Advice {
+    fn decision(&self, share: &Share) -> PacingDecision {
         let Guidance { rate_bytes_per_s, lanes, congestion, .. } = self.control.guidance();
         let busy = self.lanes.values().map(|lanes| u64::from(lanes.busy)).sum::<u64>().max(1);
         // Share unused by window-limited lanes goes to the others, which get at most twice their equal share.
         let spare: u64 = self.lanes.values().map(|lanes| u64::from(lanes.spare_thousandths)).sum();
         let used = 1000 * busy - spare.min(500 * busy);
         let paced = rate_bytes_per_s.map(|rate| (rate.saturating_mul(1000) / used).max(1));
-        let Rates { sharing, resting } = share.rates;
-        let (sharing, resting) = (sharing.map(held), resting.map(held));
+        let Rates { sharing, idle } = share.rates;
+        let (sharing, idle) = (sharing.map(with_margin), idle.map(with_margin));
         let least = |allowed: Option<u64>| paced.into_iter().chain(allowed).min();
-        let carried = rate_bytes_per_s.or(self.carried.most());
+        let peak = rate_bytes_per_s.or(self.backlogged_peak.max());
         let bdp = |rate: u64| u128::from(rate) * u128::from(self.rtt_min_ns) / 1_000_000_000;
         // Before any rate is measured, assume one piece per lane.
         let first = u128::from(lanes.unwrap_or(0)) * u128::from(PIECE_BYTES);
-        let window = carried.map_or(first, bdp);
-        Advice {
-            lanes_rates: Rates { sharing: least(sharing), resting: least(resting) },
-            pairs_rates: Rates { sharing, resting },
+        let window = peak.map_or(first, bdp);
+        PacingDecision {
+            tcp_rates: Rates { sharing: least(sharing), idle: least(idle) },
+            rdma_rates: Rates { sharing, idle },
             lanes,
             congestion,
             is_long: self.rtt_min_ns >= LONG_RTT_NS,
-            carried_bytes_per_s: carried,
-            found_bytes_per_s: self.found(),
+            peak_bytes_per_s: peak,
+            bottleneck_bytes_per_s: self.bottleneck_rate(),
             window_bytes: u64::try_from(window).unwrap_or(u64::MAX),
-            span_ns: self.control.span_ns(),
-            known: None,
-            decided: None,
+            interval_ns: self.control.span_ns(),
+            status: None,
+            change: None,
         }
     }
 }

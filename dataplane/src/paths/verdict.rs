@@ -11,9 +11,9 @@ pub(super) struct Evidence {
     /// Delivery rate in bytes per second.
     pub(super) delivered: u64,
     /// The highest delivery rate of a recent sample, in bytes per second.
-    pub(super) most: u64,
+    pub(super) peak: u64,
     /// The rate controller's pacing rate; `None` means unpaced.
-    pub(super) ceiling: Option<u64>,
+    pub(super) pacing_rate: Option<u64>,
     /// The configured limit; `None` means unlimited.
     pub(super) configured: Option<u64>,
     /// Fraction of bytes that were retransmitted, in millionths.
@@ -25,35 +25,35 @@ pub(super) struct Evidence {
     /// The part of `busy_us` that was limited by the send buffer.
     pub(super) buffer_us: u64,
     /// Whether all pending data was held back by per-job rate limits.
-    pub(super) rationed: bool,
+    pub(super) job_limited: bool,
 }
 
 impl Evidence {
     /// `congestion` is the kernel's name of the algorithm in use.
     pub(super) fn limit(&self, congestion: &[u8]) -> PathLimit {
-        if self.rationed {
+        if self.job_limited {
             return PathLimit::Configured;
         }
         if self.delivered == 0 {
             return PathLimit::Silent;
         }
         if is_used(self.configured, self.delivered)
-            && self.configured.unwrap_or(0) <= self.ceiling.unwrap_or(u64::MAX)
+            && self.configured.unwrap_or(0) <= self.pacing_rate.unwrap_or(u64::MAX)
         {
             return PathLimit::Configured;
         }
-        if self.is_most(self.receiver_us) {
+        if self.is_dominant(self.receiver_us) {
             return PathLimit::Receiver;
         }
-        if self.is_most(self.buffer_us) {
+        if self.is_dominant(self.buffer_us) {
             return PathLimit::Buffer;
         }
         match self.reason {
             // Short paths use large segments, so a slow lane may send only one in several seconds. The average over one
             // second is then unreliable, and the peak is used instead.
-            Reason::Short if is_used(self.configured, self.most) => PathLimit::Configured,
+            Reason::Short if is_used(self.configured, self.peak) => PathLimit::Configured,
             Reason::Searching | Reason::Room | Reason::Queue | Reason::Loss
-                if self.yields_to_losses(congestion) =>
+                if self.is_loss_limited(congestion) =>
             {
                 PathLimit::Losses
             }
@@ -61,15 +61,15 @@ impl Evidence {
         }
     }
 
-    fn is_most(&self, limited_us: u64) -> bool {
+    fn is_dominant(&self, limited_us: u64) -> bool {
         limited_us > 0 && limited_us >= self.busy_us / 2
     }
 
     /// All algorithms but BBR roughly halve their window on each loss.
-    fn yields_to_losses(&self, congestion: &[u8]) -> bool {
+    fn is_loss_limited(&self, congestion: &[u8]) -> bool {
         self.resent_millionths > LOSSY_MILLIONTHS
             && !congestion.starts_with(b"bbr")
-            && !is_used(self.ceiling, self.delivered)
+            && !is_used(self.pacing_rate, self.delivered)
     }
 }
 
@@ -102,14 +102,14 @@ mod tests {
     const EVIDENCE: Evidence = Evidence {
         reason: Reason::Searching,
         delivered: 10_000_000,
-        most: 10_000_000,
-        ceiling: None,
+        peak: 10_000_000,
+        pacing_rate: None,
         configured: None,
         resent_millionths: 0,
         busy_us: 1_000_000,
         receiver_us: 0,
         buffer_us: 0,
-        rationed: false,
+        job_limited: false,
     };
 
     #[test]
@@ -121,7 +121,7 @@ mod tests {
             (
                 Evidence {
                     configured: Some(11_000_000),
-                    ceiling: Some(10_200_000),
+                    pacing_rate: Some(10_200_000),
                     reason: Reason::Queue,
                     ..EVIDENCE
                 },
@@ -142,7 +142,7 @@ mod tests {
             ),
             (Evidence { configured: Some(20_000_000), reason: Reason::Short, ..EVIDENCE }, PathLimit::Short),
             (Evidence { delivered: 0, configured: Some(0), ..EVIDENCE }, PathLimit::Silent),
-            (Evidence { rationed: true, reason: Reason::Demand, ..EVIDENCE }, PathLimit::Configured),
+            (Evidence { job_limited: true, reason: Reason::Demand, ..EVIDENCE }, PathLimit::Configured),
             (Evidence { receiver_us: 700_000, ..EVIDENCE }, PathLimit::Receiver),
             (Evidence { receiver_us: 300_000, ..EVIDENCE }, PathLimit::Searching),
             (Evidence { buffer_us: 700_000, ..EVIDENCE }, PathLimit::Buffer),
@@ -151,7 +151,7 @@ mod tests {
             (
                 Evidence {
                     resent_millionths: 10_000,
-                    ceiling: Some(10_500_000),
+                    pacing_rate: Some(10_500_000),
                     reason: Reason::Room,
                     ..EVIDENCE
                 },

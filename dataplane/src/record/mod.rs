@@ -55,12 +55,12 @@ const ALERT_CLOSE_NOTIFY: u8 = 0;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
     /// The output slice is shorter than the result.
-    #[error("output of {room} bytes is too short for {needed}")]
-    NoRoom {
+    #[error("output of {available} bytes is too short for {needed}")]
+    OutputTooShort {
         /// Bytes needed.
         needed: usize,
         /// Bytes available.
-        room: usize,
+        available: usize,
     },
     /// The header is not that of a protected record.
     #[error("record header {header:02x?} is not that of an encrypted record")]

@@ -72,8 +72,8 @@ impl Opener {
         if expected != found {
             return Err(RecordError::Length { expected, found });
         }
-        let (needed, room) = (Self::room_for(found), out.len());
-        let inner = out.get_mut(..needed).ok_or(RecordError::NoRoom { needed, room })?;
+        let (needed, available) = (Self::room_for(found), out.len());
+        let inner = out.get_mut(..needed).ok_or(RecordError::OutputTooShort { needed, available })?;
         self.key.open((self.sequence.nonce()?, *header), body, inner)?;
         self.sequence.advance();
         content(inner)

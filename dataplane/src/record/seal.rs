@@ -35,8 +35,8 @@ impl Sealer {
     /// closed.
     pub fn seal(&mut self, plain: &[u8], out: &mut [u8]) -> Result<usize, RecordError> {
         let needed = sealed_length(plain.len());
-        let room = out.len();
-        let out = out.get_mut(..needed).ok_or(RecordError::NoRoom { needed, room })?;
+        let available = out.len();
+        let out = out.get_mut(..needed).ok_or(RecordError::OutputTooShort { needed, available })?;
         if plain.is_empty() {
             return self.seal_record(TYPE_APPLICATION_DATA, plain, out);
         }

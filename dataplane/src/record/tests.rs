@@ -5,7 +5,7 @@ use rustls::{CipherSuite, Connection};
 
 use super::cipher::{Key, Library};
 use super::*;
-use crate::door::tls::testing::{carry, connected, hear};
+use crate::door::tls::testing::{connected, deliver, transfer};
 
 const SUITES: [CipherSuite; 3] = [
     CipherSuite::TLS13_AES_128_GCM_SHA256,
@@ -73,7 +73,7 @@ fn rustls_reads_what_we_seal() {
                 let plain = pattern(length);
                 let mut read = Vec::new();
                 for record in records(&seal(&mut sealer, &plain)) {
-                    hear(&mut theirs, record);
+                    deliver(&mut theirs, record);
                     let mut part = [0; PLAIN_MAX];
                     let count = theirs.reader().read(&mut part).unwrap_or(0);
                     read.extend_from_slice(&part[..count]);
@@ -112,9 +112,9 @@ fn we_read_what_rustls_seals() {
 fn sequence_numbers_continue_after_data_in_tls() {
     let (mut dialler, mut acceptor) = connected(SUITES[0]);
     dialler.writer().write_all(b"greeting").expect("memory");
-    carry(&mut dialler, &mut acceptor);
+    transfer(&mut dialler, &mut acceptor);
     let mut sealer = Sealer::new(&secrets(dialler).send).expect("key");
-    hear(&mut acceptor, &seal(&mut sealer, b" and frame"));
+    deliver(&mut acceptor, &seal(&mut sealer, b" and frame"));
     let mut read = [0; 18];
     acceptor.reader().read_exact(&mut read).expect("both");
     assert_eq!(&read, b"greeting and frame");
@@ -207,10 +207,10 @@ fn truncated_and_misfit_records_are_refused() {
     assert!(matches!(opener.open(&mut longer.to_vec(), &mut [0; 64]), Err(RecordError::Length { .. })));
     let room = Opener::room_for(sealed.len());
     let failed = opener.open(&mut sealed.to_vec(), &mut vec![0; room - 1]);
-    assert_eq!(failed, Err(RecordError::NoRoom { needed: room, room: room - 1 }));
+    assert_eq!(failed, Err(RecordError::OutputTooShort { needed: room, available: room - 1 }));
     assert_eq!(opener.open(&mut sealed.to_vec(), &mut vec![0; room]), Ok(Opened::Data(5)));
     let mut short = vec![0; sealed_length(5) - 1];
-    assert!(matches!(sealer.seal(b"plain", &mut short), Err(RecordError::NoRoom { .. })));
+    assert!(matches!(sealer.seal(b"plain", &mut short), Err(RecordError::OutputTooShort { .. })));
 }
 
 #[test]

@@ -6,56 +6,56 @@ use std::sync::Arc;
 use dwcp_abi::wire::{Held, TunnelKind, tunnel_frame};
 use dwcp_hde::MemoryBaseline;
 
-use super::reading::{Content, Order};
+use super::reading::{Content, LoadRequest};
 
 /// The state of the peer's queries on one lane.
 #[derive(Default)]
-pub(super) struct Answering {
+pub(super) struct BaselineReplies {
     /// The number of the latest query.
     number: u64,
     /// The queried file, until loading starts.
-    question: Option<Held>,
+    query: Option<Held>,
     is_reading: bool,
-    says: Option<Held>,
+    reply: Option<Held>,
     content: Option<Arc<Content>>,
 }
 
-impl Answering {
-    pub(super) fn handle_question(&mut self, number: u64, held: Held) {
+impl BaselineReplies {
+    pub(super) fn handle_query(&mut self, number: u64, baseline: Held) {
         if number > self.number {
-            let question = Some(held).filter(|held| held.length > 0);
-            *self = Self { number, question, is_reading: self.is_reading, says: None, content: None };
+            let query = Some(baseline).filter(|baseline| baseline.length > 0);
+            *self = Self { number, query, is_reading: self.is_reading, reply: None, content: None };
         }
     }
 
     pub(super) fn handle_found(&mut self, number: u64, content: Option<Arc<Content>>) {
         self.is_reading = false;
         if number == self.number {
-            self.says = Some(content.as_ref().map_or(Held::NOTHING, |content| content.held));
+            self.reply = Some(content.as_ref().map_or(Held::NOTHING, |content| content.baseline));
             self.content = content;
         }
     }
 
     /// Returns the next file to load.
-    pub(super) fn poll_order(&mut self) -> Option<Order> {
+    pub(super) fn poll_request(&mut self) -> Option<LoadRequest> {
         if self.is_reading {
             return None;
         }
-        let held = self.question.take()?;
+        let baseline = self.query.take()?;
         self.is_reading = true;
-        Some(Order::Asked(self.number, held))
+        Some(LoadRequest::Queried(self.number, baseline))
     }
 
     /// Writes the reply frame, once it is ready.
     pub(super) fn poll_frame(&mut self, bytes: &mut [u8]) -> Option<usize> {
-        let held = self.says.take()?;
-        tunnel_frame(TunnelKind::Found, 0, 0, self.number, &held, bytes).ok()
+        let baseline = self.reply.take()?;
+        tunnel_frame(TunnelKind::Found, 0, 0, self.number, &baseline, bytes).ok()
     }
 
     /// The baseline that delta frames may reference.
     pub(super) fn baseline(&self) -> Option<MemoryBaseline<'_>> {
-        let Content { held, bytes } = &**self.content.as_ref()?;
-        Some(MemoryBaseline::named(held.content, bytes))
+        let Content { baseline, bytes } = &**self.content.as_ref()?;
+        Some(MemoryBaseline::named(baseline.content, bytes))
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
@@ -69,27 +69,27 @@ mod tests {
 
     #[test]
     fn only_the_first_and_last_of_many_queries_are_loaded() {
-        let held = |length| Held { length, ..Held::NOTHING };
+        let baseline = |length| Held { length, ..Held::NOTHING };
         let content =
-            |length| Some(Arc::new(Content { held: held(length), bytes: vec![0; length as usize] }));
-        let (mut replies, mut bytes) = (Answering::default(), [0; 100]);
-        replies.handle_question(1, held(1));
-        assert!(matches!(replies.poll_order(), Some(Order::Asked(1, _))));
+            |length| Some(Arc::new(Content { baseline: baseline(length), bytes: vec![0; length as usize] }));
+        let (mut replies, mut bytes) = (BaselineReplies::default(), [0; 100]);
+        replies.handle_query(1, baseline(1));
+        assert!(matches!(replies.poll_request(), Some(LoadRequest::Queried(1, _))));
         for number in 2..=1000 {
-            replies.handle_question(number, held(number));
-            assert!(replies.poll_order().is_none(), "{number}");
+            replies.handle_query(number, baseline(number));
+            assert!(replies.poll_request().is_none(), "{number}");
         }
-        replies.handle_question(7, held(7));
+        replies.handle_query(7, baseline(7));
         replies.handle_found(1, content(1));
         assert_eq!((replies.poll_frame(&mut bytes), replies.memory_bytes()), (None, 0));
-        let Some(Order::Asked(1000, asked)) = replies.poll_order() else {
+        let Some(LoadRequest::Queried(1000, asked)) = replies.poll_request() else {
             panic!("the last query is loaded")
         };
-        assert_eq!(asked, held(1000));
+        assert_eq!(asked, baseline(1000));
         replies.handle_found(1000, content(1000));
         assert!(replies.poll_frame(&mut bytes).is_some() && replies.poll_frame(&mut bytes).is_none());
         assert_eq!(replies.memory_bytes(), 1000);
-        replies.handle_question(1001, Held::NOTHING);
-        assert!(replies.poll_order().is_none() && replies.baseline().is_none());
+        replies.handle_query(1001, Held::NOTHING);
+        assert!(replies.poll_request().is_none() && replies.baseline().is_none());
     }
 }

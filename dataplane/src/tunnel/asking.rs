@@ -12,18 +12,18 @@ use dwcp_abi::wire::{ContentId, Held, TunnelKind, tunnel_frame};
 use dwcp_hde::{Against, Encoded, Encoder, MemoryBaseline};
 
 use super::past::Key;
-use super::reading::{Order, Version};
+use super::reading::{IndexedFile, LoadRequest};
 use crate::baselines::Features;
 
 /// The state of this node's queries on one lane.
 #[derive(Default)]
-pub(super) struct Asking {
+pub(super) struct BaselineQueries {
     /// Bytes to skip, over all connections, before the next connection is selected.
-    rest_bytes: u64,
+    skip_bytes: u64,
     /// The selected connection, until it goes idle or matches nothing.
-    turn: Option<Key>,
-    has_spoken: bool,
-    spoke_at: Option<Instant>,
+    selected: Option<Key>,
+    has_sent: bool,
+    last_sent: Option<Instant>,
     /// Features of its recent data that was not delta-encoded.
     sample: Features,
     /// The sample is complete and a result is pending.
@@ -33,22 +33,22 @@ pub(super) struct Asking {
     absent: Vec<ContentId>,
     /// The number of the latest query. Replies to older ones are ignored.
     number: u64,
-    order: Option<Order>,
-    says: Option<(u64, Held)>,
+    request: Option<LoadRequest>,
+    query: Option<(u64, Held)>,
 }
 
 /// A file that resembles the connection's data.
 struct File {
-    version: Version,
+    version: IndexedFile,
     /// The peer has confirmed that it has the file.
-    is_there: bool,
+    is_confirmed: bool,
     /// The expected offset of the next frame in the file.
     hint: u64,
     /// The latest frame had little in common with the file.
-    is_astray: bool,
+    is_diverged: bool,
 }
 
-impl Asking {
+impl BaselineQueries {
     /// Delta-encodes a frame. Returns `None` if there is no baseline or it does not help.
     pub(super) fn encode(
         &mut self,
@@ -60,21 +60,21 @@ impl Asking {
         if plain.len() < FRAME_BYTES_MIN {
             return None;
         }
-        if self.rest_bytes > 0 {
-            self.rest_bytes = self.rest_bytes.saturating_sub(plain.len() as u64);
+        if self.skip_bytes > 0 {
+            self.skip_bytes = self.skip_bytes.saturating_sub(plain.len() as u64);
             return None;
         }
-        if *self.turn.get_or_insert(key) != key {
+        if *self.selected.get_or_insert(key) != key {
             return None;
         }
-        self.has_spoken = true;
+        self.has_sent = true;
         let encoded = self.file.as_mut().and_then(|file| file.encode(plain, encoder, out));
         if encoded.is_some() {
             self.sample = Features::default();
         } else if !self.is_waiting {
             self.sample.add(plain);
             if self.sample.bytes() >= SAMPLE_BYTES {
-                self.compare();
+                self.search();
             }
         }
         encoded
@@ -82,57 +82,57 @@ impl Asking {
 
     /// Whether frames of this length are currently delta-encoded.
     pub(super) fn has_file(&self, length: usize) -> bool {
-        length >= FRAME_BYTES_MIN && self.file.as_ref().is_some_and(|file| file.is_there)
+        length >= FRAME_BYTES_MIN && self.file.as_ref().is_some_and(|file| file.is_confirmed)
     }
 
     /// Requests a search for files that resemble the sample.
-    fn compare(&mut self) {
+    fn search(&mut self) {
         let sample = std::mem::take(&mut self.sample);
-        self.let_go();
+        self.release();
         self.number += 1;
-        let order = Order::Like(self.number, sample, self.absent.clone());
-        (self.order, self.is_waiting) = (Some(order), true);
+        let request = LoadRequest::Similar(self.number, sample, self.absent.clone());
+        (self.request, self.is_waiting) = (Some(request), true);
     }
 
     /// Releases the baseline and notifies the peer.
-    fn let_go(&mut self) {
+    fn release(&mut self) {
         self.number += 1;
         if self.file.take().is_some() {
-            self.says = Some((self.number, Held::NOTHING));
+            self.query = Some((self.number, Held::NOTHING));
         }
     }
 
     /// Deselects the connection. Another one may be selected after `skip_bytes`.
-    fn pass_on(&mut self, rest_bytes: u64) {
+    fn deselect(&mut self, skip_bytes: u64) {
         let absent = std::mem::take(&mut self.absent);
-        *self = Self { rest_bytes, absent, number: self.number, says: self.says, ..Self::default() };
+        *self = Self { skip_bytes, absent, number: self.number, query: self.query, ..Self::default() };
     }
 
     /// Handles the result of the search.
-    pub(super) fn handle_found(&mut self, number: u64, version: Option<Version>) {
+    pub(super) fn handle_found(&mut self, number: u64, version: Option<IndexedFile>) {
         match version {
             _ if number != self.number => {}
             Some(version) => {
-                self.says = Some((number, version.content.held));
-                self.file = Some(File { version, is_there: false, hint: 0, is_astray: false });
+                self.query = Some((number, version.content.baseline));
+                self.file = Some(File { version, is_confirmed: false, hint: 0, is_diverged: false });
             }
             None => {
                 self.absent.clear();
-                self.pass_on(SKIP_BYTES);
+                self.deselect(SKIP_BYTES);
             }
         }
     }
 
     /// Handles the peer's reply.
-    pub(super) fn handle_answer(&mut self, number: u64, held: Held) {
+    pub(super) fn handle_reply(&mut self, number: u64, baseline: Held) {
         match &mut self.file {
-            Some(file) if number == self.number && held == file.version.content.held => {
-                (file.is_there, self.is_waiting) = (true, false);
+            Some(file) if number == self.number && baseline == file.version.content.baseline => {
+                (file.is_confirmed, self.is_waiting) = (true, false);
             }
             Some(file) if number == self.number => {
-                self.absent.insert(0, file.version.content.held.content);
+                self.absent.insert(0, file.version.content.baseline.content);
                 self.absent.truncate(ABSENT_MAX);
-                self.pass_on(SKIP_BYTES);
+                self.deselect(SKIP_BYTES);
             }
             Some(_) | None => {}
         }
@@ -140,23 +140,23 @@ impl Asking {
 
     /// Deselects the connection if it has been idle for too long.
     pub(super) fn handle_time(&mut self, now: Instant) {
-        if std::mem::take(&mut self.has_spoken) {
-            self.spoke_at = Some(now);
-        } else if self.spoke_at.is_some_and(|at| now.saturating_duration_since(at) >= IDLE_MAX) {
-            self.let_go();
-            self.pass_on(0);
+        if std::mem::take(&mut self.has_sent) {
+            self.last_sent = Some(now);
+        } else if self.last_sent.is_some_and(|at| now.saturating_duration_since(at) >= IDLE_MAX) {
+            self.release();
+            self.deselect(0);
         }
     }
 
     /// Returns the next request for the loader.
-    pub(super) fn poll_order(&mut self) -> Option<Order> {
-        self.order.take()
+    pub(super) fn poll_request(&mut self) -> Option<LoadRequest> {
+        self.request.take()
     }
 
     /// Writes the next query frame.
     pub(super) fn poll_frame(&mut self, bytes: &mut [u8]) -> Option<usize> {
-        let (number, held) = self.says.take()?;
-        tunnel_frame(TunnelKind::Seek, 0, 0, number, &held, bytes).ok()
+        let (number, baseline) = self.query.take()?;
+        tunnel_frame(TunnelKind::Seek, 0, 0, number, &baseline, bytes).ok()
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
@@ -167,16 +167,16 @@ impl Asking {
 
 impl File {
     fn encode(&mut self, plain: &[u8], encoder: &mut Encoder, out: &mut [u8]) -> Option<Encoded> {
-        let Version { content, index } = &self.version;
-        if !self.is_there || (self.is_astray && !index.has_any_of(&content.bytes, 0, plain)) {
+        let IndexedFile { content, index } = &self.version;
+        if !self.is_confirmed || (self.is_diverged && !index.has_any_of(&content.bytes, 0, plain)) {
             return None;
         }
-        let baseline = MemoryBaseline::named(content.held.content, &content.bytes);
+        let baseline = MemoryBaseline::named(content.baseline.content, &content.bytes);
         let against = Against::whole(&baseline, index)?;
         let found = encoder.encode_delta(plain, &against, self.hint, LEVEL, out).ok()?;
         self.hint = found.hint_next;
-        self.is_astray = found.literals * 2 > plain.len();
-        (!self.is_astray).then_some(found.encoded)
+        self.is_diverged = found.literals * 2 > plain.len();
+        (!self.is_diverged).then_some(found.encoded)
     }
 }
 

@@ -15,11 +15,11 @@ use dwcp_hde::{
     encoded_length_max,
 };
 
-use super::memory::Memory;
+use super::memory::LaneContext;
 use super::past::Key;
 
 /// Compresses and decompresses frames.
-pub(super) struct Coding {
+pub(super) struct Compressor {
     encoder: Encoder,
     decoder: Decoder,
     choice: Option<Choice>,
@@ -42,14 +42,14 @@ struct Backoff {
 
 /// Why a compressed frame is invalid.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum CodingError {
+pub(super) enum DecompressError {
     #[error("invalid compressed frame: {0}")]
     Header(#[from] CodecError),
     #[error("invalid compressed frame: {0}")]
     Block(#[from] DecodeError),
 }
 
-impl Coding {
+impl Compressor {
     pub(super) fn new() -> Self {
         let Ok(limits) = Limits::new(TUNNEL_PAYLOAD_MAX as u32, RATIO_MIN_THOUSANDTHS) else {
             unreachable!("a frame is shorter than the longest block, and the ratio is within its bounds");
@@ -66,7 +66,7 @@ impl Coding {
     }
 
     /// Applies the configuration. The configured zstd level is ignored, because interactive data must not wait for it.
-    pub(super) fn follow(&mut self, transport: &Transport) {
+    pub(super) fn configure(&mut self, transport: &Transport) {
         self.choice = match transport.codec {
             1 => Some(Choice::LZ4),
             2 => Some(Choice::SNAPPY),
@@ -82,7 +82,7 @@ impl Coding {
         &mut self,
         bytes: &mut [u8],
         length: usize,
-        mut memory: Option<&mut Memory>,
+        mut context: Option<&mut LaneContext>,
     ) -> usize {
         let Some(choice) = self.choice else { return length };
         let Some(frame) = TunnelFrame::decode_front(&bytes[..length]).ok().flatten() else { return length };
@@ -91,18 +91,19 @@ impl Coding {
         if kind != TunnelKind::Data {
             return length;
         }
-        let delta = match &mut memory {
-            Some(memory) if self.has_deltas => {
-                memory.encode(key, frame.payload, &mut self.encoder, &mut self.coded)
+        let delta = match &mut context {
+            Some(context) if self.has_deltas => {
+                context.encode(key, frame.payload, &mut self.encoder, &mut self.coded)
             }
             Some(_) | None => None,
         };
-        let history = memory.as_ref().map_or(&[][..], |memory| memory.sent.of(key));
-        let Some(encoded) = delta.or_else(|| self.encode_after(key, history, frame.payload, choice)) else {
+        let history = context.as_ref().map_or(&[][..], |context| context.sent.of(key));
+        let Some(encoded) = delta.or_else(|| self.encode_with_history(key, history, frame.payload, choice))
+        else {
             return length;
         };
-        if let Some(memory) = memory {
-            memory.sent.note(key, frame.payload);
+        if let Some(context) = context {
+            context.sent.append(key, frame.payload);
         }
         let block = &self.coded[..encoded.length];
         bytes[TUNNEL_HEADER_BYTES..][..block.len()].copy_from_slice(block);
@@ -111,7 +112,13 @@ impl Coding {
     }
 
     /// Compresses a payload with the connection's history as context, unless it is too short or backing off.
-    fn encode_after(&mut self, key: Key, history: &[u8], plain: &[u8], choice: Choice) -> Option<Encoded> {
+    fn encode_with_history(
+        &mut self,
+        key: Key,
+        history: &[u8],
+        plain: &[u8],
+        choice: Choice,
+    ) -> Option<Encoded> {
         let least = if history.is_empty() { PAYLOAD_MIN } else { PAYLOAD_WITH_HISTORY_MIN };
         if plain.len() < least {
             return None;
@@ -141,8 +148,8 @@ impl Coding {
     pub(super) fn decode<'a>(
         &'a mut self,
         frame: &TunnelFrame<'a>,
-        memory: Option<&mut Memory>,
-    ) -> Result<TunnelFrame<'a>, CodingError> {
+        context: Option<&mut LaneContext>,
+    ) -> Result<TunnelFrame<'a>, DecompressError> {
         if frame.header.flags & TUNNEL_FLAG_CODED == 0 {
             return Ok(*frame);
         }
@@ -150,10 +157,10 @@ impl Coding {
         // The decoder validates the length against its limits.
         let BlockHeader { plain_length, codec, .. } = BlockHeader::from_bytes(head)?;
         let key = (frame.header.flags & TUNNEL_FLAG_OPENER, frame.header.connection);
-        let known = SingleBaseline(memory.as_ref().and_then(|memory| memory.baseline(key, codec)));
+        let known = SingleBaseline(context.as_ref().and_then(|context| context.baseline(key, codec)));
         let count = self.decoder.decode_with(frame.payload, plain_length, &known, &mut self.plain)?;
-        if let Some(memory) = memory {
-            memory.received.note(key, &self.plain[..count]);
+        if let Some(context) = context {
+            context.received.append(key, &self.plain[..count]);
         }
         let flags = frame.header.flags & !TUNNEL_FLAG_CODED;
         // The decoder's limits keep the length within a `u16`.
@@ -198,10 +205,10 @@ mod tests {
         bytes
     }
 
-    fn coding(codec: u8) -> Coding {
-        let mut coding = Coding::new();
-        coding.follow(&Transport { codec, ..Plan::default().transport });
-        coding
+    fn compressor(codec: u8) -> Compressor {
+        let mut compressor = Compressor::new();
+        compressor.configure(&Transport { codec, ..Plan::default().transport });
+        compressor
     }
 
     #[test]
@@ -212,25 +219,25 @@ mod tests {
             .flat_map(|word| blake3::hash(&word.to_le_bytes()).as_bytes()[..4].to_vec())
             .collect();
         for codec in [1, 2, 3] {
-            let mut coding = coding(codec);
+            let mut compressor = compressor(codec);
             let mut bytes = frame(&text);
             let plain_length = bytes.len();
-            let length = coding.encode(&mut bytes, plain_length, None);
+            let length = compressor.encode(&mut bytes, plain_length, None);
             assert!(length < plain_length / 2, "{length} of {plain_length}");
             let coded = TunnelFrame::decode_front(&bytes[..length]).unwrap().unwrap();
-            let decoded = coding.decode(&coded, None).unwrap();
+            let decoded = compressor.decode(&coded, None).unwrap();
             assert_eq!((decoded.payload, decoded.header.offset), (&text[..], 99));
             assert_eq!((decoded.header.flags, usize::from(decoded.header.length)), (1, text.len()));
             let mut bytes = frame(&random);
             let length = bytes.len();
-            assert_eq!(coding.encode(&mut bytes, length, None), length);
+            assert_eq!(compressor.encode(&mut bytes, length, None), length);
             let mut bytes = frame(&text[..100]);
             let length = bytes.len();
-            assert_eq!(coding.encode(&mut bytes, length, None), length, "too small");
+            assert_eq!(compressor.encode(&mut bytes, length, None), length, "too small");
         }
         let mut bytes = frame(&text);
         let length = bytes.len();
-        assert_eq!(coding(0).encode(&mut bytes, length, None), length, "not configured");
+        assert_eq!(compressor(0).encode(&mut bytes, length, None), length, "not configured");
     }
 
     #[test]
@@ -238,14 +245,14 @@ mod tests {
         let random: Vec<u8> = (0..1000_u32)
             .flat_map(|word| blake3::hash(&word.to_le_bytes()).as_bytes()[..4].to_vec())
             .collect();
-        let mut coding = coding(1);
+        let mut compressor = compressor(1);
         let mut tried = 0;
         for _ in 0..1000 {
-            let skip = coding.connections.get(&(1, 7)).map_or(0, |backoff| backoff.skip);
+            let skip = compressor.connections.get(&(1, 7)).map_or(0, |backoff| backoff.skip);
             tried += u32::from(skip == 0);
             let mut bytes = frame(&random);
             let length = bytes.len();
-            coding.encode(&mut bytes, length, None);
+            compressor.encode(&mut bytes, length, None);
         }
         assert!((7..30).contains(&tried), "{tried}");
     }
@@ -253,7 +260,7 @@ mod tests {
     #[test]
     fn damaged_blocks_are_refused() {
         let text = vec![b'x'; 16_000];
-        let mut sender = coding(1);
+        let mut sender = compressor(1);
         let mut bytes = frame(&text);
         let length = bytes.len();
         let length = sender.encode(&mut bytes, length, None);
@@ -275,7 +282,8 @@ mod tests {
 
     #[test]
     fn short_messages_compress_with_history() {
-        let (mut coding, mut sent, mut received) = (coding(3), Memory::default(), Memory::default());
+        let (mut compressor, mut sent, mut received) =
+            (compressor(3), LaneContext::default(), LaneContext::default());
         let (mut plain_bytes, mut coded_bytes) = (0, 0);
         for number in 0..2000 {
             // Rotate through more connections than the history holds. The first message of each round compresses on its
@@ -285,9 +293,9 @@ mod tests {
             let mut bytes = frame(&text);
             let plain_length =
                 tunnel_seal(TunnelKind::Data, 1, connection, 99, text.len(), &mut bytes).unwrap();
-            let length = coding.encode(&mut bytes, plain_length, Some(&mut sent));
+            let length = compressor.encode(&mut bytes, plain_length, Some(&mut sent));
             let coded = TunnelFrame::decode_front(&bytes[..length]).unwrap().unwrap();
-            let decoded = coding.decode(&coded, Some(&mut received)).unwrap();
+            let decoded = compressor.decode(&coded, Some(&mut received)).unwrap();
             assert_eq!(decoded.payload, text, "{number}");
             if number % 4 > 0 {
                 (plain_bytes, coded_bytes) = (plain_bytes + plain_length, coded_bytes + length);
@@ -299,20 +307,21 @@ mod tests {
 
     #[test]
     fn history_improves_the_ratio_of_a_connection() {
-        let (mut coding, mut sent, mut received) = (coding(3), Memory::default(), Memory::default());
+        let (mut compressor, mut sent, mut received) =
+            (compressor(3), LaneContext::default(), LaneContext::default());
         let (mut alone, mut after) = (0, 0);
         for number in 0..300 {
             let text: Vec<u8> = (0..5).flat_map(|part| message(number * 5 + part)).collect();
             let mut bytes = frame(&text);
             let length = bytes.len();
-            alone += coding.encode(&mut bytes.clone(), length, None);
-            let length = coding.encode(&mut bytes, length, Some(&mut sent));
+            alone += compressor.encode(&mut bytes.clone(), length, None);
+            let length = compressor.encode(&mut bytes, length, Some(&mut sent));
             after += length;
             let coded = TunnelFrame::decode_front(&bytes[..length]).unwrap().unwrap();
-            assert_eq!(coding.decode(&coded, Some(&mut received)).unwrap().payload, text);
+            assert_eq!(compressor.decode(&coded, Some(&mut received)).unwrap().payload, text);
             let coded = TunnelFrame::decode_front(&bytes[..length]).unwrap().unwrap();
             if number > 0 {
-                assert!(coding.decode(&coded, None).is_err(), "the history is missing");
+                assert!(compressor.decode(&coded, None).is_err(), "the history is missing");
             }
         }
         println!("{alone} bytes alone, {after} with history");

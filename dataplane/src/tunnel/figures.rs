@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::link::{Event, TunnelFigures, TunnelPeerFigures, TunnelState};
 
-use super::listener::{Listener, ListenerFigures};
+use super::listener::{Listener, ListenerStats};
 use crate::door::PeerName;
 
 /// The statistics that have changed.
@@ -21,7 +21,7 @@ struct ListenerReport {
     peer: PeerName,
     target: String,
     failure: Option<String>,
-    figures: ListenerFigures,
+    stats: ListenerStats,
 }
 
 /// Statistics of the connections with one peer.
@@ -29,8 +29,8 @@ struct ListenerReport {
 pub(super) struct PeerReport {
     pub(super) lanes: u16,
     pub(super) rtt_us: u32,
-    pub(super) begun_open: u32,
-    pub(super) accepted_open: u32,
+    pub(super) outgoing_open: u32,
+    pub(super) incoming_open: u32,
     pub(super) accepted: u64,
     pub(super) refused: u64,
     pub(super) bytes_sent: u64,
@@ -41,33 +41,33 @@ pub(super) struct PeerReport {
 impl Report {
     /// Emits the report as a sequence of events.
     pub(crate) fn events(&self, mut emit: impl FnMut(&Event<'_>)) {
-        for ListenerReport { listen, peer, target, failure, figures } in &self.listeners {
-            let text = failure.as_deref().unwrap_or(&figures.last_refusal);
+        for ListenerReport { listen, peer, target, failure, stats } in &self.listeners {
+            let text = failure.as_deref().unwrap_or(&stats.last_refusal);
             emit(&Event::Tunnel(TunnelFigures {
                 listen: listen.as_bytes(),
                 peer: &peer.0,
                 target: target.as_bytes(),
                 state: if failure.is_none() { TunnelState::Listening } else { TunnelState::Failed },
-                open: figures.open,
-                opened: figures.opened,
-                refused: figures.refused,
-                bytes_sent: figures.bytes_sent,
-                bytes_received: figures.bytes_received,
+                open: stats.open,
+                opened: stats.opened,
+                refused: stats.refused,
+                bytes_sent: stats.bytes_sent,
+                bytes_received: stats.bytes_received,
                 text: &text.as_bytes()[..text.floor_char_boundary(TEXT_BYTES_MAX)],
             }));
         }
-        for (peer, figures) in &self.peers {
+        for (peer, stats) in &self.peers {
             emit(&Event::TunnelPeer(TunnelPeerFigures {
                 peer: &peer.0,
-                lanes: figures.lanes,
-                rtt_us: figures.rtt_us,
-                begun_open: figures.begun_open,
-                accepted_open: figures.accepted_open,
-                accepted: figures.accepted,
-                refused: figures.refused,
-                bytes_sent: figures.bytes_sent,
-                bytes_received: figures.bytes_received,
-                lanes_lost: figures.lanes_lost,
+                lanes: stats.lanes,
+                rtt_us: stats.rtt_us,
+                begun_open: stats.outgoing_open,
+                accepted_open: stats.incoming_open,
+                accepted: stats.accepted,
+                refused: stats.refused,
+                bytes_sent: stats.bytes_sent,
+                bytes_received: stats.bytes_received,
+                lanes_lost: stats.lanes_lost,
             }));
         }
     }
@@ -88,14 +88,15 @@ impl Reporter {
     }
 
     /// Makes a full report due immediately, because an operator is waiting for it.
-    pub(super) fn hurry(&mut self, now: Instant) {
+    pub(super) fn force_report(&mut self, now: Instant) {
         (self.next, self.repeat_at) = (now, now);
     }
 
     /// Returns an early report for one peer, if its statistics have changed.
-    pub(super) fn tell(&mut self, peer: &PeerName, current: PeerReport) -> Option<Report> {
+    pub(super) fn report_peer(&mut self, peer: &PeerName, current: PeerReport) -> Option<Report> {
         let previous = self.peers.insert(peer.clone(), current);
-        (previous != Some(current)).then(|| Report { peers: vec![(peer.clone(), current)], ..Report::default() })
+        (previous != Some(current))
+            .then(|| Report { peers: vec![(peer.clone(), current)], ..Report::default() })
     }
 
     /// Returns the next report if one is due and not empty. Everything is repeated periodically, because events can be
@@ -122,7 +123,7 @@ impl Reporter {
                 peer: listener.tunnel.peer.clone(),
                 target: listener.tunnel.target.clone(),
                 failure: listener.failure().map(str::to_owned),
-                figures: listener.figures.clone(),
+                stats: listener.stats.clone(),
             };
             if self.listeners.get(&current.listen) != Some(&current) {
                 self.listeners.insert(current.listen.clone(), current.clone());

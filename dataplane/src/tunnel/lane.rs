@@ -11,9 +11,9 @@ use dwcp_engine::Violation;
 use dwcp_sys::socket::{set_unsent_low_water, set_user_timeout};
 use nix::sys::socket::{setsockopt, sockopt};
 
-use super::coding::CodingError;
-use super::pace::Paced;
-use crate::door::{LaneReady, Life, socket::set_dscp};
+use super::coding::DecompressError;
+use super::pace::PacingState;
+use crate::door::{Incarnation, LaneReady, socket::set_dscp};
 use crate::record::{BODY_MAX, HEADER_LENGTH, Opened, Opener, RecordError, Sealer, sealed_length};
 
 /// A lane.
@@ -29,16 +29,16 @@ pub(super) struct Lane {
     outbound_at: usize,
     /// Counts down the sends since the socket was last full. While it is non-zero, the network counts as the
     /// bottleneck.
-    pressed: u16,
+    backpressure: u16,
     pub(super) readable: bool,
     pub(super) writable: bool,
     /// Whether the peer has sent a frame on this lane.
-    pub(super) has_spoken: bool,
-    pub(super) paced: Paced,
+    pub(super) has_received: bool,
+    pub(super) paced: PacingState,
     /// When `close_notify` was queued. From then on the lane only receives, until the peer closes it.
     retired: Option<Instant>,
     /// Shows the connector that this incarnation of the peer still has a lane.
-    _life: Life,
+    _incarnation: Incarnation,
 }
 
 struct Keys {
@@ -60,16 +60,16 @@ pub(super) enum LaneError {
     #[error("{0}")]
     Violation(#[from] Violation),
     #[error("{0}")]
-    Coding(#[from] CodingError),
+    Decompress(#[from] DecompressError),
     #[error("its TLS key is retired")]
     Retired,
 }
 
 /// Whether a bounded batch completed all pending work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Amount {
-    All,
-    Part,
+pub(super) enum Progress {
+    Done,
+    More,
 }
 
 impl Lane {
@@ -93,13 +93,13 @@ impl Lane {
             gathered: Vec::with_capacity(GATHER_BYTES),
             outbound: Vec::new(),
             outbound_at: 0,
-            pressed: 0,
+            backpressure: 0,
             readable: false,
             writable: true,
-            has_spoken: false,
-            paced: Paced::default(),
+            has_received: false,
+            paced: PacingState::default(),
             retired: None,
-            _life: ready.life,
+            _incarnation: ready.incarnation,
         })
     }
 
@@ -122,12 +122,12 @@ impl Lane {
     pub(super) fn receive(
         &mut self,
         mut take: impl FnMut(&TunnelFrame<'_>) -> Result<(), LaneError>,
-    ) -> Result<Amount, LaneError> {
+    ) -> Result<Progress, LaneError> {
         for _ in 0..READS_PER_ITERATION {
             if !self.readable {
-                return Ok(Amount::All);
+                return Ok(Progress::Done);
             }
-            match self.stream.read(self.inbound.room()) {
+            match self.stream.read(self.inbound.spare()) {
                 Ok(0) => return Err(LaneError::Closed),
                 Ok(count) => self.inbound.added(count),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.readable = false,
@@ -144,7 +144,7 @@ impl Lane {
             }
             self.inbound.compact();
         }
-        Ok(Amount::Part)
+        Ok(Progress::More)
     }
 
     /// Sends a bounded number of frames from `next`, until the socket is full. `next` writes one frame and returns its
@@ -152,24 +152,24 @@ impl Lane {
     pub(super) fn send(
         &mut self,
         mut next: impl FnMut(&mut [u8], bool) -> Option<usize>,
-    ) -> Result<Amount, LaneError> {
+    ) -> Result<Progress, LaneError> {
         for _ in 0..SENDS_PER_ITERATION {
             if !self.writable {
-                return Ok(Amount::All);
+                return Ok(Progress::Done);
             }
             if self.outbound_at == self.outbound.len() && !self.gather(&mut next)? {
-                return Ok(Amount::All);
+                return Ok(Progress::Done);
             }
             match self.stream.write(&self.outbound[self.outbound_at..]) {
                 Ok(count) => self.outbound_at += count,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    (self.writable, self.pressed) = (false, BACKPRESSURE_SENDS);
+                    (self.writable, self.backpressure) = (false, BACKPRESSURE_SENDS);
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error.into()),
             }
         }
-        Ok(Amount::Part)
+        Ok(Progress::More)
     }
 
     /// Fills the outbound buffer; false if there is nothing to send. The last record of a key is `close_notify`.
@@ -185,11 +185,11 @@ impl Lane {
             return Ok(true);
         }
         self.gathered.clear();
-        self.pressed = self.pressed.saturating_sub(1);
+        self.backpressure = self.backpressure.saturating_sub(1);
         while self.gathered.len() + FRAME_BYTES_MAX <= GATHER_BYTES {
             let at = self.gathered.len();
             self.gathered.resize(at + FRAME_BYTES_MAX, 0);
-            let length = next(&mut self.gathered[at..], self.pressed > 0);
+            let length = next(&mut self.gathered[at..], self.backpressure > 0);
             self.gathered.truncate(at + length.unwrap_or(0));
             if length.is_none() {
                 break;
@@ -217,8 +217,8 @@ fn open_record(opener: &mut Opener, inbound: &mut Buffer, plain: &mut Buffer) ->
         return Ok(false);
     }
     plain.compact();
-    let opened = opener.open(&mut inbound.bytes_mut()[..length], plain.room())?;
-    inbound.taken(length);
+    let opened = opener.open(&mut inbound.bytes_mut()[..length], plain.spare())?;
+    inbound.consume(length);
     match opened {
         Opened::Data(count) => plain.added(count),
         Opened::CloseNotify => return Err(LaneError::Retired),
@@ -233,7 +233,7 @@ fn take_frames(
     while let Some(frame) = TunnelFrame::decode_front(bytes.bytes())? {
         take(&frame)?;
         let length = frame.length();
-        bytes.taken(length);
+        bytes.consume(length);
     }
     Ok(())
 }
@@ -275,7 +275,7 @@ impl Buffer {
         &mut self.bytes[self.start..self.end]
     }
 
-    fn room(&mut self) -> &mut [u8] {
+    fn spare(&mut self) -> &mut [u8] {
         &mut self.bytes[self.end..]
     }
 
@@ -283,7 +283,7 @@ impl Buffer {
         self.end += count;
     }
 
-    fn taken(&mut self, count: usize) {
+    fn consume(&mut self, count: usize) {
         self.start += count;
     }
 

@@ -3,7 +3,7 @@ use std::io;
 use std::net::{TcpListener, TcpStream, ToSocketAddrs as _};
 use std::time::{Duration, Instant};
 
-use crate::door::is_shortage;
+use crate::door::is_resource_exhaustion;
 use crate::listeners::{Listeners, explain};
 use crate::plan::Tunnel;
 
@@ -12,18 +12,18 @@ pub(super) struct Listener {
     pub(super) tunnel: Tunnel,
     state: State,
     /// The latest `accept` failed for lack of file descriptors.
-    is_short: bool,
-    pub(super) figures: ListenerFigures,
+    is_exhausted: bool,
+    pub(super) stats: ListenerStats,
 }
 
 enum State {
-    Standing { listener: TcpListener, number: u64, is_ready: bool },
+    Listening { listener: TcpListener, number: u64, is_ready: bool },
     Failed { text: String, retry_at: Instant },
 }
 
 /// A listener's statistics.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub(super) struct ListenerFigures {
+pub(super) struct ListenerStats {
     pub(super) open: u32,
     pub(super) opened: u64,
     pub(super) refused: u64,
@@ -35,7 +35,7 @@ pub(super) struct ListenerFigures {
 impl Listener {
     pub(super) fn new(tunnel: Tunnel, now: Instant) -> Self {
         let state = State::Failed { text: String::new(), retry_at: now };
-        Self { tunnel, state, is_short: false, figures: ListenerFigures::default() }
+        Self { tunnel, state, is_exhausted: false, stats: ListenerStats::default() }
     }
 
     /// Whether it is time to retry opening the listener.
@@ -52,7 +52,7 @@ impl Listener {
     ) {
         let opened = open(&self.tunnel.listen, listeners).and_then(|listener| {
             let number = watch(&listener)?;
-            Ok(State::Standing { listener, number, is_ready: true })
+            Ok(State::Listening { listener, number, is_ready: true })
         });
         let (listen, peer) = (&self.tunnel.listen, &self.tunnel.peer);
         match opened {
@@ -74,27 +74,27 @@ impl Listener {
 
     /// Changes the peer or target without closing the socket, so that no client is refused. Open connections are
     /// unaffected.
-    pub(super) fn lead_to(&mut self, tunnel: &Tunnel) {
+    pub(super) fn retarget(&mut self, tunnel: &Tunnel) {
         if self.tunnel == *tunnel {
             return;
         }
         let Tunnel { listen, peer, target } = tunnel;
         tracing::info!(listen, %peer, destination = target, "tunnel destination changed");
-        let open = self.figures.open;
-        self.figures = ListenerFigures { open, opened: open.into(), ..ListenerFigures::default() };
+        let open = self.stats.open;
+        self.stats = ListenerStats { open, opened: open.into(), ..ListenerStats::default() };
         self.tunnel = tunnel.clone();
     }
 
     /// Records that a connection is pending.
     pub(super) fn handle_ready(&mut self) {
-        if let State::Standing { is_ready, .. } = &mut self.state {
+        if let State::Listening { is_ready, .. } = &mut self.state {
             *is_ready = true;
         }
     }
 
     /// Accepts the next connection, if any. Without free descriptors, it is retried in the next iteration.
     pub(super) fn accept(&mut self) -> Option<TcpStream> {
-        let State::Standing { listener, is_ready: true, .. } = &self.state else { return None };
+        let State::Listening { listener, is_ready: true, .. } = &self.state else { return None };
         let accepted = listener.accept().and_then(|(stream, _)| {
             stream.set_nonblocking(true)?;
             Ok(stream)
@@ -106,21 +106,20 @@ impl Listener {
         let listen = &self.tunnel.listen;
         match accepted {
             Ok(stream) => {
-                self.is_short = false;
+                self.is_exhausted = false;
                 return Some(stream);
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                if let State::Standing { is_ready, .. } = &mut self.state {
+                if let State::Listening { is_ready, .. } = &mut self.state {
                     *is_ready = false;
                 }
             }
-            Err(error) if is_shortage(&error) => {
-                if !std::mem::replace(&mut self.is_short, true) {
-                    let text = format!(
-                        "clients have to wait: {error}; raise the limit of open files (LimitNOFILE)"
-                    );
+            Err(error) if is_resource_exhaustion(&error) => {
+                if !std::mem::replace(&mut self.is_exhausted, true) {
+                    let text =
+                        format!("clients have to wait: {error}; raise the limit of open files (LimitNOFILE)");
                     tracing::warn!(listen, text, "tunnel cannot accept connections");
-                    self.figures.last_refusal = text;
+                    self.stats.last_refusal = text;
                 }
             }
             Err(error) => tracing::debug!(listen, %error, "a tunnel's connection was lost"),
@@ -130,7 +129,7 @@ impl Listener {
 
     /// Removes the listener permanently, including the service manager's copy.
     pub(super) fn close(&self, listeners: &Listeners) {
-        if let State::Standing { listener, .. } = &self.state {
+        if let State::Listening { listener, .. } = &self.state {
             listeners.forget(listener);
         }
     }
@@ -138,7 +137,7 @@ impl Listener {
     /// The socket's number in the poller, while it is listening.
     pub(super) fn number(&self) -> Option<u64> {
         match &self.state {
-            State::Standing { number, .. } => Some(*number),
+            State::Listening { number, .. } => Some(*number),
             State::Failed { .. } => None,
         }
     }
@@ -146,15 +145,15 @@ impl Listener {
     /// Why the listener is not open; `None` if it is.
     pub(super) fn failure(&self) -> Option<&str> {
         match &self.state {
-            State::Standing { .. } => None,
+            State::Listening { .. } => None,
             State::Failed { text, .. } => Some(text),
         }
     }
 
     /// Records a refused connection.
-    pub(super) fn note_refusal(&mut self, text: &str) {
-        self.figures.refused += 1;
-        self.figures.last_refusal = text.to_owned();
+    pub(super) fn record_refusal(&mut self, text: &str) {
+        self.stats.refused += 1;
+        self.stats.last_refusal = text.to_owned();
     }
 }
 
@@ -180,7 +179,7 @@ mod tests {
         let (listeners, now) = (Listeners::default(), Instant::now());
         let mut listener = Listener::new(tunnel, now);
         listener.open(now, &listeners, |_| Ok(1));
-        let State::Standing { listener: socket, .. } = &listener.state else { panic!("it does not listen") };
+        let State::Listening { listener: socket, .. } = &listener.state else { panic!("it does not listen") };
         let (copy, address) = (socket.try_clone().unwrap(), socket.local_addr().unwrap());
         listener.close(&listeners);
         drop(listener);
@@ -194,8 +193,8 @@ mod tests {
         let tunnel = Tunnel { listen, peer: PeerName::from("peer"), target };
         let mut listener = Listener::new(tunnel, Instant::now());
         assert!(listener.handle_accepted(Err(Errno::ECONNABORTED.into())).is_none());
-        assert_eq!(listener.figures, ListenerFigures::default());
+        assert_eq!(listener.stats, ListenerStats::default());
         assert!(listener.handle_accepted(Err(Errno::EMFILE.into())).is_none());
-        assert!(listener.figures.last_refusal.contains("LimitNOFILE"), "{:?}", listener.figures);
+        assert!(listener.stats.last_refusal.contains("LimitNOFILE"), "{:?}", listener.stats);
     }
 }

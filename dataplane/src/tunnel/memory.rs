@@ -9,31 +9,31 @@ use dwcp_abi::wire::hello::{FEATURE_PAST, FEATURE_SEEK};
 use dwcp_abi::wire::{BlockCodec, Held, TunnelFrame, TunnelKind};
 use dwcp_hde::{Encoded, Encoder, MemoryBaseline};
 
-use super::answering::Answering;
-use super::asking::Asking;
-use super::past::{Key, Pasts};
-use super::reading::{Found, Order};
+use super::answering::BaselineReplies;
+use super::asking::BaselineQueries;
+use super::past::{Histories, Key};
+use super::reading::{LoadRequest, LoadResult};
 
 /// The compression context of one lane.
 #[derive(Default)]
-pub(super) struct Memory {
+pub(super) struct LaneContext {
     /// History of the compressed frames that were sent.
-    pub(super) sent: Pasts,
+    pub(super) sent: Histories,
     /// History of the compressed frames that were received.
-    pub(super) received: Pasts,
+    pub(super) received: Histories,
     /// `None` if the peer does not support baseline queries.
     files: Option<Files>,
     /// Dropped with the lane; see [`Self::liveness`].
-    life: Arc<()>,
+    liveness: Arc<()>,
 }
 
 #[derive(Default)]
 struct Files {
-    asking: Asking,
-    answering: Answering,
+    queries: BaselineQueries,
+    replies: BaselineReplies,
 }
 
-impl Memory {
+impl LaneContext {
     /// Creates the context for the negotiated features. Returns `None` if the peer keeps no history.
     pub(super) fn of(features: u64) -> Option<Self> {
         let files = (features & FEATURE_SEEK != 0).then(Files::default);
@@ -48,14 +48,14 @@ impl Memory {
         encoder: &mut Encoder,
         out: &mut [u8],
     ) -> Option<Encoded> {
-        self.files.as_mut()?.asking.encode(key, plain, encoder, out)
+        self.files.as_mut()?.queries.encode(key, plain, encoder, out)
     }
 
     /// The baseline that a received frame may reference.
     pub(super) fn baseline(&self, key: Key, codec: BlockCodec) -> Option<MemoryBaseline<'_>> {
         match codec {
             BlockCodec::Reference => Some(MemoryBaseline::new(self.received.of(key))),
-            BlockCodec::Same | BlockCodec::Delta => self.files.as_ref()?.answering.baseline(),
+            BlockCodec::Same | BlockCodec::Delta => self.files.as_ref()?.replies.baseline(),
             BlockCodec::Raw
             | BlockCodec::Lz4
             | BlockCodec::Snappy
@@ -66,15 +66,15 @@ impl Memory {
 
     /// Whether frames of this length are currently delta-encoded.
     pub(super) fn has_file(&self, length: usize) -> bool {
-        self.files.as_ref().is_some_and(|files| files.asking.has_file(length))
+        self.files.as_ref().is_some_and(|files| files.queries.has_file(length))
     }
 
     /// Handles a baseline query or reply, and returns true. Other frames return false and go to the core.
     pub(super) fn handle_frame(&mut self, frame: &TunnelFrame<'_>) -> Result<bool, CodecError> {
         let (Some(files), number) = (&mut self.files, frame.header.offset) else { return Ok(false) };
         match frame.header.kind {
-            TunnelKind::Seek => files.answering.handle_question(number, Held::decode(frame.payload)?),
-            TunnelKind::Found => files.asking.handle_answer(number, Held::decode(frame.payload)?),
+            TunnelKind::Seek => files.replies.handle_query(number, Held::decode(frame.payload)?),
+            TunnelKind::Found => files.queries.handle_reply(number, Held::decode(frame.payload)?),
             TunnelKind::Open
             | TunnelKind::Accept
             | TunnelKind::Data
@@ -88,40 +88,40 @@ impl Memory {
     }
 
     /// Handles a result from the loader.
-    pub(super) fn handle_found(&mut self, found: Found) {
+    pub(super) fn handle_found(&mut self, found: LoadResult) {
         let Some(files) = &mut self.files else { return };
         match found {
-            Found::Like(number, version) => files.asking.handle_found(number, version),
-            Found::Asked(number, content) => files.answering.handle_found(number, content),
+            LoadResult::Similar(number, version) => files.queries.handle_found(number, version),
+            LoadResult::Queried(number, content) => files.replies.handle_found(number, content),
         }
     }
 
     pub(super) fn handle_time(&mut self, now: Instant) {
         if let Some(files) = &mut self.files {
-            files.asking.handle_time(now);
+            files.queries.handle_time(now);
         }
     }
 
     /// A handle that expires with the lane, so that the loader can skip its requests.
-    pub(super) fn life(&self) -> Weak<()> {
-        Arc::downgrade(&self.life)
+    pub(super) fn liveness(&self) -> Weak<()> {
+        Arc::downgrade(&self.liveness)
     }
 
     /// Returns the next request for the loader.
-    pub(super) fn poll_order(&mut self) -> Option<Order> {
-        let Files { asking, answering } = self.files.as_mut()?;
-        answering.poll_order().or_else(|| asking.poll_order())
+    pub(super) fn poll_request(&mut self) -> Option<LoadRequest> {
+        let Files { queries, replies } = self.files.as_mut()?;
+        replies.poll_request().or_else(|| queries.poll_request())
     }
 
     /// Writes the next baseline query or reply. It must be sent before any frame that is encoded later.
     pub(super) fn poll_frame(&mut self, bytes: &mut [u8]) -> Option<usize> {
-        let Files { asking, answering } = self.files.as_mut()?;
-        answering.poll_frame(bytes).or_else(|| asking.poll_frame(bytes))
+        let Files { queries, replies } = self.files.as_mut()?;
+        replies.poll_frame(bytes).or_else(|| queries.poll_frame(bytes))
     }
 
     /// Memory usage in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
-        let files = |files: &Files| files.asking.memory_bytes() + files.answering.memory_bytes();
+        let files = |files: &Files| files.queries.memory_bytes() + files.replies.memory_bytes();
         self.sent.memory_bytes() + self.received.memory_bytes() + self.files.as_ref().map_or(0, files)
     }
 }
@@ -134,16 +134,16 @@ mod tests {
     use dwcp_abi::wire::{TUNNEL_HEADER_BYTES, TUNNEL_PAYLOAD_MAX, tunnel_seal};
     use dwcp_hde::{Index, content_id};
 
-    use super::super::coding::{Coding, CodingError};
-    use super::super::reading::{Content, Version};
+    use super::super::coding::{Compressor, DecompressError};
+    use super::super::reading::{Content, IndexedFile};
     use super::*;
     use crate::node::noise;
     use crate::plan::Plan;
 
     /// One side of a lane, with an optional file.
     struct End {
-        coding: Coding,
-        memory: Memory,
+        compressor: Compressor,
+        context: LaneContext,
         file: Option<Vec<u8>>,
         /// The length of the absent list in each search.
         absent: Vec<usize>,
@@ -151,30 +151,32 @@ mod tests {
 
     impl End {
         fn new(features: u64, file: Option<&[u8]>) -> Self {
-            let mut coding = Coding::new();
-            coding.follow(&Transport { codec: 3, deltas: true, ..Plan::default().transport });
-            let (memory, file) = (Memory::of(features).unwrap(), file.map(<[u8]>::to_vec));
-            Self { coding, memory, file, absent: Vec::new() }
+            let mut compressor = Compressor::new();
+            compressor.configure(&Transport { codec: 3, deltas: true, ..Plan::default().transport });
+            let (context, file) = (LaneContext::of(features).unwrap(), file.map(<[u8]>::to_vec));
+            Self { compressor, context, file, absent: Vec::new() }
         }
 
         /// Answers each load request with this side's file, unless it is listed as absent. Returns the number of
         /// requests.
         fn read(&mut self) -> usize {
             let mut requests = 0;
-            while let Some(request) = self.memory.poll_order() {
+            while let Some(request) = self.context.poll_request() {
                 let content = self.file.as_ref().map(|bytes| {
-                    let held = Held { content: content_id(bytes), length: bytes.len() as u64 };
-                    Arc::new(Content { held, bytes: bytes.clone() })
+                    let baseline = Held { content: content_id(bytes), length: bytes.len() as u64 };
+                    Arc::new(Content { baseline, bytes: bytes.clone() })
                 });
-                let version =
-                    |content: Arc<Content>| Version { index: Arc::new(Index::new(&content.bytes)), content };
-                self.memory.handle_found(match request {
-                    Order::Like(number, _, absent) => {
+                let version = |content: Arc<Content>| IndexedFile {
+                    index: Arc::new(Index::new(&content.bytes)),
+                    content,
+                };
+                self.context.handle_found(match request {
+                    LoadRequest::Similar(number, _, absent) => {
                         self.absent.push(absent.len());
-                        let content = content.filter(|content| !absent.contains(&content.held.content));
-                        Found::Like(number, content.map(version))
+                        let content = content.filter(|content| !absent.contains(&content.baseline.content));
+                        LoadResult::Similar(number, content.map(version))
                     }
-                    Order::Asked(number, _) => Found::Asked(number, content),
+                    LoadRequest::Queried(number, _) => LoadResult::Queried(number, content),
                 });
                 requests += 1;
             }
@@ -182,25 +184,25 @@ mod tests {
         }
 
         /// Delivers pending queries and replies to the other side.
-        fn speak(&mut self, other: &mut Self) {
+        fn deliver(&mut self, other: &mut Self) {
             let mut bytes = [0; 100];
-            while let Some(length) = self.memory.poll_frame(&mut bytes) {
+            while let Some(length) = self.context.poll_frame(&mut bytes) {
                 let frame = TunnelFrame::decode_front(&bytes[..length]).unwrap().unwrap();
-                assert!(other.memory.handle_frame(&frame).unwrap());
+                assert!(other.context.handle_frame(&frame).unwrap());
             }
         }
 
         fn encode(&mut self, connection: u32, payload: &[u8]) -> Vec<u8> {
             let mut bytes = [&[0; TUNNEL_HEADER_BYTES][..], payload].concat();
             let length = tunnel_seal(TunnelKind::Data, 1, connection, 0, payload.len(), &mut bytes).unwrap();
-            let length = self.coding.encode(&mut bytes, length, Some(&mut self.memory));
+            let length = self.compressor.encode(&mut bytes, length, Some(&mut self.context));
             bytes.truncate(length);
             bytes
         }
 
-        fn decode(&mut self, bytes: &[u8]) -> Result<Vec<u8>, CodingError> {
+        fn decode(&mut self, bytes: &[u8]) -> Result<Vec<u8>, DecompressError> {
             let frame = TunnelFrame::decode_front(bytes).unwrap().unwrap();
-            self.coding.decode(&frame, Some(&mut self.memory)).map(|frame| frame.payload.to_vec())
+            self.compressor.decode(&frame, Some(&mut self.context)).map(|frame| frame.payload.to_vec())
         }
 
         /// Sends a connection's data, and returns its size on the wire.
@@ -225,23 +227,29 @@ mod tests {
         assert!(near.send(7, &changed[..600_000], &mut far) > 600_000);
         assert_eq!(near.read(), 1);
         assert!(near.send(7, &changed[..50_000], &mut far) > 50_000, "the peer has not confirmed the file");
-        near.speak(&mut far);
+        near.deliver(&mut far);
         assert_eq!(far.read(), 1);
-        far.speak(&mut near);
+        far.deliver(&mut near);
         let length = near.send(7, &changed[600_000..], &mut far);
         assert!(length < 20_000, "{length}");
-        assert!(near.send(8, &file[..200_000], &mut far) > 200_000, "another connection does not use the baseline");
-        assert!(near.memory.has_file(TUNNEL_PAYLOAD_MAX) && far.memory.memory_bytes() > file.len());
-        assert!(!near.memory.has_file(100), "short messages are not delta-encoded");
+        assert!(
+            near.send(8, &file[..200_000], &mut far) > 200_000,
+            "another connection does not use the baseline"
+        );
+        assert!(near.context.has_file(TUNNEL_PAYLOAD_MAX) && far.context.memory_bytes() > file.len());
+        assert!(!near.context.has_file(100), "short messages are not delta-encoded");
 
         let late = near.encode(7, &file[..10_000]);
         let now = Instant::now();
-        near.memory.handle_time(now);
-        near.memory.handle_time(now + Duration::from_secs(2));
-        assert!(!near.memory.has_file(TUNNEL_PAYLOAD_MAX));
-        near.speak(&mut far);
-        assert!(far.memory.memory_bytes() < file.len() && near.memory.memory_bytes() < file.len());
-        assert!(matches!(far.decode(&late), Err(CodingError::Block(_))), "the baseline was already released");
+        near.context.handle_time(now);
+        near.context.handle_time(now + Duration::from_secs(2));
+        assert!(!near.context.has_file(TUNNEL_PAYLOAD_MAX));
+        near.deliver(&mut far);
+        assert!(far.context.memory_bytes() < file.len() && near.context.memory_bytes() < file.len());
+        assert!(
+            matches!(far.decode(&late), Err(DecompressError::Block(_))),
+            "the baseline was already released"
+        );
     }
 
     #[test]
@@ -252,9 +260,9 @@ mod tests {
             (near.file, far.file) = (Some(file.clone()), Some(file.clone()));
             assert!(near.send(7, &file[..700_000], &mut far) > 500_000);
             assert_eq!(near.read(), 1);
-            near.speak(&mut far);
+            near.deliver(&mut far);
             far.read();
-            far.speak(&mut near);
+            far.deliver(&mut near);
             assert!(near.send(7, &file[700_000..], &mut far) < 20_000);
         }
     }
@@ -265,18 +273,18 @@ mod tests {
         let (mut near, mut far) = (End::new(KNOWS_FILES, Some(&file)), End::new(KNOWS_FILES, None));
         near.send(7, &file[..600_000], &mut far);
         near.read();
-        near.speak(&mut far);
+        near.deliver(&mut far);
         assert_eq!(far.read(), 1);
-        far.speak(&mut near);
-        assert!(near.memory.memory_bytes() < file.len(), "the file was released");
+        far.deliver(&mut near);
+        assert!(near.context.memory_bytes() < file.len(), "the file was released");
         assert!(near.send(7, &file[..4_000_000], &mut far) > 4_000_000);
         assert_eq!(near.read(), 0);
         near.send(7, &file[..1_000_000], &mut far);
         assert_eq!(near.read(), 1);
-        assert!(near.memory.poll_frame(&mut [0; 100]).is_none(), "the peer is not asked for the same again");
+        assert!(near.context.poll_frame(&mut [0; 100]).is_none(), "the peer is not asked for the same again");
         near.send(7, &file, &mut far);
         assert_eq!(near.read(), 1);
-        assert!(near.memory.poll_frame(&mut [0; 100]).is_some(), "there was no other candidate");
+        assert!(near.context.poll_frame(&mut [0; 100]).is_some(), "there was no other candidate");
         assert_eq!(near.absent, [0, 1, 0]);
     }
 
@@ -285,11 +293,11 @@ mod tests {
         let file = noise(1_500_000, 1);
         let (mut near, mut far) = (End::new(FEATURE_PAST, Some(&file)), End::new(FEATURE_PAST, Some(&file)));
         assert!(near.send(7, &file, &mut far) > file.len());
-        assert_eq!((near.read(), near.memory.poll_frame(&mut [0; 100])), (0, None));
+        assert_eq!((near.read(), near.context.poll_frame(&mut [0; 100])), (0, None));
         let mut bytes = [0; 100];
         let length = dwcp_abi::wire::tunnel_frame(TunnelKind::Seek, 0, 0, 1, &Held::NOTHING, &mut bytes);
         let frame = TunnelFrame::decode_front(&bytes[..length.unwrap()]).unwrap().unwrap();
-        assert!(!far.memory.handle_frame(&frame).unwrap(), "the core refuses it");
-        assert!(Memory::of(0).is_none());
+        assert!(!far.context.handle_frame(&frame).unwrap(), "the core refuses it");
+        assert!(LaneContext::of(0).is_none());
     }
 }

@@ -3,7 +3,7 @@
 //! directed by the core ([`dwcp_engine::Mux`], one per peer). Workers never see tunnelled data, so interactive traffic
 //! never queues behind bulk data in a socket.
 //!
-//! Each node decides which targets its peers may reach ([`crate::plan::Plan::allows_tunnel`]).
+//! Each node decides which targets its peers may reach ([`crate::plan::RuntimeConfig::allows_tunnel`]).
 mod answering;
 mod asking;
 mod coding;
@@ -28,7 +28,7 @@ use std::thread::{self, JoinHandle};
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
-use crate::door::{DialFailed, DoorHandle, LaneReady, PeerName};
+use crate::door::{ConnectorHandle, DialFailed, LaneReady, PeerName};
 use crate::node::Node;
 use crate::plan::Plan;
 
@@ -39,15 +39,15 @@ pub use figures::Report;
 pub struct Tunnels {
     messages: Sender<Message>,
     wake: Arc<EventFd>,
-    turns: Arc<AtomicU64>,
-    past_bytes: Arc<AtomicU64>,
+    iterations: Arc<AtomicU64>,
+    context_bytes: Arc<AtomicU64>,
 }
 
 /// A message to the tunnel thread. Only the connector and IPC send them, both at a bounded rate.
 #[derive(Debug)]
 pub enum Message {
     /// A new runtime configuration.
-    Plan(Arc<Plan>),
+    Config(Arc<Plan>),
     /// A tunnel lane was established.
     Lane(Box<LaneReady>),
     /// A dial for tunnel lanes failed.
@@ -68,8 +68,8 @@ pub enum Message {
 pub struct TunnelInbox {
     messages: Receiver<Message>,
     wake: Arc<EventFd>,
-    turns: Arc<AtomicU64>,
-    past_bytes: Arc<AtomicU64>,
+    iterations: Arc<AtomicU64>,
+    context_bytes: Arc<AtomicU64>,
 }
 
 impl Tunnels {
@@ -81,28 +81,28 @@ impl Tunnels {
         let flags = EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK;
         let wake = Arc::new(EventFd::from_flags(flags).map_err(io::Error::from)?);
         let (sender, messages) = unbounded();
-        let (turns, past_bytes) = (Arc::<AtomicU64>::default(), Arc::<AtomicU64>::default());
+        let (iterations, context_bytes) = (Arc::<AtomicU64>::default(), Arc::<AtomicU64>::default());
         let tunnels = Self {
             messages: sender,
             wake: Arc::clone(&wake),
-            turns: Arc::clone(&turns),
-            past_bytes: Arc::clone(&past_bytes),
+            iterations: Arc::clone(&iterations),
+            context_bytes: Arc::clone(&context_bytes),
         };
-        Ok((tunnels, TunnelInbox { messages, wake, turns, past_bytes }))
+        Ok((tunnels, TunnelInbox { messages, wake, iterations, context_bytes }))
     }
 
     /// Iterations of the event loop. It runs at least once a second, so an unchanged value means that it hangs.
     #[must_use]
-    pub fn turns(&self) -> u64 {
+    pub fn iterations(&self) -> u64 {
         // Relaxed: the counter guards no other data.
-        self.turns.load(Ordering::Relaxed)
+        self.iterations.load(Ordering::Relaxed)
     }
 
     /// Memory used for compression history and baseline files, in bytes.
     #[must_use]
-    pub fn past_bytes(&self) -> u64 {
+    pub fn context_bytes(&self) -> u64 {
         // Relaxed: the counter guards no other data.
-        self.past_bytes.load(Ordering::Relaxed)
+        self.context_bytes.load(Ordering::Relaxed)
     }
 
     /// Sends a message to the thread.
@@ -118,7 +118,7 @@ impl Tunnels {
 ///
 /// # Errors
 /// Fails if the thread or its epoll instance cannot be created.
-pub fn start(inbox: TunnelInbox, door: DoorHandle, node: Arc<Node>) -> io::Result<JoinHandle<()>> {
-    let turn = turn::Turn::new(inbox, door, node)?;
-    thread::Builder::new().name("dwcp-tunnel".to_owned()).spawn(move || turn.run())
+pub fn start(inbox: TunnelInbox, connector: ConnectorHandle, node: Arc<Node>) -> io::Result<JoinHandle<()>> {
+    let event_loop = turn::EventLoop::new(inbox, connector, node)?;
+    thread::Builder::new().name("dwcp-tunnel".to_owned()).spawn(move || event_loop.run())
 }

@@ -18,9 +18,9 @@ pub(super) struct Pacer {
 
 /// A lane's pacing state.
 #[derive(Debug, Default)]
-pub(super) struct Paced {
+pub(super) struct PacingState {
     arrived_bytes: u64,
-    ceiling: Option<u64>,
+    rate_limit: Option<u64>,
 }
 
 impl Pacer {
@@ -29,10 +29,10 @@ impl Pacer {
     }
 
     /// Measures the tunnels' rates and updates their pacing, about ten times a second if there is a limit.
-    pub(super) fn turn(
+    pub(super) fn update(
         &mut self,
         node: &Node,
-        plan: &Plan,
+        config: &Plan,
         peers: &mut HashMap<PeerName, Peer>,
         now: Instant,
     ) {
@@ -42,8 +42,8 @@ impl Pacer {
         }
         self.since = now;
         for (name, peer) in peers {
-            let limits = plan.terms(name);
-            if limits.have_ceiling() {
+            let limits = config.path_limits(name);
+            if limits.has_rate_limit() {
                 let (bytes, busy) = peer.lanes().map(measure).fold((0, 0), |(bytes, busy), lane| {
                     (bytes + lane.delivered_bytes, busy + u16::from(lane.is_busy))
                 });
@@ -70,17 +70,14 @@ fn measure(lane: &mut Lane) -> Measured {
         return Measured { delivered_bytes: 0, is_busy: false };
     };
     let before = std::mem::replace(&mut lane.paced.arrived_bytes, info.arrived_bytes());
-    Measured {
-        delivered_bytes: info.arrived_bytes().saturating_sub(before),
-        is_busy: info.unsent_bytes > 0,
-    }
+    Measured { delivered_bytes: info.arrived_bytes().saturating_sub(before), is_busy: info.unsent_bytes > 0 }
 }
 
-fn limit(lane: &mut Lane, ceiling: Option<u64>) {
-    if std::mem::replace(&mut lane.paced.ceiling, ceiling) == ceiling {
+fn limit(lane: &mut Lane, rate_limit: Option<u64>) {
+    if std::mem::replace(&mut lane.paced.rate_limit, rate_limit) == rate_limit {
         return;
     }
-    if let Err(error) = set_pacing_rate(lane.stream(), ceiling) {
+    if let Err(error) = set_pacing_rate(lane.stream(), rate_limit) {
         tracing::warn!(%error, "cannot pace a tunnel lane");
     }
 }

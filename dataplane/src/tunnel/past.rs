@@ -7,8 +7,8 @@ use std::collections::HashMap;
 
 /// The histories of one direction of a lane.
 #[derive(Debug, Default)]
-pub(super) struct Pasts {
-    of: HashMap<Key, Past>,
+pub(super) struct Histories {
+    of: HashMap<Key, History>,
     /// The number of frames recorded.
     frames: u64,
 }
@@ -17,7 +17,7 @@ pub(super) struct Pasts {
 pub(super) type Key = (u8, u32);
 
 #[derive(Debug)]
-struct Past {
+struct History {
     bytes: Vec<u8>,
     /// The number of its latest frame, for LRU eviction.
     used: u64,
@@ -28,7 +28,7 @@ const PAST_BYTES: usize = 64 * 1024;
 /// Connections with history, at up to 4 MiB in total. The least recently used is evicted.
 const HISTORIES_MAX: usize = 32;
 
-impl Pasts {
+impl Histories {
     /// A connection's history; empty if there is none.
     pub(super) fn of(&self, key: Key) -> &[u8] {
         let bytes = self.of.get(&key).map_or(&[][..], |history| &history.bytes);
@@ -36,7 +36,7 @@ impl Pasts {
     }
 
     /// Appends the payload of a compressed frame.
-    pub(super) fn note(&mut self, key: Key, plain: &[u8]) {
+    pub(super) fn append(&mut self, key: Key, plain: &[u8]) {
         self.frames += 1;
         if self.of.len() >= HISTORIES_MAX && !self.of.contains_key(&key) {
             let oldest = self.of.iter().min_by_key(|(_, history)| history.used).map(|(key, _)| *key);
@@ -44,9 +44,9 @@ impl Pasts {
             let evicted = oldest.and_then(|oldest| self.of.remove(&oldest));
             let mut bytes = evicted.map_or_else(Vec::new, |history| history.bytes);
             bytes.clear();
-            self.of.insert(key, Past { bytes, used: 0 });
+            self.of.insert(key, History { bytes, used: 0 });
         }
-        let history = self.of.entry(key).or_insert_with(|| Past { bytes: Vec::new(), used: 0 });
+        let history = self.of.entry(key).or_insert_with(|| History { bytes: Vec::new(), used: 0 });
         history.used = self.frames;
         if history.bytes.len() + plain.len() > 2 * PAST_BYTES {
             let old = history.bytes.len().saturating_sub(PAST_BYTES);

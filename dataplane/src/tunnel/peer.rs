@@ -11,15 +11,15 @@ use dwcp_abi::wire::Code;
 use dwcp_engine::{ConnectionKey, LaneEnd, Mux, Opener, TunnelEvent, TunnelLane, TunnelLimits};
 
 use super::figures::PeerReport;
-use super::lane::{Amount, Lane};
-use super::memory::Memory;
-use super::program::{Program, Role};
-use super::reading::Found;
+use super::lane::{Lane, Progress};
+use super::memory::LaneContext;
+use super::program::{LocalSocket, Role};
+use super::reading::LoadResult;
 use super::sources::{Ready, Source};
-use super::target::{Refusal, judge};
-use super::turn::Around;
+use super::target::{Refusal, check_target};
+use super::turn::LoopContext;
 use crate::door::{Direction, LaneReady, PeerName, no_address};
-use crate::keeper::GrowingPause;
+use crate::keeper::Backoff;
 
 /// One peer.
 pub(super) struct Peer {
@@ -27,21 +27,21 @@ pub(super) struct Peer {
     mux: Mux,
     lanes: BTreeMap<TunnelLane, Lane>,
     /// Compression contexts of the lanes that support them.
-    memories: BTreeMap<TunnelLane, Memory>,
+    contexts: BTreeMap<TunnelLane, LaneContext>,
     dialled: BTreeSet<TunnelLane>,
-    programs: HashMap<ConnectionKey, Program>,
+    sockets: HashMap<ConnectionKey, LocalSocket>,
     /// Local sockets that may have work to do.
-    stirred: BTreeSet<ConnectionKey>,
+    active: BTreeSet<ConnectionKey>,
     dialling: u16,
     /// Delays dials after one failed, or after the peer closed a lane without sending anything.
-    pause: GrowingPause,
+    backoff: Backoff,
     last_dial_error: Option<String>,
     /// The last lane was lost, and not closed by this node.
-    is_missed: bool,
+    lost_last_lane: bool,
     last_used: Instant,
     /// Pending pings: token and deadline.
     pings: BTreeMap<u64, Instant>,
-    figures: PeerReport,
+    stats: PeerReport,
 }
 
 impl Peer {
@@ -52,36 +52,36 @@ impl Peer {
             name,
             mux: Mux::new(TunnelLimits::default(), number as u32),
             lanes: BTreeMap::new(),
-            memories: BTreeMap::new(),
+            contexts: BTreeMap::new(),
             dialled: BTreeSet::new(),
-            programs: HashMap::new(),
-            stirred: BTreeSet::new(),
+            sockets: HashMap::new(),
+            active: BTreeSet::new(),
             dialling: 0,
-            pause: GrowingPause::default(),
+            backoff: Backoff::default(),
             last_dial_error: None,
-            is_missed: false,
+            lost_last_lane: false,
             last_used: now,
             pings: BTreeMap::new(),
-            figures: PeerReport::default(),
+            stats: PeerReport::default(),
         }
     }
 
     /// Adds a lane from the connector.
-    pub(super) fn lane_up(&mut self, ready: LaneReady, cx: &mut Around<'_>) {
-        let (direction, incarnation, remote) = (ready.direction, ready.life.number(), ready.remote);
+    pub(super) fn lane_up(&mut self, ready: LaneReady, cx: &mut LoopContext<'_>) {
+        let (direction, incarnation, remote) = (ready.direction, ready.incarnation.number(), ready.remote);
         if direction == Direction::Dialled {
             self.dialling = self.dialling.saturating_sub(1);
-            self.pause.end(cx.now);
+            self.backoff.end(cx.now);
             self.last_dial_error = None;
         }
         if self.lanes.len() >= LANES_MAX {
             return tracing::debug!(peer = %self.name, "closed a tunnel lane over the limit");
         }
-        let (encrypted, memory) = (ready.secrets.is_some(), Memory::of(ready.features));
+        let (encrypted, context) = (ready.secrets.is_some(), LaneContext::of(ready.features));
         let lane = Lane::new(ready).and_then(|mut lane| {
-            let id = TunnelLane(cx.sources.number());
+            let id = TunnelLane(cx.poller.number());
             let source = Source::Lane(self.name.clone(), id);
-            lane.number = cx.sources.add(lane.stream(), source)?;
+            lane.number = cx.poller.add(lane.stream(), source)?;
             Ok((id, lane))
         });
         let (id, lane) = match lane {
@@ -96,21 +96,21 @@ impl Peer {
             self.dialled.insert(id);
         }
         self.lanes.insert(id, lane);
-        self.is_missed = false;
-        self.memories.extend(memory.map(|memory| (id, memory)));
+        self.lost_last_lane = false;
+        self.contexts.extend(context.map(|context| (id, context)));
         self.mux.handle_lane_up(id, end, incarnation, cx.time);
         tracing::debug!(peer = %self.name, lane = id.0, %remote, encrypted, "tunnel lane up");
     }
 
     /// Handles a failed dial.
-    pub(super) fn dial_failed(&mut self, lanes: u16, reason: String, cx: &mut Around<'_>) {
+    pub(super) fn dial_failed(&mut self, lanes: u16, reason: String, cx: &mut LoopContext<'_>) {
         self.dialling = self.dialling.saturating_sub(lanes);
-        self.rest(reason, cx);
+        self.back_off(reason, cx);
     }
 
     /// Starts a backoff. If there is no lane either, pending pings fail immediately.
-    fn rest(&mut self, reason: String, cx: &mut Around<'_>) {
-        self.pause.begin(cx.now);
+    fn back_off(&mut self, reason: String, cx: &mut LoopContext<'_>) {
+        self.backoff.begin(cx.now);
         if self.lanes.is_empty() {
             let tokens = std::mem::take(&mut self.pings).into_keys();
             cx.pongs.extend(tokens.map(|token| (token, 0, reason.clone())));
@@ -119,10 +119,10 @@ impl Peer {
     }
 
     /// Measures the RTT, once there is a lane.
-    pub(super) fn ping(&mut self, token: u64, cx: &mut Around<'_>) {
+    pub(super) fn ping(&mut self, token: u64, cx: &mut LoopContext<'_>) {
         self.last_used = cx.now;
         let failed = self.last_dial_error.as_ref().filter(|_| self.lanes.is_empty());
-        if let (Some(reason), true) = (failed, self.pause.lasts(cx.now)) {
+        if let (Some(reason), true) = (failed, self.backoff.is_active(cx.now)) {
             // During the backoff, answer with the last dial error.
             return cx.pongs.push((token, 0, reason.clone()));
         }
@@ -137,11 +137,11 @@ impl Peer {
     pub(super) fn lanes_to_dial(&mut self, is_wanted: bool, now: Instant) -> u16 {
         let is_needed = is_wanted || self.mux.count(Opener::Local) > 0 || !self.pings.is_empty();
         // Redial a lost lane until the idle timeout, so that control knows whether the peer is reachable.
-        let is_missed = self.is_missed && now.saturating_duration_since(self.last_used) < IDLE_MAX;
-        if !is_needed && !is_missed {
+        let lost_last_lane = self.lost_last_lane && now.saturating_duration_since(self.last_used) < IDLE_MAX;
+        if !is_needed && !lost_last_lane {
             return 0;
         }
-        if self.pause.lasts(now) {
+        if self.backoff.is_active(now) {
             return 0;
         }
         let missing = LANES_WANTED.saturating_sub(self.lanes.len() as u16 + self.dialling);
@@ -156,12 +156,12 @@ impl Peer {
     ///
     /// # Errors
     /// The reason for refusing it; the socket is closed.
-    pub(super) fn begin(
+    pub(super) fn open_connection(
         &mut self,
         stream: TcpStream,
         listener: u64,
         target: &str,
-        cx: &mut Around<'_>,
+        cx: &mut LoopContext<'_>,
     ) -> Result<(), String> {
         let key = self.mux.open(target.as_bytes(), cx.time).map_err(|code| {
             if code == Code::Busy {
@@ -182,15 +182,15 @@ impl Peer {
         target: String,
         stream: TcpStream,
         number: u64,
-        cx: &mut Around<'_>,
+        cx: &mut LoopContext<'_>,
     ) {
         if !self.mux.connections().contains(&key) {
             // The request was just withdrawn.
-            return cx.sources.forget(number);
+            return cx.poller.remove(number);
         }
         // The configuration may have changed since the request.
-        if let Err((code, text)) = judge(cx.plan, &self.name, target.as_bytes()) {
-            cx.sources.forget(number);
+        if let Err((code, text)) = check_target(cx.config, &self.name, target.as_bytes()) {
+            cx.poller.remove(number);
             return self.refuse(key, code, &text);
         }
         self.mux.accept(key);
@@ -198,13 +198,13 @@ impl Peer {
     }
 
     /// Resets connections to targets that the configuration no longer allows.
-    pub(super) fn review_targets(&mut self, cx: &mut Around<'_>) {
-        let refusal = |socket: &Program| match &socket.role {
-            Role::Target(target) => judge(cx.plan, &self.name, target.as_bytes()).err(),
+    pub(super) fn review_targets(&mut self, cx: &mut LoopContext<'_>) {
+        let refusal = |socket: &LocalSocket| match &socket.role {
+            Role::Target(target) => check_target(cx.config, &self.name, target.as_bytes()).err(),
             Role::Opener(_) => None,
         };
         let refused: Vec<(ConnectionKey, Refusal)> =
-            self.programs.iter().filter_map(|(key, socket)| Some((*key, refusal(socket)?))).collect();
+            self.sockets.iter().filter_map(|(key, socket)| Some((*key, refusal(socket)?))).collect();
         for (key, (code, text)) in refused {
             tracing::info!(peer = %self.name, text, "a tunnelled connection is no longer allowed");
             self.mux.reset(key, code, &text);
@@ -215,7 +215,7 @@ impl Peer {
     /// Refuses a connection that the peer requested.
     pub(super) fn refuse(&mut self, key: ConnectionKey, code: Code, text: &str) {
         tracing::info!(peer = %self.name, text, "a tunnelled connection was refused");
-        self.figures.refused += 1;
+        self.stats.refused += 1;
         self.mux.reset(key, code, text);
     }
 
@@ -226,46 +226,46 @@ impl Peer {
         }
     }
 
-    pub(super) fn program_is_ready(&mut self, key: ConnectionKey, ready: Ready) {
-        if let Some(socket) = self.programs.get_mut(&key) {
+    pub(super) fn socket_is_ready(&mut self, key: ConnectionKey, ready: Ready) {
+        if let Some(socket) = self.sockets.get_mut(&key) {
             socket.handle_ready(ready);
-            self.stirred.insert(key);
+            self.active.insert(key);
         }
     }
 
     /// Does a bounded amount of work. Returns [`Progress::More`] if work remains.
-    pub(super) fn work(&mut self, cx: &mut Around<'_>) -> Amount {
+    pub(super) fn work(&mut self, cx: &mut LoopContext<'_>) -> Progress {
         let mut progress = self.receive(cx);
         self.take_events(cx);
-        for key in std::mem::take(&mut self.stirred) {
-            if self.pump(key, cx) == Amount::Part {
-                self.stirred.insert(key);
-                progress = Amount::Part;
+        for key in std::mem::take(&mut self.active) {
+            if self.pump(key, cx) == Progress::More {
+                self.active.insert(key);
+                progress = Progress::More;
             }
         }
         self.take_events(cx);
-        if self.transmit(cx) == Amount::Part || !self.stirred.is_empty() {
-            progress = Amount::Part;
+        if self.transmit(cx) == Progress::More || !self.active.is_empty() {
+            progress = Progress::More;
         }
-        for (lane, memory) in &mut self.memories {
-            while let Some(request) = memory.poll_order() {
-                cx.reader.order(&self.name, *lane, memory.life(), request);
+        for (lane, context) in &mut self.contexts {
+            while let Some(request) = context.poll_request() {
+                cx.loader.request(&self.name, *lane, context.liveness(), request);
             }
         }
         progress
     }
 
-    fn take_events(&mut self, cx: &mut Around<'_>) {
+    fn take_events(&mut self, cx: &mut LoopContext<'_>) {
         while let Some(event) = self.mux.poll_event() {
             match event {
                 TunnelEvent::Asked { key, target } => {
                     self.last_used = cx.now;
-                    self.figures.accepted += 1;
-                    cx.asked.push((self.name.clone(), key, target));
+                    self.stats.accepted += 1;
+                    cx.requested.push((self.name.clone(), key, target));
                 }
                 TunnelEvent::Opened { key } => self.handle_opened(key, cx),
                 TunnelEvent::Readable { key } | TunnelEvent::Writable { key } => {
-                    self.stirred.insert(key);
+                    self.active.insert(key);
                 }
                 TunnelEvent::Closed { key } => {
                     self.last_used = cx.now;
@@ -280,7 +280,7 @@ impl Peer {
                         Some(socket) => drop(socket),
                         None => {
                             // If it was requested in this iteration, connecting has not started yet.
-                            cx.asked.retain(|(peer, asked, _)| *asked != key || *peer != self.name);
+                            cx.requested.retain(|(peer, asked, _)| *asked != key || *peer != self.name);
                             cx.withdrawn.push((self.name.clone(), key));
                         }
                     }
@@ -291,23 +291,23 @@ impl Peer {
                     }
                 }
                 TunnelEvent::Silent { lane } => {
-                    if self.programs.is_empty() {
+                    if self.sockets.is_empty() {
                         tracing::debug!(peer = %self.name, lane = lane.0, "tunnel lane silent");
                     } else {
-                        self.figures.lanes_lost += 1;
+                        self.stats.lanes_lost += 1;
                         tracing::warn!(peer = %self.name, lane = lane.0, "tunnel lane silent; its connections continue");
                     }
-                    self.forget_lane(lane, cx);
-                    self.is_missed = self.lanes.is_empty();
+                    self.remove_lane(lane, cx);
+                    self.lost_last_lane = self.lanes.is_empty();
                 }
-                TunnelEvent::Stale { lane } => self.forget_lane(lane, cx),
+                TunnelEvent::Stale { lane } => self.remove_lane(lane, cx),
             }
         }
     }
 
-    fn handle_refused(&mut self, key: ConnectionKey, text: &str, cx: &mut Around<'_>) {
+    fn handle_refused(&mut self, key: ConnectionKey, text: &str, cx: &mut LoopContext<'_>) {
         // If there is no lane, add the reason.
-        let is_out_of_reach = cx.plan.peer(&self.name).is_some_and(|peer| peer.address.is_empty());
+        let is_out_of_reach = cx.config.peer(&self.name).is_some_and(|peer| peer.address.is_empty());
         let why = if is_out_of_reach { Some(no_address(&self.name)) } else { self.last_dial_error.clone() };
         let why = why.filter(|_| self.lanes.is_empty());
         let text = why.map_or_else(|| text.to_owned(), |why| format!("{text}: {why}"));
@@ -316,22 +316,22 @@ impl Peer {
         if let Role::Opener(id) = socket.role
             && let Some(listener) = cx.listeners.get_mut(&id)
         {
-            listener.note_refusal(&text);
+            listener.record_refusal(&text);
         }
     }
 
     /// Handles a result from the loader. It is dropped if the lane has closed.
-    pub(super) fn handle_found(&mut self, lane: TunnelLane, found: Found) {
-        if let Some(memory) = self.memories.get_mut(&lane) {
-            memory.handle_found(found);
+    pub(super) fn handle_found(&mut self, lane: TunnelLane, found: LoadResult) {
+        if let Some(context) = self.contexts.get_mut(&lane) {
+            context.handle_found(found);
         }
     }
 
     /// Runs the timers. `is_wanted` is as in [`Self::lanes_to_dial`].
-    pub(super) fn handle_time(&mut self, is_wanted: bool, cx: &mut Around<'_>) {
+    pub(super) fn handle_time(&mut self, is_wanted: bool, cx: &mut LoopContext<'_>) {
         self.drop_overdue_lanes(cx);
         self.mux.handle_time(cx.time);
-        self.memories.values_mut().for_each(|memory| memory.handle_time(cx.now));
+        self.contexts.values_mut().for_each(|context| context.handle_time(cx.now));
         self.pings.retain(|_, deadline| *deadline > cx.now);
         let idle = cx.now.saturating_duration_since(self.last_used);
         if is_wanted || !self.mux.connections().is_empty() || idle < IDLE_MAX {
@@ -340,12 +340,12 @@ impl Peer {
         // Only the dialler closes an idle lane, because the acceptor cannot know why it is kept open.
         for id in std::mem::take(&mut self.dialled) {
             self.mux.handle_lane_down(id, cx.time);
-            self.forget_lane(id, cx);
+            self.remove_lane(id, cx);
         }
     }
 
     /// Whether delayed acknowledgements are pending.
-    pub(super) fn is_hasty(&self) -> bool {
+    pub(super) fn has_delayed_acks(&self) -> bool {
         self.mux.is_hasty()
     }
 
@@ -364,7 +364,7 @@ impl Peer {
     }
 
     /// Resets all connections and closes all lanes.
-    pub(super) fn end(&mut self, text: &str, cx: &mut Around<'_>) {
+    pub(super) fn end(&mut self, text: &str, cx: &mut LoopContext<'_>) {
         for key in self.mux.connections() {
             self.mux.reset(key, Code::Draining, text);
             match self.detach(key, cx) {
@@ -376,18 +376,18 @@ impl Peer {
         self.transmit(cx);
         for id in self.lanes.keys().copied().collect::<Vec<_>>() {
             self.mux.handle_lane_down(id, cx.time);
-            self.forget_lane(id, cx);
+            self.remove_lane(id, cx);
         }
     }
 
     /// Memory used by the lanes' compression contexts, in bytes.
-    pub(super) fn past_bytes(&self) -> usize {
-        self.memories.values().map(Memory::memory_bytes).sum()
+    pub(super) fn context_bytes(&self) -> usize {
+        self.contexts.values().map(LaneContext::memory_bytes).sum()
     }
 
     pub(super) fn report(&self) -> PeerReport {
         let rtt_us = u32::try_from(self.mux.rtt_ns() / 1000).unwrap_or(u32::MAX);
-        PeerReport { lanes: self.lanes.len() as u16, rtt_us, ..self.figures }
+        PeerReport { lanes: self.lanes.len() as u16, rtt_us, ..self.stats }
     }
 }
 

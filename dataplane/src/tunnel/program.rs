@@ -9,11 +9,11 @@ use dwcp_engine::{ConnectionKey, Mux};
 use dwcp_sys::socket::{Keepalive, set_keepalive, set_no_delay};
 use nix::sys::socket::{setsockopt, sockopt};
 
-use super::lane::Amount;
+use super::lane::Progress;
 use super::sources::Ready;
 
 /// The socket of a local client or target.
-pub(super) struct Program {
+pub(super) struct LocalSocket {
     stream: TcpStream,
     pub(super) number: u64,
     pub(super) role: Role,
@@ -42,7 +42,7 @@ pub(super) struct Moved {
     pub(super) received_bytes: u64,
 }
 
-impl Program {
+impl LocalSocket {
     pub(super) fn new(stream: TcpStream, role: Role) -> Self {
         tune(&stream);
         Self {
@@ -74,7 +74,7 @@ impl Program {
         key: ConnectionKey,
         scratch: &mut [u8],
         moved: &mut Moved,
-    ) -> Result<Amount, io::Error> {
+    ) -> Result<Progress, io::Error> {
         if self.is_broken
             && let Some(error) = self.stream.take_error()?
         {
@@ -83,7 +83,7 @@ impl Program {
         // Always do both directions, so that a client that sends continuously still receives.
         let read = self.read_into(mux, key, scratch, moved)?;
         let written = self.write_from(mux, key, moved)?;
-        Ok(if read == Amount::Part { read } else { written })
+        Ok(if read == Progress::More { read } else { written })
     }
 
     fn read_into(
@@ -92,11 +92,11 @@ impl Program {
         key: ConnectionKey,
         scratch: &mut [u8],
         moved: &mut Moved,
-    ) -> io::Result<Amount> {
+    ) -> io::Result<Progress> {
         for _ in 0..READS_PER_ITERATION {
             let capacity = mux.room(key).min(scratch.len());
             if self.has_finished || !self.readable || capacity == 0 {
-                return Ok(Amount::All);
+                return Ok(Progress::Done);
             }
             match self.stream.read(&mut scratch[..capacity]) {
                 Ok(0) => {
@@ -109,20 +109,20 @@ impl Program {
                 Err(error) => return Err(error),
             }
         }
-        Ok(Amount::Part)
+        Ok(Progress::More)
     }
 
-    fn write_from(&mut self, mux: &mut Mux, key: ConnectionKey, moved: &mut Moved) -> io::Result<Amount> {
+    fn write_from(&mut self, mux: &mut Mux, key: ConnectionKey, moved: &mut Moved) -> io::Result<Progress> {
         for _ in 0..WRITES_PER_ITERATION {
             let bytes = mux.readable(key);
             if bytes.is_empty() && mux.take_end(key) {
                 // This fails if the application has already closed its socket.
                 drop(self.stream.shutdown(Shutdown::Write));
-                return Ok(Amount::All);
+                return Ok(Progress::Done);
             }
             let bytes = mux.readable(key);
             if !self.writable || bytes.is_empty() {
-                return Ok(Amount::All);
+                return Ok(Progress::Done);
             }
             match self.stream.write(bytes) {
                 Ok(count) => {
@@ -134,7 +134,7 @@ impl Program {
                 Err(error) => return Err(error),
             }
         }
-        Ok(Amount::Part)
+        Ok(Progress::More)
     }
 
     /// Closes cleanly after both sides have finished. Dropping the socket in any other way sends RST, so that the
@@ -145,7 +145,7 @@ impl Program {
 }
 
 /// Makes closing the socket send RST, even if the kernel closes it because this process was killed.
-pub(super) fn break_off(stream: &TcpStream) {
+pub(super) fn reset_on_close(stream: &TcpStream) {
     linger(stream, true);
 }
 
@@ -157,7 +157,7 @@ fn linger(stream: &TcpStream, resets: bool) {
 }
 
 /// The reset code and text for an error on a local socket.
-pub(super) fn reset_words(error: &io::Error) -> (Code, String) {
+pub(super) fn reset_reason(error: &io::Error) -> (Code, String) {
     match error.kind() {
         io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => {
             (Code::Cancelled, "the application at the other end reset the connection".to_owned())
@@ -167,7 +167,7 @@ pub(super) fn reset_words(error: &io::Error) -> (Code, String) {
 }
 
 fn tune(stream: &TcpStream) {
-    break_off(stream);
+    reset_on_close(stream);
     let keepalive = Keepalive { idle: Duration::from_secs(60), interval: Duration::from_secs(10), probes: 6 };
     for result in [set_no_delay(stream), set_keepalive(stream, keepalive)] {
         if let Err(error) = result {

@@ -19,71 +19,77 @@ use crate::identity::Fingerprint;
 use crate::node::Node;
 
 /// A handle to the loader thread. Dropping it stops the thread.
-pub(super) struct Reader {
-    orders: Sender<QueuedRequest>,
-    found: Receiver<(PeerName, TunnelLane, Found)>,
+pub(super) struct BaselineLoader {
+    requests: Sender<QueuedRequest>,
+    found: Receiver<(PeerName, TunnelLane, LoadResult)>,
 }
 
 /// A lane's request, with the number of its query.
-pub(super) enum Order {
+pub(super) enum LoadRequest {
     /// Find a similar file that was exchanged with the peer, except for the listed ones that it lacks.
-    Like(u64, Features, Vec<ContentId>),
+    Similar(u64, Features, Vec<ContentId>),
     /// Load the file that the peer queried.
-    Asked(u64, Held),
+    Queried(u64, Held),
 }
 
 /// The result of a request.
-pub(super) enum Found {
-    Like(u64, Option<Version>),
-    Asked(u64, Option<Arc<Content>>),
+pub(super) enum LoadResult {
+    Similar(u64, Option<IndexedFile>),
+    Queried(u64, Option<Arc<Content>>),
 }
 
 /// A file's complete contents.
 pub(super) struct Content {
-    pub(super) held: Held,
+    pub(super) baseline: Held,
     pub(super) bytes: Vec<u8>,
 }
 
 /// A request with its peer, its lane, and a handle that expires with the lane.
-type QueuedRequest = (PeerName, TunnelLane, Weak<()>, Order);
+type QueuedRequest = (PeerName, TunnelLane, Weak<()>, LoadRequest);
 
 /// A file that both sides have had, with its index.
-pub(super) struct Version {
+pub(super) struct IndexedFile {
     pub(super) content: Arc<Content>,
     pub(super) index: Arc<Index>,
 }
 
-impl Reader {
+impl BaselineLoader {
     /// Starts the thread. `wake` is signalled whenever a result is available.
     pub(super) fn start(node: Arc<Node>, wake: Arc<EventFd>) -> io::Result<Self> {
         // A lane sends its next request only after a result or a second later, so the queue stays short.
-        let (orders, queued) = unbounded::<QueuedRequest>();
+        let (requests, queued) = unbounded::<QueuedRequest>();
         let (answers, found) = unbounded();
-        let mut files = Files { node, received: Received::default(), lent: Lent::default() };
+        let mut files = Files { node, received: Received::default(), budget: MemoryBudget::default() };
         thread::Builder::new().name("tunnel-files".to_owned()).spawn(move || {
-            while let Ok((peer, lane, liveness, order)) = queued.recv() {
+            while let Ok((peer, lane, liveness, request)) = queued.recv() {
                 // A peer can open lanes, query and close them faster than files are read.
                 if liveness.strong_count() == 0 {
                     continue;
                 }
-                let answer = files.find(&peer, order);
+                let answer = files.find(&peer, request);
                 // These fail only if the tunnel thread has exited.
                 if answers.send((peer, lane, answer)).is_ok() {
                     let _ = wake.write(1);
                 }
             }
         })?;
-        Ok(Self { orders, found })
+        Ok(Self { requests, found })
     }
 
     /// Queues a request. It is skipped if `liveness` has expired by then.
-    pub(super) fn order(&self, peer: &PeerName, lane: TunnelLane, liveness: Weak<()>, order: Order) {
+    pub(super) fn request(
+        &self,
+        peer: &PeerName,
+        lane: TunnelLane,
+        liveness: Weak<()>,
+        request: LoadRequest,
+    ) {
         // If the thread has exited, frames are sent without a baseline.
-        drop(self.orders.send((peer.clone(), lane, liveness, order)));
+        drop(self.requests.send((peer.clone(), lane, liveness, request)));
     }
 
     /// Returns the next result, if any.
-    pub(super) fn take(&self) -> Option<(PeerName, TunnelLane, Found)> {
+    pub(super) fn take(&self) -> Option<(PeerName, TunnelLane, LoadResult)> {
         self.found.try_recv().ok()
     }
 }
@@ -92,79 +98,91 @@ impl Reader {
 struct Files {
     node: Arc<Node>,
     received: Received,
-    lent: Lent,
+    budget: MemoryBudget,
 }
 
 impl Files {
-    fn find(&mut self, peer: &PeerName, order: Order) -> Found {
-        match order {
-            Order::Like(number, features, absent) => Found::Like(number, self.like(peer, &features, &absent)),
-            Order::Asked(number, held) => Found::Asked(number, self.asked(peer, held)),
+    fn find(&mut self, peer: &PeerName, request: LoadRequest) -> LoadResult {
+        match request {
+            LoadRequest::Similar(number, features, absent) => {
+                LoadResult::Similar(number, self.find_similar(peer, &features, &absent))
+            }
+            LoadRequest::Queried(number, baseline) => {
+                LoadResult::Queried(number, self.load_queried(peer, baseline))
+            }
         }
     }
 
-    fn like(&mut self, peer: &PeerName, features: &Features, absent: &[ContentId]) -> Option<Version> {
-        let Self { node, received, lent } = self;
+    fn find_similar(
+        &mut self,
+        peer: &PeerName,
+        features: &Features,
+        absent: &[ContentId],
+    ) -> Option<IndexedFile> {
+        let Self { node, received, budget } = self;
         let identity = node.plan().peer(peer)?.fingerprint;
-        let mut like = received.like(&node.stock, identity, features);
-        like.extend(node.kept.sent_to(identity).into_iter().flat_map(|sent| sent.like_bytes(features)));
-        like.retain(|(_, held)| !absent.contains(&held.content) && lent.has_room(peer, held.length));
-        like.sort_by_key(|(common_bytes, _)| Reverse(*common_bytes));
-        like.into_iter().find_map(|(_, held)| {
-            let (bytes, index) = node.kept.load(held).or_else(|| {
-                let bytes = load_received(&node.stock, identity, held)?;
+        let mut find_similar = received.like(&node.stock, identity, features);
+        find_similar
+            .extend(node.kept.sent_to(identity).into_iter().flat_map(|sent| sent.like_bytes(features)));
+        find_similar.retain(|(_, baseline)| {
+            !absent.contains(&baseline.content) && budget.has_capacity(peer, baseline.length)
+        });
+        find_similar.sort_by_key(|(common_bytes, _)| Reverse(*common_bytes));
+        find_similar.into_iter().find_map(|(_, baseline)| {
+            let (bytes, index) = node.kept.load(baseline).or_else(|| {
+                let bytes = load_received(&node.stock, identity, baseline)?;
                 let index = Arc::new(Index::new(&bytes));
                 Some((bytes, index))
             })?;
-            Some(Version { content: lent.lend(peer, held, bytes), index })
+            Some(IndexedFile { content: budget.charge(peer, baseline, bytes), index })
         })
     }
 
     /// Loads a file only if the peer has exchanged it with this node or may read it, so that the reply leaks nothing.
-    fn asked(&mut self, peer: &PeerName, held: Held) -> Option<Arc<Content>> {
-        let Self { node, lent, .. } = self;
+    fn load_queried(&mut self, peer: &PeerName, baseline: Held) -> Option<Arc<Content>> {
+        let Self { node, budget, .. } = self;
         let plan = node.plan();
-        if !plan.transport.deltas || !lent.has_room(peer, held.length) {
+        if !plan.transport.deltas || !budget.has_capacity(peer, baseline.length) {
             return None;
         }
         let identity = plan.peer(peer)?.fingerprint;
-        let sent = node.kept.sent_to(identity).filter(|sent| sent.includes(held));
-        let sent = sent.and_then(|_| node.kept.load(held)).map(|(bytes, _)| bytes);
-        let bytes = sent.or_else(|| load_received(&node.stock, identity, held)).or_else(|| {
+        let sent = node.kept.sent_to(identity).filter(|sent| sent.includes(baseline));
+        let sent = sent.and_then(|_| node.kept.load(baseline)).map(|(bytes, _)| bytes);
+        let bytes = sent.or_else(|| load_received(&node.stock, identity, baseline)).or_else(|| {
             // Ignore copies that the peer may not read: it must not learn that they exist.
-            let paths = node.stock.find(held.content);
-            load(paths.iter().filter_map(|path| plan.source(peer, path).ok()?.open_if_file()), held)
+            let paths = node.stock.find(baseline.content);
+            load(paths.iter().filter_map(|path| plan.source(peer, path).ok()?.open_if_file()), baseline)
         })?;
-        Some(lent.lend(peer, held, bytes))
+        Some(budget.charge(peer, baseline, bytes))
     }
 }
 
 /// Loads a file that a peer sent, if it still exists.
-fn load_received(stock: &Stock, peer: Fingerprint, held: Held) -> Option<Vec<u8>> {
-    load(stock.from_peer(peer, |known| known == held).map(|(_, file)| file), held)
+fn load_received(stock: &Stock, peer: Fingerprint, baseline: Held) -> Option<Vec<u8>> {
+    load(stock.from_peer(peer, |known| known == baseline).map(|(_, file)| file), baseline)
 }
 
-fn load(files: impl Iterator<Item = OwnedFd>, held: Held) -> Option<Vec<u8>> {
-    let read = |file| FileBaseline::new(file, held.content, held.length).load_verified();
+fn load(files: impl Iterator<Item = OwnedFd>, baseline: Held) -> Option<Vec<u8>> {
+    let read = |file| FileBaseline::new(file, baseline.content, baseline.length).load_verified();
     files.take(COPIES_MAX).find_map(read)
 }
 
 /// Accounts for the files that lanes hold in memory, by peer and size.
 #[derive(Default)]
-struct Lent(Vec<(PeerName, u64, Weak<Content>)>);
+struct MemoryBudget(Vec<(PeerName, u64, Weak<Content>)>);
 
-impl Lent {
+impl MemoryBudget {
     /// Whether a peer's lanes may hold `length` more bytes.
-    fn has_room(&mut self, peer: &PeerName, length: u64) -> bool {
+    fn has_capacity(&mut self, peer: &PeerName, length: u64) -> bool {
         self.0.retain(|(_, _, content)| content.strong_count() > 0);
         let all: u64 = self.0.iter().map(|(_, bytes, _)| bytes).sum();
         let own: u64 = self.0.iter().filter(|(owner, ..)| owner == peer).map(|(_, bytes, _)| bytes).sum();
         own.saturating_add(length) <= PEER_BYTES_MAX && all.saturating_add(length) <= BYTES_MAX
     }
 
-    fn lend(&mut self, peer: &PeerName, held: Held, bytes: Vec<u8>) -> Arc<Content> {
-        let content = Arc::new(Content { held, bytes });
-        self.0.push((peer.clone(), held.length, Arc::downgrade(&content)));
+    fn charge(&mut self, peer: &PeerName, baseline: Held, bytes: Vec<u8>) -> Arc<Content> {
+        let content = Arc::new(Content { baseline, bytes });
+        self.0.push((peer.clone(), baseline.length, Arc::downgrade(&content)));
         content
     }
 }
@@ -193,7 +211,7 @@ mod tests {
     const OTHER: Fingerprint = Fingerprint([2; 32]);
 
     fn files(directory: &Path) -> Files {
-        Files { node: Node::alone(directory), received: Received::default(), lent: Lent::default() }
+        Files { node: Node::alone(directory), received: Received::default(), budget: MemoryBudget::default() }
     }
 
     /// A configuration with two peers that have access to the directory.
@@ -213,8 +231,8 @@ mod tests {
 
     fn put(path: &Path, bytes: &[u8]) -> (OwnedFd, Held) {
         fs::write(path, bytes).unwrap();
-        let held = Held { content: dwcp_hde::content_id(bytes), length: bytes.len() as u64 };
-        (File::open(path).unwrap().into(), held)
+        let baseline = Held { content: dwcp_hde::content_id(bytes), length: bytes.len() as u64 };
+        (File::open(path).unwrap().into(), baseline)
     }
 
     #[test]
@@ -222,16 +240,16 @@ mod tests {
         let (space, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let directory = space.path().canonicalize().unwrap();
         let (mut files, path) = (files(&directory), directory.join("file"));
-        let mut held = Held::NOTHING;
+        let mut baseline = Held::NOTHING;
         // The peer may not read the latest copy, which must not hide the other one.
         for path in [&path, &elsewhere.path().join("copy")] {
             let (file, content) = put(path, b"content");
             files.node.stock.note(OTHER, &file, Some(content.content));
-            held = content;
+            baseline = content;
         }
         let mut ask = |access, deltas| {
-            files.node.set_plan(plan(&directory, access, deltas));
-            files.asked(&PeerName::from("peer"), held).map(|content| content.bytes.clone())
+            files.node.set_config(plan(&directory, access, deltas));
+            files.load_queried(&PeerName::from("peer"), baseline).map(|content| content.bytes.clone())
         };
         assert_eq!(ask(Access::Read, true).as_deref(), Some(&b"content"[..]));
         assert_eq!(ask(Access::Write, true), None);
@@ -246,7 +264,7 @@ mod tests {
         let directory = space.path().canonicalize().unwrap();
         let (mut files, [peer, other]) = (files(&directory), ["peer", "other"].map(PeerName::from));
         // No peer has read access.
-        files.node.set_plan(plan(&directory, Access::Write, true));
+        files.node.set_config(plan(&directory, Access::Write, true));
         let (sent, received_bytes) = (noise(700_000, 1), noise(900_000, 2));
         let (file, sent_ref) = put(&directory.join("went"), &sent);
         let seen = tree::Fingerprint::of_file(&file).unwrap();
@@ -260,44 +278,57 @@ mod tests {
         }
         fs::remove_file(directory.join("went")).unwrap();
 
-        let like = |files: &mut Files, peer: &PeerName, bytes: &[u8], absent: &[ContentId]| {
+        let find_similar = |files: &mut Files, peer: &PeerName, bytes: &[u8], absent: &[ContentId]| {
             let mut features = Features::default();
             features.add(bytes);
-            files.like(peer, &features, absent).map(|version| version.content.held)
+            files.find_similar(peer, &features, absent).map(|version| version.content.baseline)
         };
-        for (held, bytes) in [(sent_ref, &sent), (received_ref, &received_bytes)] {
-            assert!(files.asked(&peer, held).is_some_and(|content| content.bytes == *bytes));
-            assert!(files.asked(&other, held).is_none());
-            assert_eq!(like(&mut files, &peer, bytes, &[]), Some(held));
-            assert_eq!(like(&mut files, &peer, bytes, &[held.content]), None, "the peer does not have it");
-            assert_eq!(like(&mut files, &other, bytes, &[]), None);
+        for (baseline, bytes) in [(sent_ref, &sent), (received_ref, &received_bytes)] {
+            assert!(files.load_queried(&peer, baseline).is_some_and(|content| content.bytes == *bytes));
+            assert!(files.load_queried(&other, baseline).is_none());
+            assert_eq!(find_similar(&mut files, &peer, bytes, &[]), Some(baseline));
+            assert_eq!(
+                find_similar(&mut files, &peer, bytes, &[baseline.content]),
+                None,
+                "the peer does not have it"
+            );
+            assert_eq!(find_similar(&mut files, &other, bytes, &[]), None);
         }
         fs::write(directory.join("came"), b"changed").unwrap();
-        assert!(files.asked(&peer, received_ref).is_none() && like(&mut files, &peer, &received_bytes, &[]).is_none());
+        assert!(
+            files.load_queried(&peer, received_ref).is_none()
+                && find_similar(&mut files, &peer, &received_bytes, &[]).is_none()
+        );
     }
 
     #[test]
     fn nothing_is_read_for_a_lane_that_is_gone() {
         let space = tempfile::tempdir().unwrap();
-        let reader = Reader::start(Node::alone(space.path()), Arc::new(EventFd::new().unwrap())).unwrap();
+        let reader =
+            BaselineLoader::start(Node::alone(space.path()), Arc::new(EventFd::new().unwrap())).unwrap();
         let (peer, liveness) = (PeerName::from("peer"), Arc::new(()));
-        reader.order(&peer, TunnelLane(1), Weak::new(), Order::Asked(1, Held::NOTHING));
-        reader.order(&peer, TunnelLane(2), Arc::downgrade(&liveness), Order::Asked(2, Held::NOTHING));
+        reader.request(&peer, TunnelLane(1), Weak::new(), LoadRequest::Queried(1, Held::NOTHING));
+        reader.request(
+            &peer,
+            TunnelLane(2),
+            Arc::downgrade(&liveness),
+            LoadRequest::Queried(2, Held::NOTHING),
+        );
         let (_, lane, found) = reader.found.recv().unwrap();
-        assert!(lane == TunnelLane(2) && matches!(found, Found::Asked(2, None)));
+        assert!(lane == TunnelLane(2) && matches!(found, LoadResult::Queried(2, None)));
     }
 
     #[test]
     fn memory_is_limited_per_peer_and_in_total() {
-        let (mut lent, [a, b, c]) = (Lent::default(), ["a", "b", "c"].map(PeerName::from));
-        let held = Held { length: PEER_BYTES_MAX, ..Held::NOTHING };
-        assert!(!lent.has_room(&a, PEER_BYTES_MAX + 1) && !lent.has_room(&a, u64::MAX));
-        let first = lent.lend(&a, held, Vec::new());
-        assert!(!lent.has_room(&a, 1) && lent.has_room(&b, PEER_BYTES_MAX));
-        let second = lent.lend(&b, held, Vec::new());
-        assert!(!lent.has_room(&c, 1));
+        let (mut budget, [a, b, c]) = (MemoryBudget::default(), ["a", "b", "c"].map(PeerName::from));
+        let baseline = Held { length: PEER_BYTES_MAX, ..Held::NOTHING };
+        assert!(!budget.has_capacity(&a, PEER_BYTES_MAX + 1) && !budget.has_capacity(&a, u64::MAX));
+        let first = budget.charge(&a, baseline, Vec::new());
+        assert!(!budget.has_capacity(&a, 1) && budget.has_capacity(&b, PEER_BYTES_MAX));
+        let second = budget.charge(&b, baseline, Vec::new());
+        assert!(!budget.has_capacity(&c, 1));
         drop(first);
-        assert!(lent.has_room(&a, PEER_BYTES_MAX) && !lent.has_room(&b, 1));
+        assert!(budget.has_capacity(&a, PEER_BYTES_MAX) && !budget.has_capacity(&b, 1));
         drop(second);
     }
 }

@@ -21,7 +21,7 @@ pub(super) enum Source {
     /// A lane.
     Lane(PeerName, TunnelLane),
     /// A local application's socket.
-    Program(PeerName, ConnectionKey),
+    LocalSocket(PeerName, ConnectionKey),
 }
 
 /// The readiness of a source.
@@ -33,13 +33,13 @@ pub(super) struct Ready {
 }
 
 /// The epoll instance and its registered sources.
-pub(super) struct Sources {
+pub(super) struct Poller {
     epoll: Epoll,
     known: HashMap<u64, Source>,
     next: u64,
 }
 
-impl Sources {
+impl Poller {
     pub(super) fn new() -> io::Result<Self> {
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
         Ok(Self { epoll, known: HashMap::new(), next: 0 })
@@ -66,7 +66,7 @@ impl Sources {
     }
 
     /// Unregisters a number. The owner closes the socket.
-    pub(super) fn forget(&mut self, number: u64) {
+    pub(super) fn remove(&mut self, number: u64) {
         self.known.remove(&number);
     }
 

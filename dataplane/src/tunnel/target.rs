@@ -9,7 +9,7 @@ use dwcp_abi::link::FOR_PEERS_DSCP;
 use dwcp_abi::wire::Code;
 use dwcp_engine::ConnectionKey;
 
-use super::program::break_off;
+use super::program::reset_on_close;
 use crate::door::{PeerName, SocketOptions, socket};
 use crate::plan::Plan;
 
@@ -33,7 +33,7 @@ pub(super) struct Target {
 pub(super) type Refusal = (Code, String);
 
 /// A parsed target.
-pub(super) enum Asked {
+pub(super) enum TargetAddress {
     /// An address.
     Address(SocketAddr),
     /// A name to look up: `host:port`.
@@ -44,7 +44,7 @@ pub(super) enum Asked {
 ///
 /// # Errors
 /// The refusal to send to the peer.
-pub(super) fn judge(plan: &Plan, peer: &PeerName, target: &[u8]) -> Result<Asked, Refusal> {
+pub(super) fn check_target(config: &Plan, peer: &PeerName, target: &[u8]) -> Result<TargetAddress, Refusal> {
     let shown = String::from_utf8_lossy(target).into_owned();
     let malformed = || (Code::Protocol, format!("{shown}: expected host:port such as db.example:5432"));
     let text = std::str::from_utf8(target).map_err(|_| malformed())?;
@@ -54,15 +54,15 @@ pub(super) fn judge(plan: &Plan, peer: &PeerName, target: &[u8]) -> Result<Asked
     if host.is_empty() || host.len() > HOST_BYTES_MAX || host.chars().any(|c| c.is_control() || c == ' ') {
         return Err(malformed());
     }
-    if !plan.allows_tunnel(peer, host, port) {
+    if !config.allows_tunnel(peer, host, port) {
         let text = format!(
             "{shown}: not a target for {peer}: add \"{peer}:{shown}\" to `tunnels.allow` in the configuration of the node that connects it"
         );
         return Err((Code::Forbidden, text));
     }
     Ok(match host.parse() {
-        Ok(address) => Asked::Address(SocketAddr::new(address, port)),
-        Err(_) => Asked::Name(format!("{host}:{port}")),
+        Ok(address) => TargetAddress::Address(SocketAddr::new(address, port)),
+        Err(_) => TargetAddress::Name(format!("{host}:{port}")),
     })
 }
 
@@ -90,9 +90,7 @@ impl Target {
                 self.addresses = addresses;
                 Ok(())
             }
-            Err(error) => {
-                Err((Code::NotFound, format!("{}: cannot resolve the name: {error}", self.text)))
-            }
+            Err(error) => Err((Code::NotFound, format!("{}: cannot resolve the name: {error}", self.text))),
         }
     }
 
@@ -111,10 +109,10 @@ impl Target {
             match socket::start_connect(address, &options(address)) {
                 Ok(stream) => {
                     // Closing the socket before it is attached must reset the connection.
-                    break_off(&stream);
+                    reset_on_close(&stream);
                     return Ok(self.stream.insert(stream));
                 }
-                Err(error) => self.note(address, &error),
+                Err(error) => self.record_error(address, &error),
             }
         }
     }
@@ -132,17 +130,17 @@ impl Target {
     }
 
     /// Whether the current address has timed out.
-    pub(super) fn is_late(&self, now: Instant) -> bool {
+    pub(super) fn has_timed_out(&self, now: Instant) -> bool {
         now >= self.until
     }
 
-    pub(super) fn note_late(&mut self) {
+    pub(super) fn record_timeout(&mut self) {
         self.stream = None;
         let what = if self.addresses.is_empty() { "its name was not resolved" } else { "no answer" };
         self.last_error = Some(format!("{what} within {} s", CONNECT_TIMEOUT.as_secs()));
     }
 
-    fn note(&mut self, address: SocketAddr, error: &io::Error) {
+    fn record_error(&mut self, address: SocketAddr, error: &io::Error) {
         self.last_error = Some(format!("{address}: {error}"));
     }
 }
@@ -189,12 +187,14 @@ mod tests {
     fn requested_targets_are_validated_before_connecting() {
         let allow = TunnelAllow { peer: Vec::new(), host: "::1".into(), ports: 80..=80 };
         let named = TunnelAllow { peer: b"west".to_vec(), host: "db".into(), ports: 1..=9 };
-        let plan = Plan { tunnel_allow: vec![allow, named], ..Plan::default() };
+        let config = Plan { tunnel_allow: vec![allow, named], ..Plan::default() };
         let west = PeerName::from("west");
         assert!(
-            matches!(judge(&plan, &west, b"[::1]:80"), Ok(Asked::Address(address)) if address.port() == 80)
+            matches!(check_target(&config, &west, b"[::1]:80"), Ok(TargetAddress::Address(address)) if address.port() == 80)
         );
-        assert!(matches!(judge(&plan, &west, b"db:7"), Ok(Asked::Name(name)) if name == "db:7"));
+        assert!(
+            matches!(check_target(&config, &west, b"db:7"), Ok(TargetAddress::Name(name)) if name == "db:7")
+        );
         for (target, code) in [
             (&b"db:70"[..], Code::Forbidden),
             (b"127.0.0.1:22", Code::Forbidden),
@@ -205,10 +205,10 @@ mod tests {
             (b"d\nb:7", Code::Protocol),
             (b"\xff:7", Code::Protocol),
         ] {
-            let refusal = judge(&plan, &west, target).err().map(|(code, _)| code);
+            let refusal = check_target(&config, &west, target).err().map(|(code, _)| code);
             assert_eq!(refusal, Some(code), "{}", String::from_utf8_lossy(target));
         }
-        let Err((_, text)) = judge(&plan, &west, b"127.0.0.1:22") else { panic!("forbidden") };
+        let Err((_, text)) = check_target(&config, &west, b"127.0.0.1:22") else { panic!("forbidden") };
         assert!(text.contains("tunnels.allow") && text.contains("west:127.0.0.1:22"), "{text}");
     }
 }

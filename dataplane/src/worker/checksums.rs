@@ -15,7 +15,7 @@ impl Checksums {
 
     /// Returns the checksum of a buffer's data, computing it if necessary.
     pub(super) fn of(&mut self, data: Span, bytes: &[u8]) -> u32 {
-        self.known(data).unwrap_or_else(|| {
+        self.cached(data).unwrap_or_else(|| {
             let found = crc32c(bytes);
             self.0[data.buffer.0 as usize] = Some((data.length, found));
             found
@@ -23,13 +23,13 @@ impl Checksums {
     }
 
     /// Returns the checksum only if it is cached.
-    pub(super) fn known(&self, data: Span) -> Option<u32> {
-        let (length, known) = self.0[data.buffer.0 as usize]?;
-        (length == data.length).then_some(known)
+    pub(super) fn cached(&self, data: Span) -> Option<u32> {
+        let (length, cached) = self.0[data.buffer.0 as usize]?;
+        (length == data.length).then_some(cached)
     }
 
     /// Invalidates the checksum, because the buffer's contents have changed.
-    pub(super) fn forget(&mut self, buffer: Large) {
+    pub(super) fn invalidate(&mut self, buffer: Large) {
         self.0[buffer.0 as usize] = None;
     }
 }

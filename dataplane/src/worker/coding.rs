@@ -16,11 +16,11 @@ use dwcp_hde::{
 use crate::baselines::Ways;
 
 /// A worker's codecs.
-pub(super) struct Coding {
+pub(super) struct Compressor {
     pub(super) limits: Limits,
     encoder: Encoder,
     decoder: Decoder,
-    chooser: Chooser,
+    selector: Chooser,
     /// The compressibility of objects in flight. It is cleared when it grows too large.
     memories: HashMap<(u64, u64), ObjectMemory>,
     configured: Option<Choice>,
@@ -36,13 +36,13 @@ pub(super) struct Coding {
 
 /// A compressed chunk or pack.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Coded {
+pub(super) struct Compressed {
     pub(super) algorithm: Algorithm,
     /// Length including the block header.
     pub(super) length: usize,
 }
 
-impl Coded {
+impl Compressed {
     /// Returns `None` if the data is better sent uncompressed.
     pub(super) fn of(encoded: Encoded) -> Option<Self> {
         let Encoded { codec, length } = encoded;
@@ -52,7 +52,7 @@ impl Coded {
 
 /// The current estimate of a network path to a peer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Link {
+pub(super) struct PathEstimate {
     /// Whether the RTT is longer than on a LAN.
     pub(super) is_long: bool,
     /// The highest recent rate, over all lanes and workers.
@@ -63,9 +63,9 @@ pub(super) struct Link {
     pub(super) at_home: bool,
 }
 
-impl Link {
+impl PathEstimate {
     /// Whether computing deltas is faster than sending everything.
-    pub(super) fn differences_pay(self, workers: u16) -> bool {
+    pub(super) fn delta_is_worthwhile(self, workers: u16) -> bool {
         let found = DELTA_BYTES_PER_S.saturating_mul(u64::from(workers.max(1)));
         self.bytes_per_s.map_or(self.is_long, |rate| rate < found)
     }
@@ -73,7 +73,7 @@ impl Link {
     /// Whether unpacking archives for deltas is worthwhile. Only a known limit is reliable, because unpacking makes the
     /// path app-limited, so that it looks slow. Until a limit is known, `optimistic` allows it on a long path that has
     /// not proved fast.
-    fn unpacking_pays(self, optimistic: bool) -> bool {
+    fn unpacking_is_worthwhile(self, optimistic: bool) -> bool {
         let may_be_slow = self.is_long && self.bytes_per_s.is_none_or(|rate| rate < UNPACKED_BYTES_PER_S);
         self.limit_bytes_per_s.map_or(optimistic && may_be_slow, |limit| limit < UNPACKED_BYTES_PER_S)
     }
@@ -92,7 +92,7 @@ const TIMED_ONE_IN: u32 = 8;
 /// Below this rate, deltas use Zstandard level 9. Level 3 is four times as fast.
 const SLOW_BYTES_PER_S: u64 = 12_500_000;
 
-impl Coding {
+impl Compressor {
     pub(super) fn new(transport: &Transport, workers: u16) -> Self {
         let ratio = u32::from(transport.codec_ratio_min_thousandths).max(1000);
         let Ok(limits) = Limits::new(CHUNK_BYTES, ratio) else {
@@ -106,7 +106,7 @@ impl Coding {
             limits,
             encoder: Encoder::new(limits),
             decoder: Decoder::new(limits),
-            chooser: Chooser::new(),
+            selector: Chooser::new(),
             memories: HashMap::new(),
             configured,
             adaptive: transport.codec_adaptive,
@@ -119,26 +119,26 @@ impl Coding {
     }
 
     /// Whether to try compressing chunks on this path.
-    pub(super) fn is_on(&self, link: Link) -> bool {
+    pub(super) fn is_enabled(&self, path: PathEstimate) -> bool {
         let Some(choice) = self.configured else { return false };
         if !self.adaptive {
             return true;
         }
-        let share = link.bytes_per_s.map(|rate| rate / u64::from(self.workers));
-        share.map_or(link.is_long, |share| share < rate_cutoff(choice))
+        let share = path.bytes_per_s.map(|rate| rate / u64::from(self.workers));
+        share.map_or(path.is_long, |share| share < rate_cutoff(choice))
     }
 
     /// The delta methods that are allowed for a chunk on a lane with these features.
-    pub(super) fn delta_ways(&self, link: Link, features: u64) -> Ways {
+    pub(super) fn delta_options(&self, path: PathEstimate, features: u64) -> Ways {
         let level = match self.configured {
             Some(choice) if !self.adaptive && choice.codec() == BlockCodec::Zstd => choice.level(),
-            _ if link.bytes_per_s.is_some_and(|rate| rate < SLOW_BYTES_PER_S) => 9,
+            _ if path.bytes_per_s.is_some_and(|rate| rate < SLOW_BYTES_PER_S) => 9,
             _ => 3,
         };
         let may = |feature| self.has_portfolio && features & feature != 0;
         let (repeats, archives) = (
             may(FEATURE_REPEATS),
-            may(FEATURE_ARCHIVES) && link.unpacking_pays(self.unpacked_bytes < OPTIMISTIC_BYTES),
+            may(FEATURE_ARCHIVES) && path.unpacking_is_worthwhile(self.unpacked_bytes < OPTIMISTIC_BYTES),
         );
         Ways { level, repeats, archives }
     }
@@ -146,17 +146,17 @@ impl Coding {
     /// Compresses a chunk of an object into `out`. Returns `None` if it is better sent uncompressed.
     pub(super) fn encode(
         &mut self,
-        link: Link,
+        path: PathEstimate,
         object: (u64, u64),
         plain: &[u8],
         out: &mut [u8],
-    ) -> Option<Coded> {
-        let conditions = self.conditions(link)?;
+    ) -> Option<Compressed> {
+        let conditions = self.conditions(path)?;
         if self.memories.len() >= MEMORIES_MAX && !self.memories.contains_key(&object) {
             self.memories.clear();
         }
         let memory = self.memories.entry(object).or_default();
-        let choice = self.chooser.choose(plain, &conditions, memory);
+        let choice = self.selector.choose(plain, &conditions, memory);
         if choice == Choice::RAW {
             return None;
         }
@@ -170,10 +170,10 @@ impl Coding {
                 coded_length: encoded.length,
                 encode_ns: since.elapsed().as_nanos() as u64,
             };
-            let features = self.chooser.features(plain, &conditions);
-            self.chooser.record(choice, &features, outcome);
+            let features = self.selector.features(plain, &conditions);
+            self.selector.record(choice, &features, outcome);
         }
-        Coded::of(encoded)
+        Compressed::of(encoded)
     }
 
     pub(super) const fn dictionary_interval(&self) -> Option<Duration> {
@@ -186,18 +186,18 @@ impl Coding {
         dictionary: &PreparedDictionary,
         plain: &[u8],
         out: &mut [u8],
-    ) -> Option<Coded> {
-        let coded = Coded::of(self.encoder.encode_with_dictionary(plain, dictionary, out).ok()?)?;
-        Some(Coded { algorithm: Algorithm::Dictionary, ..coded })
+    ) -> Option<Compressed> {
+        let coded = Compressed::of(self.encoder.encode_with_dictionary(plain, dictionary, out).ok()?)?;
+        Some(Compressed { algorithm: Algorithm::Dictionary, ..coded })
     }
 
-    fn conditions(&self, link: Link) -> Option<Conditions> {
+    fn conditions(&self, path: PathEstimate) -> Option<Conditions> {
         let configured = match self.configured? {
             choice if self.adaptive && choice.codec() == BlockCodec::Zstd => Configured::Auto,
             choice => Configured::Fixed(choice),
         };
-        let cores_thousandths = if link.at_home { 1000 } else { u32::from(self.workers) * 1000 };
-        Some(Conditions { link_bytes_per_s: link.bytes_per_s, cores_thousandths, configured })
+        let cores_thousandths = if path.at_home { 1000 } else { u32::from(self.workers) * 1000 };
+        Some(Conditions { link_bytes_per_s: path.bytes_per_s, cores_thousandths, configured })
     }
 
     /// Decodes a block of exactly `plain_length` bytes. `known` supplies its baseline or dictionary.
@@ -241,64 +241,65 @@ mod tests {
     use super::*;
     use crate::plan::Plan;
 
-    const FAST: Link = Link { bytes_per_s: Some(2_000_000_000), ..UNKNOWN_SHORT };
-    const SLOW: Link = Link { bytes_per_s: Some(10_000_000), ..UNKNOWN_LONG };
-    const UNKNOWN_SHORT: Link =
-        Link { is_long: false, bytes_per_s: None, limit_bytes_per_s: None, at_home: false };
-    const UNKNOWN_LONG: Link = Link { is_long: true, ..UNKNOWN_SHORT };
+    const FAST: PathEstimate = PathEstimate { bytes_per_s: Some(2_000_000_000), ..UNKNOWN_SHORT };
+    const SLOW: PathEstimate = PathEstimate { bytes_per_s: Some(10_000_000), ..UNKNOWN_LONG };
+    const UNKNOWN_SHORT: PathEstimate =
+        PathEstimate { is_long: false, bytes_per_s: None, limit_bytes_per_s: None, at_home: false };
+    const UNKNOWN_LONG: PathEstimate = PathEstimate { is_long: true, ..UNKNOWN_SHORT };
 
-    fn coding(codec: u8, codec_adaptive: bool) -> Coding {
+    fn compressor(codec: u8, codec_adaptive: bool) -> Compressor {
         let plan = Plan::default();
-        Coding::new(&Transport { codec, codec_level: 3, codec_adaptive, ..plan.transport }, 2)
+        Compressor::new(&Transport { codec, codec_level: 3, codec_adaptive, ..plan.transport }, 2)
     }
 
-    fn length(coding: &mut Coding, link: Link, plain: &[u8]) -> Option<usize> {
-        coding.encode(link, (1, 1), plain, &mut vec![0; plain.len() + 4096]).map(|coded| coded.length)
+    fn length(compressor: &mut Compressor, path: PathEstimate, plain: &[u8]) -> Option<usize> {
+        compressor.encode(path, (1, 1), plain, &mut vec![0; plain.len() + 4096]).map(|coded| coded.length)
     }
 
     #[test]
     fn adaptive_compression_depends_on_the_path_rate() {
-        let adaptive = coding(3, true);
-        let on = [FAST, SLOW, UNKNOWN_SHORT, UNKNOWN_LONG].map(|link| adaptive.is_on(link));
+        let adaptive = compressor(3, true);
+        let on = [FAST, SLOW, UNKNOWN_SHORT, UNKNOWN_LONG].map(|path| adaptive.is_enabled(path));
         assert_eq!(on, [false, true, false, true]);
         assert!(
-            [FAST, SLOW].into_iter().all(|link| coding(3, false).is_on(link)),
+            [FAST, SLOW].into_iter().all(|path| compressor(3, false).is_enabled(path)),
             "a fixed codec is always used"
         );
-        assert!([FAST, SLOW].into_iter().all(|link| !coding(0, true).is_on(link)));
+        assert!([FAST, SLOW].into_iter().all(|path| !compressor(0, true).is_enabled(path)));
     }
 
     #[test]
     fn archives_are_unpacked_below_a_limit_and_for_peers_that_can() {
-        let limited = |rate| Link { limit_bytes_per_s: Some(rate), ..SLOW };
-        let ways = |coding: &mut Coding, link, features| {
-            let Ways { repeats, archives, .. } = coding.delta_ways(link, features);
+        let limited = |rate| PathEstimate { limit_bytes_per_s: Some(rate), ..SLOW };
+        let options = |compressor: &mut Compressor, path, features| {
+            let Ways { repeats, archives, .. } = compressor.delta_options(path, features);
             (repeats, archives)
         };
-        let (auto, all) = (&mut coding(3, true), FEATURE_REPEATS | FEATURE_ARCHIVES);
-        assert_eq!(ways(auto, limited(10_000_000), all), (true, true));
-        assert_eq!(ways(auto, limited(100_000_000), all), (true, false));
-        assert_eq!([SLOW, UNKNOWN_SHORT].map(|link| ways(auto, link, all).1), [true, false]);
+        let (auto, all) = (&mut compressor(3, true), FEATURE_REPEATS | FEATURE_ARCHIVES);
+        assert_eq!(options(auto, limited(10_000_000), all), (true, true));
+        assert_eq!(options(auto, limited(100_000_000), all), (true, false));
+        assert_eq!([SLOW, UNKNOWN_SHORT].map(|path| options(auto, path, all).1), [true, false]);
         auto.unpacked_bytes = OPTIMISTIC_BYTES;
-        assert_eq!(ways(auto, SLOW, all), (true, false), "the path may be app-limited");
-        assert_eq!(ways(auto, limited(10_000_000), 0), (false, false), "an older peer");
-        let anchors = &mut Coding::new(&Transport { delta_portfolio: false, ..Plan::default().transport }, 1);
-        assert_eq!(ways(anchors, limited(10_000_000), all), (false, false));
+        assert_eq!(options(auto, SLOW, all), (true, false), "the path may be app-limited");
+        assert_eq!(options(auto, limited(10_000_000), 0), (false, false), "an older peer");
+        let anchors =
+            &mut Compressor::new(&Transport { delta_portfolio: false, ..Plan::default().transport }, 1);
+        assert_eq!(options(anchors, limited(10_000_000), all), (false, false));
     }
 
     /// A codec that several cores could keep up with would slow down a job that has only one.
     #[test]
     fn a_job_on_its_home_worker_has_one_core() {
         let cores = [false, true].map(|at_home| {
-            let link = Link { at_home, ..SLOW };
-            coding(3, true).conditions(link).unwrap().cores_thousandths
+            let path = PathEstimate { at_home, ..SLOW };
+            compressor(3, true).conditions(path).unwrap().cores_thousandths
         });
         assert_eq!(cores, [2000, 1000]);
     }
 
     #[test]
     fn a_slow_path_gets_stronger_compression() {
-        let mut coding = coding(3, true);
+        let mut compressor = compressor(3, true);
         // Words that repeat in varying order.
         let word = |noise: &[u8]| {
             let number = (u64::from(noise[0]) << 8 | u64::from(noise[1])) % 3000;
@@ -306,9 +307,9 @@ mod tests {
         };
         let text: Vec<u8> = crate::node::noise(120_000, 7).chunks(2).flat_map(word).collect();
         let plain = &text[..CHUNK_BYTES as usize / 2];
-        let fast = Link { bytes_per_s: Some(500_000_000), ..SLOW };
-        let slow = length(&mut coding, SLOW, plain).expect("text gets smaller");
-        let fast = length(&mut coding, fast, plain).unwrap_or(plain.len());
+        let fast = PathEstimate { bytes_per_s: Some(500_000_000), ..SLOW };
+        let slow = length(&mut compressor, SLOW, plain).expect("text gets smaller");
+        let fast = length(&mut compressor, fast, plain).unwrap_or(plain.len());
         assert!(slow < fast, "{slow} {fast}");
     }
 }

@@ -54,9 +54,9 @@ impl Worker {
                 Some(job) => self.engine_input(Input::Share { job, share: spec.share }),
                 None => tracing::debug!(job = spec.job, "no such job to share lanes with"),
             },
-            Command::Forget(forget) => self.report.forget(forget.job),
-            Command::ForgetIncoming(forget) => self.report.forget_incoming(forget.serial),
-            Command::Snapshot(snapshot) => self.report.snapshot(snapshot.token),
+            Command::Forget(forget) => self.control.forget(forget.job),
+            Command::ForgetIncoming(forget) => self.control.forget_incoming(forget.serial),
+            Command::Snapshot(snapshot) => self.control.snapshot(snapshot.token),
             Command::Ping(ping) => self.ping(ping),
             Command::Baselines(ask) => self.baselines(ask),
         }
@@ -78,7 +78,7 @@ impl Worker {
         match self.node.tunnels.get().filter(|_| is_known) {
             Some(tunnels) => tunnels.post(Message::Ping { peer, token }),
             None => {
-                self.report.pong(token, 0, "the peer is not configured: see `peers:` in the configuration")
+                self.control.pong(token, 0, "the peer is not configured: see `peers:` in the configuration")
             }
         }
     }
@@ -102,7 +102,7 @@ impl Worker {
             streams: send.options.streams,
             options: self.tree_options(job.peer, send.options.tree),
         });
-        if needs_safeguards && self.keeper(|keeper| keeper.lanes(&PeerName(send.peer.into())).0) > 0 {
+        if needs_safeguards && self.with_lane_pool(|keeper| keeper.lanes(&PeerName(send.peer.into())).0) > 0 {
             self.refuse_unsupported_jobs(job.peer);
         }
     }
@@ -133,8 +133,11 @@ impl Worker {
     /// stream's parts are verified by rereading them if they may have been written twice.
     fn tree_options(&self, peer: PeerId, tree: TreeOptions) -> TreeOptions {
         let transport = &self.node.plan().transport;
-        let uses_deltas =
-            || self.links.get(&peer).is_none_or(|link| link.differences_pay(self.node.worker_count()));
+        let uses_deltas = || {
+            self.path_estimates
+                .get(&peer)
+                .is_none_or(|link| link.delta_is_worthwhile(self.node.worker_count()))
+        };
         let is_plaintext = !transport.encrypt && !tree.has(TreeOptions::STREAM);
         tree.with(TreeOptions::CRC32C, is_plaintext && !(transport.deltas && uses_deltas()))
     }
@@ -150,9 +153,9 @@ impl Worker {
         if self.local_key(id).is_some() {
             return None;
         }
-        self.report.forget(id);
+        self.control.forget(id);
         let refuse = |worker: &mut Self, outcome: Outcome, text: &str| {
-            worker.report.finished(id, attempt, outcome, 0, Counts::NOTHING, 0, (text, &[]));
+            worker.control.finished(id, attempt, outcome, 0, Counts::NOTHING, 0, (text, &[]));
             None
         };
         let Ok(local) = local else {

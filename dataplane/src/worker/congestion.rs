@@ -5,7 +5,7 @@ use dwcp_engine::{Congestion, LaneId};
 use dwcp_sys::socket::set_congestion_control;
 
 use super::Worker;
-use crate::paths::Advice;
+use crate::paths::PacingDecision;
 
 /// Every ten seconds BBR enters PROBE_RTT and sends almost nothing for 200 ms plus one RTT (`bbr_min_rtt_win_sec`,
 /// net/ipv4/tcp_bbr.c). With packet loss, it needs seconds to recover. Lanes that are paced together build no queue, so
@@ -19,9 +19,9 @@ const RESTART_MIN_BYTES_PER_S: u64 = 1_250_000;
 
 impl Worker {
     /// The connector opens lanes with BBR. The best algorithm is known only once the path is measured.
-    pub(super) fn choose_congestion(&mut self, id: LaneId, decision: &Advice) {
+    pub(super) fn choose_congestion(&mut self, id: LaneId, decision: &PacingDecision) {
         let Some(lane) = self.lanes.get_mut(id) else { return };
-        let is_paced = decision.found_bytes_per_s.is_some_and(|rate| rate >= RESTART_MIN_BYTES_PER_S);
+        let is_paced = decision.bottleneck_bytes_per_s.is_some_and(|rate| rate >= RESTART_MIN_BYTES_PER_S);
         let is_old = self.now >= lane.chosen + RESTART_INTERVAL + RESTART_STAGGER * (id.0 % STAGGER_SLOTS);
         let names: &[&str] = match (lane.congestion, decision.congestion) {
             (Congestion::Cubic, Congestion::Bbr) => &["bbr"],

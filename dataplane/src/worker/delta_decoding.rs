@@ -29,12 +29,12 @@ pub(super) struct DeltaDecoding {
 
 struct Received {
     job: JobKey,
-    former: Option<Arc<FileBaseline>>,
+    baseline: Option<Arc<FileBaseline>>,
     own: Option<Arc<OwnedFd>>,
     device: u64,
     /// A chunk was returned for lack of the pages that it repeats. Others must not wait: they might block the lane that
     /// brings it again.
-    is_impatient: bool,
+    must_not_wait: bool,
     /// A failure to decode was logged.
     reported: bool,
     used: Instant,
@@ -50,7 +50,7 @@ struct Codec {
 /// The self-contained work of decoding one chunk.
 pub(super) struct Decode {
     file: FileId,
-    former: Option<Arc<FileBaseline>>,
+    baseline: Option<Arc<FileBaseline>>,
     own: Option<Arc<OwnedFd>>,
     codec: Codec,
     offset: u64,
@@ -59,8 +59,8 @@ pub(super) struct Decode {
 
 impl Decode {
     pub(super) fn run(&mut self) {
-        let (former, own) = (self.former.take(), self.own.take());
-        let known = Only(former.as_deref(), own.as_deref().map(|file| Front { file, length: self.offset }));
+        let (baseline, own) = (self.baseline.take(), self.own.take());
+        let known = Only(baseline.as_deref(), own.as_deref().map(|file| Front { file, length: self.offset }));
         let Codec { decoder, block, plain, .. } = &mut self.codec;
         self.result = decoder.decode_with(block, plain.len() as u32, &known, plain).map(drop);
     }
@@ -91,9 +91,9 @@ impl Worker {
         while let Some(Request { lane, chunk, .. }) = self.decoding.queue.pop_stalled(|lane| {
             self.lanes.get(lane).is_some_and(|lane| lane.features & FEATURE_DEFERRAL != 0)
         }) {
-            self.chunk_lacks(lane, chunk, Lack::Stalled);
+            self.chunk_undecodable(lane, chunk, Lack::Stalled);
             has_deferred = true;
-            self.go_on_receiving(lane);
+            self.resume_receiving(lane);
         }
         if let Some(request) = self.decoding.queue.pop_startable()
             && let Some(decode) = self.prepare_decode(&request)
@@ -105,15 +105,15 @@ impl Worker {
     }
 
     fn prepare_decode(&mut self, &Request { lane, file, chunk }: &Request<IncomingChunk>) -> Option<Decode> {
-        let (now, files, limits) = (self.now, &self.node.files, self.coding.limits);
+        let (now, files, limits) = (self.now, &self.node.files, self.compressor.limits);
         let owner = if chunk.header.flags & FLAG_OWNER != 0 { Owner::Remote } else { Owner::Local };
         let job = JobKey { peer: self.lanes.get(lane)?.peer, owner, id: chunk.header.job };
         let received = self.decoding.files.entry(file).or_insert_with(|| Received {
             job,
-            former: files.former(file),
+            baseline: files.former(file),
             own: files.own(file),
             device: files.device(file).unwrap_or(0),
-            is_impatient: false,
+            must_not_wait: false,
             reported: false,
             used: now,
         });
@@ -128,8 +128,8 @@ impl Worker {
         codec.block.clear();
         codec.block.extend_from_slice(self.proactor.bytes(chunk.payload()));
         codec.plain.resize(chunk.head.length as usize, 0);
-        let (former, own) = (received.former.clone(), received.own.clone());
-        Some(Decode { file, former, own, codec, offset: chunk.head.offset, result: Ok(()) })
+        let (baseline, own) = (received.baseline.clone(), received.own.clone());
+        Some(Decode { file, baseline, own, codec, offset: chunk.head.offset, result: Ok(()) })
     }
 
     pub(super) fn delta_decoded(&mut self, decode: Box<Decode>) {
@@ -137,28 +137,28 @@ impl Worker {
         if let Some(request @ Request { lane, chunk, .. }) = self.decoding.queue.finished(file) {
             match result {
                 Ok(()) => {
-                    self.checksums.forget(chunk.buffer);
+                    self.checksums.invalidate(chunk.buffer);
                     let data = layout::data(chunk.buffer, codec.plain.len() as u32);
                     self.proactor.bytes_mut(data).copy_from_slice(&codec.plain);
                     self.chunk_decoded(lane, chunk);
                 }
                 Err(DecodeError::Early) if self.may_wait(request) => {}
-                Err(DecodeError::Early) => self.chunk_lacks(lane, chunk, Lack::Parts),
+                Err(DecodeError::Early) => self.chunk_undecodable(lane, chunk, Lack::Parts),
                 Err(error) => {
                     self.log_undecodable(file, chunk.head.offset, &error);
                     self.delta_failed(lane, chunk, &error);
                 }
             }
-            self.go_on_receiving(lane);
+            self.resume_receiving(lane);
         }
         self.decoding.codec = Some(codec);
     }
 
     /// The baseline of a delta is missing or has changed.
     pub(super) fn delta_failed(&mut self, lane: LaneId, chunk: IncomingChunk, error: &DecodeError) {
-        self.figures.add(Counter::DeltaChunksUnmade, 1);
+        self.stats.add(Counter::DeltaChunksUnmade, 1);
         let is_missing = matches!(error, DecodeError::BaselineMissing(_));
-        self.chunk_lacks(lane, chunk, if is_missing { Lack::Baseline } else { Lack::Changed });
+        self.chunk_undecodable(lane, chunk, if is_missing { Lack::Baseline } else { Lack::Changed });
     }
 
     fn log_undecodable(&mut self, file: FileId, offset: u64, error: &DecodeError) {
@@ -172,9 +172,9 @@ impl Worker {
     /// Lets a chunk wait for the pages of its file that it repeats, if it may.
     fn may_wait(&mut self, request: Request<IncomingChunk>) -> bool {
         let Some(received) = self.decoding.files.get_mut(&request.file) else { return false };
-        received.is_impatient = received.is_impatient || !self.waiting.admit(request, self.now);
-        self.figures.add(Counter::DeltaChunksUnmade, u64::from(received.is_impatient));
-        !received.is_impatient
+        received.must_not_wait = received.must_not_wait || !self.deferred.admit(request, self.now);
+        self.stats.add(Counter::DeltaChunksUnmade, u64::from(received.must_not_wait));
+        !received.must_not_wait
     }
 
     /// Releases the baselines of files that are idle or were removed from the table.

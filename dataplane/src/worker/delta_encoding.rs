@@ -27,7 +27,7 @@ pub(super) struct DeltaEncoding {
 }
 
 struct Sent {
-    against: Option<Arc<Against>>,
+    baseline: Option<Arc<Against>>,
     /// None while a thread has it.
     search: Option<Search>,
     device: u64,
@@ -46,11 +46,11 @@ struct Codec {
 /// The self-contained work of encoding one chunk.
 pub(super) struct Encode {
     file: FileId,
-    against: Arc<Against>,
+    baseline: Arc<Against>,
     search: Search,
     codec: Codec,
     offset: u64,
-    ways: Ways,
+    options: Ways,
     result: Option<Encoded>,
     took: Duration,
 }
@@ -58,7 +58,8 @@ pub(super) struct Encode {
 impl Encode {
     pub(super) fn run(&mut self) {
         let (since, Codec { encoder, plain, block, .. }) = (Instant::now(), &mut self.codec);
-        self.result = self.search.encode((&self.against, encoder), (self.offset, plain), self.ways, block);
+        self.result =
+            self.search.encode((&self.baseline, encoder), (self.offset, plain), self.options, block);
         self.took = since.elapsed();
     }
 }
@@ -73,7 +74,7 @@ impl DeltaEncoding {
     }
 
     /// Frees the least recently used windows until that of `file` fits.
-    fn make_room(&mut self, file: FileId) {
+    fn evict_windows(&mut self, file: FileId) {
         let needed = self.window_bytes as usize / 8 * 9;
         let window = |sent: &Sent| sent.search.as_ref().map_or(0, |search| search.ground.memory_bytes());
         loop {
@@ -91,7 +92,7 @@ impl DeltaEncoding {
 
 impl Sent {
     fn has_baseline(&self) -> bool {
-        self.against.as_ref().is_some_and(|against| against.is_of_use())
+        self.baseline.as_ref().is_some_and(|baseline| baseline.is_of_use())
     }
 }
 
@@ -108,14 +109,14 @@ impl Worker {
             sent.used = now;
             return sent.has_baseline();
         }
-        let against = files.against(file);
-        let source = against.as_ref().and_then(|_| files.own(file));
+        let baseline = files.against(file);
+        let source = baseline.as_ref().and_then(|_| files.own(file));
         // The search starts afresh: its position is meaningless in another baseline.
         let search = Some(Search::new(self.encoding.window_bytes, source));
         let sent =
-            Sent { against, search, device: files.device(file).unwrap_or(0), looked_up: now, used: now };
+            Sent { baseline, search, device: files.device(file).unwrap_or(0), looked_up: now, used: now };
         let has_baseline = sent.has_baseline();
-        if let Some(old) = self.encoding.files.insert(file, sent).filter(|old| old.against.is_some()) {
+        if let Some(old) = self.encoding.files.insert(file, sent).filter(|old| old.baseline.is_some()) {
             self.io.close(old.device, old, now);
         }
         has_baseline
@@ -143,17 +144,18 @@ impl Worker {
     }
 
     fn prepare_encode(&mut self, &Request { lane, file, chunk }: &Request<OutgoingChunk>) -> Option<Encode> {
-        let mut ways = self.coding.delta_ways(self.link_of(lane), self.lanes.get(lane)?.features);
+        let mut options =
+            self.compressor.delta_options(self.path_estimate(lane), self.lanes.get(lane)?.features);
         let encoding = &mut self.encoding;
-        if encoding.files.get(&file).filter(|sent| sent.has_baseline())?.against.as_ref()?.needs_window() {
-            encoding.make_room(file);
+        if encoding.files.get(&file).filter(|sent| sent.has_baseline())?.baseline.as_ref()?.needs_window() {
+            encoding.evict_windows(file);
         }
         let searches = encoding.files.values().filter_map(|sent| sent.search.as_ref());
         let repeating = searches.filter(|search| search.has_repeats()).count();
         let sent = encoding.files.get_mut(&file)?;
-        let (against, search) = (sent.against.clone()?, sent.search.take()?);
-        ways.repeats &= search.has_repeats() || repeating < REPEATING_MAX;
-        let limits = self.coding.limits;
+        let (baseline, search) = (sent.baseline.clone()?, sent.search.take()?);
+        options.repeats &= search.has_repeats() || repeating < REPEATING_MAX;
+        let limits = self.compressor.limits;
         let mut codec =
             encoding.codec.take().filter(|codec| codec.limits == limits).unwrap_or_else(|| Codec {
                 limits,
@@ -167,11 +169,11 @@ impl Worker {
             .extend_from_slice(self.proactor.bytes(layout::data(chunk.buffer, chunk.head.length as u32)));
         Some(Encode {
             file,
-            against,
+            baseline,
             search,
             codec,
             offset: chunk.head.offset,
-            ways,
+            options,
             result: None,
             took: Duration::ZERO,
         })
@@ -187,7 +189,8 @@ impl Worker {
             if let Some(encoded) = result {
                 self.scratch[HEAD_BYTES..][..encoded.length].copy_from_slice(&codec.block[..encoded.length]);
                 if encoded.codec == BlockCodec::Archive {
-                    self.coding.unpacked_bytes = self.coding.unpacked_bytes.saturating_add(codec.plain.len());
+                    self.compressor.unpacked_bytes =
+                        self.compressor.unpacked_bytes.saturating_add(codec.plain.len());
                 }
             }
             self.send_data(request.lane, request.chunk, result, took);
@@ -208,10 +211,10 @@ impl Worker {
 
     /// Sends no more deltas of a file, because the receiver cannot decode them.
     pub(super) fn stop_deltas(&mut self, file: FileId) {
-        let Some(against) = self.node.files.against(file) else { return };
-        against.give_up();
-        self.node.kept.distrust(&against);
-        self.io.close(self.node.files.device(file).unwrap_or(0), against, self.now);
+        let Some(baseline) = self.node.files.against(file) else { return };
+        baseline.give_up();
+        self.node.kept.distrust(&baseline);
+        self.io.close(self.node.files.device(file).unwrap_or(0), baseline, self.now);
     }
 
     /// Releases the baselines of files that are idle or were removed from the table.
@@ -221,7 +224,7 @@ impl Worker {
             sent.search.is_some()
                 && (now.saturating_duration_since(sent.used) > UNUSED_MAX || !files.knows(*file))
         };
-        for (_, sent) in self.encoding.files.extract_if(is_unused).filter(|(_, sent)| sent.against.is_some())
+        for (_, sent) in self.encoding.files.extract_if(is_unused).filter(|(_, sent)| sent.baseline.is_some())
         {
             self.io.close(sent.device, sent, now);
         }

@@ -9,7 +9,7 @@ use dwcp_hde::{Baseline, Dictionary, Known};
 use dwcp_sys::proactor::Span;
 
 use super::Worker;
-use super::coding::Coded;
+use super::coding::Compressed;
 use super::transmit::PACK_START;
 use crate::dictionaries::{Holder, PACK_BYTES_MAX};
 use crate::node::Node;
@@ -24,10 +24,10 @@ impl Worker {
         &mut self,
         id: LaneId,
         (pack, was_sent): (&Arc<Vec<u8>>, bool),
-        coded: Option<Coded>,
-    ) -> Option<Coded> {
+        coded: Option<Compressed>,
+    ) -> Option<Compressed> {
         let holder = self.lanes.get(id).and_then(|lane| lane.holder);
-        let (Some(holder), Some(interval)) = (holder, self.coding.dictionary_interval()) else {
+        let (Some(holder), Some(interval)) = (holder, self.compressor.dictionary_interval()) else {
             return coded;
         };
         if pack.len() > PACK_BYTES_MAX {
@@ -40,7 +40,7 @@ impl Worker {
         }
         let Some(suited) = self.node.dictionaries.suited(holder, pack, interval) else { return coded };
         let second = &mut self.scratch[SECOND_START..];
-        let Some(shorter) = self.coding.encode_with(suited.learned.prepared(), pack, second) else {
+        let Some(shorter) = self.compressor.encode_with(suited.learned.prepared(), pack, second) else {
             return coded;
         };
         let saved = coded.map_or(pack.len(), |coded| coded.length).saturating_sub(shorter.length);
@@ -59,7 +59,7 @@ impl Worker {
     }
 
     /// Handles a dictionary from the peer, or its confirmation of one of ours.
-    pub(super) fn hear_dictionary(&mut self, id: LaneId, payload: Span) {
+    pub(super) fn handle_dictionary(&mut self, id: LaneId, payload: Span) {
         let Some(holder) = self.lanes.get(id).and_then(|lane| lane.holder) else { return };
         let given = match GivenDictionary::decode(self.proactor.bytes(payload)) {
             Ok(given) => given,
@@ -79,7 +79,7 @@ impl Worker {
     }
 
     /// The dictionaries that packs on a lane may reference.
-    pub(super) fn given_on(&self, id: LaneId) -> PeerDictionaries {
+    pub(super) fn peer_dictionaries(&self, id: LaneId) -> PeerDictionaries {
         let holder = self.lanes.get(id).and_then(|lane| lane.holder);
         PeerDictionaries { node: Arc::clone(&self.node), holder, found: OnceCell::new() }
     }

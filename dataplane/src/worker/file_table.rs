@@ -30,12 +30,12 @@ pub(super) struct Entry {
     former: Option<Arc<FileBaseline>>,
     against: Option<Arc<Against>>,
     /// The message of a write that failed for lack of space.
-    lack: Option<Box<str>>,
+    no_space_error: Option<Box<str>>,
 }
 
 impl Entry {
     fn new(file: Arc<OpenFile>) -> Self {
-        Self { file, path: Box::default(), former: None, against: None, lack: None }
+        Self { file, path: Box::default(), former: None, against: None, no_space_error: None }
     }
 }
 
@@ -70,7 +70,7 @@ impl FileTable {
     /// [removed](Self::remove).
     pub fn set_against(&self, id: FileId, against: Arc<Against>) {
         let mut state = self.lock();
-        let Some(file) = state.entries.get(&whole(id).0.0).map(|entry| Arc::clone(&entry.file)) else {
+        let Some(file) = state.entries.get(&split_id(id).0.0).map(|entry| Arc::clone(&entry.file)) else {
             return;
         };
         let replaced = state.entries.insert(id.0, Entry { against: Some(against), ..Entry::new(file) });
@@ -85,13 +85,13 @@ impl FileTable {
 
     /// The file that a received file or stream will replace, and that its deltas refer to.
     pub fn former(&self, id: FileId) -> Option<Arc<FileBaseline>> {
-        self.lock().entries.get(&whole(id).0.0)?.former.clone()
+        self.lock().entries.get(&split_id(id).0.0)?.former.clone()
     }
 
     /// The file itself, whose pages its deltas may repeat; none for a part of a stream.
     pub fn own(&self, id: FileId) -> Option<Arc<OwnedFd>> {
         let state = self.lock();
-        state.entries.get(&id.0).filter(|_| whole(id).0 == id).map(|entry| Arc::clone(&entry.file.fd))
+        state.entries.get(&id.0).filter(|_| split_id(id).0 == id).map(|entry| Arc::clone(&entry.file.fd))
     }
 
     /// The name of the file for messages.
@@ -105,12 +105,12 @@ impl FileTable {
 
     /// The message of a write to the file that failed for lack of space.
     pub fn lacks_room(&self, id: FileId) -> Option<Box<str>> {
-        self.lock().entries.get(&id.0)?.lack.clone()
+        self.lock().entries.get(&id.0)?.no_space_error.clone()
     }
 
-    pub(super) fn note_lack(&self, id: FileId, text: &str) {
+    pub(super) fn set_no_space_error(&self, id: FileId, text: &str) {
         if let Some(entry) = self.lock().entries.get_mut(&id.0) {
-            entry.lack = Some(text.into());
+            entry.no_space_error = Some(text.into());
         }
     }
 
@@ -120,7 +120,7 @@ impl FileTable {
 
     /// The device number of the file's file system, while the file or its stream is in the table.
     pub(super) fn device(&self, id: FileId) -> Option<u64> {
-        self.lock().entries.get(&whole(id).0.0).map(|entry| entry.file.device)
+        self.lock().entries.get(&split_id(id).0.0).map(|entry| entry.file.device)
     }
 
     /// Whether the file, or the stream that it is a part of, is still in the table.
@@ -156,7 +156,7 @@ pub fn part_of(file: FileId, part: StreamPart) -> FileId {
 }
 
 /// Splits an ID into the open file and the object's offset in it.
-pub(super) fn whole(file: FileId) -> (FileId, u64) {
+pub(super) fn split_id(file: FileId) -> (FileId, u64) {
     let start = StreamPart::new(file.0 >> FILE_BITS).map_or(0, StreamPart::start);
     (FileId(file.0 & ((1 << FILE_BITS) - 1)), start)
 }

@@ -17,10 +17,10 @@ use dwcp_sys::proactor::{Backend, Errno, Handle, Span, read_cached};
 
 use super::Worker;
 use super::file_ops::{Extent, Medium, OpenFile, WriteError};
-use super::file_table::whole;
+use super::file_table::split_id;
 use super::io_threads::{Operation, Outcome, ThreadId};
 use super::layout;
-use super::timing::Over;
+use super::timing::Stage;
 use super::token::Token;
 use crate::tree::Proof;
 
@@ -64,7 +64,7 @@ impl Worker {
         digest: Digest,
     ) {
         let (object, offset, length) = chunk;
-        let (id, start) = whole(object);
+        let (id, start) = split_id(object);
         let object_size = digest.object_size;
         let Some(file) = self.acquire_file(id) else {
             return self.engine_input(Input::Read { task, result: Err(Code::Io) });
@@ -77,7 +77,7 @@ impl Worker {
         }
         self.file_tasks
             .insert(task, FileTask { file: id, length, offset, buffer, object_size, proof, hash: [0; 32] });
-        self.timing.reads(buffer);
+        self.tracer.reads(buffer);
         let (span, offset) = (layout::data(buffer, length), start + offset);
         match file.medium {
             Medium::Memory => {
@@ -112,11 +112,11 @@ impl Worker {
         self.release_file(chunk.file);
         let result = match result {
             Ok(count) if count == chunk.length => {
-                self.timing.over(chunk.buffer, Over::Read);
+                self.tracer.end_stage(chunk.buffer, Stage::Read);
                 let data = layout::data(chunk.buffer, chunk.length);
-                self.checksums.forget(chunk.buffer);
+                self.checksums.invalidate(chunk.buffer);
                 let hash = self.hash_chunk(chunk.proof, data, (chunk.offset, chunk.object_size));
-                self.timing.over(chunk.buffer, Over::HashRead);
+                self.tracer.end_stage(chunk.buffer, Stage::HashRead);
                 Ok(hash)
             }
             // The file is shorter than it was when it was scanned.
@@ -135,18 +135,18 @@ impl Worker {
         digest: Digest,
     ) {
         let (object, offset, length) = chunk;
-        let (id, object_start) = whole(object);
+        let (id, object_start) = split_id(object);
         let object_size = digest.object_size;
         let Some(file) = self.acquire_file(id) else {
             return self.engine_input(Input::Written { task, result: Err(Code::Io), text: CLOSED });
         };
         let (proof, data) = (file.proof, (source == Source::File).then(|| layout::data(buffer, length)));
-        self.timing.over(buffer, Over::Place);
+        self.tracer.end_stage(buffer, Stage::Place);
         let hash = match data {
             Some(data) => self.hash_chunk(proof, data, (offset, object_size)),
             None => proof.of_chunk(&ZERO_CHUNK[..length as usize], offset, object_size),
         };
-        self.timing.over(buffer, Over::HashWritten);
+        self.tracer.end_stage(buffer, Stage::HashWritten);
         self.file_tasks.insert(task, FileTask { file: id, length, offset, buffer, object_size, proof, hash });
         let extent = Extent { object_start, offset, length };
         if file.medium == Medium::Memory {
@@ -166,14 +166,14 @@ impl Worker {
         self.release_file(chunk.file);
         let (code, text) = match result {
             Ok(()) => {
-                self.timing.over(chunk.buffer, Over::Write);
+                self.tracer.end_stage(chunk.buffer, Stage::Write);
                 return self.engine_input(Input::Written { task, result: Ok(chunk.hash), text: "" });
             }
             Err(WriteError::Closed) => (Code::Io, CLOSED.to_owned()),
             Err(WriteError::System(errno @ (Errno::ENOSPC | Errno::EDQUOT))) => {
                 let path = self.node.files.path(chunk.file);
                 let text = format!("{path}: {}: free up space at the receiver", errno.desc());
-                self.node.files.note_lack(chunk.file, &text);
+                self.node.files.set_no_space_error(chunk.file, &text);
                 (Code::NoSpace, text)
             }
             Err(WriteError::System(errno)) => (Code::Io, format!("writing at the receiver failed: {errno}")),
@@ -227,7 +227,7 @@ impl Worker {
 
     /// Removes a file that the engine is done with. The thread of a stream's job removes the file of its parts.
     pub(super) fn close_file(&mut self, id: FileId) {
-        if whole(id).0 != id {
+        if split_id(id).0 != id {
             return;
         }
         if let Some(entry) = self.node.files.take(id) {

@@ -25,7 +25,7 @@ impl Grant {
 
 impl Worker {
     /// Records the exports that a peer's job is about to use. If access is denied, opening its tree fails later.
-    pub(super) fn note_grant(&mut self, job: JobKey, access: Access, paths: Vec<Vec<u8>>) {
+    pub(super) fn record_grant(&mut self, job: JobKey, access: Access, paths: Vec<Vec<u8>>) {
         let directories = self.node.plan().directories(&self.node.peer_name(job.peer), &paths, access);
         if let Ok(directories) = directories {
             self.grants.insert(job, Grant { access, paths, directories });

@@ -71,13 +71,13 @@ impl Worker {
                 let request = self.incoming_request(*job, *attempt, *options, &[&offered.destination]);
                 self.start_incoming(*job, request);
             }
-            Output::Finish { job } => self.report.incoming.finishing(*job),
+            Output::Finish { job } => self.control.incoming.finishing(*job),
             Output::Progress { job, state, counts, .. } if is_incoming(job) => {
-                self.report.incoming_progress(*job, *state, *counts, self.now);
+                self.control.incoming_progress(*job, *state, *counts, self.now);
             }
             Output::Ended { job, outcome, counts, text, .. } if is_incoming(job) => {
-                self.report.incoming.end(*job, *outcome, *counts, text, self.now);
-                self.report.send_incoming_ends();
+                self.control.incoming.end(*job, *outcome, *counts, text, self.now);
+                self.control.send_incoming_ends();
             }
             _ => {}
         }
@@ -102,7 +102,7 @@ impl Worker {
     fn start_incoming(&mut self, job: JobKey, request: Request) {
         // A draining node postpones every new job, and the peer retries for a day. None of those attempts does anything.
         if self.node.plan().admit_job().is_ok() {
-            self.report.incoming.start(job, request, self.now);
+            self.control.incoming.start(job, request, self.now);
         }
     }
 }

@@ -5,9 +5,9 @@ use dwcp_abi::wire::FrameHeader;
 use dwcp_engine::{BufferId as Large, Congestion, LaneId, PeerId};
 use dwcp_sys::proactor::{BufferId, Handle};
 
-use super::pace::Seen;
+use super::pace::TcpCounters;
 use crate::dictionaries::Holder;
-use crate::door::Life;
+use crate::door::Incarnation;
 use crate::identity::Fingerprint;
 use crate::record::{Opener, Sealer};
 
@@ -62,7 +62,7 @@ pub(super) struct Lane {
     /// Sends small frames.
     pub(super) outbound: BufferId,
     pub(super) keys: Option<Keys>,
-    pub(super) reception: Reception,
+    pub(super) reception: ReceiveState,
     pub(super) receiving: bool,
     pub(super) sending: Option<Sending>,
     pub(super) closing: bool,
@@ -71,17 +71,17 @@ pub(super) struct Lane {
     /// When bytes last arrived.
     pub(super) last_received: Instant,
     pub(super) last_used: Instant,
-    pub(super) why: String,
+    pub(super) close_reason: String,
     /// Its pacing rate in bytes per second; `None` means unpaced.
     pub(super) pacing: Option<u64>,
     /// Measurements for which the lane keeps its share of the rate limit; 0 if it is idle.
     pub(super) shares: u8,
     /// Whether the socket's unsent data is limited.
-    pub(super) short: bool,
+    pub(super) limits_unsent: bool,
     /// The congestion control that was last selected; `chosen` is when.
     pub(super) congestion: Congestion,
     pub(super) chosen: Instant,
-    pub(super) seen: Seen,
+    pub(super) tcp_counters: TcpCounters,
     /// Its socket's TCP_USER_TIMEOUT.
     pub(super) user_timeout: Duration,
     /// Whether the lane uses a queue pair.
@@ -93,12 +93,12 @@ pub(super) struct Lane {
     /// The configured address that was dialled; `None` if the peer dialled.
     pub(super) dialled: Option<String>,
     /// The peer's incarnation. Holding it shows the connector that this process still has a lane.
-    pub(super) life: Life,
+    pub(super) incarnation: Incarnation,
 }
 
 /// How corruption of a task is detected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Guard {
+pub(super) enum Integrity {
     /// The CRC-32C in its header.
     Checksum,
     /// The authentication tags of its TLS records, which make a checksum redundant.
@@ -106,8 +106,8 @@ pub(super) enum Guard {
 }
 
 impl Lane {
-    pub(super) fn guard(&self) -> Guard {
-        if self.keys.is_some() { Guard::Tags } else { Guard::Checksum }
+    pub(super) fn integrity(&self) -> Integrity {
+        if self.keys.is_some() { Integrity::Tags } else { Integrity::Checksum }
     }
 }
 
@@ -125,13 +125,13 @@ pub(super) struct Keys {
 
 /// What the lane's next plaintext bytes are.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Reception {
+pub(super) enum ReceiveState {
     /// A frame header, of which `have` bytes have arrived.
     Header { have: u32 },
     /// A small frame's payload.
     Small { header: FrameHeader, have: u32 },
     /// Paused until the task gets a buffer.
-    Starving { header: FrameHeader },
+    AwaitingBuffer { header: FrameHeader },
     /// A task's payload.
     Task { header: FrameHeader, buffer: Large, have: u32 },
     /// Paused while a delta is decoded, or waits for the pages that it repeats.
@@ -146,7 +146,7 @@ pub(super) struct Sending {
     pub(super) staging: Option<BufferId>,
     pub(super) since: Instant,
     /// When the peer last acknowledged part of it.
-    pub(super) moved: Instant,
+    pub(super) last_progress: Instant,
 }
 
 impl Lane {
@@ -156,12 +156,12 @@ impl Lane {
     }
 
     /// Whether the peer has started a frame and not sent all of it.
-    pub(super) fn is_owed(&self) -> bool {
+    pub(super) fn is_mid_frame(&self) -> bool {
         match self.reception {
-            Reception::Header { have } => have > 0,
-            Reception::Small { .. } | Reception::Task { .. } => true,
+            ReceiveState::Header { have } => have > 0,
+            ReceiveState::Small { .. } | ReceiveState::Task { .. } => true,
             // The lane is waiting for this side.
-            Reception::Starving { .. } | Reception::Decoding => false,
+            ReceiveState::AwaitingBuffer { .. } | ReceiveState::Decoding => false,
         }
     }
 }

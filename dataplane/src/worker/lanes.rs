@@ -9,10 +9,10 @@ use dwcp_sys::proactor::{BufferId, Handle};
 use dwcp_sys::socket::{Keepalive, set_keepalive, set_user_timeout};
 
 use super::Worker;
-use super::lane::{Keys, Lane, Reception};
-use super::pace::Seen;
+use super::lane::{Keys, Lane, ReceiveState};
+use super::pace::TcpCounters;
 use super::receive::CIPHER;
-use super::staying::may_make_way;
+use super::staying::is_replaceable;
 use crate::dictionaries::Holder;
 use crate::door::{Direction, LaneReady};
 use crate::plan::{Peer, Plan};
@@ -25,7 +25,7 @@ const EARLY_CLOSE: Duration = Duration::from_secs(1);
 /// Replaces [`IDLE_MAX`] for a TCP lane that RDMA could replace.
 const FALLBACK_IDLE_MAX: Duration = Duration::from_secs(1);
 /// A connection is dead if sent bytes stay unacknowledged for this long (RFC 5482).
-pub(super) const CONNECTION_DEAD: Duration = Duration::from_secs(25);
+pub(super) const USER_TIMEOUT: Duration = Duration::from_secs(25);
 
 impl Worker {
     /// Takes over a lane from the connector.
@@ -35,11 +35,11 @@ impl Worker {
             Ok(keys) => keys,
             Err(error) => {
                 tracing::error!(%error, "a lane's keys are unusable");
-                return self.keeper(|keeper| keeper.down(&peer_name));
+                return self.with_lane_pool(|keeper| keeper.down(&peer_name));
             }
         };
-        let Some((id, inbound, outbound)) = self.place_for_lane(&ready) else {
-            let should_warn = self.keeper(|keeper| {
+        let Some((id, inbound, outbound)) = self.allocate_lane(&ready) else {
+            let should_warn = self.with_lane_pool(|keeper| {
                 keeper.down(&peer_name);
                 keeper.refused(&peer_name, self.now)
             });
@@ -59,12 +59,12 @@ impl Worker {
             Err(error) => {
                 if rdma {
                     let why = format!("a worker cannot use the queue pair: {error}");
-                    self.node.rdma.broke(&peer_name, &why, self.now);
+                    self.node.rdma.record_failure(&peer_name, &why, self.now);
                 }
                 tracing::error!(%error, "cannot register a lane's socket");
                 self.free_lanes.push(id);
                 self.free_small.extend([inbound, outbound]);
-                return self.keeper(|keeper| keeper.down(&peer_name));
+                return self.with_lane_pool(|keeper| keeper.down(&peer_name));
             }
         };
         self.watch_connection(socket);
@@ -74,7 +74,7 @@ impl Worker {
             Direction::Dialled => self.node.plan().peer(&peer_name).map(|peer| peer.address.clone()),
             Direction::Accepted => None,
         };
-        let life = ready.life.number();
+        let incarnation = ready.incarnation.number();
         let takes_dictionaries = ready.features & FEATURE_DICTIONARIES != 0;
         let lane = Lane {
             peer,
@@ -84,49 +84,49 @@ impl Worker {
             inbound,
             outbound,
             keys,
-            reception: Reception::Header { have: 0 },
+            reception: ReceiveState::Header { have: 0 },
             receiving: false,
             sending: None,
             closing: false,
             began: self.now,
             last_received: self.now,
             last_used: self.now,
-            why: String::new(),
+            close_reason: String::new(),
             pacing: None,
             shares: 0,
-            short: false,
+            limits_unsent: false,
             congestion: Congestion::Bbr,
             chosen: self.now,
-            seen: Seen::default(),
-            user_timeout: CONNECTION_DEAD,
+            tcp_counters: TcpCounters::default(),
+            user_timeout: USER_TIMEOUT,
             rdma,
             features: ready.features,
-            holder: takes_dictionaries.then(|| Holder::new(ready.fingerprint, life)),
+            holder: takes_dictionaries.then(|| Holder::new(ready.fingerprint, incarnation)),
             dialled,
-            life: ready.life,
+            incarnation: ready.incarnation,
         };
         self.lanes.insert(id, lane);
-        self.figures.add(Counter::LanesOpened, 1);
+        self.stats.add(Counter::LanesOpened, 1);
         let end = match ready.direction {
             Direction::Dialled => LaneEnd::Dialled,
             Direction::Accepted => LaneEnd::Accepted,
         };
-        self.node.greeted(peer, ready.features);
+        self.node.set_peer_features(peer, ready.features);
         self.refuse_unsupported_jobs(peer);
         let accepts_urgent = ready.features & dwcp_abi::wire::hello::FEATURE_URGENT != 0;
         self.engine_input(Input::Greeted { peer, accepts_urgent });
         self.expect_lane(peer);
-        self.engine_input(Input::LaneUp { lane: id, peer, instance: life, end });
+        self.engine_input(Input::LaneUp { lane: id, peer, instance: incarnation, end });
         if ready.features & FEATURE_DEFERRAL != 0 {
             self.engine_input(Input::TakesDeferrals { lane: id });
         }
         self.receive_more(id);
-        self.see_first(id);
+        self.take_first_sample(id);
         // The handshake has measured the RTT, which determines the number of lanes.
         let span = self.pace_peer(peer);
         self.next_pace = self.next_pace.min(self.now + span);
         let lanes = self.lanes_of(peer);
-        self.report.lane_up(&peer_name.0, lanes, encrypted);
+        self.control.lane_up(&peer_name.0, lanes, encrypted);
         tracing::debug!(peer = %shown(&peer_name.0), lane = id.0, remote = %ready.remote, encrypted, rdma, "lane up");
     }
 
@@ -135,16 +135,16 @@ impl Worker {
         let Some(fd) = self.proactor.fd(socket) else { return };
         let keepalive =
             Keepalive { idle: Duration::from_secs(10), interval: Duration::from_secs(5), probes: 3 };
-        let set = set_keepalive(&fd, keepalive).and_then(|()| set_user_timeout(&fd, CONNECTION_DEAD));
+        let set = set_keepalive(&fd, keepalive).and_then(|()| set_user_timeout(&fd, USER_TIMEOUT));
         if let Err(error) = set {
             tracing::debug!(%error, "cannot set a lane's keepalive and user timeout");
         }
     }
 
-    fn place_for_lane(&mut self, ready: &LaneReady) -> Option<(LaneId, BufferId, BufferId)> {
+    fn allocate_lane(&mut self, ready: &LaneReady) -> Option<(LaneId, BufferId, BufferId)> {
         let may = match ready.direction {
             Direction::Dialled => true,
-            Direction::Accepted => may_open(self.lanes_of_life(ready), self.free_lanes.len()),
+            Direction::Accepted => may_open(self.lanes_of_incarnation(ready), self.free_lanes.len()),
         };
         if !may || self.free_small.len() < 2 {
             return None;
@@ -154,9 +154,12 @@ impl Worker {
 
     /// Counts the lanes to the same incarnation of a peer. Those of an older one are about to be closed and must not
     /// block it.
-    fn lanes_of_life(&self, ready: &LaneReady) -> usize {
-        let (peer, life) = (self.node.peer_id(&ready.peer), ready.life.number());
-        self.lanes.values().filter(|lane| lane.peer == peer && lane.life.number() == life).count()
+    fn lanes_of_incarnation(&self, ready: &LaneReady) -> usize {
+        let (peer, incarnation) = (self.node.peer_id(&ready.peer), ready.incarnation.number());
+        self.lanes
+            .values()
+            .filter(|lane| lane.peer == peer && lane.incarnation.number() == incarnation)
+            .count()
     }
 
     pub(super) fn lanes_of(&self, peer: dwcp_engine::PeerId) -> u16 {
@@ -164,8 +167,8 @@ impl Worker {
     }
 
     /// Resends the lane count of each peer if control may have missed it.
-    pub(super) fn repeat_lanes(&mut self) {
-        if !self.report.lanes_untold {
+    pub(super) fn resend_lane_counts(&mut self) {
+        if !self.control.needs_lane_resync {
             return;
         }
         let plan = self.node.plan();
@@ -173,12 +176,12 @@ impl Worker {
             let id = self.node.peer_id(&peer.name);
             let encrypted = self.lanes.values().any(|lane| lane.peer == id && lane.keys.is_some());
             let lanes = self.lanes_of(id);
-            if !self.report.lanes_stand(&peer.name.0, lanes, encrypted) {
+            if !self.control.lane_count(&peer.name.0, lanes, encrypted) {
                 // Retry at the next housekeeping.
                 return;
             }
         }
-        self.report.lanes_untold = false;
+        self.control.needs_lane_resync = false;
     }
 
     /// Starts closing a lane. Nothing more is sent or received, and the engine gets `LaneDown` after the last
@@ -189,27 +192,27 @@ impl Worker {
             lane.closing = true;
             // A clean close is not reported as a problem, unless the lane had just opened.
             if code != Code::Ok || self.now.saturating_duration_since(lane.began) < EARLY_CLOSE {
-                lane.why.push_str(why);
+                lane.close_reason.push_str(why);
             }
             let (socket, peer, rdma) = (lane.socket, lane.peer, lane.rdma);
             if code != Code::Ok {
-                self.figures.add(Counter::LanesLost, 1);
+                self.stats.add(Counter::LanesLost, 1);
                 tracing::warn!(lane = id.0, code = ?code, why, rdma, "lane lost");
             }
             if rdma {
-                self.judge_pair(socket, peer, code, why);
+                self.record_rdma_result(socket, peer, code, why);
             }
             self.proactor.remove(socket);
             self.encoding.queue.forget_lane(id);
             self.decoding.queue.forget_lane(id);
-            self.waiting.forget_lane(id);
+            self.deferred.forget_lane(id);
             self.engine_input(Input::LaneClosing { lane: id });
         }
         self.finish_closing(id);
     }
 
     /// The peer has closed or reset a lane. On a retired lane, this side has asked for that.
-    pub(super) fn peer_left(&mut self, id: LaneId, code: Code, why: &str) {
+    pub(super) fn peer_closed(&mut self, id: LaneId, code: Code, why: &str) {
         if self.engine.is_retired(id) {
             tracing::debug!(lane = id.0, "lane retired");
             return self.lose_lane(id, Code::Ok, "");
@@ -217,23 +220,23 @@ impl Worker {
         let is_new = |lane: &&Lane| self.now.saturating_duration_since(lane.began) < EARLY_CLOSE;
         if let Some(lane) = self.lanes.get(id).filter(is_new).filter(|lane| lane.dialled.is_some()) {
             let name = self.node.peer_name(lane.peer);
-            self.keeper(|keeper| keeper.refused(&name, self.now));
+            self.with_lane_pool(|keeper| keeper.refused(&name, self.now));
         }
         self.engine_input(Input::PeerLeft { lane: id });
         self.lose_lane(id, code, why);
     }
 
     /// Records the end of an RDMA lane as a success or failure of RDMA to its peer.
-    fn judge_pair(&mut self, socket: Handle, peer: dwcp_engine::PeerId, code: Code, why: &str) {
+    fn record_rdma_result(&mut self, socket: Handle, peer: dwcp_engine::PeerId, code: Code, why: &str) {
         let name = self.node.peer_name(peer);
         match self.proactor.pair_trouble(socket) {
-            Some(error) => self.node.rdma.broke(&name, error, self.now),
-            None if code == Code::Ok => return self.node.rdma.worked(&name),
+            Some(error) => self.node.rdma.record_failure(&name, error, self.now),
+            None if code == Code::Ok => return self.node.rdma.record_success(&name),
             // The peer went away, which is not a failure of RDMA.
             None if code == Code::Io => return,
-            None => self.node.rdma.broke(&name, why, self.now),
+            None => self.node.rdma.record_failure(&name, why, self.now),
         }
-        self.figures.add(Counter::RdmaLanesLost, 1);
+        self.stats.add(Counter::RdmaLanesLost, 1);
     }
 
     /// Releases a closing lane once it has no operation in progress.
@@ -242,19 +245,19 @@ impl Worker {
             return;
         }
         let Some(lane) = self.lanes.remove(id) else { return };
-        self.timing.forget_lane(id);
+        self.tracer.forget_lane(id);
         self.free_small.extend([lane.inbound, lane.outbound]);
         self.free_lanes.push(id);
         let name = self.node.peer_name(lane.peer);
         let lifetime = self.now.saturating_duration_since(lane.began);
-        self.keeper(|keeper| {
+        self.with_lane_pool(|keeper| {
             keeper.down(&name);
             if lifetime >= EARLY_CLOSE {
-                keeper.left(&name, self.now);
+                keeper.slot_freed(&name, self.now);
             }
         });
         let lanes = self.lanes_of(lane.peer);
-        self.report.lane_down(&name.0, lanes, lane.keys.is_some(), lifetime, &lane.why);
+        self.control.lane_down(&name.0, lanes, lane.keys.is_some(), lifetime, &lane.close_reason);
         self.engine_input(Input::LaneDown { lane: id });
     }
 
@@ -279,8 +282,8 @@ impl Worker {
     }
 
     /// Closes lanes on a read, write or idle timeout.
-    pub(super) fn watch_lanes(&mut self) {
-        self.follow_plan();
+    pub(super) fn check_lane_timeouts(&mut self) {
+        self.apply_config();
         let plan = self.node.plan();
         // The connector may have established a lane under the previous configuration.
         self.review_lanes(&plan);
@@ -290,9 +293,9 @@ impl Worker {
         for (id, lane) in self.lanes.iter().filter(|(_, lane)| !lane.closing) {
             let since = |instant| self.now.saturating_duration_since(instant);
             let Some(peer) = plan.peer(&self.node.peer_name(lane.peer)) else { continue };
-            if lane.is_owed() && since(lane.last_received) > read_timeout {
+            if lane.is_mid_frame() && since(lane.last_received) > read_timeout {
                 late.push((id, Code::Timeout, "the peer stopped in the middle of a frame"));
-            } else if lane.sending.is_some_and(|sending| since(sending.moved) > write_timeout) {
+            } else if lane.sending.is_some_and(|sending| since(sending.last_progress) > write_timeout) {
                 late.push((id, Code::Timeout, "the peer is not reading"));
             } else if since(lane.last_used) > self.idle_max(lane, peer) && lane.sending.is_none() {
                 late.push((id, Code::Ok, "nothing to do"));
@@ -309,9 +312,9 @@ impl Worker {
     /// The idle timeout. It is short for a lane that uses TCP only because RDMA failed.
     fn idle_max(&self, lane: &Lane, peer: &Peer) -> Duration {
         let is_fallback = !lane.rdma
-            && may_make_way(lane.dialled.is_some(), peer.stay_connected)
+            && is_replaceable(lane.dialled.is_some(), peer.stay_connected)
             && self.now.saturating_duration_since(lane.last_used) > FALLBACK_IDLE_MAX
-            && self.node.rdma.is_due(&peer.name, self.now);
+            && self.node.rdma.is_retry_due(&peer.name, self.now);
         if is_fallback { FALLBACK_IDLE_MAX } else { IDLE_MAX }
     }
 
@@ -322,8 +325,8 @@ impl Worker {
         }
     }
 
-    pub(super) fn keeper<T>(&self, act: impl FnOnce(&mut crate::keeper::Keeper) -> T) -> T {
-        act(&mut self.node.keeper.lock().unwrap_or_else(std::sync::PoisonError::into_inner))
+    pub(super) fn with_lane_pool<T>(&self, act: impl FnOnce(&mut crate::keeper::LanePool) -> T) -> T {
+        act(&mut self.node.lane_pool.lock().unwrap_or_else(std::sync::PoisonError::into_inner))
     }
 }
 

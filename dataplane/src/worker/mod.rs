@@ -47,10 +47,10 @@ pub use file_table::{FileTable, part_of};
 use files::{FileTask, Handles};
 use lane::{Lane, Lanes};
 pub use pace::UNSENT_BYTES;
-use report::Report;
+use report::ControlChannel;
 use token::Token;
 
-use crate::door::DoorHandle;
+use crate::door::ConnectorHandle;
 use crate::jobs::SendTree;
 use crate::node::{Inbox, Node};
 use crate::plan::Plan;
@@ -113,7 +113,7 @@ fn hint(error: &OpenError) -> &'static str {
 /// The state of one worker's thread.
 pub(crate) struct Worker {
     node: Arc<Node>,
-    door: DoorHandle,
+    connector: ConnectorHandle,
     index: u16,
     proactor: Proactor,
     engine: Engine,
@@ -124,7 +124,7 @@ pub(crate) struct Worker {
     /// Large buffers for packs and ciphertext: one for each task that the engine allows in flight.
     staging: Vec<BufferId>,
     /// Buffers of acknowledged packs, for reuse.
-    rooms: Vec<Vec<u8>>,
+    pack_buffers: Vec<Vec<u8>>,
     file_tasks: HashMap<TaskId, FileTask>,
     handles: Handles,
     io: io_threads::IoThreads,
@@ -138,25 +138,25 @@ pub(crate) struct Worker {
     /// Failure messages, for the job's final report.
     failures: HashMap<JobKey, Vec<String>>,
     checksums: checksums::Checksums,
-    coding: coding::Coding,
+    compressor: coding::Compressor,
     encoding: delta_encoding::DeltaEncoding,
     decoding: delta_decoding::DeltaDecoding,
-    waiting: waiting::Waiting,
+    deferred: waiting::DeferredChunks,
     /// The estimate of the path to each peer.
-    links: HashMap<PeerId, coding::Link>,
+    path_estimates: HashMap<PeerId, coding::PathEstimate>,
     /// Bytes exchanged with each peer since the last liveness signal to the engine.
     moved: HashMap<PeerId, u64>,
-    figures: WorkerFigures,
-    timing: timing::Timing,
-    report: Report,
+    stats: WorkerFigures,
+    tracer: timing::LatencyTracer,
+    control: ControlChannel,
     scratch: Vec<u8>,
     completions: Vec<Completion>,
     clock: Clock,
     now: Instant,
-    next_chores: Instant,
+    next_housekeeping: Instant,
     next_pace: Instant,
     /// Generation of the applied configuration; 0 before the first.
-    plan_generation: u64,
+    config_generation: u64,
     stopping: bool,
 }
 
@@ -193,10 +193,10 @@ impl Clock {
 pub fn start(
     config: WorkerConfig,
     node: &Arc<Node>,
-    door: DoorHandle,
+    connector: ConnectorHandle,
     link: &WorkerLink,
 ) -> Result<(WorkerUp, JoinHandle<()>), WorkerError> {
-    let report = Report::new(link)?;
+    let report = ControlChannel::new(link)?;
     let node = Arc::clone(node);
     let cpus = allowed_cores()?.into_iter().collect();
     let (ready, is_ready) = crossbeam_channel::bounded(1);
@@ -208,9 +208,9 @@ pub fn start(
                 false
             }
         });
-        match Worker::new(config, node, door, report, cpus) {
+        match Worker::new(config, node, connector, report, cpus) {
             Ok(mut worker) => {
-                worker.figures.set(Counter::Core, pinned.map_or(0, |core| core as u64 + 1));
+                worker.stats.set(Counter::Core, pinned.map_or(0, |core| core as u64 + 1));
                 let features = worker.proactor.features().clone();
                 // The starting thread waits for this, so the send cannot fail.
                 drop(ready.send(Ok(WorkerUp { features, core: pinned })));
@@ -227,8 +227,8 @@ impl Worker {
     fn new(
         config: WorkerConfig,
         node: Arc<Node>,
-        door: DoorHandle,
-        report: Report,
+        connector: ConnectorHandle,
+        control: ControlChannel,
         cpus: Vec<usize>,
     ) -> Result<Self, WorkerError> {
         let large_count =
@@ -265,12 +265,12 @@ impl Worker {
         });
         let (sender, inbox) = unbounded();
         node.add_worker(sender, proactor.waker());
-        report.listen(&mut proactor)?;
+        control.listen(&mut proactor)?;
         let now = Instant::now();
         let free_small = proactor.small().collect();
         Ok(Self {
             node,
-            door,
+            connector,
             index: config.worker,
             engine,
             inbox,
@@ -278,7 +278,7 @@ impl Worker {
             free_lanes: (0..u32::from(config.lanes_max)).rev().map(LaneId).collect(),
             free_small,
             staging: staging.to_vec(),
-            rooms: Vec::new(),
+            pack_buffers: Vec::new(),
             file_tasks: HashMap::new(),
             handles: Handles::default(),
             io: io_threads::IoThreads::new(config.worker, cpus, proactor.waker()),
@@ -288,22 +288,22 @@ impl Worker {
             grants: HashMap::new(),
             failures: HashMap::new(),
             checksums: checksums::Checksums::new(large.len()),
-            coding: coding::Coding::new(&Plan::default().transport, config.workers),
+            compressor: coding::Compressor::new(&Plan::default().transport, config.workers),
             encoding: delta_encoding::DeltaEncoding::new(config.workers),
             decoding: delta_decoding::DeltaDecoding::new(),
-            waiting: waiting::Waiting::new(receive.len()),
-            links: HashMap::new(),
+            deferred: waiting::DeferredChunks::new(receive.len()),
+            path_estimates: HashMap::new(),
             moved: HashMap::new(),
-            figures: WorkerFigures::default(),
-            timing: timing::Timing::default(),
-            report,
+            stats: WorkerFigures::default(),
+            tracer: timing::LatencyTracer::default(),
+            control,
             scratch: vec![0; SCRATCH_BYTES],
             completions: Vec::with_capacity(256),
             clock: Clock { start: now },
             now,
-            next_chores: now,
+            next_housekeeping: now,
             next_pace: now,
-            plan_generation: 0,
+            config_generation: 0,
             stopping: false,
             proactor,
         })
@@ -316,14 +316,14 @@ impl Worker {
 
     /// Applies a new configuration's codecs, rates, lane counts and exports. A job waits for an unreachable peer for
     /// the connect timeout.
-    fn follow_plan(&mut self) {
-        if self.node.plan_generation() == self.plan_generation {
+    fn apply_config(&mut self) {
+        if self.node.config_generation() == self.config_generation {
             return;
         }
         let plan = self.node.plan();
-        self.plan_generation = plan.generation;
+        self.config_generation = plan.generation;
         let transport = &plan.transport;
-        self.coding = coding::Coding::new(transport, self.node.worker_count());
+        self.compressor = coding::Compressor::new(transport, self.node.worker_count());
         // Set the rates in this iteration, before anything more is sent.
         self.next_pace = self.now;
         self.engine_input(Input::Settings {
@@ -335,22 +335,22 @@ impl Worker {
         self.review_lanes(&plan);
     }
 
-    fn level_figures(&mut self) {
+    fn update_gauges(&mut self) {
         let (send, receive) = self.engine.buffers_free();
         let counters = self.proactor.counters();
-        self.figures.set(Counter::Lanes, self.lanes.values().filter(|lane| !lane.closing).count() as u64);
+        self.stats.set(Counter::Lanes, self.lanes.values().filter(|lane| !lane.closing).count() as u64);
         let is_rdma = |lane: &&Lane| lane.rdma && !lane.closing;
-        self.figures.set(Counter::RdmaLanes, self.lanes.values().filter(is_rdma).count() as u64);
-        self.figures.set(Counter::JobsActive, self.engine.jobs() as u64);
-        self.figures.set(Counter::JobsOfPeers, self.engine.jobs_of_peers() as u64);
-        self.figures.set(Counter::BuffersFree, (send + receive + self.staging.len()) as u64);
+        self.stats.set(Counter::RdmaLanes, self.lanes.values().filter(is_rdma).count() as u64);
+        self.stats.set(Counter::JobsActive, self.engine.jobs() as u64);
+        self.stats.set(Counter::JobsOfPeers, self.engine.jobs_of_peers() as u64);
+        self.stats.set(Counter::BuffersFree, (send + receive + self.staging.len()) as u64);
         let errors = self.engine.troubles();
-        self.figures.set(Counter::ChunksResent, errors.tasks_resent);
-        self.figures.set(Counter::BytesResent, errors.bytes_resent);
-        self.figures.set(Counter::IntegrityFailures, errors.refused);
-        self.figures.set(Counter::Completions, counters.completions);
-        self.figures.set(Counter::Submissions, counters.submissions);
-        self.figures.set(Counter::QueueFull, counters.queue_full);
+        self.stats.set(Counter::ChunksResent, errors.tasks_resent);
+        self.stats.set(Counter::BytesResent, errors.bytes_resent);
+        self.stats.set(Counter::IntegrityFailures, errors.refused);
+        self.stats.set(Counter::Completions, counters.completions);
+        self.stats.set(Counter::Submissions, counters.submissions);
+        self.stats.set(Counter::QueueFull, counters.queue_full);
     }
 }
 

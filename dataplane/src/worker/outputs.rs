@@ -19,25 +19,25 @@ use crate::tree::{AskedNames, Filters, Options};
 impl Worker {
     /// Dispatches up to `outputs_max` outputs. It stops after compressing a chunk or two, so that they are sent before
     /// more are compressed. Returns true if outputs may remain.
-    pub(super) fn carry_out(&mut self, outputs_max: usize) -> bool {
-        let compressed_max = self.figures.value(Counter::CompressBytesIn) + u64::from(CHUNK_BYTES);
+    pub(super) fn dispatch_outputs(&mut self, outputs_max: usize) -> bool {
+        let compressed_max = self.stats.value(Counter::CompressBytesIn) + u64::from(CHUNK_BYTES);
         for _ in 0..outputs_max {
             let Some(output) = self.engine.poll_output() else { return false };
-            self.carry_out_one(output);
-            if self.figures.value(Counter::CompressBytesIn) >= compressed_max {
+            self.dispatch_output(output);
+            if self.stats.value(Counter::CompressBytesIn) >= compressed_max {
                 break;
             }
         }
         true
     }
 
-    fn carry_out_one(&mut self, output: Output) {
+    fn dispatch_output(&mut self, output: Output) {
         self.track_incoming(&output);
         match output {
             Output::WantLanes { peer, lanes } => self.want_lanes(peer, lanes),
             Output::SendOutbox { lane } => self.send_outbox(lane),
             Output::SendChunk { lane, job, flags, sequence, buffer, file, head } => {
-                self.figures.add(Counter::PlainBytesSent, head.length);
+                self.stats.add(Counter::PlainBytesSent, head.length);
                 self.send_chunk(lane, (job, flags, sequence), (buffer, file), head);
             }
             Output::SendPack { lane, job, flags, sequence, pack, head } => {
@@ -46,7 +46,7 @@ impl Worker {
             Output::Receive { lane, buffer } => self.receive_into(lane, buffer),
             Output::CloseLane { lane, code, text } => {
                 if code == Code::Protocol {
-                    self.figures.add(Counter::ProtocolErrors, 1);
+                    self.stats.add(Counter::ProtocolErrors, 1);
                 }
                 self.lose_lane(lane, code, text);
             }
@@ -54,17 +54,17 @@ impl Worker {
                 self.read_chunk(task, (file, offset, length), source, buffer, digest);
             }
             Output::Write { task, file, offset, length, source, buffer, digest } => {
-                self.figures.add(Counter::PlainBytesReceived, u64::from(length));
+                self.stats.add(Counter::PlainBytesReceived, u64::from(length));
                 self.write_chunk(task, (file, offset, length), source, buffer, digest);
             }
             Output::OpenScanner { job, attempt, asked, options } => {
                 self.open_scanner((job, attempt), asked, options);
             }
             Output::Fill { job } => {
-                let compare = self.compares(job.peer);
-                self.order_scan(job, |room| ScanOrder::Fill { room, compare });
+                let compare = self.compares_files(job.peer);
+                self.command_scanner(job, |room| ScanOrder::Fill { room, compare });
             }
-            Output::FillFinals { job } => self.order_scan(job, ScanOrder::Finals),
+            Output::FillFinals { job } => self.command_scanner(job, ScanOrder::Finals),
             Output::DropPack { pack } => self.drop_pack(pack),
             Output::Prepare { job, object, file, baseline } => {
                 if let Some(tree) = self.send_trees.get(&job) {
@@ -83,11 +83,11 @@ impl Worker {
             }
             Output::SendPlain { file } => self.stop_deltas(file),
             Output::CheckSource { job, object, digest, .. } => {
-                self.order_scan(job, |_| ScanOrder::Check { object, digest });
+                self.command_scanner(job, |_| ScanOrder::Check { object, digest });
             }
             Output::CloseFile { job, object, file, keep } => {
                 self.close_file(file);
-                self.figures.add(Counter::ObjectsSent, 1);
+                self.stats.add(Counter::ObjectsSent, 1);
                 if let Some(tree) = self.send_trees.get(&job) {
                     tree.order(ScanOrder::Forget { object, keep });
                 }
@@ -110,17 +110,19 @@ impl Worker {
                 self.unpack(task, (job, attempt, early), layout::data(buffer, length));
             }
             Output::Commit { job, object, digest, verify } => {
-                self.order_store(job, ReceiveOrder::Commit { object, digest, verify });
+                self.command_receiver(job, ReceiveOrder::Commit { object, digest, verify });
             }
-            Output::Sign { job, object, seed } => self.order_store(job, ReceiveOrder::Sign { object, seed }),
+            Output::Sign { job, object, seed } => {
+                self.command_receiver(job, ReceiveOrder::Sign { object, seed })
+            }
             Output::Discard { job, object, text, left_out } => {
-                self.order_store(job, ReceiveOrder::Discard { object, text, left_out });
+                self.command_receiver(job, ReceiveOrder::Discard { object, text, left_out });
             }
-            Output::Finish { job } => self.order_store(job, ReceiveOrder::Finish),
+            Output::Finish { job } => self.command_receiver(job, ReceiveOrder::Finish),
             Output::CloseReceiver { job, leftovers } => self.close_receiver(job, leftovers),
             Output::Progress { job, .. } | Output::Ended { job, .. } if job.owner == Owner::Remote => {}
             Output::Progress { job, attempt, state, scanned, lanes, counts } => {
-                self.report.progress(job.id, attempt, state, scanned, lanes, counts);
+                self.control.progress(job.id, attempt, state, scanned, lanes, counts);
             }
             Output::Ended { job, attempt, outcome, lanes, counts, elapsed_ns, text, changes } => {
                 // If all lanes belong to other workers, the peer's own, vaguer refusal comes first.
@@ -132,7 +134,7 @@ impl Worker {
                 if !matches!(outcome, Outcome::Interrupted | Outcome::Postponed | Outcome::NoSpace) {
                     self.node.streamers.forget(job.id);
                 }
-                self.report.finished(job.id, attempt, outcome, lanes, counts, elapsed_ns, (&text, &changes));
+                self.control.finished(job.id, attempt, outcome, lanes, counts, elapsed_ns, (&text, &changes));
             }
             Output::Tell { worker, tell } => self.node.post(worker, Inbox::Tell { worker: self.index, tell }),
         }
@@ -146,8 +148,8 @@ impl Worker {
             Outcome::Interrupted if paused => return,
             Outcome::Partial | Outcome::Failed | Outcome::Interrupted => Counter::JobsFailed,
         };
-        self.figures.add(counter, 1);
-        self.figures.add(Counter::Requests, 1);
+        self.stats.add(counter, 1);
+        self.stats.add(Counter::Requests, 1);
     }
 
     fn want_lanes(&mut self, peer: PeerId, lanes: u16) {
@@ -155,10 +157,10 @@ impl Worker {
         let now = self.now;
         // A peer without an address opens the lanes itself. That is an error only while it has none.
         let has_no_address = self.node.plan().peer(&name).is_some_and(|peer| peer.address.is_empty());
-        if lanes > 0 && has_no_address && self.keeper(|keeper| keeper.lanes(&name).0) > 0 {
+        if lanes > 0 && has_no_address && self.with_lane_pool(|keeper| keeper.lanes(&name).0) > 0 {
             return;
         }
-        let lanes = self.keeper(|keeper| keeper.want(&name, self.index, lanes, now));
+        let lanes = self.with_lane_pool(|keeper| keeper.want(&name, self.index, lanes, now));
         self.dial(&name, lanes);
     }
 
@@ -168,9 +170,9 @@ impl Worker {
             return;
         }
         let order = DialOrder { peer: peer.clone(), lanes, token: 0, purpose: Purpose::Jobs };
-        if self.door.dial(order).is_err() {
+        if self.connector.dial(order).is_err() {
             for _ in 0..lanes {
-                self.keeper(|keeper| keeper.failed(peer, self.now));
+                self.with_lane_pool(|keeper| keeper.failed(peer, self.now));
             }
         }
     }
@@ -178,7 +180,7 @@ impl Worker {
     fn open_scanner(&mut self, (job, attempt): (JobKey, u32), asked: Option<Asked>, tree: TreeOptions) {
         if let Some(asked) = &asked {
             let paths = strings(&asked.sources).filter_map(Result::ok).map(<[u8]>::to_vec);
-            self.note_grant(job, Access::Read, paths.collect());
+            self.record_grant(job, Access::Read, paths.collect());
         }
         self.note_location(job, Access::Read, tree.has(TreeOptions::STREAM));
         let wanted = match (asked, self.local.get(&job)) {
@@ -201,8 +203,8 @@ impl Worker {
         }
     }
 
-    fn order_scan(&mut self, job: JobKey, order: impl FnOnce(Vec<u8>) -> ScanOrder) {
-        let room = self.rooms.pop().unwrap_or_default();
+    fn command_scanner(&mut self, job: JobKey, order: impl FnOnce(Vec<u8>) -> ScanOrder) {
+        let room = self.pack_buffers.pop().unwrap_or_default();
         if let Some(tree) = self.send_trees.get(&job) {
             tree.order(order(room));
         }
@@ -211,16 +213,17 @@ impl Worker {
     /// Whether the job's thread compares large files before announcing them, and computes deltas of small ones. The
     /// path must be slow enough for a single core to keep up. For a peer without an estimate, this relies on what it
     /// was sent before.
-    fn compares(&self, peer: PeerId) -> bool {
-        self.node.plan().transport.deltas && self.links.get(&peer).is_none_or(|link| link.differences_pay(1))
+    fn compares_files(&self, peer: PeerId) -> bool {
+        self.node.plan().transport.deltas
+            && self.path_estimates.get(&peer).is_none_or(|link| link.delta_is_worthwhile(1))
     }
 
     fn drop_pack(&mut self, pack: PackId) {
         // Reuse the buffer, because faulting in new memory costs more than filling the pack.
         if let Some(room) = self.node.packs.remove(pack)
-            && self.rooms.len() < PACKS_MAX as usize
+            && self.pack_buffers.len() < PACKS_MAX as usize
         {
-            self.rooms.push(room);
+            self.pack_buffers.push(room);
         }
     }
 
@@ -232,7 +235,7 @@ impl Worker {
         options: Options,
     ) {
         if let Some(offered) = &offered {
-            self.note_grant(job, Access::Write, vec![offered.destination.clone()]);
+            self.record_grant(job, Access::Write, vec![offered.destination.clone()]);
         }
         self.note_location(job, Access::Write, options.stream);
         let wanted = match (&offered, self.local.get(&job)) {
@@ -275,13 +278,13 @@ impl Worker {
     }
 
     fn unpack(&mut self, task: TaskId, (job, attempt, early): (JobKey, u32, bool), span: Span) {
-        let pack = ArrivedPack { bytes: self.proactor.share(span), checksum: self.checksums.known(span) };
+        let pack = ArrivedPack { bytes: self.proactor.share(span), checksum: self.checksums.cached(span) };
         let (order, now) = (ReceiveOrder::Unpack { worker: self.index, task, attempt, pack }, self.now);
         match self.node.receive_trees.unpack(job, order, early.then_some(now)) {
             Taken::Yes => {}
             // The job has ended, and its final message gives the outcome.
-            Taken::NoJob => self.hear_tree(nothing_unpacked(task)),
-            Taken::NoRoom => self.hear_tree(TreeReply::Unclaimed { task }),
+            Taken::NoJob => self.handle_tree_reply(nothing_unpacked(task)),
+            Taken::NoRoom => self.handle_tree_reply(TreeReply::Unclaimed { task }),
         }
     }
 
@@ -295,13 +298,13 @@ impl Worker {
     }
 
     /// Releases early packs whose job did not start in time.
-    pub(super) fn give_up_early_packs(&mut self) {
+    pub(super) fn expire_early_packs(&mut self) {
         for (worker, task) in self.node.receive_trees.take_late(self.now) {
             self.node.post(worker, Inbox::Tree { serial: 0, reply: TreeReply::Unclaimed { task } });
         }
     }
 
-    fn order_store(&mut self, job: JobKey, order: ReceiveOrder) {
+    fn command_receiver(&mut self, job: JobKey, order: ReceiveOrder) {
         if let Some(orders) = self.node.receive_trees.get(job) {
             // If the thread has exited, it has already reported why.
             drop(orders.send(order));
@@ -320,7 +323,7 @@ impl Worker {
     /// Handles a reply from a job's thread. Replies from a closed tree are dropped.
     pub(super) fn tree_reply(&mut self, serial: u64, reply: TreeReply) {
         if let TreeReply::Finished { job, changes, .. } = &reply {
-            self.report.incoming_tree_finished(*job, changes, self.now);
+            self.control.incoming_tree_finished(*job, changes, self.now);
         }
         let current = match &reply {
             TreeReply::ScannerOpened { job, .. }
@@ -340,7 +343,7 @@ impl Worker {
             TreeReply::Unpacked { .. } | TreeReply::Unclaimed { .. } => Some(serial),
         };
         if current == Some(serial) {
-            return self.hear_tree(reply);
+            return self.handle_tree_reply(reply);
         }
         if let TreeReply::Filled { objects, .. } = reply {
             for object in objects {
@@ -349,7 +352,7 @@ impl Worker {
         }
     }
 
-    fn hear_tree(&mut self, reply: TreeReply) {
+    fn handle_tree_reply(&mut self, reply: TreeReply) {
         match reply {
             TreeReply::ScannerOpened { job, result } => {
                 let result = result.as_ref().map(|_| ()).map_err(|(code, text)| (*code, text.as_str()));
@@ -360,7 +363,7 @@ impl Worker {
                 let lines = self.failures.entry(job).or_default();
                 lines.extend(failures.into_iter().filter(|line| !line.is_empty()));
                 lines.truncate(FAILURE_LINES_MAX);
-                let pack = self.keep_pack(pack);
+                let pack = self.store_pack(pack);
                 self.engine_input(Input::Filled { job, pack, entries, bytes, objects, failures: count, end });
             }
             TreeReply::Offers { job, offers } => self.engine_input(Input::Offers { job, offers }),
@@ -368,7 +371,7 @@ impl Worker {
                 self.engine_input(Input::Wanted { job, question, missing, held });
             }
             TreeReply::FinalsFilled { job, pack, entries, end } => {
-                let pack = self.keep_pack(pack);
+                let pack = self.store_pack(pack);
                 self.engine_input(Input::FinalsFilled { job, pack, entries, end });
             }
             TreeReply::Prepared { job, object, whole } => {
@@ -392,13 +395,13 @@ impl Worker {
             }
             TreeReply::Unpacked { task, entries, bytes, opened, failures, fatal } => {
                 let fatal = fatal.as_ref().map(|(code, text)| (*code, text.as_str()));
-                self.figures.add(Counter::PlainBytesReceived, bytes);
+                self.stats.add(Counter::PlainBytesReceived, bytes);
                 self.engine_input(Input::Unpacked { task, entries, bytes, opened, failures, fatal });
             }
             TreeReply::Unclaimed { task } => self.engine_input(Input::Unclaimed { task }),
             TreeReply::Placed { job, placed } => self.engine_input(Input::Placed { job, placed }),
             TreeReply::Committed { job, object, result } => {
-                self.figures.add(Counter::ObjectsReceived, u64::from(result.is_ok()));
+                self.stats.add(Counter::ObjectsReceived, u64::from(result.is_ok()));
                 let result = result.as_ref().map(|_| ()).map_err(|(code, text)| (*code, text.as_str()));
                 self.engine_input(Input::Committed { job, object, result });
             }
@@ -410,7 +413,7 @@ impl Worker {
         }
     }
 
-    fn keep_pack(&self, pack: Vec<u8>) -> PackId {
+    fn store_pack(&self, pack: Vec<u8>) -> PackId {
         self.node.packs.insert(pack)
     }
 }

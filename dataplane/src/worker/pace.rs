@@ -10,9 +10,9 @@ use dwcp_sys::socket::{
 };
 
 use super::Worker;
-use super::coding::Link;
-use super::lanes::CONNECTION_DEAD;
-use crate::paths::{Measured, Terms};
+use super::coding::PathEstimate;
+use super::lanes::USER_TIMEOUT;
+use crate::paths::{Measurement, PathLimits};
 
 /// Measurement interval while there are no lanes.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
@@ -33,7 +33,7 @@ const ALIVE_BYTES: u64 = 16 * 1024;
 
 /// The last sample of a lane's TCP counters.
 #[derive(Debug, Default, Clone, Copy)]
-pub(super) struct Seen {
+pub(super) struct TcpCounters {
     arrived_bytes: u64,
     sent_bytes: u64,
     resent_bytes: u64,
@@ -43,7 +43,7 @@ pub(super) struct Seen {
     buffer_us: u64,
 }
 
-impl Seen {
+impl TcpCounters {
     fn of(info: &TcpFigures) -> Self {
         Self {
             arrived_bytes: info.arrived_bytes(),
@@ -59,8 +59,8 @@ impl Seen {
 
 /// TCP_USER_TIMEOUT also ends a connection whose peer advertises a zero window (tcp(7)). While the peer's window is the
 /// limit, `transport.write_timeout` applies; otherwise a dead link is detected sooner.
-fn user_timeout(before: &Seen, now: &Seen, write_timeout: Duration) -> Duration {
-    if now.receiver_us > before.receiver_us { write_timeout.max(CONNECTION_DEAD) } else { CONNECTION_DEAD }
+fn user_timeout(before: &TcpCounters, now: &TcpCounters, write_timeout: Duration) -> Duration {
+    if now.receiver_us > before.receiver_us { write_timeout.max(USER_TIMEOUT) } else { USER_TIMEOUT }
 }
 
 /// The fraction of its rate that a lane cannot use in the next RTT even if its window doubles, because it is new or has
@@ -74,19 +74,21 @@ fn spare_thousandths(info: &TcpFigures, rate_bytes_per_s: u64) -> u32 {
 impl Worker {
     /// Handles an idle lane that starts sending. Rates are redivided shortly after, once the other lanes have started
     /// too.
-    pub(super) fn wakes(&mut self, id: LaneId) {
+    pub(super) fn lane_woke(&mut self, id: LaneId) {
         let Some(lane) = self.lanes.get(id).filter(|lane| lane.shares == 0) else { return };
         // On a short path, only a configured limit is divided.
-        if lane.pacing.is_some() || self.links.get(&lane.peer).is_some_and(|link| link.is_long) {
+        if lane.pacing.is_some()
+            || self.path_estimates.get(&lane.peer).is_some_and(|estimate| estimate.is_long)
+        {
             self.next_pace = self.next_pace.min(self.now + START_DELAY);
         }
     }
 
     /// Handles a lane that has sent its last task. Its share goes to the lanes that still send, because the job waits
     /// for the slowest. If none does, the job is app-limited and there is nothing to divide.
-    pub(super) fn runs_dry(&mut self, peer: PeerId) {
+    pub(super) fn lane_drained(&mut self, peer: PeerId) {
         let is_ending = !self.engine.has_more_for(peer)
-            && self.links.get(&peer).is_some_and(|link| link.is_long)
+            && self.path_estimates.get(&peer).is_some_and(|estimate| estimate.is_long)
             && self.lanes.values().any(|lane| lane.peer == peer && lane.sending.is_some());
         if is_ending {
             self.next_pace = self.next_pace.min(self.now + FINISH_DELAY);
@@ -112,25 +114,26 @@ impl Worker {
             self.engine_input(Input::Alive { peer });
         }
         let name = self.node.peer_name(peer);
-        let limits = self.node.plan().terms(&name);
+        let limits = self.node.plan().path_limits(&name);
         let mut paths = self.node.paths.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         paths.set_fairness(peer, self.node.plan().transport.fairness);
         let decision = paths.report(peer, self.index, &measured, &limits, self.now);
         drop(paths);
-        if let Some(known) = &decision.known {
+        if let Some(known) = &decision.status {
             let congestion = self.congestion_in_use(peer);
-            self.report.path(&known.figures(&name.0, congestion.as_bytes()));
+            self.control.path(&known.to_event(&name.0, congestion.as_bytes()));
         }
-        let carried = decision.carried_bytes_per_s.into_iter().chain(limits.total).chain(limits.peer).min();
-        self.tell_rate(peer, &limits, (decision.found_bytes_per_s, measured.rtt_min_ns));
-        let bytes_per_s = decision.rates(false).of(true).filter(|_| limits.have_ceiling());
+        let carried = decision.peak_bytes_per_s.into_iter().chain(limits.total).chain(limits.peer).min();
+        self.report_path_rate(peer, &limits, (decision.bottleneck_bytes_per_s, measured.rtt_min_ns));
+        let bytes_per_s = decision.rates(false).of(true).filter(|_| limits.has_rate_limit());
         self.engine_input(Input::LaneRate { peer, bytes_per_s });
         let at_home = self.engine.sends_at_home(peer);
         let limit_bytes_per_s =
-            decision.found_bytes_per_s.into_iter().chain(limits.total).chain(limits.peer).min();
-        let link = Link { is_long: decision.is_long, bytes_per_s: carried, limit_bytes_per_s, at_home };
-        self.links.insert(peer, link);
-        let pay = self.node.plan().transport.deltas && link.differences_pay(self.node.worker_count());
+            decision.bottleneck_bytes_per_s.into_iter().chain(limits.total).chain(limits.peer).min();
+        let estimate =
+            PathEstimate { is_long: decision.is_long, bytes_per_s: carried, limit_bytes_per_s, at_home };
+        self.path_estimates.insert(peer, estimate);
+        let pay = self.node.plan().transport.deltas && estimate.delta_is_worthwhile(self.node.worker_count());
         self.engine_input(Input::Deltas { peer, pay });
         if let Some(lanes) = decision.lanes {
             let window_bytes = if self.node.takes_ahead(peer) { decision.window_bytes } else { 0 };
@@ -147,19 +150,24 @@ impl Worker {
             if is_chosen {
                 self.choose_congestion(id, &decision);
             }
-            self.shorten(id, decision.is_long || limits.have_ceiling() || are_several);
+            self.limit_unsent(id, decision.is_long || limits.has_rate_limit() || are_several);
         }
-        if let Some(decided) = &decision.decided {
+        if let Some(decided) = &decision.change {
             // Query the kernel, because it may have refused the selected algorithm.
             let congestion = if is_chosen { self.congestion_in_use(peer) } else { String::new() };
-            self.report.decision(&decided.event(&name.0, &congestion));
+            self.control.decision(&decided.event(&name.0, &congestion));
         }
-        let span = Duration::from_nanos(decision.span_ns);
-        if limits.have_ceiling() { span.min(LIMITED_INTERVAL) } else { span }
+        let span = Duration::from_nanos(decision.interval_ns);
+        if limits.has_rate_limit() { span.min(LIMITED_INTERVAL) } else { span }
     }
 
     /// Gives the engine the path's RTT and the total rate for a peer, as configured or measured.
-    fn tell_rate(&mut self, peer: PeerId, limits: &Terms, (found, round_trip): (Option<u64>, u64)) {
+    fn report_path_rate(
+        &mut self,
+        peer: PeerId,
+        limits: &PathLimits,
+        (found, round_trip): (Option<u64>, u64),
+    ) {
         let allowed = found.into_iter().chain(limits.total).chain(limits.peer).min();
         // With a per-lane limit, a few lanes cannot reach the total.
         let bytes_per_s = allowed.filter(|&all| limits.lane.is_none_or(|lane| lane >= all));
@@ -169,8 +177,8 @@ impl Worker {
     /// On this worker's first lane to a peer, gives the engine the configured rate before it assigns tasks.
     pub(super) fn expect_lane(&mut self, peer: PeerId) {
         if self.lanes.values().filter(|lane| lane.peer == peer).count() == 1 {
-            let limits = self.node.plan().terms(&self.node.peer_name(peer));
-            self.tell_rate(peer, &limits, (None, 0));
+            let limits = self.node.plan().path_limits(&self.node.peer_name(peer));
+            self.report_path_rate(peer, &limits, (None, 0));
         }
     }
 
@@ -182,26 +190,26 @@ impl Worker {
     }
 
     /// Takes a lane's first sample, so that the handshake is excluded from measurements.
-    pub(super) fn see_first(&mut self, id: LaneId) {
+    pub(super) fn take_first_sample(&mut self, id: LaneId) {
         let Some(lane) = self.lanes.get_mut(id) else { return };
         let info = self.proactor.fd(lane.socket).and_then(|fd| tcp_figures(&fd).ok());
-        lane.seen = info.as_ref().map_or(Seen::default(), Seen::of);
+        lane.tcp_counters = info.as_ref().map_or(TcpCounters::default(), TcpCounters::of);
     }
 
     /// Returns the measurement of a peer's lanes, and the bytes received on them.
-    fn measure(&mut self, peer: PeerId) -> (Measured, u64) {
+    fn measure(&mut self, peer: PeerId) -> (Measurement, u64) {
         let write_timeout = Duration::from_millis(u64::from(self.node.plan().transport.write_timeout_ms));
         let mut received = 0;
-        let mut measured = Measured::default();
+        let mut measured = Measurement::default();
         let (mut weighted, mut weight) = (0u128, 0u128);
         for lane in self.lanes.values_mut().filter(|lane| lane.peer == peer && !lane.closing) {
             let Some(fd) = self.proactor.fd(lane.socket) else { continue };
             // Ignore a dead socket here; the lane's next operation reports the error.
             let Ok(info) = tcp_figures(&fd) else { continue };
-            let (before, mut seen) = (lane.seen, Seen::of(&info));
+            let (before, mut seen) = (lane.tcp_counters, TcpCounters::of(&info));
             // During a sequence gap the acknowledged count stalls and then jumps, so keep the estimate monotonic.
             seen.arrived_bytes = seen.arrived_bytes.max(before.arrived_bytes);
-            lane.seen = seen;
+            lane.tcp_counters = seen;
             let timeout = user_timeout(&before, &seen, write_timeout);
             if std::mem::replace(&mut lane.user_timeout, timeout) != timeout
                 && let Err(error) = set_user_timeout(&fd, timeout)
@@ -224,7 +232,7 @@ impl Worker {
             if delivered > 0
                 && let Some(sending) = &mut lane.sending
             {
-                sending.moved = self.now;
+                sending.last_progress = self.now;
             }
             if info.rtt_min_us != u32::MAX && info.rtt_min_us > 0 {
                 let rtt_min_ns = u64::from(info.rtt_min_us) * 1000;
@@ -235,28 +243,27 @@ impl Worker {
             let is_busy = (info.unsent_bytes > 0 || lane.sending.is_some()) && !lane.rdma;
             let has_work = is_busy || lane.sending.is_some();
             lane.shares = if has_work { SHARES } else { lane.shares.saturating_sub(1) };
-            measured.standing += 1;
+            measured.established += 1;
             measured.sharing += u16::from(lane.shares > 0);
             if is_busy {
                 measured.busy += 1;
-                measured.spare_thousandths +=
-                    lane.pacing.map_or(0, |rate| spare_thousandths(&info, rate));
+                measured.spare_thousandths += lane.pacing.map_or(0, |rate| spare_thousandths(&info, rate));
                 let lane_weight = u128::from(delivered) + 1;
                 weighted += u128::from(info.rtt_us) * 1000 * lane_weight;
                 weight += lane_weight;
             }
         }
         measured.rtt_ns = (weighted / weight.max(1)) as u64;
-        measured.rationed = self.engine.waits_for_rates(peer);
+        measured.job_limited = self.engine.waits_for_rates(peer);
         (measured, received)
     }
 
     /// Limits a socket's unsent bytes. On a long or rate-limited path this keeps small frames from queueing, and keeps
     /// one lane from holding the last chunks of an object. With several lanes, queued data leaves the CPU cache and is
     /// sent by whichever core handles the ACKs, which halves the speed of four lanes over loopback.
-    fn shorten(&mut self, id: LaneId, wanted: bool) {
+    fn limit_unsent(&mut self, id: LaneId, wanted: bool) {
         let Some(lane) = self.lanes.get_mut(id) else { return };
-        if std::mem::replace(&mut lane.short, wanted) == wanted {
+        if std::mem::replace(&mut lane.limits_unsent, wanted) == wanted {
             return;
         }
         let Some(fd) = self.proactor.fd(lane.socket) else { return };
@@ -297,12 +304,12 @@ mod tests {
         let _unread = listener.accept().unwrap();
         let write_timeout = Duration::from_secs(600);
         let measure = |stream: &TcpStream| {
-            let before = Seen::of(&tcp_figures(stream).unwrap());
+            let before = TcpCounters::of(&tcp_figures(stream).unwrap());
             // Longer than a tick of the kernel's clock.
             std::thread::sleep(Duration::from_millis(30));
-            user_timeout(&before, &Seen::of(&tcp_figures(stream).unwrap()), write_timeout)
+            user_timeout(&before, &TcpCounters::of(&tcp_figures(stream).unwrap()), write_timeout)
         };
-        assert_eq!(measure(&stream), CONNECTION_DEAD);
+        assert_eq!(measure(&stream), USER_TIMEOUT);
         stream.set_nonblocking(true).unwrap();
         let deadline = Instant::now() + Duration::from_secs(60);
         // The last five measurements span a time in which nothing was sent.

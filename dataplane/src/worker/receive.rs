@@ -16,9 +16,9 @@ use std::time::Instant;
 
 use super::Worker;
 use super::delta_decoding::names_baseline;
-use super::lane::{Guard, Keys, Lane, Reception};
+use super::lane::{Integrity, Keys, Lane, ReceiveState};
 use super::layout::{self, SMALL_BYTES};
-use super::timing::{About, Over};
+use super::timing::{ChunkInfo, Stage};
 use super::token::Token;
 use crate::baselines::Only;
 use crate::record::{HEADER_LENGTH, Opened, Opener};
@@ -57,7 +57,8 @@ impl Worker {
         let Some(destination) = destination(lane) else { return };
         match &lane.keys {
             None => {
-                let span = Span { buffer: destination.buffer, start: destination.start, length: destination.length };
+                let span =
+                    Span { buffer: destination.buffer, start: destination.start, length: destination.length };
                 self.proactor.recv_all(lane.socket, span, Token::Receive(id).pack());
             }
             Some(keys) => {
@@ -75,18 +76,18 @@ impl Worker {
             return self.finish_closing(id);
         }
         let count = match result {
-            Ok(0) => return self.peer_left(id, Code::Ok, "the peer closed the connection"),
+            Ok(0) => return self.peer_closed(id, Code::Ok, "the peer closed the connection"),
             Err(errno @ Errno::ECONNRESET) => {
-                return self.peer_left(id, Code::Io, &format!("receiving failed: {errno}"));
+                return self.peer_closed(id, Code::Io, &format!("receiving failed: {errno}"));
             }
             Ok(count) => count,
             Err(errno) => return self.lose_lane(id, Code::Io, &format!("receiving failed: {errno}")),
         };
         lane.last_received = self.now;
         lane.last_used = self.now;
-        self.figures.add(Counter::BytesReceived, u64::from(count));
+        self.stats.add(Counter::BytesReceived, u64::from(count));
         if lane.rdma {
-            self.figures.add(Counter::RdmaBytesReceived, u64::from(count));
+            self.stats.add(Counter::RdmaBytesReceived, u64::from(count));
         }
         let lane = match &mut lane.keys {
             Some(keys) => {
@@ -98,7 +99,7 @@ impl Worker {
         let expected = destination(lane).map_or(0, |destination| destination.length);
         advance(lane, count);
         if count < expected {
-            return self.peer_left(id, Code::Io, "the connection ended in the middle of a frame");
+            return self.peer_closed(id, Code::Io, "the connection ended in the middle of a frame");
         }
         self.complete(id);
         self.receive_more(id);
@@ -125,7 +126,8 @@ impl Worker {
             let record = Span { length: length as u32, ..held };
             keys.start += length as u32;
             let opened = if Opener::room_for(length) <= destination.length as usize {
-                let out = Span { buffer: destination.buffer, start: destination.start, length: destination.length };
+                let out =
+                    Span { buffer: destination.buffer, start: destination.start, length: destination.length };
                 if destination.buffer == inbound {
                     open_into_spill(keys, self.proactor.bytes_mut(record))
                 } else {
@@ -146,14 +148,14 @@ impl Worker {
                         self.complete(id);
                     }
                 }
-                Ok(None) => return self.peer_left(id, Code::Ok, "the peer closed the connection"),
+                Ok(None) => return self.peer_closed(id, Code::Ok, "the peer closed the connection"),
                 Err(error) => {
-                    self.figures.add(Counter::CrcFailures, 1);
+                    self.stats.add(Counter::CrcFailures, 1);
                     return self.lose_lane(id, Code::Integrity, &error.to_string());
                 }
             }
         }
-        self.make_room(id);
+        self.compact_inbound(id);
         self.receive_more(id);
     }
 
@@ -183,7 +185,7 @@ impl Worker {
     }
 
     /// Moves a partial record to the front of the inbound buffer, so that the rest fits after it.
-    fn make_room(&mut self, id: LaneId) {
+    fn compact_inbound(&mut self, id: LaneId) {
         let Some(lane) = self.lanes.get_mut(id) else { return };
         let inbound = lane.inbound;
         let Some(keys) = &mut lane.keys else { return };
@@ -199,28 +201,28 @@ impl Worker {
     fn complete(&mut self, id: LaneId) {
         let Some(lane) = self.lanes.get_mut(id) else { return };
         match lane.reception {
-            Reception::Header { .. } => {
+            ReceiveState::Header { .. } => {
                 let span = Span { buffer: lane.inbound, start: 0, length: HEADER };
                 let Some(bytes) = self.proactor.bytes(span).first_chunk() else { return };
                 match FrameHeader::from_bytes(bytes) {
                     Ok(header) => self.header_complete(id, header),
                     Err(error) => {
-                        self.figures.add(Counter::ProtocolErrors, 1);
+                        self.stats.add(Counter::ProtocolErrors, 1);
                         self.lose_lane(id, Code::Protocol, &error.to_string());
                     }
                 }
             }
-            Reception::Small { header, .. } => self.small_complete(id, header),
-            Reception::Task { header, buffer, .. } => self.task_complete(id, header, buffer),
-            Reception::Starving { .. } | Reception::Decoding => {}
+            ReceiveState::Small { header, .. } => self.small_complete(id, header),
+            ReceiveState::Task { header, buffer, .. } => self.task_complete(id, header, buffer),
+            ReceiveState::AwaitingBuffer { .. } | ReceiveState::Decoding => {}
         }
     }
 
     fn header_complete(&mut self, id: LaneId, header: FrameHeader) {
-        self.figures.add(Counter::FramesReceived, 1);
+        self.stats.add(Counter::FramesReceived, 1);
         let Some(lane) = self.lanes.get_mut(id) else { return };
         if !header.kind.is_task() {
-            lane.reception = Reception::Small { header, have: 0 };
+            lane.reception = ReceiveState::Small { header, have: 0 };
             if header.length == 0 {
                 self.small_complete(id, header);
             }
@@ -228,57 +230,57 @@ impl Worker {
         }
         let head = layout::DATA - layout::payload_start(header.kind);
         if !(head..=layout::payload_max(header.kind)).contains(&header.length) {
-            self.figures.add(Counter::ProtocolErrors, 1);
+            self.stats.add(Counter::ProtocolErrors, 1);
             return self.lose_lane(id, Code::Protocol, "the peer sent a task with an invalid length");
         }
-        lane.reception = Reception::Starving { header };
+        lane.reception = ReceiveState::AwaitingBuffer { header };
         if header.kind == FrameKind::Chunk {
-            self.timing.announced(id);
+            self.tracer.announced(id);
         }
         self.engine_input(Input::TaskHeader { lane: id, header });
     }
 
     fn small_complete(&mut self, id: LaneId, header: FrameHeader) {
         let Some(lane) = self.lanes.get_mut(id) else { return };
-        lane.reception = Reception::Header { have: 0 };
+        lane.reception = ReceiveState::Header { have: 0 };
         let peer = lane.peer;
         let span = Span { buffer: lane.inbound, start: HEADER, length: header.length };
         let payload = self.proactor.bytes(span);
         if checksum(payload) != header.payload_crc {
-            self.figures.add(Counter::CrcFailures, 1);
+            self.stats.add(Counter::CrcFailures, 1);
             return self.lose_lane(id, Code::Integrity, "a frame's checksum does not match");
         }
         if header.kind == FrameKind::Ack {
-            self.timing.acknowledged(id, payload);
+            self.tracer.acknowledged(id, payload);
         }
         let (now, passed_on) = (self.clock.nanoseconds(Instant::now()), self.engine.passed_on());
         self.engine.handle(now, Input::Frame { lane: id, header, payload });
         if header.kind == FrameKind::Dictionary {
-            self.hear_dictionary(id, span);
+            self.handle_dictionary(id, span);
         }
         let passed_on = self.engine.passed_on() - passed_on;
         // The frame is still delivered, but a peer that sends faster than other workers consume loses the lane.
-        if passed_on > 0 && !self.node.frame_waits(peer, passed_on) {
+        if passed_on > 0 && !self.node.queue_frame(peer, passed_on) {
             self.lose_lane(id, Code::Busy, "the peer sends frames faster than the workers can process them");
         }
     }
 
     fn task_complete(&mut self, id: LaneId, header: FrameHeader, buffer: Large) {
         let Some(lane) = self.lanes.get_mut(id) else { return };
-        lane.reception = Reception::Header { have: 0 };
-        self.timing.received(id);
+        lane.reception = ReceiveState::Header { have: 0 };
+        self.tracer.received(id);
         let start = layout::payload_start(header.kind);
         let payload =
             self.proactor.bytes(Span { buffer: layout::large(buffer), start, length: header.length });
         let (head, data) = payload.split_at((layout::DATA - start) as usize);
-        self.checksums.forget(buffer);
+        self.checksums.invalidate(buffer);
         let mut checksum_of_all = || {
             let length = data.len() as u32;
             let of_data = self.checksums.of(layout::data(buffer, length), data);
             joined_checksum(checksum(head), of_data, u64::from(length))
         };
-        if lane.guard() == Guard::Checksum && checksum_of_all() != header.payload_crc {
-            self.figures.add(Counter::CrcFailures, 1);
+        if lane.integrity() == Integrity::Checksum && checksum_of_all() != header.payload_crc {
+            self.stats.add(Counter::CrcFailures, 1);
             return self.lose_lane(
                 id,
                 Code::Integrity,
@@ -295,8 +297,8 @@ impl Worker {
             Ok(head) => head,
             Err(error) => return self.refuse_task(id, &error.to_string()),
         };
-        self.figures.add(Counter::ChunksReceived, 1);
-        self.timing.over(buffer, Over::Check);
+        self.stats.add(Counter::ChunksReceived, 1);
+        self.tracer.end_stage(buffer, Stage::Check);
         self.chunk_complete(id, IncomingChunk { header, head, buffer });
     }
 
@@ -307,12 +309,13 @@ impl Worker {
             return self.chunk_decoded(id, chunk);
         }
         if head.length > u64::from(CHUNK_BYTES) {
-            return self.refuse_task(id, &format!("a chunk of {} bytes exceeds the maximum size", head.length));
+            return self
+                .refuse_task(id, &format!("a chunk of {} bytes exceeds the maximum size", head.length));
         }
         let file = self.engine.target_file(id, &header, head.object);
         let is_delta = names_baseline(self.proactor.bytes(chunk.payload()));
         if let (true, Some(file), Some(lane)) = (is_delta, file, self.lanes.get_mut(id)) {
-            lane.reception = Reception::Decoding;
+            lane.reception = ReceiveState::Decoding;
             return self.decode_delta(id, file, chunk);
         }
         match self.decode_in_place(
@@ -337,14 +340,15 @@ impl Worker {
         IncomingChunk { header, head, buffer }: IncomingChunk,
     ) {
         let Some(peer_crc) = self.end_chunk(id) else { return };
-        self.timing.over(buffer, Over::Decode);
+        self.tracer.end_stage(buffer, Stage::Decode);
         let FrameHeader { job, flags, sequence, .. } = header;
-        self.timing.is_of(buffer, About { lane: id, peer_crc, job, flags, sequence, bytes: head.length });
+        self.tracer
+            .identify(buffer, ChunkInfo { lane: id, peer_crc, job, flags, sequence, bytes: head.length });
         self.engine_input(Input::Chunk { lane: id, header, head, buffer });
     }
 
     /// Tells the engine that a delta cannot be decoded.
-    pub(super) fn chunk_lacks(
+    pub(super) fn chunk_undecodable(
         &mut self,
         id: LaneId,
         IncomingChunk { header, head, buffer }: IncomingChunk,
@@ -357,9 +361,9 @@ impl Worker {
 
     /// Prepares a lane for its next frame, and returns the checksum of its peer's name.
     fn end_chunk(&mut self, id: LaneId) -> Option<u32> {
-        self.waiting.forget_lane(id);
+        self.deferred.forget_lane(id);
         let lane = self.lanes.get_mut(id)?;
-        lane.reception = Reception::Header { have: 0 };
+        lane.reception = ReceiveState::Header { have: 0 };
         Some(lane.peer_crc)
     }
 
@@ -370,7 +374,8 @@ impl Worker {
         }
         let coded = header.length - PACK_HEAD_BYTES as u32;
         if head.plain_length != 0
-            && let Err(error) = self.decode_in_place(buffer, coded, head.plain_length, &self.given_on(id))
+            && let Err(error) =
+                self.decode_in_place(buffer, coded, head.plain_length, &self.peer_dictionaries(id))
         {
             return self.refuse_task(id, &format!("pack {}: {error}", head.number));
         }
@@ -385,30 +390,30 @@ impl Worker {
         length: u32,
         known: &dyn Known,
     ) -> Result<(), DecodeError> {
-        self.checksums.forget(buffer);
+        self.checksums.invalidate(buffer);
         let block = &mut self.scratch[..coded as usize];
         block.copy_from_slice(self.proactor.bytes(layout::data(buffer, coded)));
         let plain = self.proactor.bytes_mut(layout::data(buffer, length));
-        self.coding.decode(block, length, known, plain).map(drop)
+        self.compressor.decode(block, length, known, plain).map(drop)
     }
 
     /// Closes the lane for a protocol error. The peer retransmits its unacknowledged tasks.
     pub(super) fn refuse_task(&mut self, id: LaneId, why: &str) {
-        self.figures.add(Counter::ProtocolErrors, 1);
+        self.stats.add(Counter::ProtocolErrors, 1);
         self.lose_lane(id, Code::Protocol, why);
     }
 
     /// Starts receiving an announced task into the buffer that the engine assigned.
     pub(super) fn receive_into(&mut self, id: LaneId, buffer: Large) {
         let Some(lane) = self.lanes.get_mut(id) else { return };
-        let Reception::Starving { header } = lane.reception else { return };
-        self.timing.received_into(id, buffer);
-        lane.reception = Reception::Task { header, buffer, have: 0 };
-        self.go_on_receiving(id);
+        let ReceiveState::AwaitingBuffer { header } = lane.reception else { return };
+        self.tracer.received_into(id, buffer);
+        lane.reception = ReceiveState::Task { header, buffer, have: 0 };
+        self.resume_receiving(id);
     }
 
     /// Resumes a paused lane. The read timeout restarts, because this side caused the wait.
-    pub(super) fn go_on_receiving(&mut self, id: LaneId) {
+    pub(super) fn resume_receiving(&mut self, id: LaneId) {
         let Some(lane) = self.lanes.get_mut(id) else { return };
         lane.last_received = self.now;
         if lane.keys.is_some() {
@@ -424,14 +429,14 @@ pub(super) const CIPHER: u32 = HEADER + dwcp_abi::wire::CONTROL_PAYLOAD_MAX as u
 
 fn destination(lane: &Lane) -> Option<Destination> {
     match lane.reception {
-        Reception::Header { have } => {
+        ReceiveState::Header { have } => {
             Some(Destination { buffer: lane.inbound, start: have, length: HEADER - have })
         }
-        Reception::Small { header, have } => {
+        ReceiveState::Small { header, have } => {
             Some(Destination { buffer: lane.inbound, start: HEADER + have, length: header.length - have })
         }
-        Reception::Starving { .. } | Reception::Decoding => None,
-        Reception::Task { header, buffer, have } => Some(Destination {
+        ReceiveState::AwaitingBuffer { .. } | ReceiveState::Decoding => None,
+        ReceiveState::Task { header, buffer, have } => Some(Destination {
             buffer: layout::large(buffer),
             start: layout::payload_start(header.kind) + have,
             length: header.length - have,
@@ -441,10 +446,10 @@ fn destination(lane: &Lane) -> Option<Destination> {
 
 fn advance(lane: &mut Lane, count: u32) {
     match &mut lane.reception {
-        Reception::Header { have } | Reception::Small { have, .. } | Reception::Task { have, .. } => {
-            *have += count
-        }
-        Reception::Starving { .. } | Reception::Decoding => {}
+        ReceiveState::Header { have }
+        | ReceiveState::Small { have, .. }
+        | ReceiveState::Task { have, .. } => *have += count,
+        ReceiveState::AwaitingBuffer { .. } | ReceiveState::Decoding => {}
     }
 }
 

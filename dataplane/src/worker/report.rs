@@ -24,7 +24,7 @@ use super::{Token, Worker, WorkerError};
 use crate::baselines::Answer;
 
 /// The worker's side of the shared-memory channel.
-pub(super) struct Report {
+pub(super) struct ControlChannel {
     commands: Consumer<Part>,
     events: Producer<Part>,
     stats: WorkerStatsWriter<Part>,
@@ -46,7 +46,7 @@ pub(super) struct Report {
     pub(super) incoming: IncomingJobs,
     dropped: u64,
     /// Control may not know the lane counts, because it restarted or a lane event was dropped.
-    pub(super) lanes_untold: bool,
+    pub(super) needs_lane_resync: bool,
     resets: u64,
     /// The command ring was reset since the last housekeeping.
     pub(super) damaged: bool,
@@ -57,7 +57,7 @@ const COMMAND_BATCH: usize = 64;
 /// Limit on events queued for the ring. Beyond it, the oldest are dropped.
 const WAITING_MAX: usize = 1024;
 
-impl Report {
+impl ControlChannel {
     pub(super) fn new(link: &WorkerLink) -> Result<Self, WorkerError> {
         let clone = |doorbell: &Doorbell| doorbell.as_fd().try_clone_to_owned();
         let event_doorbell = Doorbell::open(clone(&link.event_doorbell)?)
@@ -77,7 +77,7 @@ impl Report {
             running: BTreeMap::new(),
             incoming: IncomingJobs::default(),
             dropped: 0,
-            lanes_untold: false,
+            needs_lane_resync: false,
             resets: 0,
             damaged: false,
         })
@@ -96,13 +96,13 @@ impl Report {
         self.commands.wake();
     }
 
-    pub(super) fn publish(&mut self, figures: &WorkerFigures) {
-        self.stats.publish(figures);
+    pub(super) fn publish(&mut self, stats: &WorkerFigures) {
+        self.stats.publish(stats);
         self.retry();
         self.send_incoming_ends();
     }
 
-    pub(super) fn show_traces(&mut self, traces: &TraceFigures) {
+    pub(super) fn publish_traces(&mut self, traces: &TraceFigures) {
         self.traces.publish(traces);
     }
 
@@ -126,7 +126,7 @@ impl Report {
     ) {
         let progress = JobProgress { job, attempt, state, scanned, lanes, counts };
         self.running.insert(job, progress);
-        self.say_if_room(&Event::Progress(progress));
+        self.send_or_drop(&Event::Progress(progress));
     }
 
     #[expect(clippy::too_many_arguments, reason = "they are the fields of one event")]
@@ -150,18 +150,18 @@ impl Report {
         let Ok(length) = event.encode(&mut bytes) else { return };
         bytes.truncate(length);
         self.finished.insert(job, bytes.clone());
-        self.say(bytes);
+        self.send_reliably(bytes);
     }
 
     pub(super) fn lane_up(&mut self, peer: &[u8], lanes: u16, encrypted: bool) {
-        let is_sent = self.lanes_stand(peer, lanes, encrypted);
-        self.note_lane(is_sent);
+        let is_sent = self.lane_count(peer, lanes, encrypted);
+        self.record_lane_event(is_sent);
     }
 
     /// Reports the number of lanes to a peer. Returns false if the ring is full.
-    pub(super) fn lanes_stand(&mut self, peer: &[u8], lanes: u16, encrypted: bool) -> bool {
+    pub(super) fn lane_count(&mut self, peer: &[u8], lanes: u16, encrypted: bool) -> bool {
         let (up, stood_ms, text) = (lanes > 0, 0, &b""[..]);
-        self.try_to_say(&Event::Lane(LaneChange { peer, up, lanes, encrypted, stood_ms, text }))
+        self.try_send(&Event::Lane(LaneChange { peer, up, lanes, encrypted, stood_ms, text }))
     }
 
     /// `lanes` is the number that remain, and `lifetime` is how long this one was open.
@@ -176,31 +176,31 @@ impl Report {
         let text = &text.as_bytes()[..text.len().min(TEXT_MAX)];
         let stood_ms = lifetime.as_millis() as u64;
         let change = LaneChange { peer, up: false, lanes, encrypted, stood_ms, text };
-        let is_sent = self.try_to_say(&Event::Lane(change));
-        self.note_lane(is_sent);
+        let is_sent = self.try_send(&Event::Lane(change));
+        self.record_lane_event(is_sent);
     }
 
-    fn note_lane(&mut self, is_sent: bool) {
+    fn record_lane_event(&mut self, is_sent: bool) {
         self.dropped += u64::from(!is_sent);
-        self.lanes_untold |= !is_sent;
+        self.needs_lane_resync |= !is_sent;
     }
 
-    pub(super) fn path(&mut self, figures: &PathFigures<'_>) {
-        self.say_if_room(&Event::Path(*figures));
+    pub(super) fn path(&mut self, stats: &PathFigures<'_>) {
+        self.send_or_drop(&Event::Path(*stats));
     }
 
     pub(super) fn decision(&mut self, decision: &PathDecision<'_>) {
-        self.say_if_room(&Event::Decision(*decision));
+        self.send_or_drop(&Event::Decision(*decision));
     }
 
     pub(super) fn tunnels(&mut self, report: &crate::tunnel::Report) {
-        report.events(|event| self.say_if_room(event));
+        report.events(|event| self.send_or_drop(event));
     }
 
     pub(super) fn pong(&mut self, token: u64, rtt_ns: u64, text: &str) {
         let text = &text.as_bytes()[..text.floor_char_boundary(TEXT_MAX)];
         // A client is waiting for this, so it must not be dropped.
-        self.say_encoded(&Event::Pong(Pong { token, rtt_ns, text }));
+        self.encode_and_send(&Event::Pong(Pong { token, rtt_ns, text }));
     }
 
     pub(super) fn baselines(&mut self, token: u64, answer: &Answer) {
@@ -208,7 +208,7 @@ impl Report {
         let (deleted, deleted_bytes) = (answer.deleted, answer.deleted_bytes);
         for (parts_left, objects) in (0..parts.len() as u32).rev().zip(&parts) {
             let part = Baselines { token, parts_left, deleted, deleted_bytes, objects };
-            self.say_encoded(&Event::Baselines(part));
+            self.encode_and_send(&Event::Baselines(part));
         }
     }
 
@@ -217,14 +217,14 @@ impl Report {
         self.waiting.clear();
         let running: Vec<JobProgress> = self.running.values().copied().collect();
         for progress in running {
-            self.say_encoded(&Event::Progress(progress));
+            self.encode_and_send(&Event::Progress(progress));
         }
         let finished: Vec<Vec<u8>> = self.finished.values().cloned().collect();
         for event in finished {
-            self.say(event);
+            self.send_reliably(event);
         }
-        self.say_encoded(&Event::SnapshotEnd(SnapshotEnd { token }));
-        self.lanes_untold = true;
+        self.encode_and_send(&Event::SnapshotEnd(SnapshotEnd { token }));
+        self.needs_lane_resync = true;
         self.incoming.resend();
     }
 
@@ -249,7 +249,7 @@ impl Report {
     /// Lends out the table of incoming jobs together with a function that writes to the event ring.
     fn with_incoming(&mut self, work: impl FnOnce(&mut IncomingJobs, &mut dyn FnMut(&Event<'_>) -> bool)) {
         let mut incoming = std::mem::take(&mut self.incoming);
-        work(&mut incoming, &mut |event| self.try_to_say(event));
+        work(&mut incoming, &mut |event| self.try_send(event));
         self.incoming = incoming;
     }
 
@@ -257,26 +257,26 @@ impl Report {
         self.finished.remove(&job);
     }
 
-    fn say_encoded(&mut self, event: &Event<'_>) {
+    fn encode_and_send(&mut self, event: &Event<'_>) {
         let mut bytes = vec![0; RECORD_BYTES_MAX];
         if let Ok(length) = event.encode(&mut bytes) {
             bytes.truncate(length);
-            self.say(bytes);
+            self.send_reliably(bytes);
         }
     }
 
     /// Sends an event that must not be lost, queueing it if necessary.
-    fn say(&mut self, event: Vec<u8>) {
+    fn send_reliably(&mut self, event: Vec<u8>) {
         self.waiting.push_back(event);
         self.retry();
     }
 
-    fn say_if_room(&mut self, event: &Event<'_>) {
-        self.dropped += u64::from(!self.try_to_say(event));
+    fn send_or_drop(&mut self, event: &Event<'_>) {
+        self.dropped += u64::from(!self.try_send(event));
     }
 
     /// Returns false if the ring is full.
-    fn try_to_say(&mut self, event: &Event<'_>) -> bool {
+    fn try_send(&mut self, event: &Event<'_>) -> bool {
         let Ok(length) = event.encode(&mut self.record) else { return false };
         if !self.waiting.is_empty() {
             return false;
@@ -311,14 +311,14 @@ impl Report {
 /// skipped.
 fn parts_of(objects: &[ObjectFigures]) -> Vec<Vec<u8>> {
     let (mut parts, mut record) = (vec![Vec::new()], vec![0; SHORT_BYTES_MAX]);
-    for figures in objects {
+    for stats in objects {
         let object = BaselineObject {
-            versions: figures.versions,
-            packed: figures.packed,
-            bytes: figures.stored_bytes,
-            kept_at_s: figures.kept_at.as_secs(),
-            used_at_s: figures.used_at.as_secs(),
-            path: &figures.object,
+            versions: stats.versions,
+            packed: stats.packed,
+            bytes: stats.stored_bytes,
+            kept_at_s: stats.kept_at.as_secs(),
+            used_at_s: stats.used_at.as_secs(),
+            path: &stats.object,
         };
         let Ok(length) = object.encode(&mut record) else { continue };
         if parts.last().is_none_or(|part| part.len() + length > SHORT_BYTES_MAX) {
@@ -337,23 +337,23 @@ const TEXT_MAX: usize = 8 * 1024;
 impl Worker {
     /// Commands wait for the first configuration, which lists the peers. After a ring reset they wait for the next
     /// housekeeping, so that a persistently corrupt ring costs ten resets a second and not a whole core.
-    pub(super) fn takes_orders(&self) -> bool {
-        self.plan_generation > 0 && !self.report.damaged
+    pub(super) fn accepts_commands(&self) -> bool {
+        self.config_generation > 0 && !self.control.damaged
     }
 
     /// Handles a batch of commands from control.
     pub(super) fn take_commands(&mut self) {
-        if !self.takes_orders() {
+        if !self.accepts_commands() {
             return;
         }
-        let mut record = std::mem::take(&mut self.report.command);
+        let mut record = std::mem::take(&mut self.control.command);
         for _ in 0..COMMAND_BATCH {
-            match self.report.commands.pop(&mut record) {
+            match self.control.commands.pop(&mut record) {
                 Ok(None) => break,
                 Ok(Some(length)) => match Command::decode(&record[..length]) {
                     Ok(command) => {
                         // A configuration that was set before a job's command applies from the job's first byte.
-                        self.follow_plan();
+                        self.apply_config();
                         self.command(&command);
                     }
                     Err(error) => {
@@ -368,16 +368,16 @@ impl Worker {
                 }
             }
         }
-        self.report.command = record;
-        self.figures.set(Counter::EventsDropped, self.report.dropped);
-        self.figures.set(Counter::RingResets, self.report.resets);
+        self.control.command = record;
+        self.stats.set(Counter::EventsDropped, self.control.dropped);
+        self.stats.set(Counter::RingResets, self.control.resets);
     }
 
     fn reset_commands(&mut self) {
-        self.report.commands.reset();
-        self.report.resets += 1;
-        self.report.damaged = true;
-        let count = self.report.resets;
-        self.report.say_encoded(&Event::RingReset(RingReset { count }));
+        self.control.commands.reset();
+        self.control.resets += 1;
+        self.control.damaged = true;
+        let count = self.control.resets;
+        self.control.encode_and_send(&Event::RingReset(RingReset { count }));
     }
 }

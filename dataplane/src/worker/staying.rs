@@ -21,15 +21,16 @@ impl Worker {
             // The peer cannot dial more lanes for a job that it has started here.
             let is_used = self.grants.keys().any(|job| job.peer == id);
             let most = if is_used { plan.transport.initial_streams } else { 1 };
-            let missing = self.keeper(|keeper| keeper.keep(&peer.name, most, self.now));
+            let missing = self.with_lane_pool(|keeper| keeper.maintain(&peer.name, most, self.now));
             self.dial(&peer.name, missing);
-            self.break_silence(&peer.name, id);
+            self.send_keepalive(&peer.name, id);
         }
     }
 
-    fn break_silence(&mut self, name: &PeerName, peer: PeerId) {
+    fn send_keepalive(&mut self, name: &PeerName, peer: PeerId) {
         let first = self.lanes.iter().find(|(_, lane)| lane.peer == peer && !lane.closing);
-        let is_kept = self.keeper(|keeper| keeper.keeps(name, self.index, first.is_some()));
+        let is_kept =
+            self.with_lane_pool(|keeper| keeper.sends_keepalives(name, self.index, first.is_some()));
         let Some((id, lane)) = first.filter(|_| is_kept) else { return };
         let idle = self.now.saturating_duration_since(lane.last_used);
         if is_due(idle, lane.sending.is_some()) {
@@ -44,7 +45,7 @@ fn is_due(idle: Duration, is_sending: bool) -> bool {
 
 /// Whether a lane may be closed early to be replaced by a better one. Only the dialler does so, and not for a
 /// persistent lane, which would be redialled and closed again immediately.
-pub(super) fn may_make_way(is_dialled: bool, stays_connected: bool) -> bool {
+pub(super) fn is_replaceable(is_dialled: bool, stays_connected: bool) -> bool {
     is_dialled && !stays_connected
 }
 
@@ -62,8 +63,8 @@ mod tests {
 
     #[test]
     fn a_persistent_lane_is_not_replaced_by_either_side() {
-        assert!(may_make_way(true, false));
-        assert!(!may_make_way(true, true), "this end keeps it");
-        assert!(!may_make_way(false, false), "the peer may keep it");
+        assert!(is_replaceable(true, false));
+        assert!(!is_replaceable(true, true), "this end keeps it");
+        assert!(!is_replaceable(false, false), "the peer may keep it");
     }
 }

@@ -34,7 +34,7 @@ const WRITE: usize = 6;
 
 /// A stage that a chunk has completed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Over {
+pub(super) enum Stage {
     /// The file's bytes are in the buffer.
     Read,
     /// The data is hashed and may be sent.
@@ -53,7 +53,7 @@ pub(super) enum Over {
 
 /// Identifies a chunk.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct About {
+pub(super) struct ChunkInfo {
     pub(super) lane: LaneId,
     pub(super) peer_crc: u32,
     pub(super) job: u64,
@@ -64,11 +64,11 @@ pub(super) struct About {
 
 /// Open traces, and the statistics of completed ones.
 #[derive(Debug)]
-pub(super) struct Timing {
+pub(super) struct LatencyTracer {
     open: Vec<Open>,
     reads: u32,
     receptions: u32,
-    figures: TraceFigures,
+    stats: TraceFigures,
     changed: bool,
 }
 
@@ -82,14 +82,14 @@ struct Open {
     record: TraceRecord,
 }
 
-impl Default for Timing {
+impl Default for LatencyTracer {
     fn default() -> Self {
         let open = Vec::with_capacity(OPEN_MAX);
-        Self { open, reads: 0, receptions: 0, figures: TraceFigures::default(), changed: false }
+        Self { open, reads: 0, receptions: 0, stats: TraceFigures::default(), changed: false }
     }
 }
 
-impl Timing {
+impl LatencyTracer {
     /// A chunk is about to be read into `buffer`.
     pub(super) fn reads(&mut self, buffer: BufferId) {
         self.forget(buffer);
@@ -123,35 +123,35 @@ impl Timing {
     }
 
     /// The chunk in `buffer` has completed a stage.
-    pub(super) fn over(&mut self, buffer: BufferId, over: Over) {
-        let (received, stage) = match over {
-            Over::Read => (false, READ),
-            Over::HashRead => (false, HASH_READ),
-            Over::Check => (true, CHECK),
-            Over::Decode => (true, DECODE),
-            Over::Place => (true, PLACE),
-            Over::HashWritten => (true, HASH_WRITTEN),
-            Over::Write => (true, WRITE),
+    pub(super) fn end_stage(&mut self, buffer: BufferId, end_stage: Stage) {
+        let (received, stage) = match end_stage {
+            Stage::Read => (false, READ),
+            Stage::HashRead => (false, HASH_READ),
+            Stage::Check => (true, CHECK),
+            Stage::Decode => (true, DECODE),
+            Stage::Place => (true, PLACE),
+            Stage::HashWritten => (true, HASH_WRITTEN),
+            Stage::Write => (true, WRITE),
         };
         let matches = |open: &Open| {
             open.buffer == Some(buffer) && open.record.received == received && open.stage == stage
         };
         let Some(index) = self.open.iter().position(matches) else { return };
         self.open[index].end(stage);
-        if over == Over::Write {
+        if end_stage == Stage::Write {
             self.finish(index);
         }
     }
 
     /// Identifies the received chunk in `buffer`.
-    pub(super) fn is_of(&mut self, buffer: BufferId, about: About) {
+    pub(super) fn identify(&mut self, buffer: BufferId, about: ChunkInfo) {
         if let Some(open) = self.open.iter_mut().find(|open| open.buffer == Some(buffer)) {
             open.set(about);
         }
     }
 
     /// The chunk in `buffer` is about to be encoded for its lane.
-    pub(super) fn codes(&mut self, buffer: BufferId, about: About) {
+    pub(super) fn start_encode(&mut self, buffer: BufferId, about: ChunkInfo) {
         let waiting = |open: &&mut Open| open.buffer == Some(buffer) && open.stage == QUEUE;
         if let Some(open) = self.open.iter_mut().find(waiting) {
             open.set(about);
@@ -161,7 +161,7 @@ impl Timing {
     }
 
     /// A send on `lane` is submitted to the kernel.
-    pub(super) fn sends(&mut self, lane: LaneId) {
+    pub(super) fn start_send(&mut self, lane: LaneId) {
         if let Some(open) = self.on_lane(lane, false, CODE) {
             open.end(CODE);
         }
@@ -207,8 +207,8 @@ impl Timing {
     }
 
     /// Returns the statistics if a trace has completed since the last call.
-    pub(super) fn take_news(&mut self) -> Option<&TraceFigures> {
-        std::mem::take(&mut self.changed).then_some(&self.figures)
+    pub(super) fn take_updated(&mut self) -> Option<&TraceFigures> {
+        std::mem::take(&mut self.changed).then_some(&self.stats)
     }
 
     fn begin(&mut self, buffer: Option<BufferId>, lane: Option<LaneId>, received: bool) {
@@ -228,7 +228,7 @@ impl Timing {
     fn finish(&mut self, index: usize) {
         let mut record = self.open.swap_remove(index).record;
         record.ended_ns = monotonic_ns();
-        self.figures.add(&record);
+        self.stats.add(&record);
         self.changed = true;
     }
 }
@@ -241,7 +241,7 @@ impl Open {
     }
 
     /// `FLAG_OWNER` indicates whether the frame's sender owns the job.
-    fn set(&mut self, about: About) {
+    fn set(&mut self, about: ChunkInfo) {
         let by_sender = about.flags & FLAG_OWNER != 0;
         self.record.foreign = by_sender == self.record.received;
         (self.record.peer_crc, self.record.job, self.record.bytes) = (about.peer_crc, about.job, about.bytes);
@@ -263,19 +263,19 @@ mod tests {
 
     const LANE: LaneId = LaneId(3);
 
-    fn about(sequence: u64) -> About {
-        About { lane: LANE, peer_crc: 5, job: 6, flags: FLAG_OWNER, sequence, bytes: 7 }
+    fn about(sequence: u64) -> ChunkInfo {
+        ChunkInfo { lane: LANE, peer_crc: 5, job: 6, flags: FLAG_OWNER, sequence, bytes: 7 }
     }
 
-    fn send(timing: &mut Timing, buffer: BufferId, sequence: u64) {
+    fn send(timing: &mut LatencyTracer, buffer: BufferId, sequence: u64) {
         timing.reads(buffer);
-        timing.over(buffer, Over::Read);
-        timing.over(buffer, Over::HashRead);
-        timing.codes(buffer, about(sequence));
-        timing.sends(LANE);
+        timing.end_stage(buffer, Stage::Read);
+        timing.end_stage(buffer, Stage::HashRead);
+        timing.start_encode(buffer, about(sequence));
+        timing.start_send(LANE);
     }
 
-    fn acknowledge(timing: &mut Timing, sequence: u64) {
+    fn acknowledge(timing: &mut LatencyTracer, sequence: u64) {
         let mut ack = Ack::new(9);
         assert!(ack.add(sequence));
         let mut payload = [0; 512];
@@ -283,16 +283,16 @@ mod tests {
         timing.acknowledged(LANE, &payload[..length]);
     }
 
-    fn records(timing: &mut Timing) -> Vec<TraceRecord> {
-        let Some(figures) = timing.take_news() else { return Vec::new() };
+    fn records(timing: &mut LatencyTracer) -> Vec<TraceRecord> {
+        let Some(stats) = timing.take_updated() else { return Vec::new() };
         let words: Vec<_> = (0..dwcp_abi::shm::TRACES_PAGE_BYTES / 8).map(|_| AtomicU64::new(0)).collect();
-        dwcp_abi::shm::TracesWriter::attach(&words[..]).publish(figures);
+        dwcp_abi::shm::TracesWriter::attach(&words[..]).publish(stats);
         dwcp_abi::shm::Traces::read(&words[..]).unwrap().iter().collect()
     }
 
     #[test]
     fn the_stages_of_a_sent_chunk_add_up() {
-        let mut timing = Timing::default();
+        let mut timing = LatencyTracer::default();
         let begun = Instant::now();
         send(&mut timing, BufferId(1), 4);
         timing.sent(LANE);
@@ -313,18 +313,18 @@ mod tests {
 
     #[test]
     fn a_received_chunk_is_traced_through_the_receive_stages() {
-        let mut timing = Timing::default();
+        let mut timing = LatencyTracer::default();
         timing.announced(LANE);
         timing.received_into(LANE, BufferId(2));
         timing.received(LANE);
-        timing.over(BufferId(2), Over::Check);
-        timing.over(BufferId(2), Over::Decode);
-        timing.is_of(BufferId(2), about(0));
-        timing.over(BufferId(2), Over::Place);
-        timing.over(BufferId(2), Over::HashWritten);
+        timing.end_stage(BufferId(2), Stage::Check);
+        timing.end_stage(BufferId(2), Stage::Decode);
+        timing.identify(BufferId(2), about(0));
+        timing.end_stage(BufferId(2), Stage::Place);
+        timing.end_stage(BufferId(2), Stage::HashWritten);
         // The lane may announce the next chunk while this one is written.
         (0..SAMPLE).for_each(|_| timing.announced(LANE));
-        timing.over(BufferId(2), Over::Write);
+        timing.end_stage(BufferId(2), Stage::Write);
         let [record] = records(&mut timing)[..] else { panic!("one chunk was timed") };
         assert!(record.received && record.foreign);
         assert_eq!(timing.open.len(), 1);
@@ -332,7 +332,7 @@ mod tests {
 
     #[test]
     fn an_acknowledgement_may_precede_the_send_completion() {
-        let mut timing = Timing::default();
+        let mut timing = LatencyTracer::default();
         send(&mut timing, BufferId(1), 4);
         acknowledge(&mut timing, 4);
         timing.sent(LANE);
@@ -342,15 +342,15 @@ mod tests {
 
     #[test]
     fn abandoned_chunks_leave_no_open_trace() {
-        let mut timing = Timing::default();
+        let mut timing = LatencyTracer::default();
         // A reused buffer, a malformed acknowledgement and a lost lane.
         timing.reads(BufferId(1));
         (0..SAMPLE).for_each(|_| timing.reads(BufferId(1)));
         assert_eq!(timing.open.len(), 1);
-        timing.over(BufferId(1), Over::Read);
-        timing.over(BufferId(1), Over::HashRead);
-        timing.codes(BufferId(1), about(u64::MAX));
-        timing.sends(LANE);
+        timing.end_stage(BufferId(1), Stage::Read);
+        timing.end_stage(BufferId(1), Stage::HashRead);
+        timing.start_encode(BufferId(1), about(u64::MAX));
+        timing.start_send(LANE);
         timing.sent(LANE);
         timing.acknowledged(LANE, &[0xff; 40]);
         timing.forget_lane(LANE);
@@ -359,7 +359,7 @@ mod tests {
 
     #[test]
     fn open_traces_are_bounded() {
-        let mut timing = Timing::default();
+        let mut timing = LatencyTracer::default();
         let capacity = timing.open.capacity();
         (0..SAMPLE * 2 * OPEN_MAX as u32).for_each(|number| timing.reads(BufferId(number)));
         assert_eq!((timing.open.len(), timing.open.capacity()), (OPEN_MAX, capacity));

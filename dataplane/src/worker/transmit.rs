@@ -15,10 +15,10 @@ use dwcp_sys::checksum::crc32c;
 use dwcp_sys::proactor::{BufferId, Errno, Span};
 
 use super::Worker;
-use super::coding::{Coded, Link};
-use super::lane::{Guard, Sending};
+use super::coding::{Compressed, PathEstimate};
+use super::lane::{Integrity, Sending};
 use super::layout::{self, DATA, LARGE_BYTES, SMALL_BYTES};
-use super::timing::About;
+use super::timing::ChunkInfo;
 use super::token::Token;
 use crate::record::sealed_length;
 use crate::tree::Proof;
@@ -65,7 +65,7 @@ impl Worker {
             }
         };
         let span = Span { buffer: lane.outbound, start: 0, length: length as u32 };
-        self.figures.add(Counter::FramesSent, 1);
+        self.stats.add(Counter::FramesSent, 1);
         self.start_send(id, span, None);
     }
 
@@ -74,9 +74,9 @@ impl Worker {
         if self.lanes.get(id).is_none_or(|lane| lane.closing) {
             return false;
         }
-        self.wakes(id);
-        self.figures.add(Counter::FramesSent, 1);
-        self.figures.add(Counter::ChunksSent, 1);
+        self.lane_woke(id);
+        self.stats.add(Counter::FramesSent, 1);
+        self.stats.add(Counter::ChunksSent, 1);
         true
     }
 
@@ -95,8 +95,8 @@ impl Worker {
         }
         if let Some(lane) = self.lanes.get(id) {
             let ((job, flags, sequence), peer_crc) = (about, lane.peer_crc);
-            let about = About { lane: id, peer_crc, job, flags, sequence, bytes: head.length };
-            self.timing.codes(buffer, about);
+            let about = ChunkInfo { lane: id, peer_crc, job, flags, sequence, bytes: head.length };
+            self.tracer.start_encode(buffer, about);
         }
         let chunk = OutgoingChunk { about, head, buffer };
         if self.has_baseline(file) {
@@ -117,19 +117,19 @@ impl Worker {
     ) {
         let OutgoingChunk { about, head, buffer } = chunk;
         let length = head.length as u32;
-        if let Some(coded) = self.code_chunk(id, &chunk, delta, took) {
+        if let Some(coded) = self.compress_chunk(id, &chunk, delta, took) {
             let head = ChunkHead { codec: Codec::Block, ..head };
-            return self.send_coded(id, (FrameKind::Chunk, about), &head, HEAD_BYTES + coded);
+            return self.send_compressed(id, (FrameKind::Chunk, about), &head, HEAD_BYTES + coded);
         }
         let start = layout::frame_start(FrameKind::Chunk);
         let span = Span { buffer: layout::large(buffer), start, length: (HEAD_BYTES as u32) + length };
         let Some(lane) = self.lanes.get_mut(id) else { return };
-        let of_data = match lane.guard() {
-            Guard::Checksum => {
+        let of_data = match lane.integrity() {
+            Integrity::Checksum => {
                 let data = layout::data(buffer, length);
                 Some(self.checksums.of(data, self.proactor.bytes(data)))
             }
-            Guard::Tags => None,
+            Integrity::Tags => None,
         };
         write_head(self.proactor.bytes_mut(span), FrameKind::Chunk, about, &head, |payload| {
             let of_head = || checksum(&payload[..CHUNK_HEAD_BYTES]);
@@ -154,54 +154,65 @@ impl Worker {
     }
 
     /// The length of a chunk's block in the scratch: its delta, else its compressed form; none if neither is worthwhile.
-    fn code_chunk(
+    fn compress_chunk(
         &mut self,
         lane: LaneId,
         chunk: &OutgoingChunk,
         delta: Option<dwcp_hde::Encoded>,
         took: Duration,
     ) -> Option<usize> {
-        let (link, since, head) = (self.link_of(lane), Instant::now(), chunk.head);
+        let (path, since, head) = (self.path_estimate(lane), Instant::now(), chunk.head);
         let coded = match delta {
-            Some(encoded) => Coded::of(encoded),
-            None if self.coding.is_on(link) => {
+            Some(encoded) => Compressed::of(encoded),
+            None if self.compressor.is_enabled(path) => {
                 let plain = self.proactor.bytes(layout::data(chunk.buffer, head.length as u32));
-                self.coding.encode(link, (chunk.about.0, head.object), plain, &mut self.scratch[HEAD_BYTES..])
+                self.compressor.encode(
+                    path,
+                    (chunk.about.0, head.object),
+                    plain,
+                    &mut self.scratch[HEAD_BYTES..],
+                )
             }
             None => return None,
         };
-        self.count_coded(head.length, coded, took + since.elapsed())
+        self.count_compressed(head.length, coded, took + since.elapsed())
     }
 
     /// Compresses a pack into the scratch buffer, after space for its headers. Returns `None` if that is not
     /// worthwhile.
-    fn code_pack(&mut self, lane: LaneId, job: u64, pack: &Arc<Vec<u8>>, was_sent: bool) -> Option<usize> {
-        let link = self.link_of(lane);
-        if !self.coding.is_on(link) {
+    fn compress_pack(
+        &mut self,
+        lane: LaneId,
+        job: u64,
+        pack: &Arc<Vec<u8>>,
+        was_sent: bool,
+    ) -> Option<usize> {
+        let path = self.path_estimate(lane);
+        if !self.compressor.is_enabled(path) {
             return None;
         }
         let since = Instant::now();
-        let coded = self.coding.encode(link, (job, ALL_PACKS), pack, &mut self.scratch[PACK_START..]);
+        let coded = self.compressor.encode(path, (job, ALL_PACKS), pack, &mut self.scratch[PACK_START..]);
         let coded = self.use_dictionary(lane, (pack, was_sent), coded);
-        self.count_coded(pack.len() as u64, coded, since.elapsed())
+        self.count_compressed(pack.len() as u64, coded, since.elapsed())
     }
 
     /// Counts a chunk or pack that compression has worked on, and returns the length of its block if it has one.
-    fn count_coded(&mut self, plain: u64, coded: Option<Coded>, took: Duration) -> Option<usize> {
+    fn count_compressed(&mut self, plain: u64, coded: Option<Compressed>, took: Duration) -> Option<usize> {
         let (algorithm, bytes_out) =
             coded.map_or((Algorithm::Raw, plain), |coded| (coded.algorithm, coded.length as u64));
         let ns = took.as_nanos() as u64;
-        self.figures.compressed(algorithm, AlgorithmFigures { blocks: 1, bytes_in: plain, bytes_out, ns });
+        self.stats.compressed(algorithm, AlgorithmFigures { blocks: 1, bytes_in: plain, bytes_out, ns });
         coded.map(|coded| coded.length)
     }
 
-    pub(super) fn link_of(&self, lane: LaneId) -> Link {
+    pub(super) fn path_estimate(&self, lane: LaneId) -> PathEstimate {
         let peer = self.lanes.get(lane).map(|lane| lane.peer);
-        peer.and_then(|peer| self.links.get(&peer)).copied().unwrap_or_default()
+        peer.and_then(|peer| self.path_estimates.get(&peer)).copied().unwrap_or_default()
     }
 
     /// Sends a frame whose compressed payload is in the scratch buffer.
-    fn send_coded<'a>(
+    fn send_compressed<'a>(
         &mut self,
         id: LaneId,
         (kind, about): (FrameKind, (u64, u8, u64)),
@@ -211,10 +222,10 @@ impl Worker {
         let Some(staging) = self.staging.pop() else { return };
         let Some(lane) = self.lanes.get_mut(id) else { return };
         let frame = &mut self.scratch[..length];
-        let guard = lane.guard();
-        write_head(frame, kind, about, head, |payload| match guard {
-            Guard::Checksum => crc32c(payload),
-            Guard::Tags => 0,
+        let integrity = lane.integrity();
+        write_head(frame, kind, about, head, |payload| match integrity {
+            Integrity::Checksum => crc32c(payload),
+            Integrity::Tags => 0,
         });
         let out = self.proactor.bytes_mut(Span { buffer: staging, start: 0, length: LARGE_BYTES });
         let length = match &mut lane.keys {
@@ -266,9 +277,9 @@ impl Worker {
         let Some((bytes, was_sent)) = self.node.packs.to_send(pack) else {
             return self.lose_lane(id, Code::Io, "a pack was dropped before it was acknowledged");
         };
-        if let Some(coded) = self.code_pack(id, about.0, &bytes, was_sent) {
+        if let Some(coded) = self.compress_pack(id, about.0, &bytes, was_sent) {
             let head = PackHead { plain_length: bytes.len() as u32, ..head };
-            return self.send_coded(id, (FrameKind::Pack, about), &head, PACK_START + coded);
+            return self.send_compressed(id, (FrameKind::Pack, about), &head, PACK_START + coded);
         }
         let Some(staging) = self.staging.pop() else { return };
         let Some(lane) = self.lanes.get_mut(id) else { return };
@@ -310,9 +321,10 @@ impl Worker {
 
     fn start_send(&mut self, id: LaneId, span: Span, staging: Option<BufferId>) {
         let Some(lane) = self.lanes.get_mut(id) else { return };
-        lane.sending = Some(Sending { bytes: span.length, staging, since: self.now, moved: self.now });
+        lane.sending =
+            Some(Sending { bytes: span.length, staging, since: self.now, last_progress: self.now });
         lane.last_used = self.now;
-        self.timing.sends(id);
+        self.tracer.start_send(id);
         self.proactor.send_all(lane.socket, span, Token::Send(id).pack());
     }
 
@@ -330,12 +342,12 @@ impl Worker {
         let latency_ns = self.now.saturating_duration_since(sending.since).as_nanos() as u64;
         match result {
             Ok(count) if count == sending.bytes => {
-                self.figures.add(Counter::BytesSent, u64::from(count));
+                self.stats.add(Counter::BytesSent, u64::from(count));
                 if rdma {
-                    self.figures.add(Counter::RdmaBytesSent, u64::from(count));
+                    self.stats.add(Counter::RdmaBytesSent, u64::from(count));
                 }
-                self.figures.observe_send_latency_ns(latency_ns);
-                self.timing.sent(id);
+                self.stats.observe_send_latency_ns(latency_ns);
+                self.tracer.sent(id);
                 if lane_closing {
                     self.finish_closing(id);
                 } else {
@@ -344,13 +356,13 @@ impl Worker {
                     }
                     self.engine_input(Input::Sent { lane: id, bytes: u64::from(count) });
                     if count > REPLY_BYTES_MAX {
-                        self.runs_dry(peer);
+                        self.lane_drained(peer);
                     }
                 }
             }
             Ok(_) => self.lose_lane(id, Code::Io, "the connection accepted only part of a frame"),
             Err(errno @ (Errno::ECONNRESET | Errno::EPIPE)) => {
-                self.peer_left(id, Code::Io, &format!("sending failed: {errno}"));
+                self.peer_closed(id, Code::Io, &format!("sending failed: {errno}"));
             }
             Err(errno) => self.lose_lane(id, Code::Io, &format!("sending failed: {errno}")),
         }

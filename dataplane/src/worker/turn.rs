@@ -17,7 +17,7 @@ const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(100);
 impl Worker {
     pub(super) fn run(&mut self) {
         while !self.stopping {
-            self.turn();
+            self.run_once();
         }
         self.close_all_lanes();
     }
@@ -26,39 +26,39 @@ impl Worker {
     ///
     /// Completions are collected before messages are handled, but processed after them. A message that another worker
     /// posted before sending a frame is therefore seen before the reply to that frame.
-    fn turn(&mut self) {
+    fn run_once(&mut self) {
         let busy_since = Instant::now();
         self.now = busy_since;
         self.take_commands();
         if self.take_messages() {
             self.take_completions();
             self.take_io_outcomes();
-            self.retry_waiting();
+            self.retry_deferred();
         }
-        if self.now >= self.next_chores {
-            self.chores();
+        if self.now >= self.next_housekeeping {
+            self.housekeeping();
         }
         if self.now >= self.next_pace {
             self.pace();
         }
-        self.carry_out(OUTPUT_BATCH);
+        self.dispatch_outputs(OUTPUT_BATCH);
         self.engine.flush();
-        let mut more = self.carry_out(OUTPUT_BATCH);
+        let mut more = self.dispatch_outputs(OUTPUT_BATCH);
         more |= self.advance_decoding();
-        self.report.ring();
-        self.figures.add(Counter::Turns, 1);
-        self.figures.add(Counter::BusyNs, busy_since.elapsed().as_nanos() as u64);
+        self.control.ring();
+        self.stats.add(Counter::Turns, 1);
+        self.stats.add(Counter::BusyNs, busy_since.elapsed().as_nanos() as u64);
         self.sleep(more);
     }
 
     fn sleep(&mut self, more: bool) {
-        let quiet = !self.takes_orders() || self.report.may_sleep();
+        let quiet = !self.accepts_commands() || self.control.may_sleep();
         let has_file_work = self.io.has_outcomes() || self.handles.has_evicted();
         let idle = !more && !has_file_work && self.inbox.is_empty() && self.completions.is_empty() && quiet;
         let wait = if idle {
-            let next = self.next_chores.min(self.next_pace);
+            let next = self.next_housekeeping.min(self.next_pace);
             Wait::Until(
-                self.waiting
+                self.deferred
                     .next()
                     .map_or(next, |retry| retry.min(next))
                     .saturating_duration_since(Instant::now()),
@@ -74,7 +74,7 @@ impl Worker {
         }
         self.completions = completions;
         self.close_evicted_files();
-        self.report.wake();
+        self.control.wake();
     }
 
     /// Handles all queued messages, because a completion may depend on any of them. Returns false if the engine accepts
@@ -82,7 +82,7 @@ impl Worker {
     fn take_messages(&mut self) -> bool {
         let waiting = self.inbox.len();
         // The senders may use a newer configuration, and their data must not go to a peer that it has removed.
-        self.follow_plan();
+        self.apply_config();
         for _ in 0..waiting {
             if !self.engine.takes_more() {
                 return false;
@@ -91,7 +91,7 @@ impl Worker {
             match message {
                 Inbox::Tell { worker, tell } => {
                     if let Some((peer, bytes)) = tell.frame_of() {
-                        self.node.frame_taken(peer, bytes);
+                        self.node.dequeue_frame(peer, bytes);
                     }
                     self.engine_input(Input::Told { worker, tell });
                 }
@@ -102,16 +102,16 @@ impl Worker {
                     self.engine_input(Input::DialFailed { peer: id, text: &text });
                     // Every worker gets this message, but control needs it only once.
                     if self.index == 0 {
-                        self.report.lane_down(&peer.0, self.lanes_of(id), false, Duration::ZERO, &text);
+                        self.control.lane_down(&peer.0, self.lanes_of(id), false, Duration::ZERO, &text);
                     }
                 }
                 Inbox::Unanswered { peer, text } => {
                     let lanes = self.lanes_of(self.node.peer_id(&peer));
-                    self.report.lane_down(&peer.0, lanes, false, Duration::ZERO, &text);
+                    self.control.lane_down(&peer.0, lanes, false, Duration::ZERO, &text);
                 }
-                Inbox::Pong { token, rtt_ns, text } => self.report.pong(token, rtt_ns, &text),
-                Inbox::Baselines { token, answer } => self.report.baselines(token, &answer),
-                Inbox::Tunnels(report) => self.report.tunnels(&report),
+                Inbox::Pong { token, rtt_ns, text } => self.control.pong(token, rtt_ns, &text),
+                Inbox::Baselines { token, answer } => self.control.baselines(token, &answer),
+                Inbox::Tunnels(report) => self.control.tunnels(&report),
                 Inbox::CloseFiles => {
                     self.close_unused_files();
                     self.evict_sent_baselines();
@@ -153,11 +153,11 @@ impl Worker {
         }
     }
 
-    fn chores(&mut self) {
-        self.next_chores = self.now + HOUSEKEEPING_INTERVAL;
-        self.report.damaged = false;
+    fn housekeeping(&mut self) {
+        self.next_housekeeping = self.now + HOUSEKEEPING_INTERVAL;
+        self.control.damaged = false;
         self.engine_input(Input::Tick);
-        self.watch_lanes();
+        self.check_lane_timeouts();
         self.stay_connected();
         self.close_unused_files();
         self.evict_sent_baselines();
@@ -165,17 +165,17 @@ impl Worker {
         self.watch_encoding();
         self.io.stop_idle(self.now);
         self.report_stalls();
-        self.give_up_early_packs();
+        self.expire_early_packs();
         if self.engine.jobs() == 0 {
-            self.rooms.clear();
-            self.coding.unpacked_bytes = 0;
+            self.pack_buffers.clear();
+            self.compressor.unpacked_bytes = 0;
         }
-        self.level_figures();
-        self.figures.set(Counter::HeartbeatNs, monotonic_ns());
-        self.report.publish(&self.figures);
-        self.repeat_lanes();
-        if let Some(traces) = self.timing.take_news() {
-            self.report.show_traces(traces);
+        self.update_gauges();
+        self.stats.set(Counter::HeartbeatNs, monotonic_ns());
+        self.control.publish(&self.stats);
+        self.resend_lane_counts();
+        if let Some(traces) = self.tracer.take_updated() {
+            self.control.publish_traces(traces);
         }
     }
 }

@@ -10,7 +10,7 @@ use super::delta_queue::Request;
 use super::receive::IncomingChunk;
 
 /// The chunks that wait, one per lane.
-pub(super) struct Waiting {
+pub(super) struct DeferredChunks {
     chunks: Vec<Entry>,
     /// Half of the receive buffers: the missing pages need one, too.
     chunks_max: usize,
@@ -30,7 +30,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(16);
 /// Enough for a lost segment on a long path, and less than a sender tolerates a stalled lane.
 const WAIT_TIMEOUT: Duration = Duration::from_millis(500);
 
-impl Waiting {
+impl DeferredChunks {
     pub(super) fn new(receive_buffers: usize) -> Self {
         let chunks_max = receive_buffers / 2;
         Self { chunks: Vec::with_capacity(chunks_max), chunks_max }
@@ -62,8 +62,8 @@ impl Waiting {
 
 impl Worker {
     /// Queues the chunks whose retry is due for decoding.
-    pub(super) fn retry_waiting(&mut self) {
-        for entry in &mut self.waiting.chunks {
+    pub(super) fn retry_deferred(&mut self) {
+        for entry in &mut self.deferred.chunks {
             if entry.retry.take_if(|retry| *retry <= self.now).is_some() {
                 self.decoding.queue.push(entry.request);
             }

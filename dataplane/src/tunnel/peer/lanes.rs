@@ -2,17 +2,17 @@
 use dwcp_engine::TunnelLane;
 
 use super::Peer;
-use crate::tunnel::lane::{Amount, LaneError};
-use crate::tunnel::turn::Around;
+use crate::tunnel::lane::{LaneError, Progress};
+use crate::tunnel::turn::LoopContext;
 
 impl Peer {
-    pub(super) fn receive(&mut self, cx: &mut Around<'_>) -> Amount {
-        let mut progress = Amount::All;
+    pub(super) fn receive(&mut self, cx: &mut LoopContext<'_>) -> Progress {
+        let mut progress = Progress::Done;
         let ready: Vec<TunnelLane> =
             self.lanes.iter().filter(|(_, lane)| lane.readable).map(|(id, _)| *id).collect();
         for id in ready {
             let (Some(lane), mux) = (self.lanes.get_mut(&id), &mut self.mux) else { continue };
-            let (compressor, mut context) = (&mut *cx.coding, self.memories.get_mut(&id));
+            let (compressor, mut context) = (&mut *cx.compressor, self.contexts.get_mut(&id));
             let mut has_received = false;
             let taken = lane.receive(|frame| {
                 has_received = true;
@@ -24,23 +24,23 @@ impl Peer {
                 let frame = compressor.decode(frame, context.as_deref_mut())?;
                 Ok(mux.handle_frame(id, &frame, cx.time)?)
             });
-            lane.has_spoken |= has_received;
+            lane.has_received |= has_received;
             match taken {
-                Ok(Amount::All) => {}
-                Ok(Amount::Part) => progress = Amount::Part,
+                Ok(Progress::Done) => {}
+                Ok(Progress::More) => progress = Progress::More,
                 Err(error) => self.lose_lane(id, &error, cx),
             }
         }
         progress
     }
 
-    pub(super) fn transmit(&mut self, cx: &mut Around<'_>) -> Amount {
-        let mut progress = Amount::All;
+    pub(super) fn transmit(&mut self, cx: &mut LoopContext<'_>) -> Progress {
+        let mut progress = Progress::Done;
         let ids: Vec<TunnelLane> =
             self.lanes.iter().filter(|(_, lane)| lane.writable).map(|(id, _)| *id).collect();
         for id in ids {
             let (Some(lane), mux) = (self.lanes.get_mut(&id), &mut self.mux) else { continue };
-            let (compressor, mut context) = (&mut *cx.coding, self.memories.get_mut(&id));
+            let (compressor, mut context) = (&mut *cx.compressor, self.contexts.get_mut(&id));
             let sent = lane.send(|bytes, has_backpressure| {
                 if let Some(length) = context.as_mut().and_then(|context| context.poll_frame(bytes)) {
                     return Some(length);
@@ -48,12 +48,17 @@ impl Peer {
                 let length = mux.poll_frame(id, cx.time, bytes)?;
                 // Deltas drain the socket although the network is no faster, so keep encoding while there is a
                 // baseline.
-                let has_backpressure = has_backpressure || context.as_ref().is_some_and(|context| context.has_file(length));
-                Some(if has_backpressure { compressor.encode(bytes, length, context.as_deref_mut()) } else { length })
+                let has_backpressure =
+                    has_backpressure || context.as_ref().is_some_and(|context| context.has_file(length));
+                Some(if has_backpressure {
+                    compressor.encode(bytes, length, context.as_deref_mut())
+                } else {
+                    length
+                })
             });
             match sent {
-                Ok(Amount::All) => {}
-                Ok(Amount::Part) => progress = Amount::Part,
+                Ok(Progress::Done) => {}
+                Ok(Progress::More) => progress = Progress::More,
                 Err(error) => self.lose_lane(id, &error, cx),
             }
         }
@@ -61,40 +66,40 @@ impl Peer {
     }
 
     /// Drops the retired lanes that the peer has not closed.
-    pub(super) fn drop_overdue_lanes(&mut self, cx: &mut Around<'_>) {
+    pub(super) fn drop_overdue_lanes(&mut self, cx: &mut LoopContext<'_>) {
         while let Some((&id, _)) = self.lanes.iter().find(|(_, lane)| lane.is_overdue(cx.now)) {
             self.lose_lane(id, &LaneError::Retired, cx);
         }
     }
 
-    fn lose_lane(&mut self, id: TunnelLane, error: &LaneError, cx: &mut Around<'_>) {
+    fn lose_lane(&mut self, id: TunnelLane, error: &LaneError, cx: &mut LoopContext<'_>) {
         let connections = self.mux.connections().len();
         let is_dialled = self.dialled.contains(&id);
-        let is_silent = self.lanes.get(&id).is_some_and(|lane| !lane.has_spoken);
+        let is_silent = self.lanes.get(&id).is_some_and(|lane| !lane.has_received);
         let is_clean = self.lanes.get(&id).is_some_and(|lane| lane.ends_cleanly(error));
         self.mux.handle_lane_down(id, cx.time);
-        self.forget_lane(id, cx);
+        self.remove_lane(id, cx);
         if is_dialled {
             // A running peer has no reason to close a lane that this node dialled.
-            self.is_missed = self.lanes.is_empty();
+            self.lost_last_lane = self.lanes.is_empty();
         }
         if is_dialled && is_silent {
             let reason = format!("the peer `{}` closes lanes without sending anything: {error}", self.name);
-            self.rest(reason, cx);
+            self.back_off(reason, cx);
         }
         if connections == 0 || is_clean {
             return tracing::debug!(peer = %self.name, lane = id.0, %error, "tunnel lane down");
         }
-        self.figures.lanes_lost += 1;
+        self.stats.lanes_lost += 1;
         tracing::warn!(peer = %self.name, lane = id.0, connections, %error, "tunnel lane lost; its connections continue");
     }
 
     /// Closes a lane that the core already considers down.
-    pub(super) fn forget_lane(&mut self, id: TunnelLane, cx: &mut Around<'_>) {
+    pub(super) fn remove_lane(&mut self, id: TunnelLane, cx: &mut LoopContext<'_>) {
         self.dialled.remove(&id);
-        self.memories.remove(&id);
+        self.contexts.remove(&id);
         if let Some(lane) = self.lanes.remove(&id) {
-            cx.sources.forget(lane.number);
+            cx.poller.remove(lane.number);
         }
     }
 }

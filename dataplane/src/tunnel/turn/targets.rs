@@ -4,39 +4,39 @@ use std::time::Instant;
 
 use dwcp_engine::ConnectionKey;
 
-use super::Turn;
+use super::EventLoop;
 use crate::door::PeerName;
 use crate::door::resolve::Resolved;
 use crate::tunnel::sources::Source;
-use crate::tunnel::target::{Asked, Refusal, Target, judge};
+use crate::tunnel::target::{Refusal, Target, TargetAddress, check_target};
 
-impl Turn {
+impl EventLoop {
     /// Handles new and withdrawn requests, and completed DNS lookups.
-    pub(super) fn see_to_targets(&mut self) {
+    pub(super) fn poll_targets(&mut self) {
         for (peer, key) in std::mem::take(&mut self.withdrawn) {
-            let sources = &mut self.sources;
+            let sources = &mut self.poller;
             self.targets.retain(|_, target| {
                 let stays = target.key != key || target.peer != peer;
                 if !stays {
-                    sources.forget(target.number);
+                    sources.remove(target.number);
                 }
                 stays
             });
         }
-        for (name, key, target) in std::mem::take(&mut self.asked) {
-            match judge(&self.plan, &name, &target) {
+        for (name, key, target) in std::mem::take(&mut self.requested) {
+            match check_target(&self.config, &name, &target) {
                 Err(refusal) => self.refuse(&name, key, &refusal),
-                Ok(asked) => {
-                    let id = self.sources.number();
+                Ok(address) => {
+                    let id = self.poller.number();
                     let mut state = Target::new(name, key, &target, Instant::now());
-                    match asked {
-                        Asked::Address(address) => {
+                    match address {
+                        TargetAddress::Address(address) => {
                             // This cannot fail, because an IP literal needs no lookup.
                             drop(state.handle_resolved(Ok(Arc::new([address]))));
                             self.targets.insert(id, state);
                             self.connect(id);
                         }
-                        Asked::Name(name) => {
+                        TargetAddress::Name(name) => {
                             self.targets.insert(id, state);
                             self.names.push((id, name));
                         }
@@ -48,7 +48,7 @@ impl Turn {
     }
 
     fn resolve(&mut self) {
-        while self.resolver.has_room() {
+        while self.resolver.has_capacity() {
             let Some((id, name)) = self.names.pop() else { break };
             if self.targets.contains_key(&id)
                 && let Err(error) = self.resolver.start(id, name)
@@ -56,11 +56,11 @@ impl Turn {
                 tracing::warn!(%error, "cannot start a thread for a DNS lookup");
             }
         }
-        while let Some(Resolved { order, addresses }) = self.resolver.take() {
-            let Some(target) = self.targets.get_mut(&order) else { continue };
+        while let Some(Resolved { request, addresses }) = self.resolver.take() {
+            let Some(target) = self.targets.get_mut(&request) else { continue };
             match target.handle_resolved(addresses) {
-                Ok(()) => self.connect(order),
-                Err(refusal) => self.drop_target(order, &refusal),
+                Ok(()) => self.connect(request),
+                Err(refusal) => self.drop_target(request, &refusal),
             }
         }
     }
@@ -69,7 +69,7 @@ impl Turn {
     fn connect(&mut self, id: u64) {
         let Some(target) = self.targets.get_mut(&id) else { return };
         let started = target.connect_next(Instant::now()).and_then(|stream| {
-            self.sources.add(stream, Source::Target(id)).map_err(|error| {
+            self.poller.add(stream, Source::Target(id)).map_err(|error| {
                 (dwcp_abi::wire::Code::Io, format!("the node cannot register another socket: {error}"))
             })
         });
@@ -84,35 +84,35 @@ impl Turn {
         let number = target.number;
         match target.finish() {
             None => {
-                self.sources.forget(number);
+                self.poller.remove(number);
                 self.connect(id);
             }
             Some(stream) => {
                 let Some(Target { peer, key, text, .. }) = self.targets.remove(&id) else { return };
-                self.at_peer(&peer, |peer, cx| peer.connected(key, text, stream, number, cx));
+                self.with_peer(&peer, |peer, cx| peer.connected(key, text, stream, number, cx));
             }
         }
     }
 
     fn drop_target(&mut self, id: u64, refusal: &Refusal) {
         if let Some(target) = self.targets.remove(&id) {
-            self.sources.forget(target.number);
+            self.poller.remove(target.number);
             self.refuse(&target.peer, target.key, refusal);
         }
     }
 
     fn refuse(&mut self, peer: &PeerName, key: ConnectionKey, (code, text): &Refusal) {
-        self.at_peer(peer, |peer, _| peer.refuse(key, *code, text));
+        self.with_peer(peer, |peer, _| peer.refuse(key, *code, text));
     }
 
     /// Moves targets whose current address timed out to their next one.
-    pub(super) fn see_to_late_targets(&mut self, now: Instant) {
+    pub(super) fn expire_targets(&mut self, now: Instant) {
         let late: Vec<u64> =
-            self.targets.iter().filter(|(_, target)| target.is_late(now)).map(|(id, _)| *id).collect();
+            self.targets.iter().filter(|(_, target)| target.has_timed_out(now)).map(|(id, _)| *id).collect();
         for id in late {
             if let Some(target) = self.targets.get_mut(&id) {
-                self.sources.forget(target.number);
-                target.note_late();
+                self.poller.remove(target.number);
+                target.record_timeout();
                 self.connect(id);
             }
         }
