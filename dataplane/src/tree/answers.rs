@@ -1,5 +1,5 @@
-//! The answer to a pack that offers files: which of them the receiver wants, and what their former versions consist of,
-//! so that small files come as their differences. The receiver writes it, the sender's offers read it.
+//! The reply to a pack that offers files: which files the receiver wants, and the block signatures of their old
+//! versions, so that small files can be sent as deltas. The receiver writes the reply, and [`super::offers`] reads it.
 use super::existing::SmallFile;
 use super::store::Done;
 use dwcp_abi::codec::{Encoded, Reader};
@@ -9,64 +9,64 @@ use dwcp_hde::{block_sums, make_patch};
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 
-/// The answer to a pack that offers files.
+/// The reply to a pack that offers files.
 #[derive(Debug, Default)]
 pub struct Offered {
-    /// Number of the question; 0 = there was none.
+    /// The number of the offer, or 0 if the pack offered nothing.
     pub question: u64,
-    /// A bit for each file, and what is told of former versions, as in [`dwcp_abi::wire::Wanted`].
+    /// One bit per file, followed by the signatures of old versions, as in [`dwcp_abi::wire::Wanted`].
     pub missing: Vec<u8>,
-    /// Files that are there already.
+    /// Files that the receiver already has.
     pub held: Files,
-    /// What will stand behind the bits.
-    told: Vec<u8>,
-    /// What its sums are made with.
+    /// Encoded signatures, to be appended to `missing`.
+    signatures: Vec<u8>,
+    /// The random multiplier of the block checksums.
     factor: u64,
-    /// There was no room for a former version: no further one is told of.
+    /// A signature did not fit, so no more are added.
     is_full: bool,
-    /// From this place on, which files are to be offered once more.
-    untold: Option<(usize, Vec<u8>)>,
+    /// The files to be offered again: the index of the first, and a bitmap that starts at that index.
+    reoffered: Option<(usize, Vec<u8>)>,
 }
 
-/// What a sender knows of a file's former version.
+/// The sender's information about the receiver's old version of a file.
 #[derive(Debug)]
 pub(super) enum Former {
-    /// Its length and the sums of its blocks, and what those are made with.
+    /// Its length, its block checksums and their multiplier.
     Told { length: u32, sums: Vec<u8>, factor: u64 },
-    /// There may be one: the answer had no room for it, or it has another name.
+    /// An old version may exist, but its signature did not fit into the reply, or it has another name.
     Untold,
 }
 
-/// Bytes that are told of former versions. With two bits for each file that fits a pack they stay below
+/// Limit on the signatures in one reply. Together with two bits for each file of a pack, they stay below
 /// [`dwcp_abi::wire::CONTROL_PAYLOAD_MAX`].
 const TOLD_BYTES_MAX: usize = 13 * 1024;
 
-/// With so many there may be no room for the next file: the largest take half a KiB, and a former version may be
-/// longer.
+/// Above this size the next signature may not fit: that of the largest file takes half a KiB, and the old version may
+/// be longer than the new one.
 pub(super) const TOLD_BYTES_ENOUGH: usize = TOLD_BYTES_MAX - 1024;
 
 impl Offered {
-    /// Answers for the next file, with what came of its entry; `place` is its number in the pack.
+    /// Adds the result for the next offered file. `place` is its index in the pack.
     pub(super) fn answer(&mut self, question: u64, place: usize, done: Option<&Done>) {
         let is_wanted = matches!(done, Some(Done::Wanted(_) | Done::Doubted));
         self.question = question;
         self.missing.resize(place / 8 + 1, 0);
         self.missing[place / 8] |= u8::from(is_wanted) << (place % 8);
         match done {
-            Some(Done::Wanted(Some(former))) => self.tell(place, former),
+            Some(Done::Wanted(Some(old))) => self.tell(place, old),
             Some(Done::Doubted) => self.ask_again(place),
             Some(Done::Wanted(None) | Done::Stored(_) | Done::Skipped | Done::Opened(_)) => {}
             Some(Done::Copied | Done::Again | Done::Told(_)) | None => {}
         }
     }
 
-    /// Tells of what a file will replace, as long as there is room.
-    fn tell(&mut self, place: usize, former: &SmallFile) {
+    /// Adds the signature of a file's old version if it fits.
+    fn tell(&mut self, place: usize, old: &SmallFile) {
         self.begin();
         if !self.is_full {
-            let Some(bytes) = former.read() else { return };
+            let Some(bytes) = old.read() else { return };
             let (length, sums) = (bytes.len() as u32, block_sums(&bytes, self.factor));
-            if self.told.len() + FORMER_FILE_BYTES + sums.len() <= TOLD_BYTES_MAX {
+            if self.signatures.len() + FORMER_FILE_BYTES + sums.len() <= TOLD_BYTES_MAX {
                 return self.push_file(place, length, &sums);
             }
             self.is_full = true;
@@ -74,26 +74,26 @@ impl Offered {
         self.ask_again(place);
     }
 
-    /// Has a file offered once more, with its digest: there may be one of this content.
+    /// Requests that a file be offered again with its digest, because the receiver may have the same content.
     fn ask_again(&mut self, place: usize) {
         self.begin();
-        let (first, bits) = self.untold.get_or_insert((place, Vec::new()));
+        let (first, bits) = self.reoffered.get_or_insert((place, Vec::new()));
         let place = place - *first;
         bits.resize(place / 8 + 1, 0);
         bits[place / 8] |= 1 << (place % 8);
     }
 
-    /// Puts what was told behind the bits.
+    /// Appends the signatures to the bitmap.
     pub(super) fn close(&mut self) {
-        if let Some((first, bits)) = self.untold.take() {
+        if let Some((first, bits)) = self.reoffered.take() {
             self.push_file(first, 0, &bits);
         }
-        self.missing.append(&mut self.told);
+        self.missing.append(&mut self.signatures);
     }
 
-    /// What stands before all that is told.
+    /// Writes the header that precedes the signatures, once.
     fn begin(&mut self) {
-        if self.told.is_empty() {
+        if self.signatures.is_empty() {
             self.factor = RandomState::new().build_hasher().finish();
             self.push(&FormerHead { factor: self.factor }, FORMER_HEAD_BYTES);
         }
@@ -104,15 +104,15 @@ impl Offered {
     }
 
     fn push<'a>(&mut self, record: &impl Encoded<'a>, length: usize) {
-        let start = self.told.len();
-        self.told.resize(start + length, 0);
-        let written = record.encode(&mut self.told[start..]);
+        let start = self.signatures.len();
+        self.signatures.resize(start + length, 0);
+        let written = record.encode(&mut self.signatures[start..]);
         debug_assert_eq!(written, Ok(length));
     }
 }
 
 impl Former {
-    /// The file as its differences, where that is worth it.
+    /// Encodes the file as a delta, if that is worthwhile.
     pub(super) fn patch(&self, file: &[u8]) -> Option<Vec<u8>> {
         match self {
             Self::Told { length, sums, factor } => make_patch(file, *factor, (*length, sums)),
@@ -121,10 +121,10 @@ impl Former {
     }
 }
 
-/// What stands behind the bits of an answer about so many files, by their places. What cannot be read is as good as not
-/// told.
-pub(super) fn formers(told: &[u8], files: usize) -> HashMap<usize, Former> {
-    let (mut reader, mut found) = (Reader::new(told), HashMap::new());
+/// Parses the signatures that follow the bitmap in a reply about `files` files, keyed by file index. Parsing stops
+/// silently at a malformed record.
+pub(super) fn formers(signatures: &[u8], files: usize) -> HashMap<usize, Former> {
+    let (mut reader, mut found) = (Reader::new(signatures), HashMap::new());
     let Ok(FormerHead { factor }) = FormerHead::read(&mut reader) else { return found };
     while let Ok(FormerFile { place, length, sums }) = FormerFile::read(&mut reader) {
         let place = usize::from(place);
@@ -133,8 +133,8 @@ pub(super) fn formers(told: &[u8], files: usize) -> HashMap<usize, Former> {
             continue;
         }
         let is_set = |at: &usize| sums.get(at / 8).is_some_and(|bits| bits >> (at % 8) & 1 == 1);
-        let untold = (0..files.saturating_sub(place)).filter(is_set);
-        found.extend(untold.map(|at| (place + at, Former::Untold)));
+        let reoffered = (0..files.saturating_sub(place)).filter(is_set);
+        found.extend(reoffered.map(|at| (place + at, Former::Untold)));
     }
     found
 }

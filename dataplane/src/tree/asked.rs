@@ -1,15 +1,16 @@
-//! What the operator has asked a peer for. What lies below a name that was asked for is the peer's to say; any other
-//! name would take its place beside it, among files that have nothing to do with the job.
+//! The top-level names that a fetch has requested. The peer decides what lies below a requested name. Any other name is
+//! rejected, because it could overwrite unrelated files in the destination.
 use super::beneath::names_directory;
 use super::name::split;
 use std::collections::HashSet;
 
-/// Names that may arrive in the destination; by default any.
+/// The names that may arrive in the destination. The default allows any name.
 #[derive(Debug, Default)]
 pub struct AskedNames(Option<HashSet<Vec<u8>>>);
 
 impl AskedNames {
-    /// Of these paths at a peer. Of a directory's contents nobody here knows the names.
+    /// The names for these source paths. If a source means a directory's contents, the names are unknown and any is
+    /// allowed.
     #[must_use]
     pub fn of(sources: &[Vec<u8>]) -> Self {
         Self(sources.iter().map(|path| name(path)).collect())
@@ -22,8 +23,8 @@ impl AskedNames {
     }
 }
 
-/// The name that a source arrives as, where that is certain: an export arrives as its contents, and any absolute path
-/// may be one.
+/// The name under which a source arrives, if that is certain. An export arrives as its contents, and any absolute path
+/// may be an export.
 fn name(source: &[u8]) -> Option<Vec<u8>> {
     let (parent, name) = split(source);
     let is_certain = !names_directory(source) && !parent.is_empty() && !source.starts_with(b"/");
@@ -35,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_covers_what_is_below_it_and_contents_have_any() {
+    fn requested_name_covers_its_subtree_and_contents_allow_any_name() {
         let asked = |sources: &[&str]| {
             AskedNames::of(&sources.iter().map(|source| source.as_bytes().to_vec()).collect::<Vec<_>>())
         };

@@ -80,7 +80,7 @@ impl AttributeReader {
                 if self.kinds.trusted { Attribute::LISTED_TRUSTED } else { Attribute::LISTED_CAPABILITY };
             list.push(&Extra::Attribute(Attribute { name, value: b"" }));
         }
-        let (mut names, mut room) = (vec![0; NAMES_BYTES_MAX], Vec::new());
+        let (mut names, mut buffer) = (vec![0; NAMES_BYTES_MAX], Vec::new());
         let listed = match attributes::list(&file, &mut names) {
             Err(Errno::EOPNOTSUPP) => return Ok(()),
             other => other?,
@@ -91,8 +91,8 @@ impl AttributeReader {
                 self.has_skipped_labels |= self.kinds.users && bytes.starts_with(b"security.");
                 continue;
             }
-            room.resize(SHORT_BYTES_MAX, 0);
-            let value = match attributes::value(&file, name, &mut room) {
+            buffer.resize(SHORT_BYTES_MAX, 0);
+            let value = match attributes::value(&file, name, &mut buffer) {
                 Err(Errno::ENODATA | Errno::EOPNOTSUPP) => continue,
                 other => other?,
             };
@@ -170,13 +170,13 @@ impl Attributes {
         }
         let (kinds, mut names) = (self.kinds_for(extra), vec![0; NAMES_BYTES_MAX]);
         let listed = attributes::list(&file, &mut names).unwrap_or_default();
-        let is_there = |wanted: Attribute<'_>| {
-            let mut room = vec![0; wanted.value.len() + 1];
+        let is_present = |wanted: Attribute<'_>| {
+            let mut buffer = vec![0; wanted.value.len() + 1];
             CString::new(wanted.name)
-                .is_ok_and(|name| attributes::value(&file, &name, &mut room) == Ok(wanted.value))
+                .is_ok_and(|name| attributes::value(&file, &name, &mut buffer) == Ok(wanted.value))
         };
         names_of(listed).filter(|name| kinds.has(name.to_bytes())).count() != self.wanted(extra).count()
-            || !self.wanted(extra).all(is_there)
+            || !self.wanted(extra).all(is_present)
     }
 
     /// Gives a file exactly the attributes of its entry. Must precede chmod, because the mode is part of the ACL.
@@ -224,7 +224,7 @@ impl Attributes {
         let lacking = self.lacking.borrow();
         if lacking.0 > 0 {
             let text = format!(
-                "{} entries are there without some of their extended attributes; the first: {}",
+                "{} entries lack some of their extended attributes; the first:  {}",
                 lacking.0, lacking.1
             );
             failures.push(Problem::new(Code::Io, b"destination", &text).of(b"", None));
@@ -320,7 +320,7 @@ fn ignore_none(removed: Result<(), Errno>) -> Result<(), Errno> {
     }
 }
 
-/// Names of a list, each with a NUL behind it.
+/// Iterates over a list of NUL-terminated names.
 fn names_of(list: &[u8]) -> impl Iterator<Item = &CStr> {
     list.split_inclusive(|byte| *byte == 0).filter_map(|name| CStr::from_bytes_with_nul(name).ok())
 }

@@ -149,7 +149,8 @@ impl Backups {
         self.tree.as_mut().map_or(Ok(()), |tree| tree.commit(path))
     }
 
-    /// Backs up the file or link at `path` below `root`, which a directory is about to replace; whether it may go.
+    /// Backs up the file or link at `path` below `root`, which a directory is about to replace. Returns whether it may
+    /// be removed.
     pub(super) fn before_directory(&mut self, root: &Directory, path: &[u8]) -> bool {
         if self.tree.is_none() {
             return true;

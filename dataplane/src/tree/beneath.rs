@@ -1,17 +1,16 @@
-//! Opens directories one component at a time. Scanner and receiver go through here for every path that came
-//! from outside.
+//! Opens directories one component at a time. The scanner and the receiver use this for every untrusted path.
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, AtFlags, OFlag, openat};
 use nix::sys::stat::Mode;
 use nix::unistd::{AccessFlags, faccessat};
 use std::os::fd::{AsFd, OwnedFd};
 
-/// What a symbolic link in a path means.
+/// How symlinks in a path are treated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Links {
-    /// The path is the local operator's: links count.
+    /// The path comes from the local operator, so symlinks are followed.
     Follow,
-    /// The path is a peer's: a link in it is an error.
+    /// The path comes from a peer, so a symlink is an error.
     Refuse,
 }
 
@@ -24,7 +23,7 @@ impl Links {
     }
 }
 
-/// Opens a directory of one component for reading its names.
+/// Opens the child directory `name` for listing.
 pub(super) fn open_directory(parent: impl AsFd, name: &[u8], links: Links) -> Result<OwnedFd, Errno> {
     openat(parent, name, DIRECTORY.union(OFlag::O_RDONLY).union(links.flag()), Mode::empty())
 }
@@ -36,8 +35,7 @@ pub(super) fn open_drop_box(parent: impl AsFd, name: &[u8]) -> Result<OwnedFd, E
     Ok(directory)
 }
 
-/// Opens the directory at the end of `components` for opening what is inside; needs no right to list the ones on
-/// the way.
+/// Opens the directory at the end of `components` with `O_PATH`. No read permission is needed on any of them.
 pub(super) fn walk(from: impl AsFd, components: &[&[u8]], links: Links) -> Result<OwnedFd, Errno> {
     let flags = DIRECTORY.union(OFlag::O_PATH).union(links.flag());
     let mut directory = openat(from, c".", flags, Mode::empty())?;
@@ -47,7 +45,7 @@ pub(super) fn walk(from: impl AsFd, components: &[&[u8]], links: Links) -> Resul
     Ok(directory)
 }
 
-/// The directory at `path` below another one, where peers may have made links: none counts.
+/// Opens the directory at `path` below `directory` without following symlinks, which a peer may have created.
 pub(crate) fn open_inside(directory: impl AsFd, path: &[u8]) -> Result<OwnedFd, Errno> {
     let components = components(path, Links::Refuse).ok_or(Errno::EINVAL)?;
     walk(directory, &components, Links::Refuse)
@@ -58,8 +56,8 @@ pub(super) fn slash() -> Result<OwnedFd, Errno> {
     openat(AT_FDCWD, c"/", DIRECTORY.union(OFlag::O_PATH), Mode::empty())
 }
 
-/// The components of a path as an operator or peer wrote it, without empty ones and `.`. `..` is kept where links
-/// are followed and `None` is the answer where they are not, as for a NUL.
+/// Splits a path into components, omitting empty ones and `.`. Returns `None` if the path contains a NUL, or if it
+/// contains `..` and symlinks are refused.
 pub(super) fn components(path: &[u8], links: Links) -> Option<Vec<&[u8]>> {
     let mut found = Vec::new();
     for component in path.split(|byte| *byte == b'/') {
@@ -73,7 +71,7 @@ pub(super) fn components(path: &[u8], links: Links) -> Option<Vec<&[u8]>> {
     Some(found)
 }
 
-/// Whether a path as written can only mean a directory.
+/// Whether the path can only refer to a directory, because it ends in `/`, `.` or `..`.
 pub(super) fn names_directory(path: &[u8]) -> bool {
     let last = path.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
     matches!(last, b"" | b"." | b"..")

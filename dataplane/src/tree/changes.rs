@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_are_exact_and_names_are_the_first() {
+    fn counts_are_exact_and_only_the_first_names_are_listed() {
         let mut changes = Changes::default();
         for number in 0..10_000 {
             changes.note(Change::Deleted, format!("name/{number}").as_bytes(), 2);

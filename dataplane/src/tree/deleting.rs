@@ -131,4 +131,4 @@ fn sweep_one(sweep: &mut Sweep<'_>, directories: &mut Directories, directory: &D
 }
 
 const TOO_MANY_NAMES: &str =
-    "nothing is deleted: the transfer has too many names to tell others from them; send its parts one by one";
+    "nothing is deleted: the transfer has too many names to track; send its subdirectories separately";

@@ -1,5 +1,6 @@
-//! What the destination is at the source, where the contents of a folder come. One that the job makes becomes the same,
-//! and so does one that was there where owners and groups are kept, as by `rsync -a`. Any other keeps what it has.
+//! Metadata of the destination directory when a directory's contents are sent. A destination that the job creates gets
+//! the source directory's metadata. So does an existing one if owners and groups are preserved, as with `rsync -a`.
+//! Otherwise an existing destination keeps its own.
 use super::directories::Directory;
 use super::failure::TreeError;
 use super::metadata::change_mode;
@@ -10,12 +11,13 @@ use nix::sys::stat::fstat;
 use std::sync::Arc;
 
 impl Receiver {
-    /// Takes the folder's entry, before anything is put into the destination: that is as private from its first moment.
-    /// All packs begin with it, for one may overtake another; one of them has its records.
+    /// Handles the source directory's entry before anything is written into the destination, so that the destination is
+    /// never more permissive than the source. Every pack starts with this entry, because packs can be reordered. Only
+    /// one of the copies has the optional records.
     pub(super) fn take_folder(&mut self, entry: &Entry<'_>) -> Result<Done, TreeError> {
         self.place.inside(&mut self.directories, self.policy.directory_mode(&entry.header))?;
         if self.place.is_made() && self.folder.is_none() {
-            // Something else may have come first, and had it made for everybody.
+            // Another entry may have arrived first and created the directory with the default mode.
             close_to_others(self.place.opened(), self.policy.directory_mode(&entry.header).bits());
         }
         let known = self.folder.as_ref().map(|(_, extra)| extra.len());
@@ -25,13 +27,13 @@ impl Receiver {
         Ok(if known.is_some() { Done::Again } else { Done::Stored(0) })
     }
 
-    /// Whether the destination is finished like the directories inside.
+    /// Whether the destination gets its final metadata like the directories inside it.
     pub(super) fn follows_folder(&self) -> bool {
         let may_follow = self.place.is_made() || self.options.follows_folder && self.place.has_name();
         may_follow && self.folder.is_some()
     }
 
-    /// Has it finished so.
+    /// Queues the destination's final metadata.
     pub(super) fn close_destination(&mut self) {
         if self.follows_folder()
             && let Some((header, extra)) = &self.folder
@@ -48,6 +50,6 @@ fn close_to_others(directory: Option<&Arc<Directory>>, wanted: u32) {
     if now & 0o077 & !wanted != 0
         && let Err(errno) = change_mode(&**directory, now & (0o7700 | wanted))
     {
-        tracing::debug!(%errno, "a destination is less private than its folder until the job ends");
+        tracing::debug!(%errno, "the destination is more permissive than its source until the job ends");
     }
 }

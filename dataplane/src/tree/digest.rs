@@ -1,4 +1,4 @@
-//! What tells that bytes arrived as they were read: BLAKE3, or checksums where a job says so.
+//! Digests that verify received data: BLAKE3, or CRC-32C if the job requests it.
 use nix::errno::Errno;
 use nix::sys::uio::pread;
 use std::os::fd::OwnedFd;
@@ -7,18 +7,18 @@ use dwcp_abi::wire::{CHUNK_BYTES, PACK_DIGEST_BYTES, TreeOptions, checksum, join
 use dwcp_engine::SubtreeDigests;
 use dwcp_sys::checksum::crc32c;
 
-/// Which digest a job's objects and packs have.
+/// The kind of digest that protects a job's objects and packs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Proof {
-    /// BLAKE3 of all bytes, which also names content.
+    /// BLAKE3 of all bytes. It also serves as the content ID.
     #[default]
     Blake3,
-    /// CRC-32C of each chunk, under the same tree.
+    /// CRC-32C of each chunk, combined in the same hash tree.
     Crc32c,
 }
 
 impl Proof {
-    /// What a job asks for.
+    /// The kind that a job's options select.
     #[must_use]
     pub fn of(tree: TreeOptions) -> Self {
         if tree.has(TreeOptions::CRC32C) { Self::Crc32c } else { Self::Blake3 }
@@ -33,13 +33,13 @@ impl Proof {
         }
     }
 
-    /// Whether this is the digest of a pack's entries. Where the CRC-32C of both together is known, they are not read
-    /// again for theirs.
+    /// Whether `digest` matches a pack's entries. If `of_all`, the CRC-32C of digest and entries together, is known,
+    /// the entries are not read again.
     #[must_use]
     pub fn is_of_pack(self, digest: &[u8; PACK_DIGEST_BYTES], entries: &[u8], of_all: Option<u32>) -> bool {
         let found = match (self, of_all) {
             (Self::Crc32c, Some(of_all)) => {
-                // Joined once more, what stands in front cancels itself out.
+                // CRC combination is an XOR, so combining with the prefix's CRC again cancels the prefix.
                 let of_entries = joined_checksum(checksum(digest), of_all, entries.len() as u64);
                 SubtreeDigests::leaf_of_checksum(of_entries)
             }
@@ -48,7 +48,7 @@ impl Proof {
         found == *digest
     }
 
-    /// The CRC-32C of a pack's entries, where its digest is one: BLAKE3 does not end in 28 zeros.
+    /// The CRC-32C of a pack's entries, if its digest is of that kind. A BLAKE3 digest does not end in 28 zero bytes.
     #[must_use]
     pub fn checksum_in(pack: &[u8]) -> Option<u32> {
         let digest = pack.first_chunk::<PACK_DIGEST_BYTES>()?;
@@ -56,7 +56,7 @@ impl Proof {
         (*digest == SubtreeDigests::leaf_of_checksum(of_entries)).then_some(of_entries)
     }
 
-    /// The digest of a chunk in an object of `size` bytes, as [`SubtreeDigests`] wants it.
+    /// The digest of a chunk in an object of `size` bytes, as a leaf for [`SubtreeDigests`].
     #[must_use]
     pub fn of_chunk(self, bytes: &[u8], offset: u64, size: u64) -> [u8; 32] {
         match self {
@@ -65,10 +65,11 @@ impl Proof {
         }
     }
 
-    /// The digest of a file's first `size` bytes, holes as zeros; none where it has fewer. It is read on the calling thread.
+    /// The digest of a file's first `size` bytes, with holes read as zeros, or `None` if the file is shorter. Reads on
+    /// the calling thread.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// A read fails.
     pub fn of_file(self, file: &OwnedFd, size: u64) -> Result<Option<[u8; 32]>, Errno> {
         let (mut digests, mut at) = (SubtreeDigests::new(size), 0);
         let mut buffer = vec![0; size.min(u64::from(CHUNK_BYTES)) as usize];
@@ -84,7 +85,7 @@ impl Proof {
     }
 }
 
-/// False where the file ends before the buffer is full.
+/// Fills the buffer. Returns false if the file ends first.
 fn fill(file: &OwnedFd, buffer: &mut [u8], offset: u64) -> Result<bool, Errno> {
     let mut done = 0;
     while done < buffer.len() {
@@ -103,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pack_is_judged_alike_whether_its_checksum_is_known_or_not() {
+    fn pack_check_gives_same_result_with_and_without_known_crc() {
         let entries: Vec<u8> = (0..70_000).map(|at| (at / 7) as u8).collect();
         for proof in [Proof::Blake3, Proof::Crc32c] {
             let digest = proof.of_pack(&entries);
@@ -119,23 +120,23 @@ mod tests {
     }
 
     #[test]
-    fn a_file_has_the_digest_of_its_chunks_and_any_change_shows() {
+    fn file_digest_matches_its_chunks_and_detects_changes() {
         let chunk = CHUNK_BYTES as usize;
         for size in [0, 5, chunk, 2 * chunk + 77] {
             let mut bytes: Vec<u8> = (0..size).map(|at| (at / 3) as u8).collect();
             let written = |bytes: &[u8]| {
-                let file = tempfile::tempfile().expect("room for a file");
-                std::os::unix::fs::FileExt::write_all_at(&file, bytes, 0).expect("room for its bytes");
+                let file = tempfile::tempfile().expect("create a temporary file");
+                std::os::unix::fs::FileExt::write_all_at(&file, bytes, 0).expect("write the temporary file");
                 OwnedFd::from(file)
             };
             let file = written(&bytes);
             assert_eq!(Proof::Blake3.of_file(&file, size as u64), Ok(Some(*blake3::hash(&bytes).as_bytes())));
-            let sound = Proof::Crc32c.of_file(&file, size as u64).unwrap();
-            assert!(sound.is_some());
+            let intact = Proof::Crc32c.of_file(&file, size as u64).unwrap();
+            assert!(intact.is_some());
             assert_eq!(Proof::Crc32c.of_file(&file, size as u64 + 1), Ok(None));
             if let Some(last) = bytes.last_mut() {
                 *last ^= 1;
-                assert_ne!(Proof::Crc32c.of_file(&written(&bytes), size as u64), Ok(sound));
+                assert_ne!(Proof::Crc32c.of_file(&written(&bytes), size as u64), Ok(intact));
             }
         }
     }

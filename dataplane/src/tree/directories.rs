@@ -1,4 +1,4 @@
-//! Directories that a receiver has open: found by path, the least recently used closed first.
+//! An LRU cache of a receiver's open directories, keyed by path.
 use super::beneath::{Links, open_directory, open_drop_box};
 use super::failure::Problem;
 use super::metadata::{mode, open_up};
@@ -18,7 +18,7 @@ use std::sync::{Arc, OnceLock};
 pub(super) struct Directory {
     /// Opened with `O_PATH` if the process may not read the directory.
     pub(super) descriptor: OwnedFd,
-    /// The file system that it lies on.
+    /// The file system that contains it.
     pub(super) volume: VolumeIndex,
     /// Distinguishes the directories that one receiver has opened.
     pub(super) serial: u64,
@@ -34,12 +34,12 @@ impl AsFd for Directory {
     }
 }
 
-/// What to do about a directory that is not there.
+/// What to do if a directory is missing.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Making {
-    /// Make it with this mode, and those on the way to it for this user alone.
+    /// Create it with this mode, and missing ancestors with mode 0700.
     Create(Mode),
-    /// Report it.
+    /// Return an error.
     Refuse,
 }
 
@@ -66,7 +66,7 @@ impl Directories {
         Self { slots: Vec::with_capacity(slots_max), slots_max, clock: 0, volumes: Volumes::default() }
     }
 
-    /// Takes an opened directory in, with the file system that it lies on.
+    /// Wraps an open directory and registers its file system.
     pub(super) fn adopt(&mut self, descriptor: OwnedFd) -> Result<Arc<Directory>, Errno> {
         self.volumes.adopt(descriptor)
     }
@@ -81,8 +81,8 @@ impl Directories {
         self.open_replacing(root, path, making, |_| false)
     }
 
-    /// As [`Directories::open`]; a file, link or the like that stands where a directory must be is removed, and never
-    /// followed, if `may_go` says so of its path.
+    /// As [`Directories::open`], but removes a file, symlink or special file that is in a directory's place, if
+    /// `may_remove` returns true for its path. Symlinks are never followed.
     pub(super) fn open_replacing(
         &mut self,
         root: &Arc<Directory>,
@@ -104,7 +104,8 @@ impl Directories {
             };
             let name = &path[start..end];
             let opened = match open_child(&directory, name, making, &mut self.volumes) {
-                // Where names are one that differ in case, it may be what the job has brought in another spelling.
+                // On a case-insensitive file system, the obstacle may be an entry of this job whose name differs only
+                // in case.
                 Err(Errno::ENOTDIR | Errno::ELOOP)
                     if !self.volumes.folds(directory.volume)
                         && !folds_case(&*directory)
@@ -124,13 +125,13 @@ impl Directories {
         Ok(directory)
     }
 
-    /// A directory is gone, with all that was in it; the empty path is the root.
+    /// Evicts a removed directory and its descendants. The empty path is the root.
     pub(super) fn forget(&mut self, path: &[u8]) {
         let is_in_it = |rest: &[u8]| path.is_empty() || matches!(rest.first(), None | Some(b'/'));
         self.slots.retain(|slot| !slot.path.strip_prefix(path).is_some_and(is_in_it));
     }
 
-    /// Length of the longest part of `path` that is open, and that directory.
+    /// The longest prefix of `path` that is cached: its length and its directory.
     fn nearest(&mut self, root: &Arc<Directory>, path: &[u8]) -> (usize, Arc<Directory>) {
         self.clock += 1;
         let mut length = path.len();
@@ -179,7 +180,7 @@ fn open_child(
                     open_up(parent)?;
                     mkdirat(parent, name, mode)?;
                 }
-                // Another receiver was first.
+                // On `EEXIST`, another receiver has just created it.
                 Ok(()) | Err(Errno::EEXIST) => {}
                 Err(errno) => return Err(errno),
             }
@@ -206,9 +207,9 @@ fn problem(errno: Errno, path: &[u8], volume: VolumeIndex) -> Problem {
         Errno::ENOTDIR | Errno::ELOOP => {
             let text =
                 "a file or link is in the way of this directory; remove it or choose another destination";
-            // There is no such directory.
+            // The directory itself does not exist.
             Problem::new(Code::NotFound, path, text)
         }
-        errno => Problem::storage(errno, "open or make the directory", path, volume),
+        errno => Problem::storage(errno, "open or create the directory", path, volume),
     }
 }

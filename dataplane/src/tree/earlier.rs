@@ -20,9 +20,9 @@ pub(super) struct Sources {
     first: Vec<u8>,
     /// The other sources that can contain that component. Usually there are none, and nothing is looked up.
     rivals: Vec<usize>,
-    /// Directories that were looked into, the youngest first.
+    /// Recently searched directories, the newest first.
     opened: VecDeque<Opened>,
-    /// Nothing is sent of what is mounted inside a source.
+    /// File systems that are mounted inside a source are not sent.
     pub(super) stays_on_file_systems: bool,
 }
 
@@ -39,11 +39,11 @@ struct Opened {
     source: usize,
     /// Relative to the destination.
     path: Vec<u8>,
-    /// None where the source has no such directory, or may not read it: nothing of it is sent then.
+    /// `None` if the directory is missing or unreadable in that source, in which case nothing in it is sent.
     directory: Option<OwnedFd>,
 }
 
-/// Directories that stay open for the names that follow.
+/// The number of directories that stay open for later queries.
 const OPENED_MAX: usize = 16;
 
 impl Sources {
@@ -75,46 +75,46 @@ impl Sources {
             let is_rival = |source: &usize| source + 1 != self.begun && may_have(&self.all[*source], first);
             self.rivals = (0..self.all.len()).filter(is_rival).collect();
         }
-        let ((parent, leaf), places) = (split(path), 0..self.rivals.len());
-        let look = |place: usize| {
-            let source = self.rivals[place];
+        let ((parent, leaf), indices) = (split(path), 0..self.rivals.len());
+        let lookup = |index: usize| {
+            let source = self.rivals[index];
             let stat = fstatat(self.directory(source, parent)?, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok()?;
             Some(Rival { is_earlier: source < self.begun, stat })
         };
-        places.filter_map(look).collect()
+        indices.filter_map(lookup).collect()
     }
 
-    /// Whether what has a path in one of the sources that were begun is this file.
+    /// Whether `path` refers to this file in one of the sources that were started.
     pub(super) fn has(&self, path: &[u8], file: &FileStat) -> bool {
         let first = path.split(|byte| *byte == b'/').next().unwrap_or_default();
         let (parent, leaf) = split(path);
         let open = |source| open(source, parent, self.stays_on_file_systems);
-        let look = |source| fstatat(open(source)?, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok();
+        let lookup = |source| fstatat(open(source)?, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok();
         let mut sources = self.all[..self.begun].iter().filter(|source| may_have(source, first));
-        sources.any(|source| look(source).is_some_and(|found| is_same(&found, file)))
+        sources.any(|source| lookup(source).is_some_and(|found| is_same(&found, file)))
     }
 
-    /// The directory of a source that arrives under a path.
+    /// The directory of a source that corresponds to a destination path.
     fn directory(&mut self, source: usize, path: &[u8]) -> Option<&OwnedFd> {
         let known = self.opened.iter().position(|opened| opened.source == source && opened.path == path);
-        let place = known.unwrap_or_else(|| {
+        let index = known.unwrap_or_else(|| {
             let directory = open(&self.all[source], path, self.stays_on_file_systems);
             self.opened.truncate(OPENED_MAX - 1);
             self.opened.push_front(Opened { source, path: path.to_vec(), directory });
             0
         });
-        self.opened[place].directory.as_ref()
+        self.opened[index].directory.as_ref()
     }
 }
 
-/// Whether a source can bring a path that begins with this component.
+/// Whether a source can contain a path that starts with this component.
 fn may_have(source: &Source, first: &[u8]) -> bool {
     let name = source.arrives_as();
     name.is_empty() || name == first
 }
 
-/// A link on the way is sent as one: what it leads to is not. Nor is, if so wanted, what lies on another file system
-/// than the source's own directory.
+/// Opens a source's directory if its contents are sent. They are not if the path contains a symlink, or if
+/// `stays_on_file_system` is set and it is on another file system than the top of the source.
 fn open(source: &Source, path: &[u8], stays_on_file_system: bool) -> Option<OwnedFd> {
     let components = beneath::components(path, Links::Refuse)?;
     let (from, top) = match source.open().ok()? {

@@ -1,10 +1,11 @@
-//! Small files that are missing under their names and may be here under others: the source has renamed or copied them,
-//! or a directory around them, or each has got the name of another, as rotated logs do. Size and time of the last
-//! change tell which file that may be, or size and name; its content decides. So the sender offers such a file once more,
-//! with its digest ([`super::answers`]), and nothing has to be remembered between two jobs. Used by [`super::store`].
+//! Rename detection for small files. A file that is missing at the destination may exist there under another name,
+//! because the source has renamed or copied it or one of its ancestors, or has shifted names as log rotation does. Size
+//! and mtime, or size and name, select a candidate, and the content decides. For that the sender offers the file again
+//! with its digest ([`super::answers`]), so no state is kept between jobs. Used by [`super::store`].
 //!
-//! The destination is looked through from the missing file outwards, as far as so many missing files are worth: a job
-//! that brings few looks at little of a large tree, and one that brings only new ones soon looks for none.
+//! The destination is scanned outwards from the missing file, with a budget that grows with the number of missing
+//! files. A job with few files therefore scans little of a large tree, and a job with only new files soon stops
+//! searching.
 use super::beneath::{self, Links};
 use super::directories::Directory;
 use super::existing::{SmallFile, digest};
@@ -19,62 +20,63 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
-/// What a receiver has seen of its destination, whatever it is sent. Paths of directories end with a slash, but for the
-/// destination's own, which is empty.
+/// An index of the part of the destination that has been scanned. Directory paths end with a slash, except that of the
+/// destination itself, which is empty.
 #[derive(Debug)]
 pub(super) struct Elsewhere {
-    /// The peer may read all that is here.
+    /// The peer may read the destination.
     may_read: bool,
-    /// Directories that were not looked through, with the number of those around each.
+    /// Directories that have not been scanned yet, each with its depth.
     waiting: BTreeSet<(usize, Vec<u8>)>,
-    /// Small files, by hashes of what tells them. The first that was seen counts: it lies nearest.
+    /// Paths of small files, by their lookup keys. The first file with a key wins, because it is the nearest.
     files: HashMap<u64, Vec<u8>>,
     hasher: RandomState,
-    /// What the latest directory is called that was renamed, and what it is called here, without their slashes.
+    /// The most recently detected directory rename: the source's path and the local path, without trailing slashes.
     renamed: Option<(Vec<u8>, Vec<u8>)>,
-    /// Names that may be looked at for the missing files so far. A large directory is paid for by later ones.
+    /// The number of names that may still be scanned. A large directory makes it negative, and later missing files
+    /// repay that.
     names_left: isize,
-    /// Time that may be spent on that: a cold disk tells of few names in it.
+    /// The remaining time for scanning. It limits the cost on a cold disk.
     time_left: Duration,
-    /// Bytes that further names may take.
+    /// The remaining memory for the index, in bytes.
     memory_left: usize,
-    /// What may still be looked for in vain. A file that is found earns more.
+    /// The remaining budget for unsuccessful lookups. Each match adds to it.
     looks_left: usize,
 }
 
-/// A file that may be a missing one.
+/// A candidate for a missing file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Found {
-    /// The sender has not said what is in the missing one.
+    /// The content cannot be compared yet, because the sender has not sent a digest.
     Perhaps,
-    /// It is this.
+    /// The digest matches; this is the content.
     Content(Vec<u8>),
 }
 
-/// Names that are looked at for the first missing file, in some 10 ms.
+/// Names that are scanned for the first missing file. This takes about 10 ms.
 const NAMES_AT_ONCE: isize = 8192;
-/// Names that each further one is worth.
+/// Names that each further missing file adds to the budget.
 const NAMES_PER_FILE: isize = 64;
-/// A directory is looked through in the time of so many names.
+/// The cost of opening a directory, in names.
 const NAMES_PER_DIRECTORY: isize = 8;
-/// Time for all of a job's names. What is in memory takes less.
+/// Total scan time per job. A cached tree needs less.
 const TIME_MAX: Duration = Duration::from_millis(500);
-/// Memory for names: more than a hundred thousand of them.
+/// Memory for the index; enough for more than 100,000 names.
 const MEMORY_MAX: usize = 32 << 20;
-/// What a name takes beside its path, which is there twice.
+/// Overhead per indexed name, in addition to two copies of its path.
 const NAME_BYTES: usize = 128;
-/// Smaller files are not asked for because a name and a size are the same: it may cost as much as sending them.
+/// Smaller files are not matched by name and size alone, because the second offer may cost as much as sending them.
 const GUESSED_BYTES_MIN: u64 = 2048;
-/// Files that may be here, before the sender has said of any what is in it: about as many as come in a round trip.
+/// The initial lookup budget. An unconfirmed candidate costs 1, and about this many can arrive within one RTT.
 const LOOKS_MAX: usize = 32_000;
-/// A file that is nowhere counts as so many of them: a thousand end the search.
+/// The cost of a lookup without a candidate. A thousand of them end the search.
 const LOOKS_IN_VAIN: usize = 32;
-/// What each file earns that is found: ten others may be nowhere.
+/// The credit for a match, which pays for ten misses.
 const LOOKS_EARNED: usize = 10 * LOOKS_IN_VAIN;
 
 impl Elsewhere {
-    /// Nothing was looked at yet. A peer that may not read what is here only hears of files whose time it knows to the
-    /// nanosecond, as only those do that had the very file.
+    /// Creates an empty index. If the peer may not read the destination, a file matches only if the peer knows its
+    /// mtime to the nanosecond, which shows that it has had that file.
     pub(super) fn new(may_read: bool) -> Self {
         Self {
             may_read,
@@ -89,7 +91,7 @@ impl Elsewhere {
         }
     }
 
-    /// Whether it pays to look for a further file.
+    /// Whether further lookups are worthwhile.
     pub(super) const fn goes_on(&self) -> bool {
         self.looks_left > 0
     }
@@ -100,25 +102,25 @@ impl Elsewhere {
         self.count(found, LOOKS_IN_VAIN)
     }
 
-    /// Looks for a file whose name another one has here. As a rule that is its former version: so only one of its size
-    /// and exact time is taken for it, and where there is none, that counts for nothing.
+    /// Looks for a file whose name is taken by a different file. That one is usually its old version, so only a
+    /// candidate with the same size and exact mtime is accepted, and a miss costs nothing.
     pub(super) fn find_moved(&mut self, root: &Directory, entry: &Entry<'_>) -> Option<Found> {
         let (header, leaf) = (&entry.header, split(entry.name).1);
         if header.mtime_ns == 0 {
             return None;
         }
         self.look_around(root, &entry.name[..entry.name.len() - leaf.len()]);
-        let [mark, _] = self.marks(header.size, (header.mtime_s, i64::from(header.mtime_ns)), leaf);
-        let found = self.files.get(&mark).and_then(|path| self.compare(root, path, entry));
+        let [key, _] = self.marks(header.size, (header.mtime_s, i64::from(header.mtime_ns)), leaf);
+        let found = self.files.get(&key).and_then(|path| self.compare(root, path, entry));
         self.count(found, 0)
     }
 
-    /// Counts what came of a look.
-    fn count(&mut self, found: Option<Found>, in_vain: usize) -> Option<Found> {
+    /// Updates the lookup budget with a result.
+    fn count(&mut self, found: Option<Found>, miss_cost: usize) -> Option<Found> {
         self.looks_left = match &found {
             Some(Found::Content(_)) => self.looks_left.saturating_add(LOOKS_EARNED),
             Some(Found::Perhaps) => self.looks_left.saturating_sub(1),
-            None => self.looks_left.saturating_sub(in_vain),
+            None => self.looks_left.saturating_sub(miss_cost),
         };
         found
     }
@@ -130,8 +132,8 @@ impl Elsewhere {
         }
         let (header, leaf) = (&entry.header, split(entry.name).1);
         self.look_around(root, &entry.name[..entry.name.len() - leaf.len()]);
-        for mark in self.marks(header.size, (header.mtime_s, i64::from(header.mtime_ns)), leaf) {
-            let Some(path) = self.files.get(&mark) else { continue };
+        for key in self.marks(header.size, (header.mtime_s, i64::from(header.mtime_ns)), leaf) {
+            let Some(path) = self.files.get(&key) else { continue };
             if let Some(found) = self.compare(root, path, entry) {
                 self.renamed = renaming(entry.name, path).or_else(|| self.renamed.take());
                 return Some(found);
@@ -140,24 +142,24 @@ impl Elsewhere {
         None
     }
 
-    /// Where a file lies if it was renamed with the same directory as the last one that was found.
+    /// The path that a file has here if the most recently detected directory rename also applies to it.
     fn expected(&self, name: &[u8]) -> Option<Vec<u8>> {
         let (new, here) = self.renamed.as_ref()?;
         let rest = name.strip_prefix(&new[..]).filter(|rest| rest.starts_with(b"/"))?;
         Some([&here[..], rest].concat())
     }
 
-    /// Whether a file is the entry's, as far as that can be said, and the peer may hear it.
+    /// Compares a candidate with the entry. Returns `None` if it differs, or if the peer must not learn of the match.
     fn compare(&self, root: &Directory, path: &[u8], entry: &Entry<'_>) -> Option<Found> {
         let ((parent, leaf), header) = (split(path), &entry.header);
         let file = SmallFile::open(below(root, parent)?, leaf)?;
         let is_same_time = file.modified == (header.mtime_s, i64::from(header.mtime_ns));
-        let is_told = if self.may_read {
+        let is_candidate = if self.may_read {
             is_same_time || header.size >= GUESSED_BYTES_MIN
         } else {
             is_same_time && header.mtime_ns != 0
         };
-        if !is_told || file.size as u64 != header.size {
+        if !is_candidate || file.size as u64 != header.size {
             return None;
         }
         let Some(digest) = digest(entry) else { return Some(Found::Perhaps) };
@@ -165,12 +167,12 @@ impl Elsewhere {
         (*blake3::hash(&content).as_bytes() == digest).then_some(Found::Content(content))
     }
 
-    /// What tells a file from others: size and time, and size and name.
+    /// The two lookup keys of a file: hashes of size and mtime, and of size and name.
     fn marks(&self, size: u64, modified: (i64, i64), leaf: &[u8]) -> [u64; 2] {
         [self.hasher.hash_one((size, modified)), self.hasher.hash_one((size, leaf))]
     }
 
-    /// Looks through some more directories for a file that is missing in this one.
+    /// Scans more directories for a file that is missing in `missing_in`.
     fn look_around(&mut self, root: &Directory, missing_in: &[u8]) {
         self.names_left = (self.names_left + NAMES_PER_FILE).min(NAMES_AT_ONCE);
         let until = Instant::now() + self.time_left;
@@ -184,20 +186,21 @@ impl Elsewhere {
         self.time_left = until.saturating_duration_since(Instant::now());
     }
 
-    /// The next directory to be looked through: one on the way to the missing file, or else the one that shares most of
-    /// that way.
+    /// The next directory to scan: an ancestor of the missing file, or else the directory that shares the longest
+    /// prefix with it.
     fn next(&mut self, missing_in: &[u8]) -> Option<(usize, Vec<u8>)> {
         let deepest = self.waiting.last()?.0;
         let slashes = (1..=missing_in.len()).filter(|&end| missing_in[end - 1] == b'/');
-        let way: Vec<(usize, Vec<u8>)> =
+        let ancestors: Vec<(usize, Vec<u8>)> =
             [0].into_iter().chain(slashes).map(|end| missing_in[..end].to_vec()).enumerate().collect();
-        let on_the_way = way.iter().find(|directory| self.waiting.contains(*directory)).cloned();
-        let beside_it = || way.iter().rev().find_map(|directory| self.first_inside(directory, deepest));
-        let next = on_the_way.or_else(beside_it)?;
+        let ancestor = ancestors.iter().find(|directory| self.waiting.contains(*directory)).cloned();
+        let nearby = || ancestors.iter().rev().find_map(|directory| self.first_inside(directory, deepest));
+        let next = ancestor.or_else(nearby)?;
         self.waiting.take(&next)
     }
 
-    /// One that lies in this directory, however deep: a renamed directory may have nothing but others in it.
+    /// An unscanned descendant of this directory at any depth, because a renamed directory may contain only
+    /// subdirectories.
     fn first_inside(&self, (depth, path): &(usize, Vec<u8>), deepest: usize) -> Option<(usize, Vec<u8>)> {
         (*depth + 1..=deepest).find_map(|depth| {
             let next = self.waiting.range((depth, path.clone())..).next()?;
@@ -205,8 +208,8 @@ impl Elsewhere {
         })
     }
 
-    /// Notes the small files of a directory, and what is to be looked through below it. Of a very large one a part is
-    /// enough: the first file that is found there tells where the others are.
+    /// Indexes the small files of a directory and queues its subdirectories. A very large directory is scanned only in
+    /// part, because the first match reveals where the other files are.
     fn look_through(&mut self, root: &Directory, (depth, path): (usize, &[u8]), until: Instant) {
         self.names_left -= NAMES_PER_DIRECTORY;
         let Some(directory) = below(root, path) else { return };
@@ -242,20 +245,20 @@ impl Elsewhere {
         if size > PATCHED_BYTES_MAX as u64 {
             return;
         }
-        for mark in self.marks(size, (stat.st_mtime, stat.st_mtime_nsec), leaf) {
-            self.files.entry(mark).or_insert_with(|| [directory, leaf].concat());
+        for key in self.marks(size, (stat.st_mtime, stat.st_mtime_nsec), leaf) {
+            self.files.entry(key).or_insert_with(|| [directory, leaf].concat());
         }
     }
 }
 
-/// Opens a directory below the destination, if it lies on the same file system: another one may be slow, or full of
+/// Opens a directory below the destination if it is on the same file system. Another one may be slow or full of
 /// snapshots.
 fn below(root: &Directory, path: &[u8]) -> Option<OwnedFd> {
     let directory = beneath::walk(root, &beneath::components(path, Links::Refuse)?, Links::Refuse).ok()?;
     (fstat(&directory).ok()?.st_dev == fstat(root).ok()?.st_dev).then_some(directory)
 }
 
-/// What stands in two paths before the directories and the name that both end with.
+/// The prefixes that remain of two paths after their common trailing components are removed.
 fn renaming(new: &[u8], here: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let alike = new.iter().rev().zip(here.iter().rev()).take_while(|(one, other)| one == other).count();
     let end = &new[new.len() - alike..];
@@ -280,7 +283,7 @@ mod tests {
     struct Space {
         directory: TempDir,
         root: Arc<Directory>,
-        /// What the sender tells of each file beside its header.
+        /// The records that the sender attaches to each entry.
         extra: ExtraList,
     }
 
@@ -299,63 +302,67 @@ mod tests {
             file.set_modified(SystemTime::UNIX_EPOCH + time).unwrap();
         }
 
-        fn find(&self, elsewhere: &mut Elsewhere, name: &str, time: Duration) -> Option<Found> {
+        fn find(&self, detector: &mut Elsewhere, name: &str, time: Duration) -> Option<Found> {
             let (mtime_s, mtime_ns) = (time.as_secs() as i64, time.subsec_nanos());
             let bare = EntryHeader::bare(EntryKind::Offered);
             let header = EntryHeader { size: SIZE as u64, mtime_s, mtime_ns, ..bare };
             let (name, extra) = (name.as_bytes(), self.extra.as_bytes());
-            elsewhere.find(&self.root, &Entry { header, name, extra, content: b"" })
+            detector.find(&self.root, &Entry { header, name, extra, content: b"" })
         }
     }
 
     #[test]
-    fn what_lies_near_is_looked_at_first_and_no_more_than_the_missing_files_are_worth() {
-        let (space, mut elsewhere) = (Space::new(), Elsewhere::new(true));
+    fn scan_starts_nearby_and_stays_within_budget() {
+        let (space, mut detector) = (Space::new(), Elsewhere::new(true));
         (0..60).for_each(|number| fs::create_dir(space.directory.path().join(number.to_string())).unwrap());
         space.write("x/old/file", TIME);
-        elsewhere.names_left = 0;
-        assert_eq!(space.find(&mut elsewhere, "x/new/file", TIME), None, "names beside x are enough for one");
-        assert_eq!(space.find(&mut elsewhere, "x/new/file", TIME), Some(Found::Perhaps));
-        assert!(elsewhere.waiting.len() > 40, "{} directories are left", elsewhere.waiting.len());
-        // What was written since, and lies where the first one lets expect it.
+        detector.names_left = 0;
+        assert_eq!(
+            space.find(&mut detector, "x/new/file", TIME),
+            None,
+            "the siblings of x use up the first budget"
+        );
+        assert_eq!(space.find(&mut detector, "x/new/file", TIME), Some(Found::Perhaps));
+        assert!(detector.waiting.len() > 40, "{} directories are left", detector.waiting.len());
+        // A file that was written after the scan is found through the detected rename.
         space.write("x/old/deep/file", TIME);
-        assert_eq!(space.find(&mut elsewhere, "x/new/deep/file", TIME), Some(Found::Perhaps));
+        assert_eq!(space.find(&mut detector, "x/new/deep/file", TIME), Some(Found::Perhaps));
     }
 
-    /// As after `mv x/old x/new`, where many others lie beside x.
+    /// As after `mv x/old x/new`, if `x` has many siblings.
     #[test]
-    fn directories_inside_of_a_renamed_one_are_looked_at_before_others() {
-        let (space, mut elsewhere) = (Space::new(), Elsewhere::new(true));
+    fn subdirectories_of_a_renamed_directory_are_scanned_first() {
+        let (space, mut detector) = (Space::new(), Elsewhere::new(true));
         (0..60).for_each(|number| fs::create_dir(space.directory.path().join(number.to_string())).unwrap());
         space.write("x/old/a/b/file", TIME);
-        elsewhere.names_left = 60;
-        assert_eq!(space.find(&mut elsewhere, "x/new/a/b/file", TIME), Some(Found::Perhaps));
+        detector.names_left = 60;
+        assert_eq!(space.find(&mut detector, "x/new/a/b/file", TIME), Some(Found::Perhaps));
     }
 
     #[test]
-    fn the_search_ends_when_a_thousand_files_are_nowhere_and_goes_on_when_one_is_found() {
-        let (mut space, mut elsewhere) = (Space::new(), Elsewhere::new(true));
+    fn search_stops_after_1000_misses_and_resumes_after_a_match() {
+        let (mut space, mut detector) = (Space::new(), Elsewhere::new(true));
         space.write("old", TIME);
         for _ in 0..1000 {
-            assert!(elsewhere.goes_on());
-            assert_eq!(space.find(&mut elsewhere, "other", Duration::ZERO), None);
+            assert!(detector.goes_on());
+            assert_eq!(space.find(&mut detector, "other", Duration::ZERO), None);
         }
-        assert!(!elsewhere.goes_on());
-        // It was asked for before.
+        assert!(!detector.goes_on());
+        // The second offer of a candidate, which has the digest.
         let digest = *blake3::hash(&[7; SIZE]).as_bytes();
         assert!(space.extra.push(&Extra::Digest(ContentDigest { digest })));
-        assert_eq!(space.find(&mut elsewhere, "new", TIME), Some(Found::Content(vec![7; SIZE])));
-        assert!(elsewhere.goes_on());
+        assert_eq!(space.find(&mut detector, "new", TIME), Some(Found::Content(vec![7; SIZE])));
+        assert!(detector.goes_on());
     }
 
     #[test]
-    fn who_may_not_read_hears_only_of_files_whose_exact_time_it_knows() {
+    fn write_only_peer_matches_only_by_exact_mtime() {
         let (space, second) = (Space::new(), Duration::from_secs(1));
         space.write("old/file", TIME);
         space.write("old/even", second);
         for may_read in [false, true] {
             let find = |name, time| space.find(&mut Elsewhere::new(may_read), name, time).is_some();
-            assert!(find("new/other", TIME), "its name is another one");
+            assert!(find("new/other", TIME), "matches under another name");
             assert_eq!(find("new/file", TIME + second), may_read);
             assert_eq!(find("new/other", second), may_read);
             assert!(!find("new/other", TIME + second));
@@ -363,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renaming_is_what_stands_before_the_same_names() {
+    fn rename_is_the_prefix_before_common_components() {
         let of = |new: &str, here: &str| {
             let text = |path| String::from_utf8(path).unwrap();
             renaming(new.as_bytes(), here.as_bytes()).map(|(new, here)| (text(new), text(here)))

@@ -1,4 +1,4 @@
-//! What stands under a name already, and whether it is what an entry says.
+//! The quick check: whether the file that already has an entry's name matches the entry.
 use super::attributes::Attributes;
 use super::digest::Proof;
 use super::directories::Directory;
@@ -135,10 +135,10 @@ fn limited_mode(parent: impl AsFd, leaf: &[u8], now: u32, wanted: u32) -> u32 {
     }
 }
 
-/// Whether access lists may decide who uses a file: its own, or what its directory gave it.
+/// Whether an ACL may control access to a file: its own ACL, or its directory's default ACL.
 fn may_have_lists(parent: impl AsFd, leaf: &[u8]) -> bool {
     let has = |name: &[u8], list| {
-        // There is no room for a list: one that is there is an error, too.
+        // The buffer is too small for any ACL, so an existing ACL also causes an error.
         let found = open(&parent, name).and_then(|file| attributes::value(file, list, &mut [0]).map(drop));
         !matches!(found, Err(Errno::ENODATA | Errno::EOPNOTSUPP))
     };
@@ -152,7 +152,7 @@ fn open(parent: impl AsFd, leaf: &[u8]) -> Result<OwnedFd, Errno> {
     openat(parent, leaf, flags, Mode::empty())
 }
 
-/// Opens the regular file of this name. Nothing else is opened: whoever uses a pipe or a device would notice.
+/// Opens `leaf` if it is a regular file. Other types are not opened, because opening a FIFO or device has side effects.
 pub(super) fn open_regular(parent: impl AsFd, leaf: &[u8]) -> Option<(OwnedFd, FileStat)> {
     fstatat(&parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok().filter(is_regular)?;
     let file = open(parent, leaf).ok()?;
@@ -160,18 +160,18 @@ pub(super) fn open_regular(parent: impl AsFd, leaf: &[u8]) -> Option<(OwnedFd, F
     Some((file, stat))
 }
 
-/// A file whose next version may come as a patch.
+/// An existing file that can serve as the basis of a delta.
 #[derive(Debug)]
 pub(super) struct SmallFile {
     file: OwnedFd,
     pub(super) size: usize,
-    /// When its content changed last, as its file system tells it, in seconds and nanoseconds since 1970.
+    /// Its mtime, in seconds and nanoseconds since 1970.
     pub(super) modified: (i64, i64),
     changed: (i64, i64),
 }
 
 impl SmallFile {
-    /// The regular file of this name, if it is not too large.
+    /// Opens `leaf` if it is a regular file and small enough.
     pub(super) fn open(parent: impl AsFd, leaf: &[u8]) -> Option<Self> {
         let (file, stat) = open_regular(parent, leaf)?;
         let (size, changed) = (usize::try_from(stat.st_size).ok()?, (stat.st_ctime, stat.st_ctime_nsec));
@@ -179,12 +179,12 @@ impl SmallFile {
         (size <= PATCHED_BYTES_MAX).then_some(Self { file, size, modified, changed })
     }
 
-    /// Whether it has changed since that time, in seconds and nanoseconds since 1970, or was put there.
+    /// Whether its ctime is at or after `time`, in seconds and nanoseconds since 1970. A rename also sets the ctime.
     pub(super) fn has_changed_since(&self, time: (i64, i64)) -> bool {
         self.changed >= time
     }
 
-    /// All of it, if nothing has made it shorter since it was opened.
+    /// Reads the whole file. Returns `None` if it has shrunk since it was opened.
     pub(super) fn read(&self) -> Option<Vec<u8>> {
         let mut bytes = vec![0; self.size];
         let length = read_from_start(&self.file, &mut bytes, self.size).ok()?;
@@ -192,7 +192,7 @@ impl SmallFile {
     }
 }
 
-/// The file of this name, if its content is the entry's.
+/// Opens `leaf` if its content matches the entry.
 fn with_content(parent: impl AsFd, leaf: &[u8], entry: &Entry<'_>) -> Option<OwnedFd> {
     let file = open(parent, leaf).ok()?;
     let stat = fstat(&file).ok().filter(is_regular)?;
@@ -209,7 +209,7 @@ fn with_content(parent: impl AsFd, leaf: &[u8], entry: &Entry<'_>) -> Option<Own
     is_equal.unwrap_or(false).then_some(file)
 }
 
-/// What the sender says is in a file, where it does.
+/// The content digest in an entry's records, if there is one.
 pub(super) fn digest(entry: &Entry<'_>) -> Option<[u8; 32]> {
     extras(entry.extra).map_while(Result::ok).find_map(|extra| match extra {
         Extra::Digest(digest) => Some(digest.digest),
@@ -223,14 +223,14 @@ pub(super) fn digest(entry: &Entry<'_>) -> Option<[u8; 32]> {
     })
 }
 
-/// Whether a file of that length has just this content.
+/// Whether a file of the same length as `content` has that content.
 fn holds(file: &OwnedFd, content: &[u8]) -> Result<bool, Errno> {
     let mut found = vec![0; content.len()];
     Ok(read_from_start(file, &mut found, content.len())? == content.len() && found == content)
 }
 
-/// File systems write names to the disk after so many seconds at the latest: ext4 after 5 (`commit` in ext4(5), which some
-/// raise to minutes), XFS and btrfs after 30.
+/// The longest time after which a file system has committed a rename. ext4 takes 5 s (`commit` in ext4(5), which some
+/// systems raise to minutes); XFS and btrfs take 30 s.
 const COMMITTED_AFTER_S: i64 = 600;
 
 pub(super) fn is_regular(stat: &FileStat) -> bool {

@@ -1,4 +1,4 @@
-//! Where the data of a sparse file lies, and what makes the file that it becomes as sparse.
+//! Finds the data extents of a sparse source file, and keeps the destination file equally sparse.
 use super::room::ASKED_BYTES_MIN;
 use dwcp_abi::wire::{Extra, extras};
 use nix::errno::Errno;
@@ -17,8 +17,8 @@ pub struct Extent {
     pub length: u64,
 }
 
-/// The ranges of a file of `size` bytes that hold data, in order and apart from each other, rounded outwards to
-/// multiples of `chunk` bytes and cut at `size`. All else is holes. A file system that cannot say gives one range.
+/// The data ranges of a file of `size` bytes: ordered, not adjacent, rounded outwards to multiples of `chunk` and
+/// clipped at `size`. Everything else is a hole. A file system without `SEEK_DATA` yields a single range.
 #[must_use]
 pub fn holes(file: &OwnedFd, size: u64, chunk: u64) -> Extents<'_> {
     let whole =
@@ -26,49 +26,49 @@ pub fn holes(file: &OwnedFd, size: u64, chunk: u64) -> Extents<'_> {
     Extents { file, at: whole.map_or(0, |whole| whole.length), size, chunk: chunk.max(1), next: whole }
 }
 
-/// Whether a file has no holes, and asking for them would take long: tmpfs looks at each page, 30 ms for a GiB. There
-/// allocated pages are data; other file systems allocate room for what is still to be written.
+/// Whether a file is on tmpfs and has no holes. Seeking holes there is slow, because tmpfs checks every page (30 ms per
+/// GiB). The block count is conclusive only on tmpfs: other file systems also count preallocated space.
 fn is_dense_in_memory(file: &OwnedFd, size: u64) -> bool {
     let is_in_memory = fstatfs(file).is_ok_and(|system| system.filesystem_type() == TMPFS_MAGIC);
     is_in_memory && fstat(file).is_ok_and(|stat| stat.st_blocks.unsigned_abs() * 512 >= size)
 }
 
-/// Bytes that a file takes, if it has holes. Moves the file's offset.
+/// The allocated bytes of a file, if it has holes. Moves the file offset.
 pub(super) fn allocated(file: &OwnedFd, stat: &FileStat) -> Option<u64> {
     let (size, allocated) = (stat.st_size.unsigned_abs(), stat.st_blocks.unsigned_abs() * 512);
-    // Room that is kept for an image, and was never written, is a hole that none is needed for where it arrives.
+    // Preallocated, unwritten space, as in a disk image, reads as a hole and needs no space at the destination.
     let is_sparse = allocated < size || size >= ASKED_BYTES_MIN && !is_dense_in_memory(file, size);
-    // A file that is compressed takes fewer bytes than it has, too, and a device takes none.
+    // A compressed file also has fewer allocated bytes than its size, and a device has none.
     let has_holes = is_sparse && seek(file, 0, Whence::SeekHole).is_ok_and(|hole| hole < size);
     has_holes.then_some(allocated)
 }
 
-/// What becomes of an object's pages that are all zeros.
+/// How the receiver treats an object's all-zero pages.
 ///
-/// Whole chunks that are holes travel as such; other chunks travel with the zeros of the holes in them. Leaving those
-/// out when the chunk is written, and not punching them out of the complete file, keeps a thin image from filling the
-/// disk even for a while. Only what the sender calls sparse is treated so: a file that has room for all of its bytes
-/// keeps it, and its chunks are not searched.
+/// A chunk that is entirely a hole is sent without data; other chunks include the zeros of their holes. Skipping those
+/// on write, instead of punching holes afterwards, keeps a thin image from filling the disk even temporarily. This
+/// applies only to files that the sender marks as sparse. A fully allocated file stays so, and its chunks are not
+/// searched for zeros.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Zeros {
-    /// They are written like all others.
+    /// They are written like any other data.
     Written,
-    /// They are left out. Nothing else was ever written there: the file is new, or was cleared there.
+    /// They are skipped. The range already reads as zeros, because the file is new or the range was punched out.
     LeftOut,
 }
 
 impl Zeros {
-    /// What the records of an object of `size` bytes say.
+    /// The treatment that the records of an object of `size` bytes select.
     pub(super) fn of(size: u64, extra: &[u8]) -> Self {
         let is_sparse = |extra: Extra<'_>| matches!(extra, Extra::Allocated(bytes) if bytes < size);
         if extras(extra).map_while(Result::ok).any(is_sparse) { Self::LeftOut } else { Self::Written }
     }
 }
 
-/// Makes holes of all that a file of `size` bytes has outside of these ranges, which are in order.
+/// Punches out everything outside the ordered ranges `held` in a file of `size` bytes.
 ///
 /// # Errors
-/// What the system says: some file systems have no holes.
+/// `fallocate` fails, for example because the file system does not support holes.
 pub(super) fn clear_outside(file: &OwnedFd, held: &[(u64, u64)], size: u64) -> Result<(), Errno> {
     let flags = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
     let mut at = 0;
@@ -88,12 +88,12 @@ pub struct Extents<'a> {
     at: u64,
     size: u64,
     chunk: u64,
-    /// Found, but perhaps touching the one after it.
+    /// An extent that was found but may still merge with the following one.
     next: Option<Extent>,
 }
 
 impl Extents<'_> {
-    /// The next range of data as the file system tells it, rounded outwards.
+    /// The next data range that the file system reports, rounded outwards.
     fn find(&mut self) -> Option<Extent> {
         if self.at >= self.size {
             return None;
@@ -110,7 +110,7 @@ impl Extents<'_> {
             self.at = self.size;
             return None;
         }
-        // At least one byte: a file that shrinks while it is asked must not hold the loop up.
+        // Advance by at least one byte, so that a file that shrinks meanwhile cannot stall the loop.
         let end = seek(self.file, start, Whence::SeekHole).unwrap_or(self.size).clamp(start + 1, self.size);
         let offset = start - start % self.chunk;
         let limit = end.checked_next_multiple_of(self.chunk).unwrap_or(self.size).min(self.size);
@@ -166,18 +166,18 @@ mod tests {
     }
 
     #[test]
-    fn only_a_file_with_holes_tells_what_it_takes_and_gets_them_back() {
+    fn only_sparse_files_report_allocation_and_skip_zeros() {
         let directory = tempfile::tempdir().unwrap();
         let size = 1 << 20;
-        let told = |name: &str, bytes: &[u8]| {
+        let allocated_bytes = |name: &str, bytes: &[u8]| {
             let file = File::create_new(directory.path().join(name)).unwrap();
             file.write_all_at(bytes, 0).unwrap();
             file.set_len(size).unwrap();
             let file = OwnedFd::from(file);
             allocated(&file, &fstat(&file).unwrap())
         };
-        assert_eq!(told("dense", &[1; 1 << 20]), None);
-        let taken = told("sparse", &[1; 4096]).unwrap();
+        assert_eq!(allocated_bytes("dense", &[1; 1 << 20]), None);
+        let taken = allocated_bytes("sparse", &[1; 4096]).unwrap();
         assert!((4096..size).contains(&taken), "{taken}");
         let mut records = ExtraList::default();
         assert_eq!(Zeros::of(size, records.as_bytes()), Zeros::Written);
@@ -186,9 +186,9 @@ mod tests {
         assert_eq!(Zeros::of(taken, records.as_bytes()), Zeros::Written);
     }
 
-    /// As tools make the images of virtual machines.
+    /// Tools preallocate virtual machine images in this way.
     #[test]
-    fn a_file_that_has_room_for_its_holes_tells_that_it_has_some() {
+    fn preallocated_file_reports_allocation_but_is_not_sparse() {
         let file = OwnedFd::from(tempfile::tempfile().unwrap());
         let size = ASKED_BYTES_MIN;
         if let Err(errno) = fallocate(&file, FallocateFlags::empty(), 0, size as i64) {
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_held_becomes_a_hole() {
+    fn ranges_not_held_are_punched_out() {
         let file = tempfile::tempfile().unwrap();
         file.write_all_at(&[1; 5 << 12], 0).unwrap();
         let file = OwnedFd::from(file);
@@ -215,11 +215,15 @@ mod tests {
         file.read_exact_at(&mut found, 0).unwrap();
         let pages: Vec<u8> = found.chunks(1 << 12).map(|page| page[0]).collect();
         assert_eq!(pages, [0, 1, 0, 1, 0]);
-        assert_eq!(found[(4 << 12) + 4..(4 << 12) + 6], [0, 1], "what lies behind the object stays");
+        assert_eq!(
+            found[(4 << 12) + 4..(4 << 12) + 6],
+            [0, 1],
+            "bytes beyond the object's size are unchanged"
+        );
     }
 
     #[test]
-    fn files_in_memory_are_told_alike() {
+    fn tmpfs_files_yield_the_same_extents() {
         let Ok(directory) = tempfile::tempdir_in("/dev/shm") else { return };
         let file = File::create_new(directory.path().join("file")).unwrap();
         let (size, chunk) = (3 << 20, 1 << 20);
@@ -234,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_are_joined_and_pipes_give_one_range() {
+    fn adjacent_extents_merge_and_pipes_give_one_range() {
         let directory = tempfile::tempdir().unwrap();
         let file = File::create_new(directory.path().join("dense")).unwrap();
         file.write_all_at(&[1; 10_000], 0).unwrap();

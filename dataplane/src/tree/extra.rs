@@ -1,13 +1,13 @@
-//! Records behind the names of entries, written one after the other.
+//! Builds the list of optional records that follows an entry's name.
 use dwcp_abi::codec::{Encoded, SHORT_BYTES_MAX};
 use dwcp_abi::wire::{EXTRA_BYTES_MAX, Extra};
 
-/// A list as [`dwcp_abi::wire::extras`] reads it.
+/// A list in the format that [`dwcp_abi::wire::extras`] parses.
 #[derive(Debug, Default)]
 pub(super) struct ExtraList(Vec<u8>);
 
 impl ExtraList {
-    /// Appends a record; false where there is no room for it.
+    /// Appends a record. Returns false if it does not fit.
     pub(super) fn push(&mut self, extra: &Extra<'_>) -> bool {
         let start = self.0.len();
         self.0.resize(start + RECORD_BYTES_MAX, 0);
@@ -17,17 +17,17 @@ impl ExtraList {
         fits
     }
 
-    /// The list.
+    /// The encoded list.
     pub(super) fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// Bytes of the list so far.
+    /// The encoded length in bytes.
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Forgets what was appended behind so many bytes.
+    /// Drops everything after the first `length` bytes.
     pub(super) fn truncate(&mut self, length: usize) {
         self.0.truncate(length);
     }

@@ -1,19 +1,19 @@
-//! What a job leaves out: rules by patterns, of which the first that matches decides, as in rsync. The scanner asks for
-//! each name; what is inside of a directory that is left out is never looked at.
+//! Include and exclude rules. As in rsync, the first matching rule decides. The scanner checks each name and never
+//! enters an excluded directory.
 use super::name::Shown;
 use super::pattern::Pattern;
 use dwcp_abi::wire::{FilterAction, filter_rules};
 use std::cell::LazyCell;
 
-/// Rules in their order; none by default.
+/// An ordered list of rules, empty by default.
 #[derive(Debug, Default)]
 pub struct Filters(Vec<(FilterAction, Pattern)>);
 
 impl Filters {
-    /// Understands a list of rules, an operator's or a peer's.
+    /// Parses a list of rules from the operator or a peer.
     ///
     /// # Errors
-    /// Says which pattern is none and why, or that the list breaks a bound of [`filter_rules`].
+    /// A message that names the invalid pattern and the reason, or the limit of [`filter_rules`] that the list exceeds.
     pub fn parse(list: &[u8]) -> Result<Self, String> {
         let mut rules = Vec::new();
         for rule in filter_rules(list) {
@@ -31,7 +31,7 @@ impl Filters {
         ends.any(|end| self.exclude(&path[..end], || true))
     }
 
-    /// Whether a path below the destination is left out. What it is, is only asked for when that matters.
+    /// Whether a path below the destination is excluded. `is_directory` is called only if a rule depends on the type.
     pub(super) fn exclude(&self, path: &[u8], is_directory: impl FnOnce() -> bool) -> bool {
         let is_directory = LazyCell::new(is_directory);
         let mut rules = self.0.iter();

@@ -1,21 +1,21 @@
-//! The metadata of directories that must wait until everything inside has been dealt with. The scanner collects
-//! it while it walks, the receiver from the packs.
+//! Directory metadata that can only be applied after everything inside the directory is complete. The scanner collects
+//! it during the walk, and the receiver collects it from packs.
 use super::spill::Spill;
 use dwcp_abi::codec::{Reader, Writer};
 use dwcp_abi::wire::{EntryHeader, EntryKind};
 
-/// Records of where the one before them of the same depth begins, 31 bytes, the path and what else is told: about 100
-/// bytes a directory in usual trees.
+/// One stack of records per depth. A record has the offset of the previous record of its depth, a 31-byte header, the
+/// path and the optional records: typically about 100 bytes.
 #[derive(Debug)]
 pub(super) struct Finals {
     pub(super) records: Spill,
-    /// Where the youngest record of each depth begins.
+    /// The offset of the newest record of each depth.
     youngest: Vec<u64>,
-    /// The record that [`Finals::last`] shows.
+    /// The record that [`Finals::last`] has returned.
     shown: Vec<u8>,
-    /// Directories that are remembered.
+    /// The number of stored directories.
     count: u64,
-    /// Directories that found no room.
+    /// The number of directories that could not be stored.
     pub(super) dropped: u64,
 }
 
@@ -34,7 +34,7 @@ impl Finals {
         Self { records: Spill::new(memory_max as usize), youngest, shown, count: 0, dropped: 0 }
     }
 
-    /// Remembers a directory; where there is no room it only counts it, in `dropped`.
+    /// Stores a directory's metadata, or counts it in `dropped` if there is no space.
     pub(super) fn push(&mut self, header: &EntryHeader, path: &[u8], extra: &[u8]) {
         let mut head = [0; HEAD_BYTES];
         let lengths = (path.len() as u16, extra.len() as u32);
@@ -43,8 +43,8 @@ impl Finals {
         if self.youngest.len() <= depth {
             self.youngest.resize(depth + 1, NONE);
         }
-        let former = self.youngest[depth].to_le_bytes();
-        match written.and_then(|()| self.records.push(&[&former[..], &head[..], path, extra])) {
+        let previous = self.youngest[depth].to_le_bytes();
+        match written.and_then(|()| self.records.push(&[&previous[..], &head[..], path, extra])) {
             Some(start) => {
                 self.youngest[depth] = start;
                 self.count += 1;
@@ -53,14 +53,14 @@ impl Finals {
         }
     }
 
-    /// The youngest record of the deepest ones: whatever is inside a directory comes before it. Where it cannot be read
-    /// back, all that are left count as dropped.
+    /// The newest record of the greatest depth, so that children precede their parents. If it cannot be read back, all
+    /// remaining records count as dropped.
     pub(super) fn last(&mut self) -> Option<(EntryHeader, &[u8], &[u8])> {
         while self.youngest.last() == Some(&NONE) {
             self.youngest.pop();
         }
         if let Err(error) = self.records.read(*self.youngest.last()?, &mut self.shown) {
-            tracing::warn!(%error, "what waits for the end of a job cannot be read back");
+            tracing::warn!(%error, "cannot read spilled directory metadata");
             self.youngest.clear();
             self.dropped += std::mem::take(&mut self.count);
             return None;
@@ -80,10 +80,10 @@ impl Finals {
         }
     }
 
-    /// Forgets the record that [`Finals::last`] has shown.
+    /// Removes the record that [`Finals::last`] has returned.
     pub(super) fn pop(&mut self) {
-        if let (Some(youngest), Some(former)) = (self.youngest.last_mut(), self.shown.first_chunk()) {
-            *youngest = u64::from_le_bytes(*former);
+        if let (Some(youngest), Some(previous)) = (self.youngest.last_mut(), self.shown.first_chunk()) {
+            *youngest = u64::from_le_bytes(*previous);
             self.count -= 1;
         }
     }
@@ -121,9 +121,9 @@ fn read_record(bytes: &[u8]) -> Option<(EntryHeader, &[u8], &[u8])> {
 }
 
 const HEAD_BYTES: usize = 31;
-/// In front of the head: where the record before it begins.
+/// The size of the previous record's offset, which precedes the header.
 const FORMER_BYTES: usize = size_of::<u64>();
-/// No record begins there.
+/// The offset that means "no record".
 const NONE: u64 = u64::MAX;
 
 #[cfg(test)]
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn deepest_come_first_and_the_bound_holds() {
-        // Four records, with six bytes of paths and three of what else is told.
+        // Space for four records with six bytes of paths and three bytes of optional records.
         let mut finals = Finals::new(4 * (4 + FORMER_BYTES + HEAD_BYTES) as u32 + 9);
         for (mode, path) in [(1, &b"a"[..]), (2, b"b/c"), (0, b""), (3, b"bb"), (4, b"x")] {
             finals.push(&header(mode), path, &path[..path.len().min(1)]);

@@ -14,8 +14,8 @@ impl Receiver {
     /// [`TreeError::Destination`] if the flush fails, because the state on disk is then unknown. Also if an entry found no
     /// free space while others have arrived, so that another attempt can keep those.
     pub fn finish(mut self) -> Result<Totals, TreeError> {
-        let has_brought = self.totals.bytes > 0 || self.options.placed_since.is_some();
-        if let Some(lack) = self.lack.take_if(|_| has_brought) {
+        let has_received = self.totals.bytes > 0 || self.options.placed_since.is_some();
+        if let Some(lack) = self.lack.take_if(|_| has_received) {
             return Err(TreeError::Destination(lack));
         }
         self.errors += self.objects.count() as u64;
@@ -23,7 +23,7 @@ impl Receiver {
         if self.objects.changed > 0 {
             let changed = self.objects.changed;
             self.note(&format!(
-                "changed since a former attempt, and sent from their beginning: {changed} files"
+                "changed since an earlier attempt and sent again from the start: {changed} files"
             ));
         }
         let mut failures = Failures::default();
@@ -65,7 +65,7 @@ impl Receiver {
             .map_err(|errno| error(stop(Problem::system(errno, "flush to disk", b"destination")), b"", None))
     }
 
-    /// Directories that are not empty give way to the files that wait for their names.
+    /// Replaces non-empty directories with the deferred entries that need their names.
     fn place_waiting(&mut self, failures: &mut Failures) {
         let (before, dropped) = (failures.count, self.finals.dropped);
         let mut replacing = self.replacing();
@@ -87,7 +87,7 @@ impl Receiver {
                     return Ok(());
                 }
                 let shown = if path.is_empty() { b"destination" } else { path };
-                // It may belong to another user, and everything has arrived in it all the same.
+                // The destination may belong to another user. That is no failure, because all entries have arrived.
                 if path.is_empty() && !is_made && !may_finish(&directory.descriptor) {
                     totals.changes.notes.add(KEPT);
                     return Ok(());
@@ -121,7 +121,7 @@ pub(super) enum Pass {
     AfterTrial,
 }
 
-const KEPT: &str = "the destination keeps its owner, mode and time: it was there before, and dwcp-dataplane may not \
+const KEPT: &str = "the destination keeps its owner, mode and time: it already existed, and dwcp-dataplane may not \
     change them";
 
 fn finish_directory(

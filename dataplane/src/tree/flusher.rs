@@ -1,12 +1,12 @@
-//! The thread that flushes partial files while they are written, so that a loss of power costs about a second of what
-//! has arrived. One for the process, away from the workers, because a flush may take as long as the disk likes.
+//! The thread that flushes partial files while they are being written, so that a power loss costs only about a second
+//! of received data. There is one per process, separate from the workers, because a flush can block for a long time.
 use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
 use std::thread;
 use std::time::Duration;
 
 use super::partial::Partial;
 
-/// Flushes what it was given for as long as somebody else holds it.
+/// Periodically flushes each registered file until its last strong reference is dropped.
 #[derive(Debug, Default)]
 pub struct Flusher {
     shared: Arc<Shared>,
@@ -25,15 +25,14 @@ struct State {
     over: bool,
 }
 
-/// Between two flushes of all. The next one starts so long after the last has ended, so that a slow disk is not kept
-/// busy by this alone.
+/// The pause between two rounds. It starts when a round ends, so that flushing alone does not keep a slow disk busy.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 impl Flusher {
-    /// Takes a partial file in.
+    /// Registers a partial file.
     ///
     /// # Errors
-    /// When the system gives no thread: what arrives then is durable when the kernel likes.
+    /// The thread cannot be started. Received data then becomes durable only through normal writeback.
     pub fn add(&self, partial: &Arc<Partial>) -> std::io::Result<()> {
         let mut state = self.shared.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.partials.push(Arc::downgrade(partial));
@@ -67,7 +66,7 @@ fn run(shared: &Shared) {
         state.partials.retain(|partial| partial.strong_count() > 0);
         let partials = state.partials.clone();
         drop(state);
-        // One at a time: the last one to hold a file closes it, and a flush may take long.
+        // Upgrade one reference at a time: the last holder closes the file, and a flush may take long.
         partials.iter().filter_map(Weak::upgrade).for_each(|partial| partial.flush());
         state = shared.state.lock().unwrap_or_else(PoisonError::into_inner);
     }

@@ -1,5 +1,5 @@
-//! What former attempts of a job have left anywhere below its destination, once the job is given up: its last attempt
-//! may have ended before it came to those directories.
+//! Removes the temporary files of all attempts anywhere below the destination when a job is abandoned. The last attempt
+//! may have ended before it reached the directories that earlier ones wrote to.
 use std::os::fd::{AsFd, BorrowedFd};
 
 use nix::dir::{Dir, Type};
@@ -11,12 +11,12 @@ use super::beneath::{Links, open_directory};
 use super::directories::Directory;
 use super::name::TemporaryNames;
 
-/// Names that are looked at. What lies behind them goes by its age.
+/// The number of names that are checked. Files beyond this limit are removed later, by age.
 const NAMES_MAX: usize = 100_000;
-/// Directories inside each other that are.
+/// The maximum search depth.
 const DEPTH_MAX: usize = 64;
 
-/// Removes what is of this job in a directory, and in those below it where it is the job's own destination.
+/// Removes this job's temporary files from a directory, recursively if it is the job's destination.
 pub(super) fn remove(directory: &Directory, names: &TemporaryNames, is_destination: bool) {
     let (depth, mut left) = (if is_destination { DEPTH_MAX } else { 0 }, NAMES_MAX);
     search(directory.as_fd(), names, depth, &mut left);
@@ -29,7 +29,7 @@ fn search(directory: BorrowedFd<'_>, names: &TemporaryNames, depth: usize, left:
     for entry in listing.iter().take(*left).filter_map(Result::ok) {
         *left -= 1;
         let name = entry.file_name().to_bytes();
-        // Some file systems do not say what a name is: opening it as a directory does.
+        // Some file systems report no entry type. Opening the entry as a directory then decides.
         let may_be_directory = entry.file_type().is_none_or(|kind| kind == Type::Directory);
         if names.may_be_left(name) {
             own.push(name.to_vec());
@@ -40,7 +40,7 @@ fn search(directory: BorrowedFd<'_>, names: &TemporaryNames, depth: usize, left:
     drop(listing);
     for name in own {
         if let Err(errno) = unlinkat(directory, name.as_slice(), UnlinkatFlags::NoRemoveDir) {
-            tracing::debug!(%errno, "what a former attempt left stays");
+            tracing::debug!(%errno, "cannot remove a temporary file of an earlier attempt");
         }
     }
     for name in below {
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_of_the_job_goes_and_no_link_is_followed() {
+    fn removes_only_own_files_and_follows_no_symlink() {
         let space = tempfile::tempdir().unwrap();
         let root = space.path().join("root");
         fs::create_dir_all(root.join("a/b")).unwrap();
@@ -81,7 +81,7 @@ mod tests {
         let left = || made.each_ref().map(|directory| directory.join(&own).exists());
         let opened = File::open(&root).unwrap();
         search(opened.as_fd(), &names, DEPTH_MAX, &mut 0);
-        assert_eq!(left(), [true, true, true], "none was looked at");
+        assert_eq!(left(), [true, true, true], "the budget allows no names");
         search(opened.as_fd(), &names, 0, &mut 100);
         assert_eq!(left(), [false, true, true]);
         search(opened.as_fd(), &names, DEPTH_MAX, &mut 100);

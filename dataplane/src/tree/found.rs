@@ -1,5 +1,5 @@
-//! Regular files at the sender: opened so that nothing can hang or be followed, read whole into a pack or handed
-//! out as objects.
+//! Regular source files. They are opened without blocking or following symlinks, and then either read into a pack or
+//! handed out as objects.
 use super::answers::Former;
 use super::consistency::{Timestamps, needs_second_read, starts_with};
 use super::metadata::{self, kind_of};
@@ -12,26 +12,26 @@ use nix::sys::uio::pread;
 use nix::unistd::{Whence, lseek};
 use std::os::fd::{AsFd, OwnedFd};
 
-/// What must stay the same while a file is read.
+/// The file status that must not change while a file is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Fingerprint {
     /// Device.
     pub device: u64,
     /// Inode.
     pub inode: u64,
-    /// Bytes.
+    /// Size in bytes.
     pub size: i64,
-    /// Seconds and nanoseconds of the last change of the content.
+    /// The mtime, in seconds and nanoseconds.
     pub mtime: (i64, i64),
-    /// Seconds and nanoseconds of the last change of anything; nobody can set it back.
+    /// The ctime, in seconds and nanoseconds. No process can set it back.
     pub ctime: (i64, i64),
 }
 
 impl Fingerprint {
-    /// Of an open file.
+    /// The current status of an open file.
     ///
     /// # Errors
-    /// Nothing can be told of it.
+    /// `fstat` fails, or the size of a block device cannot be read.
     pub fn of_file(file: impl AsFd) -> std::io::Result<Self> {
         Ok(Self::of(&look_at(file)?))
     }
@@ -54,25 +54,23 @@ pub struct FoundObject {
     pub object: u64,
     /// The file.
     pub file: OwnedFd,
-    /// Bytes.
+    /// Size in bytes.
     pub size: u64,
     /// Size and timestamps when the file was opened.
     pub fingerprint: Fingerprint,
-    /// What the receiver most likely has under its name; none where only the receiver can tell.
+    /// The baseline that the receiver most likely has under this name. `None` if only the receiver knows.
     pub former: Option<Held>,
-    /// Files that have parts of it: the receiver may have made one baseline of those that it has.
+    /// Files that contain parts of this one. The receiver may have combined those that it has into one baseline.
     pub parts: Vec<Held>,
 }
 
-/// Whether a file still is what it was when the scanner found it. A file of which not even that can be told has
-/// changed.
+/// Whether a file is unchanged since the scanner found it. A file whose status cannot be read counts as changed.
 #[must_use]
 pub fn verify_unchanged(file: &OwnedFd, fingerprint: &Fingerprint) -> bool {
     look_at(file).is_ok_and(|stat| Fingerprint::of(&stat) == *fingerprint)
 }
 
-/// What the system tells of an open file, with the size of a block device, which fstat(2) leaves at 0. Moves a device's
-/// offset.
+/// As fstat(2), but also fills in the size of a block device. Moves a device's offset.
 pub(super) fn look_at(file: impl AsFd) -> Result<FileStat, Errno> {
     let mut stat = fstat(&file)?;
     if kind_of(&stat) == Some(Type::BlockDevice) {
@@ -81,17 +79,18 @@ pub(super) fn look_at(file: impl AsFd) -> Result<FileStat, Errno> {
     Ok(stat)
 }
 
-/// Opens a block device to read it, by its name or by a link such as those in `/dev/disk`.
+/// Opens a block device for reading. Follows symlinks, such as those in `/dev/disk`.
 pub(super) fn open_device(parent: impl AsFd, name: &[u8]) -> Result<OwnedFd, Errno> {
     openat(parent, name, OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC, Mode::empty())
 }
 
-/// Opens a name for reading: does not follow a link, does not wait for the other end of a fifo, leaves the time of
-/// access alone where `quiet` still says that this is allowed.
+/// Opens a file for reading without following a symlink or blocking on a FIFO. Uses `O_NOATIME` while `no_atime` allows
+/// it.
 pub(super) fn open(parent: impl AsFd, name: &[u8], quiet: &mut Quiet) -> Result<OwnedFd, Errno> {
     if *quiet == Quiet::Allowed {
         match openat(&parent, name, FLAGS.union(OFlag::O_NOATIME), Mode::empty()) {
-            // Only for the file's owner (open(2)); with the first foreign file the attempt is not worth a call.
+            // Only the owner may use `O_NOATIME` (open(2)). After one refusal, further attempts are not worth the extra
+            // call.
             Err(Errno::EPERM) => *quiet = Quiet::Refused,
             other => return other,
         }
@@ -106,17 +105,17 @@ pub(super) enum Quiet {
     Refused,
 }
 
-/// What became of a small file.
+/// The result of reading a small file into a pack.
 pub(super) enum Read {
-    /// It is in the pack: its bytes.
+    /// It was packed, and has this many bytes.
     Packed(u64),
-    /// It does not fit into what is left of the pack.
+    /// It does not fit into the rest of the pack.
     NoRoom,
     /// It is too large for any pack.
     Large,
-    /// It was written to while it was read, twice, and not only behind its end.
+    /// It was modified during both reads, and not only appended to.
     Changed,
-    /// Nobody writes to it, and it has not as many bytes as the system says: the kernel makes them when it is read.
+    /// It is unchanged, but its content does not have the reported size, because the kernel generates it on read.
     Unsized,
 }
 
@@ -139,9 +138,9 @@ pub(super) fn read_whole(
         if size > bytes_max {
             return Ok(Read::Large);
         }
-        // As good as empty: every pack may begin with what the destination is.
+        // A pack with one entry counts as empty, because every pack may start with the source directory's entry.
         let empty = pack.entries() <= 1;
-        // One byte more than the file has shows that it grew.
+        // Reading one extra byte reveals whether the file has grown.
         let room = pack.content_room(name, extra).and_then(|room| room.get_mut(..size as usize + 1));
         let Some(room) = room else {
             return Ok(if empty { Read::Large } else { Read::NoRoom });
@@ -176,8 +175,8 @@ pub(super) fn read_whole(
     Ok(if is_unsized { Read::Unsized } else { Read::Changed })
 }
 
-/// Reads until `wanted` bytes are there, which takes one call for a file of that size, or the file ends. May
-/// return up to `room.len()`.
+/// Reads until it has `wanted` bytes or the file ends. A file of that size takes one call. May return up to
+/// `buffer.len()`.
 pub(super) fn read_from_start(file: &OwnedFd, room: &mut [u8], wanted: usize) -> Result<usize, Errno> {
     let mut length = 0;
     loop {
@@ -193,8 +192,8 @@ pub(super) fn read_from_start(file: &OwnedFd, room: &mut [u8], wanted: usize) ->
     }
 }
 
-/// Said of a file as [`Read::Unsized`] means it.
-pub(super) const SIZELESS: &str = "its size says nothing of its content, as with files in /proc; send it as a stream: \
+/// The message for [`Read::Unsized`].
+pub(super) const SIZELESS: &str = "its reported size does not match its content, as with files in /proc; send it as a stream: \
     `dwcp send - PEER:PATH < FILE`";
 const ATTEMPTS: usize = 2;
 const FLAGS: OFlag =

@@ -1,6 +1,6 @@
-//! The file that a stream becomes: under a temporary name until all of its parts have come, like every object. An attempt
-//! that is interrupted leaves it for the next one. Which parts are in it the sender knows, who has heard of each; of a
-//! stream that breaks off nothing remains.
+//! The destination file of a stream. Like any object, it has a temporary name until all parts have arrived. An
+//! interrupted attempt leaves the file for the next one; the sender knows from the acknowledgements which parts it
+//! contains. If the stream is aborted, the file is removed.
 use super::assembly::{SpoolDirectory, Upload};
 use super::directories::{Directories, Directory, Making};
 use super::durable::sync_shared;
@@ -41,7 +41,7 @@ pub struct StreamOptions<'a> {
     pub state: &'a Path,
 }
 
-/// A stream on its way into a file.
+/// The file that a stream is being written to.
 #[derive(Debug)]
 pub struct Joined {
     file: Arc<OwnedFd>,
@@ -55,9 +55,9 @@ pub struct Joined {
     leaf: Vec<u8>,
     destination: Vec<u8>,
     is_privileged: bool,
-    /// A former attempt has made it.
+    /// An earlier attempt created the file.
     is_left: bool,
-    /// It has its name, or waits for the next attempt.
+    /// The file must not be removed on drop: it has its final name, or the next attempt will resume it.
     stays: bool,
 }
 
@@ -76,7 +76,7 @@ impl Joined {
         }
         let refuse = |problem| error(stop(problem), destination, None);
         if place.is_directory() {
-            let text = "is a directory: add the name of the file that the stream is to become";
+            let text = "is a directory: add a file name for the stream";
             return Err(refuse(Problem::new(Code::Forbidden, destination, text)));
         }
         place.admit(EntryKind::InlineFile, Sole::Yes)?;
@@ -95,8 +95,7 @@ impl Joined {
         let left = if attempt > 1 { find(holder, name) } else { None };
         let (is_left, volume) = (left.is_some(), directory.volume);
         let file = left.map_or_else(|| create_exclusive(holder, name, private, Access::ReadWrite), Ok);
-        let file =
-            file.map_err(|errno| refuse(Problem::storage(errno, "make room for it", destination, volume)))?;
+        let file = file.map_err(|errno| refuse(Problem::storage(errno, "create it", destination, volume)))?;
         // Lock the file first: it may be old enough to be taken for a leftover.
         hold(&file);
         let mut leftovers = Leftovers::new(abandoned_before);
@@ -117,55 +116,56 @@ impl Joined {
         })
     }
 
-    /// Where its bytes go.
+    /// The file to write to.
     #[must_use]
     pub fn file(&self) -> &Arc<OwnedFd> {
         &self.file
     }
 
-    /// Whether a former attempt has made it.
+    /// Whether an earlier attempt created the file.
     #[must_use]
     pub fn is_left(&self) -> bool {
         self.is_left
     }
 
-    /// The file of its final name, if a former attempt has put it there: its size and time are those of `end`. For a peer
-    /// that may hear of that file.
+    /// The file under the final name, if its size and mtime match `end`, which means that an earlier attempt completed
+    /// it. Call this only for a peer that may learn about that file.
     #[must_use]
     pub fn placed(&mut self, end: &EntryHeader) -> Option<OwnedFd> {
         let found = open_regular(&*self.directory, &self.leaf);
         let (file, _) = found.filter(|(_, stat)| is_unchanged(stat, &self.directory.as_stored(end, stat)))?;
-        // That attempt may have ended before its name was on the disk.
+        // That attempt may have ended before the rename was durable.
         self.directories.volumes.mark(&self.directory);
         self.directories.volumes.flush().ok()?;
         Some(file)
     }
 
-    /// The attempt was interrupted: the next one finds what is there.
+    /// Leaves the file for the next attempt after an interruption.
     pub fn leave(mut self) {
         let_go(&self.file);
-        // Of an empty one nobody has any use.
+        // An empty file is not worth keeping.
         self.stays = fstat(&self.file).is_ok_and(|stat| stat.st_size > 0);
     }
 
-    /// The file that it will replace, if there is one that can be read and has bytes.
+    /// The file that will be replaced, if it is readable and not empty.
     #[must_use]
     pub fn former(&self) -> Option<OwnedFd> {
         regular_file(&*self.directory, &self.leaf)
     }
 
-    /// Gives it the owner of the file that it replaces, if there is one, and says which mode it gets. Nobody says more
-    /// of a stream than its time: where this process could have written to that file, all stays as if it had. Any other
-    /// is not the peer's to fill in its owner's name, though files may be given away for the sake of other exports.
+    /// Gives the file the owner of the file that it replaces, if any, and returns the mode to set. A stream has no
+    /// metadata except its mtime. If this process could have written to the old file, owner and mode stay as if it had.
+    /// Otherwise the peer must not be able to supply content in that owner's name, even if the process has `CAP_CHOWN`
+    /// for other exports.
     fn take_over(&self, file: &OwnedFd) -> Option<u32> {
         let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-        let former = openat(&*self.directory, self.leaf.as_slice(), flags, Mode::empty()).ok()?;
-        let stat = fstat(&former).ok().filter(is_regular)?;
+        let old = openat(&*self.directory, self.leaf.as_slice(), flags, Mode::empty()).ok()?;
+        let stat = fstat(&old).ok().filter(is_regular)?;
         let (owner, group) = (Uid::from_raw(stat.st_uid), Some(Gid::from_raw(stat.st_gid)));
         let flags = AtFlags::AT_EACCESS | AtFlags::AT_EMPTY_PATH;
         let may_keep = self.is_privileged
             || owner == geteuid()
-            || faccessat(&former, c"", AccessFlags::W_OK, flags).is_ok();
+            || faccessat(&old, c"", AccessFlags::W_OK, flags).is_ok();
         let kept = if may_keep && fchown(file, Some(owner), group).is_ok() {
             Kept::All
         } else if may_keep && fchown(file, None, group).is_ok() {
@@ -237,7 +237,7 @@ fn find(directory: &Directory, name: &[u8]) -> Option<OwnedFd> {
     Some(file)
 }
 
-/// What a file has of the one that it replaces.
+/// How much of the replaced file's ownership was preserved.
 #[derive(Debug, Clone, Copy)]
 enum Kept {
     All,
@@ -246,7 +246,8 @@ enum Kept {
 }
 
 impl Kept {
-    /// Nobody but this user may do more than before, though he now counts as one of the group or of the others.
+    /// A mode under which no user but this process's gains access, even though the old owner now falls under group or
+    /// others.
     fn mode(self, before: u32) -> u32 {
         let [owner, group, others] = [before >> 6 & 7, before >> 3 & 7, before & 7];
         match self {
@@ -279,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_that_rests_for_hours_keeps_its_file() {
+    fn stream_idle_for_hours_keeps_its_file() {
         let space = tempfile::tempdir().unwrap();
         let path = space.path().join("stream");
         let destination = path.clone().into_os_string().into_encoded_bytes();
@@ -288,12 +289,12 @@ mod tests {
         let file = Arc::clone(joined.file());
         Leftovers::half_a_day_later().visit(&joined.directory, &TemporaryNames::new([2; 8]));
         joined.finish(&EntryHeader { mode: 0o644, ..EntryHeader::bare(EntryKind::StreamEnd) }).unwrap();
-        File::open(&path).unwrap().try_lock().expect("its users may lock it, though it is still open here");
+        File::open(&path).unwrap().try_lock().expect("the lock is released although the file is still open");
         drop(file);
     }
 
     #[test]
-    fn the_next_attempt_finds_what_is_there_whatever_name_it_has() {
+    fn next_attempt_finds_the_file_under_temporary_or_final_name() {
         let space = tempfile::tempdir().unwrap();
         let path = space.path().join("stream");
         let destination = path.clone().into_os_string().into_encoded_bytes();
@@ -302,7 +303,7 @@ mod tests {
             Joined::open(root, &destination, options(attempt)).unwrap()
         };
         open(1).leave();
-        assert!(!open(2).is_left(), "nothing is in it");
+        assert!(!open(2).is_left(), "an empty file is not kept");
         let first = open(1);
         File::from(first.file().try_clone().unwrap()).write_all_at(b"abc", 0).unwrap();
         first.leave();
@@ -313,10 +314,10 @@ mod tests {
         assert_eq!(fs::read(&path).unwrap(), b"abc");
         let mut late = open(3);
         assert!(!late.is_left() && late.placed(&end).is_some());
-        assert!(late.placed(&EntryHeader { mtime_s: 6, ..end }).is_none(), "it is another one");
+        assert!(late.placed(&EntryHeader { mtime_s: 6, ..end }).is_none(), "the mtime differs");
         File::from(late.file().try_clone().unwrap()).write_all_at(b"abc", 0).unwrap();
         late.leave();
-        assert!(!open(1).is_left(), "it is another stream of the same number");
+        assert!(!open(1).is_left(), "a first attempt never resumes");
         assert_eq!(fs::read_dir(space.path()).unwrap().count(), 1);
     }
 
@@ -335,13 +336,13 @@ mod tests {
         let (mode, ours) = send();
         assert_eq!(mode, 0o644);
         fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
-        // Only root may give it away, and then take that over.
+        // Only root can change the owner, and preserve it afterwards.
         let owner = if chown(&path, Some(12_345), None).is_ok() { 12_345 } else { ours };
         assert_eq!(send(), (0o600, owner));
     }
 
     #[test]
-    fn nobody_gets_more_rights_than_he_had() {
+    fn replacement_mode_grants_no_new_access() {
         for (before, group, nothing) in
             [(0o644, 0o644, 0o644), (0o4755, 0o755, 0o755), (0o640, 0o640, 0o600), (0o604, 0o604, 0o600)]
         {
@@ -349,11 +350,11 @@ mod tests {
             assert_eq!(Kept::Group.mode(before), group, "{before:o}");
             assert_eq!(Kept::Nothing.mode(before), nothing, "{before:o}");
         }
-        assert_eq!(Kept::Group.mode(0o066), 0o600, "its owner may have locked himself out");
+        assert_eq!(Kept::Group.mode(0o066), 0o600, "the old owner had no access");
     }
 
     #[test]
-    fn a_file_that_this_user_cannot_write_to_is_not_filled_in_its_owners_name() {
+    fn owner_of_an_unwritable_file_is_not_preserved() {
         if !geteuid().is_root() {
             println!("skipped: only root can give files to others");
             return;
@@ -366,7 +367,7 @@ mod tests {
         chown(space.path(), Some(1), Some(1)).unwrap();
         let directory = File::open(space.path()).unwrap().into();
         let root = Root::Export { directory, destination: b"tool".to_vec() };
-        // It takes root's rights from this thread alone.
+        // `setfsuid` drops root's file privileges for this thread only.
         let receiving = std::thread::spawn(move || {
             nix::unistd::setfsuid(Uid::from_raw(1));
             let joined = Joined::open(root, b"tool", options(1)).unwrap();

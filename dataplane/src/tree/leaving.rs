@@ -1,15 +1,17 @@
-//! How a receiver ends whose job is not complete: what it leaves for the next attempt, and what it removes.
+//! Cleanup when a receiver stops before its job is complete: which files stay for the next attempt, and which are
+//! removed.
 use super::former;
 use super::place::Sole;
 use super::receiver::Receiver;
 
 impl Receiver {
-    /// Removes whatever is not complete.
+    /// Removes all incomplete files of this attempt.
     pub fn abandon(mut self) {
         self.discard_all();
     }
 
-    /// The same, and with it what former attempts have left where this one did not come to.
+    /// As [`Receiver::abandon`], and also removes files of earlier attempts in directories that this attempt did not
+    /// reach.
     pub fn abandon_all(mut self) {
         self.discard_all();
         if let Ok(spool) = self.objects.spool.open(&mut self.directories.volumes) {
@@ -34,7 +36,7 @@ impl Drop for Receiver {
         self.save_changes();
         self.staged.discard(&self.names);
         self.objects.leave_all(&self.names);
-        // The next attempt goes on with objects that are complete, and gets all others again.
+        // The next attempt reuses complete objects. All other waiting entries are sent again.
         let names = &self.names;
         let is_useless = |temporary: &[u8]| names.is_waiting(temporary);
         self.waiting.discard(self.place.opened(), &mut self.directories, is_useless);

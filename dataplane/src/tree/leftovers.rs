@@ -1,7 +1,7 @@
-//! What former attempts and former jobs have left in the directories that objects go to. Each directory is looked
-//! through once per attempt: what is of this job and was not taken up goes when the job ends, what is of a job that
-//! nobody came back to goes by its age. That of which nobody can make use goes sooner, unless somebody still writes to
-//! it: whoever does [holds](hold) it, in whatever process.
+//! Orphaned temporary files of earlier attempts and jobs in the directories that receive objects. Each directory is
+//! scanned once per attempt. Files of this job that were not resumed are removed when the job ends, and files of other
+//! jobs are removed by age. Files that cannot be resumed expire sooner, unless a writer in any process has
+//! [locked](hold) them.
 use std::collections::HashSet;
 use std::fs::{File, TryLockError};
 use std::os::fd::{AsFd, OwnedFd};
@@ -16,35 +16,35 @@ use super::directories::Directory;
 use super::name::{TemporaryNames, is_numbered, is_temporary};
 use super::staged::remove;
 
-/// Names of one directory that are looked at.
+/// The number of names that are checked per directory.
 const NAMES_MAX: usize = 4096;
-/// Directories that are remembered to have been looked through, and leftovers that are kept in mind. Others are looked
-/// through again, or stay until they are old.
+/// Limits on the scanned directories and the job's own orphans that are remembered. Beyond them, directories are
+/// scanned again and orphans stay until they expire.
 const SEEN_MAX: usize = 4096;
 const OWN_MAX: usize = 256;
-/// How long a stream's file stays without a change, and one that no other attempt can find: its sender may be back after
-/// an outage of hours, and what is sent each night finds the room of the night before.
+/// How long a stream's file, or a file that no other attempt can find, may stay unchanged. The sender may return after
+/// an outage of hours, but a nightly job should find the previous night's space free again.
 const BROKEN_OFF_MAX: Duration = Duration::from_secs(12 * 3600);
 
-/// The leftovers that one receiver has met.
+/// The orphaned files that one receiver has found.
 #[derive(Debug, Default)]
 pub(super) struct Leftovers {
     seen: HashSet<(u64, u64)>,
     last: Option<Arc<Directory>>,
     own: Vec<(Arc<Directory>, Vec<u8>)>,
     abandoned_before: Option<SystemTime>,
-    /// The same for what no other attempt can find.
+    /// The expiry time for files that no other attempt can find.
     broken_off_before: Option<SystemTime>,
 }
 
 impl Leftovers {
-    /// None met yet. Those of other jobs that were last changed before this time go.
+    /// Files of other jobs are removed if their ctime is before `abandoned_before`.
     pub(super) fn new(abandoned_before: Option<SystemTime>) -> Self {
         let broken_off_before = SystemTime::now().checked_sub(BROKEN_OFF_MAX);
         Self { abandoned_before, broken_off_before, ..Self::default() }
     }
 
-    /// An object is about to be made in a directory.
+    /// Scans a directory, if that has not been done, before an object is created in it.
     pub(super) fn visit(&mut self, directory: &Arc<Directory>, names: &TemporaryNames) {
         if self.last.as_ref().is_some_and(|last| Arc::ptr_eq(last, directory)) {
             return;
@@ -61,25 +61,25 @@ impl Leftovers {
 
     fn look_through(&mut self, directory: &Arc<Directory>, names: &TemporaryNames) {
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
-        // One that may be written to but not be listed keeps what is in it.
+        // A directory that is writable but not readable cannot be cleaned.
         let Ok(mut listing) = Dir::openat(directory.as_fd(), c".", flags, Mode::empty()) else { return };
         let found: Vec<Vec<u8>> = (listing.iter().take(NAMES_MAX))
             .filter_map(|entry| Some(entry.ok()?.file_name().to_bytes().to_vec()))
             .filter(|name| is_temporary(name))
             .collect();
         for name in found {
-            // Small files of this attempt may wait for their names beside it.
+            // Small files of this attempt may be staged in the same directory, and must stay.
             let is_own = names.is_object(&name) || names.is_waiting(&name);
             if is_own && self.own.len() < OWN_MAX {
                 self.own.push((Arc::clone(directory), name));
             } else if self.is_abandoned(directory, &name) {
-                tracing::info!(name = %String::from_utf8_lossy(&name), "removes what nobody came back for");
+                tracing::info!(name = %String::from_utf8_lossy(&name), "removing an abandoned temporary file");
                 remove(directory, &name);
             }
         }
     }
 
-    /// Whether nobody comes back for what has a temporary name of another job.
+    /// Whether a temporary file of another job has expired.
     pub(super) fn is_abandoned(&self, directory: &impl AsFd, name: &[u8]) -> bool {
         let is_older = |time: Option<SystemTime>| time.is_some_and(|time| is_older(directory, name, time));
         if !is_numbered(name) {
@@ -89,7 +89,7 @@ impl Leftovers {
             && is_held(directory, name).map_or_else(|| is_older(self.abandoned_before), |held| !held)
     }
 
-    /// The job is over, and whatever of it was taken up has been named or removed.
+    /// Removes this job's remaining orphans when it ends. Resumed files have been renamed or removed by then.
     pub(super) fn remove_own(&mut self) {
         for (directory, name) in self.own.drain(..) {
             remove(&directory, &name);
@@ -97,16 +97,19 @@ impl Leftovers {
     }
 }
 
-/// Says that a living job writes to a file that no other attempt can find. That ends with the file's last descriptor, or
-/// with [`let_go`].
+/// Locks a file that no other attempt can find, to show that a running job writes to it. The lock lasts until the last
+/// descriptor is closed or [`let_go`] is called.
 pub(super) fn hold(file: &OwnedFd) {
     let held = file.try_clone().map(|file| File::from(file).try_lock());
     if !matches!(held, Ok(Ok(()))) {
-        tracing::debug!(?held, "a file is written that others may take for a leftover after a week");
+        tracing::debug!(
+            ?held,
+            "cannot lock a temporary file; other jobs may remove it after a week without changes"
+        );
     }
 }
 
-/// The file is complete: it is its users' to lock.
+/// Unlocks a complete file, so that applications can lock it.
 pub(super) fn let_go(file: &OwnedFd) {
     let free = file.try_clone().and_then(|file| File::from(file).unlock());
     if let Err(error) = free {
@@ -114,9 +117,9 @@ pub(super) fn let_go(file: &OwnedFd) {
     }
 }
 
-/// Whether a living job of any process writes to a file. None where nobody can say.
+/// Whether a running job in any process has locked the file. `None` if that cannot be determined.
 fn is_held(directory: &impl AsFd, name: &[u8]) -> Option<bool> {
-    // Locks of NFS are for those who may write (flock(2)).
+    // On NFS, an exclusive lock needs a descriptor that is open for writing (flock(2)).
     let flags = OFlag::O_RDWR | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
     let file = openat(directory, name, flags, Mode::empty()).ok()?;
     match File::from(file).try_lock() {
@@ -126,8 +129,8 @@ fn is_held(directory: &impl AsFd, name: &[u8]) -> Option<bool> {
     }
 }
 
-/// Whether nobody has touched a file since. The time of its last change of any kind counts: the time of its content is
-/// the source's already when it is about to be named.
+/// Whether a file's ctime is before `time`. The mtime is unsuitable, because it is set to the source's before the
+/// rename.
 fn is_older(directory: &impl AsFd, name: &[u8], time: SystemTime) -> bool {
     fstatat(directory, name, AtFlags::AT_SYMLINK_NOFOLLOW).is_ok_and(|stat| {
         let is_directory = stat.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFDIR.bits();
@@ -138,7 +141,7 @@ fn is_older(directory: &impl AsFd, name: &[u8], time: SystemTime) -> bool {
 
 #[cfg(test)]
 impl Leftovers {
-    /// Everything that is there now has not changed for half a day.
+    /// Behaves as if all existing files had been unchanged for half a day.
     pub(super) fn half_a_day_later() -> Self {
         let broken_off_before = Some(SystemTime::now() + BROKEN_OFF_MAX);
         Self { broken_off_before, ..Self::default() }
@@ -157,7 +160,7 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3600);
 
     #[test]
-    fn a_file_is_as_old_as_its_last_change_whatever_time_its_content_has() {
+    fn age_is_measured_by_ctime() {
         let space = tempfile::tempdir().unwrap();
         File::create(space.path().join("part")).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
         let directory = File::open(space.path()).unwrap();
@@ -172,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_can_make_use_of_goes_after_half_a_day_unless_it_is_written() {
+    fn unresumable_file_expires_after_half_a_day_unless_locked() {
         let space = tempfile::tempdir().unwrap();
         let names = TemporaryNames::new([1; 8]);
         let mut name = NameSpace::new();
@@ -181,16 +184,16 @@ mod tests {
         hold(&file);
         let directory = open(space.path());
         Leftovers::half_a_day_later().visit(&directory, &names);
-        assert!(part.exists(), "somebody writes to it");
+        assert!(part.exists(), "it is locked");
         drop(file);
         Leftovers::new(None).visit(&directory, &names);
-        assert!(part.exists(), "it is young");
+        assert!(part.exists(), "it has not expired");
         Leftovers::half_a_day_later().visit(&directory, &names);
         assert!(!part.exists());
     }
 
     #[test]
-    fn what_others_have_left_stays_while_no_clock_says_that_it_is_old() {
+    fn other_jobs_files_stay_until_they_are_known_to_be_old() {
         let space = tempfile::tempdir().unwrap();
         let names = TemporaryNames::new([1; 8]);
         let mut name = NameSpace::new();

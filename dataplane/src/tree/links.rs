@@ -1,9 +1,9 @@
-//! Hard links. The sender remembers files that have other names, and sends the second name as a link to the first; the
-//! receiver makes the links at the end, when whatever they lead to is in place. Where it has only a later name, and the
-//! file under that is unchanged, the first name becomes a link to it, and no content is sent.
+//! Hard links. The sender tracks files with several names and sends each later name as a link to the first. The
+//! receiver creates the links at the end, when their targets are in place. If the receiver has only a later name and
+//! that file is unchanged, the first name becomes a link to it, and no content is sent.
 //!
-//! Whoever writes to such a file meanwhile changes nothing of that: all names get what was sent of it. Where it was told
-//! of first, and is sent with another time than links to it say, a link of the first name to itself tells the new one.
+//! All names get the content that was sent, even if the source is modified meanwhile. If a file is offered and then
+//! sent with a different mtime than its links carry, a link from the first name to itself announces the new mtime.
 use super::directories::{Directory, Making};
 use super::existing::is_there;
 use super::failure::{Failures, Problem};
@@ -24,19 +24,19 @@ use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 
-/// Files of a source that have further names.
+/// Source files with several names.
 #[derive(Debug)]
 pub(super) struct SeenFiles {
-    /// By device and inode: where the first name lies, and how many have not come.
+    /// By device and inode: the offset of the first name in `names`, and the number of names not yet seen.
     known: HashMap<(u64, u64), (u64, nix::libc::nlink_t)>,
     files_max: usize,
     memory_max: usize,
     pub(super) names: Spill,
-    /// So many names lie there that nobody needs any more.
+    /// The number of records in `names` that are no longer needed.
     past: usize,
 }
 
-/// A file with further names as it was when the receiver was told of it.
+/// The identity and mtime of a multiply linked file at the time it was offered.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Linked {
     file: (u64, u64),
@@ -48,21 +48,22 @@ impl Linked {
         Self { file: number(stat), mtime_s: stat.st_mtime }
     }
 
-    /// Whether it has another time now. Another file that has its name by now is none of which links were told.
+    /// Whether the same file now has a different mtime. False for another file that has taken the name, because no
+    /// links to that one were sent.
     pub(super) fn is_renewed(self, stat: &FileStat) -> bool {
         self.file == number(stat) && self.mtime_s != stat.st_mtime
     }
 }
 
 impl SeenFiles {
-    /// Remembers at most so many files, and so many bytes of names in memory. What finds no room is sent as a file of
-    /// its own.
+    /// Tracks at most `files_max` files and keeps `memory_max` bytes of names in memory. Beyond the limits, names are
+    /// sent as separate files.
     pub(super) fn new(files_max: usize, memory_max: usize) -> Self {
         let (known, names) = (HashMap::new(), Spill::new(memory_max));
         Self { known, files_max, memory_max, names, past: 0 }
     }
 
-    /// The first name of this file, if it was sent before, and the time of its last change by then, in seconds.
+    /// If this file was sent before: its mtime at that point, in seconds, and its first name.
     pub(super) fn first_name(&self, stat: &FileStat) -> Option<(i64, Vec<u8>)> {
         let (start, _) = *self.known.get(&number(stat))?;
         let mut record = Vec::new();
@@ -71,7 +72,7 @@ impl SeenFiles {
         Some((i64::from_le_bytes(*modified), name.to_vec()))
     }
 
-    /// A further name of a file was sent. With the last one it is forgotten.
+    /// Records that another name of a file was sent. The file is forgotten after its last name.
     pub(super) fn pass(&mut self, stat: &FileStat) {
         let Some((_, left)) = self.known.get_mut(&number(stat)) else { return };
         *left -= 1;
@@ -82,8 +83,8 @@ impl SeenFiles {
         }
     }
 
-    /// Lets go of names that nobody needs any more, once most are such and half of the memory is taken: a file that has
-    /// a name outside of the sources needs its own to the end.
+    /// Compacts the names once most are obsolete and half of the memory is used. Waiting until none is needed would not
+    /// do: a file with a name outside the sources is tracked to the end.
     fn make_room(&mut self) {
         if self.known.is_empty() {
             self.past = 0;
@@ -108,29 +109,29 @@ impl SeenFiles {
             && self.known.len() < self.files_max
             && let Some(start) = self.names.push(&[&stat.st_mtime.to_le_bytes()[..], path])
         {
-            let former = self.known.insert(number(stat), (start, stat.st_nlink - 1));
-            self.past += usize::from(former.is_some());
+            let previous = self.known.insert(number(stat), (start, stat.st_nlink - 1));
+            self.past += usize::from(previous.is_some());
         }
     }
 }
 
-/// What a file is known by, whatever its names are.
+/// The device and inode of a file.
 const fn number(stat: &FileStat) -> (u64, u64) {
     (stat.st_dev, stat.st_ino)
 }
 
-/// Links that wait for the end of a job: times, names and targets, one after the other.
+/// Links that are created at the end of the job, as consecutive records of mtime, name and target.
 #[derive(Debug)]
 pub(super) struct Links {
     pub(super) records: Spill,
     hasher: RandomState,
-    /// A hash of each target, and where its link begins.
+    /// The hash of each link's target, and the offset of its record.
     by_target: BTreeSet<(u64, u64)>,
-    /// Targets that were written to since links to them were told, by their hashes, and their new times.
+    /// Targets that were modified after links to them were sent: the hash and the new mtime.
     renewed: BTreeSet<(u64, i64)>,
 }
 
-/// What links are made with.
+/// The state needed to create links.
 struct Linking<'a> {
     root: &'a Arc<Directory>,
     names: &'a mut TemporaryNames,
@@ -144,8 +145,8 @@ impl Links {
         Self { records: Spill::new(memory_max), hasher, by_target, renewed }
     }
 
-    /// Remembers that `name` is to be another name of `target`, which was last changed at `mtime_s`; false where there
-    /// is no room. Both are paths below the destination that were checked.
+    /// Records that `name` is to be a link to `target`, whose mtime is `mtime_s`. Returns false if there is no space.
+    /// Both are validated paths below the destination.
     pub(super) fn push(&mut self, name: &[u8], target: &[u8], mtime_s: i64) -> bool {
         let (modified, length) = (mtime_s.to_le_bytes(), (name.len() as u16).to_le_bytes());
         let record = [&modified[..], &length[..], name, target];
@@ -159,7 +160,7 @@ impl Links {
         true
     }
 
-    /// The first names that are to lead to `target`, as far as they have come and are in memory.
+    /// The first links to `target` that have arrived and are in memory.
     fn names_of(&self, target: &[u8]) -> impl Iterator<Item = &[u8]> {
         let hash = self.hasher.hash_one(target);
         let links = self.by_target.range((hash, 0)..=(hash, u64::MAX)).take(NAMES_MAX);
@@ -167,16 +168,15 @@ impl Links {
         links.filter_map(link_at).filter(move |(_, to, _)| *to == target).map(|(name, ..)| name)
     }
 
-    /// Whether a file that was last changed at `found_s` is what a link means that was told when `target` was at
-    /// `told_s`.
-    fn is_meant(&self, target: &[u8], told_s: i64, found_s: i64) -> bool {
-        // Times beyond these are not kept by every file system.
-        let is_kept = (0..=i64::from(i32::MAX)).contains(&told_s);
-        found_s == told_s || !is_kept || self.renewed.contains(&(self.hasher.hash_one(target), found_s))
+    /// Whether a file with mtime `found_s` is the intended target of a link that was sent with mtime `sent_s`.
+    fn is_meant(&self, target: &[u8], sent_s: i64, found_s: i64) -> bool {
+        // Not every file system can store times outside this range.
+        let is_storable = (0..=i64::from(i32::MAX)).contains(&sent_s);
+        found_s == sent_s || !is_storable || self.renewed.contains(&(self.hasher.hash_one(target), found_s))
     }
 }
 
-/// Reads a link: its name, its target, and when that was last changed.
+/// Parses a record: name, target and the target's mtime.
 fn read(record: &[u8]) -> Option<(&[u8], &[u8], i64)> {
     let (modified, rest) = record.split_first_chunk()?;
     let (length, names) = rest.split_first_chunk()?;
@@ -184,18 +184,18 @@ fn read(record: &[u8]) -> Option<(&[u8], &[u8], i64)> {
     Some((name, target, i64::from_le_bytes(*modified)))
 }
 
-/// Links that are found by their targets, in some 30 MB.
+/// The number of links that are indexed by target, in about 30 MB.
 const FOUND_MAX: usize = 1 << 20;
-/// Files that are written to between being offered and sent. Links to any more are failures.
+/// The number of files that may be modified between offer and send. Links to further ones fail.
 const RENEWED_MAX: usize = 1 << 16;
-/// Names of one file that are tried before it is sent.
+/// The number of a file's other names that are tried before its content is sent.
 const NAMES_MAX: usize = 64;
 
 impl Receiver {
     /// Stores a hard link entry until the job ends.
     pub(super) fn defer_link(&mut self, entry: &Entry<'_>, sole: Sole) -> Result<Done, Problem> {
         if !self.options.hard_links || sole == Sole::Yes {
-            return Err(Problem::new(Code::Protocol, entry.name, "a hard link that nobody asked for"));
+            return Err(Problem::new(Code::Protocol, entry.name, "unexpected hard link entry"));
         }
         if !self.links.push(entry.name, entry.content, entry.header.mtime_s) {
             return Err(Problem::new(Code::Busy, entry.name, TOO_MANY_LINKS));
@@ -210,20 +210,20 @@ impl Receiver {
         let (mut names, mut next, mut record) = (self.names.clone(), 0, Vec::new());
         while next < links.records.length() {
             match links.records.read(next, &mut record) {
-                Ok(behind) => next = behind,
+                Ok(end) => next = end,
                 Err(error) => {
                     let text = format!("hard links are missing: their names cannot be read back: {error}");
                     failures.push(Problem::new(Code::Io, b"tree", &text).of(b"", None));
                     break;
                 }
             }
-            let Some((name, target, told_s)) = read(&record) else { continue };
+            let Some((name, target, sent_s)) = read(&record) else { continue };
             let is_counted = self.counts_changes() && name != target;
             let forecast = if is_counted { self.link_change(name, target) } else { Default::default() };
             let made = match self.options.dry_run {
                 true => self.rehearse_link(name, target, &forecast),
                 false => {
-                    self.link(&mut names, name, target, |found_s| links.is_meant(target, told_s, found_s))
+                    self.link(&mut names, name, target, |found_s| links.is_meant(target, sent_s, found_s))
                 }
             };
             match (made, forecast.if_written) {
@@ -276,7 +276,7 @@ impl Receiver {
 }
 
 impl Linking<'_> {
-    /// Makes a link, if the time of what stands under `target` is that of what is meant.
+    /// Creates a link if `is_meant` accepts the mtime of the file at `target`.
     fn make(&mut self, name: &[u8], target: &[u8], is_meant: impl Fn(i64) -> bool) -> Result<(), Problem> {
         let failed = |errno| link_problem(errno, name);
         let ((to, to_leaf), (at, leaf)) = (split(target), split(name));
@@ -290,7 +290,7 @@ impl Linking<'_> {
         if name == target {
             return Ok(());
         }
-        // It may be a former version, or another file that got its name at the sender.
+        // The target may be an old version, or another file that took its name at the sender.
         if !is_meant(found.st_mtime) {
             return Err(Problem::new(Code::Changed, name, NOT_AS_IT_WAS));
         }
@@ -318,11 +318,11 @@ impl Linking<'_> {
 
 /// The failure of a system call that creates the link `name`.
 pub(super) fn link_problem(errno: Errno, name: &[u8]) -> Problem {
-    Problem::system(errno, "make it a hard link of what it is at the sender", name)
+    Problem::system(errno, "create the hard link", name)
 }
 
-const TOO_MANY_LINKS: &str = "no room to remember the hard link: make some in the receiver's state directory";
-const NOT_AS_IT_WAS: &str = "what it is a link to did not arrive as it was; send it again";
+const TOO_MANY_LINKS: &str = "cannot record the hard link: free some space in the receiver's state directory";
+const NOT_AS_IT_WAS: &str = "the target of this hard link is missing or has changed; send it again";
 
 /// Whether two names are those of one file.
 pub(super) fn is_same(one: &FileStat, other: &FileStat) -> bool {
@@ -347,14 +347,14 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_remembered_until_its_last_name_has_come_and_within_the_bound() {
+    fn file_is_tracked_until_its_last_name_within_the_limit() {
         let mut seen = SeenFiles::new(3, 100);
         for inode in 1..=5 {
             seen.insert(&stat(inode, 3), b"a");
         }
         seen.insert(&stat(6, 1), b"b");
         assert_eq!(seen.known.len(), 3);
-        // It is written to meanwhile: the links are to what was sent.
+        // The file is modified meanwhile; links still refer to the version that was sent.
         let mut written = stat(1, 3);
         written.st_mtime = 8;
         for _ in 0..2 {
@@ -368,11 +368,11 @@ mod tests {
             assert!(seen.names.length() > 0 && seen.first_name(&stat(inode, 3)).is_some());
             seen.pass(&stat(inode, 3));
         }
-        assert_eq!(seen.names.length(), 0, "there is room for others");
+        assert_eq!(seen.names.length(), 0, "the names are released");
     }
 
     #[test]
-    fn a_file_with_a_name_elsewhere_keeps_no_room_from_others() {
+    fn file_with_an_outside_name_does_not_block_compaction() {
         let mut seen = SeenFiles::new(3, 1000);
         seen.insert(&stat(1, 2), b"first");
         for inode in 2..1000 {
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn links_beyond_the_bound_of_memory_are_made() {
+    fn links_beyond_the_memory_limit_are_created() {
         let space = tempfile::tempdir().unwrap();
         let to = space.path().join("to");
         std::fs::create_dir(&to).unwrap();
@@ -399,7 +399,7 @@ mod tests {
         assert!(!receiver.links.push(b"third", b"first", modified));
         let mut receiver = receiver.spilling_to(&Arc::new(Streams::new(space.path())));
         assert!(receiver.links.push(b"third", b"first", modified));
-        // No file system keeps that time.
+        // No file system can store this time.
         assert!(receiver.links.push(b"fourth", b"first", i64::MAX));
         assert_eq!(receiver.links.names_of(b"first").collect::<Vec<_>>(), [b"second"]);
         assert_eq!(receiver.finish().unwrap().failures, []);

@@ -1,4 +1,4 @@
-//! Kinds, modes, owners and times: from a file to an entry's header, and from a header to a file.
+//! Converts file type, mode, owner and mtime between files and entry headers.
 use super::refused::Unset;
 use dwcp_abi::wire::{EntryHeader, EntryKind};
 use nix::dir::Type;
@@ -12,18 +12,18 @@ use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, Uid, fchownat, getegid, getgroups};
 use std::os::fd::{AsFd, OwnedFd};
 
-/// What a receiver takes over of a sender's metadata.
+/// Which of the sender's metadata a receiver preserves.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Policy {
-    /// Mode bits that are taken over.
+    /// The mode bits that are preserved.
     mode_mask: u32,
-    /// Whether the owner is.
+    /// Whether the owner is preserved.
     owner: bool,
-    /// Whether the group is.
+    /// Whether the group is preserved.
     group: bool,
-    /// Whether a file may be given to any group, and not only to those that this user is in.
+    /// Whether any group can be set, and not only those of this user.
     any_group: bool,
-    /// Bits that this process's umask takes from a new file.
+    /// The umask of this process.
     umask: u32,
 }
 
@@ -44,24 +44,24 @@ impl Policy {
         mode(self.wanted(header) & 0o777)
     }
 
-    /// The mode to create a directory with: its owner can fill it.
+    /// The mode to create a directory with. The owner always gets full access.
     pub(super) fn directory_mode(self, header: &EntryHeader) -> Mode {
         mode(self.wanted(header) & 0o777 | 0o700)
     }
 
-    /// Brings a file that was created with [`Policy::creation_mode`] to what the header says.
+    /// Applies the header's metadata to a file that was created with [`Policy::creation_mode`].
     pub(super) fn finish_created(self, file: &OwnedFd, header: &EntryHeader) -> Result<Unset, Errno> {
         let wanted = self.wanted(header);
         self.finish(file, header, wanted & 0o777 & !self.umask, wanted)
     }
 
-    /// Brings a file that has another mode to what the header says.
+    /// Applies the header's metadata to a file with any other mode.
     pub(super) fn finish_private(self, file: &OwnedFd, header: &EntryHeader) -> Result<Unset, Errno> {
         self.finish(file, header, u32::MAX, self.wanted(header))
     }
 
-    /// Brings a directory with these current properties to what the header says. A set-group-ID bit that it
-    /// inherited stays where the sender's bits are not taken over.
+    /// Applies the header's metadata to a directory whose status is `now`. An inherited set-group-ID bit stays unless
+    /// the sender's special bits are preserved.
     pub(super) fn finish_directory(
         self,
         directory: &OwnedFd,
@@ -119,12 +119,12 @@ impl Policy {
 }
 
 impl Policy {
-    /// Whether owner or group are taken over.
+    /// Whether the owner or the group is preserved.
     pub(super) fn owns(self) -> bool {
         self.owner || self.group
     }
 
-    /// Whether what is there would get another mode, owner, group or time. The mode of a link has no meaning.
+    /// Whether an existing entry would get another mode, owner, group or mtime. A symlink's mode is ignored.
     pub(super) fn would_change(self, header: &EntryHeader, now: &FileStat) -> bool {
         let current = now.st_mode & 0o7777;
         let inherited = if header.kind == EntryKind::DirectoryFinal { current & 0o2000 } else { 0 };
@@ -190,7 +190,7 @@ fn was_refused(result: Result<(), Errno>) -> Result<bool, Errno> {
     }
 }
 
-/// What a file is, where it is of a kind that Linux has.
+/// The type of a file, or `None` if it is unknown.
 pub(super) fn kind_of(stat: &FileStat) -> Option<Type> {
     match SFlag::from_bits_truncate(stat.st_mode & SFlag::S_IFMT.bits()) {
         SFlag::S_IFDIR => Some(Type::Directory),
@@ -216,12 +216,12 @@ pub(super) fn header(kind: EntryKind, stat: &FileStat) -> EntryHeader {
     }
 }
 
-/// The time of the last change that a header tells.
+/// The mtime in a header.
 pub(super) fn mtime(header: &EntryHeader) -> TimeSpec {
     TimeSpec::new(header.mtime_s, i64::from(header.mtime_ns))
 }
 
-/// Mode bits as the kernel takes them.
+/// Converts mode bits to a [`Mode`].
 pub(super) fn mode(bits: u32) -> Mode {
     Mode::from_bits_truncate(bits)
 }
@@ -248,7 +248,7 @@ fn set_mtime(file: &OwnedFd, time: &TimeSpec) -> Result<(), Errno> {
     }
 }
 
-/// Whether a file that exists has the size and time of the header.
+/// Whether an existing file has the header's size and mtime.
 pub(super) fn is_unchanged(stat: &FileStat, header: &EntryHeader) -> bool {
     u64::try_from(stat.st_size) == Ok(header.size)
         && stat.st_mtime == header.mtime_s
@@ -265,23 +265,23 @@ pub(super) fn open_up(directory: impl AsFd) -> Result<(), Errno> {
     Ok(())
 }
 
-/// Whether this process may set a directory's mode and time. It is given the time that it has: a mode that is set again
-/// can lose its set-group-ID bit.
+/// Whether this process may set a directory's mode and mtime. The test sets the current mtime again, because a chmod
+/// could clear the set-group-ID bit.
 pub(super) fn may_finish(directory: &OwnedFd) -> bool {
     let tried = fstat(directory)
         .and_then(|now| set_mtime(directory, &TimeSpec::new(now.st_mtime, now.st_mtime_nsec)));
     !matches!(tried, Err(Errno::EPERM | Errno::EACCES))
 }
 
-/// Whether this process may give files away (CAP_CHOWN, the first of capabilities(7)). Where the kernel does not say,
-/// it may: the attempt shows.
+/// Whether this process has `CAP_CHOWN` (bit 0; see capabilities(7)). True if unknown, so that the chown itself
+/// decides.
 pub(super) fn may_chown() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
     line.and_then(|value| u64::from_str_radix(value.trim(), 16).ok()).is_none_or(|held| held & 1 == 1)
 }
 
-/// The umask, read without changing it; all bits where it cannot be read, which costs a call per file.
+/// Reads the umask without changing it. If it is unknown, all bits are assumed, which costs one chmod per file.
 fn umask() -> u32 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("Umask:"));

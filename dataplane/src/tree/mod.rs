@@ -1,7 +1,7 @@
-//! Directory trees: [`Scanner`] reads one into packs of entries, [`Receiver`] makes one from packs.
+//! Directory trees: [`Scanner`] reads a tree into packs of entries, and [`Receiver`] recreates it from the packs.
 //!
-//! Helper threads call both; every call may block on the file system, none on the network. Content of objects
-//! (files too large for a pack) is read and written elsewhere, through the descriptors handed out here. Every
+//! Both run on job threads. Any call may block on the file system, but none on the network. The content of objects
+//! (files too large for a pack) is read and written elsewhere, through descriptors that this module hands out. Every
 //! path is opened one component at a time relative to an open directory, so no name from a peer can leave its root,
 //! whatever a pack or another process creates there. Symlinks inside a transferred tree are never followed; those in
 //! the path to the tree are followed if they stay inside the export.

@@ -1,25 +1,25 @@
-//! Files that were put in place and may have been moved since. Their paths were read from open files, so that no part
-//! of one is a link: where there is one now, a peer may have planted it.
+//! Finds received files that may have been moved since. Their paths were read from open files and so contained no
+//! symlinks. A symlink that is in such a path now may come from a peer, and is not followed.
 use super::beneath::{self, Links};
 use super::objects::regular_file;
 use nix::dir::{Dir, Type};
 use std::collections::VecDeque;
 use std::os::fd::{AsFd, OwnedFd};
 
-/// Names that are looked at for one file.
+/// The number of names that are checked per search.
 const NAMES_MAX: usize = 4096;
-/// Directories that are open and wait to be looked through.
+/// The number of open directories that may be queued.
 const WAITING_MAX: usize = 64;
 
-/// Opens the regular file at an absolute path without links.
+/// Opens the regular file at an absolute path without following symlinks.
 #[must_use]
 pub fn open_placed(path: &[u8]) -> Option<OwnedFd> {
     let (directory, leaf) = parent(path)?;
     regular_file(&directory, leaf)
 }
 
-/// Looks for a file that is not at such a path any more, in the same directory first and then below it. Its inode
-/// number says which names to open; whether one is the file is for `is_it` to say.
+/// Searches for a file that is no longer at `path`, first in the same directory and then below it. The inode number
+/// selects the candidates, and `is_it` confirms one.
 pub fn find_moved(path: &[u8], inode: u64, is_it: impl Fn(&OwnedFd) -> bool) -> Option<OwnedFd> {
     let (directory, _) = parent(path)?;
     let mut waiting = VecDeque::from([open(&directory, b".")?]);
@@ -65,7 +65,7 @@ mod tests {
     use std::os::unix::fs::{MetadataExt as _, symlink};
 
     #[test]
-    fn a_file_is_found_where_it_was_moved_and_not_behind_links() {
+    fn moved_file_is_found_but_not_through_symlinks() {
         let space = tempfile::tempdir().unwrap();
         let directory = space.path().canonicalize().unwrap();
         let (inbox, path) = (directory.join("in"), directory.join("in/file"));

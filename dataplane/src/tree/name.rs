@@ -1,7 +1,7 @@
-//! Names of files that are not complete yet, and names for people to read.
+//! Temporary file names, and the display of arbitrary names as text.
 use std::fmt;
 
-/// The part of a temporary name that belongs to one job.
+/// Generates and recognises the temporary names of one job.
 #[derive(Debug, Clone)]
 pub(super) struct TemporaryNames {
     /// `.dwcp.<tag>.`
@@ -11,23 +11,23 @@ pub(super) struct TemporaryNames {
 }
 
 impl TemporaryNames {
-    /// Names of the job with this tag.
+    /// The names of the job with this tag.
     pub(super) fn new(tag: [u8; 8]) -> Self {
         Self { prefix: format!("{PREFIX}{:016x}.", u64::from_be_bytes(tag)), next: 0 }
     }
 
-    /// Whether it is the name of an object of this job that another attempt can find.
+    /// Whether `name` belongs to an object of this job that another attempt can resume.
     pub(super) fn is_object(&self, name: &[u8]) -> bool {
         self.letter(name) == Some(b'k')
     }
 
-    /// Whether it is a name of [`TemporaryNames::waiting`].
+    /// Whether `name` comes from [`TemporaryNames::waiting`].
     pub(super) fn is_waiting(&self, name: &[u8]) -> bool {
         self.letter(name) == Some(b'w')
     }
 
-    /// Whether an attempt of this job has made a file of this name. Once the job has named its files, or gives them up,
-    /// those are left.
+    /// Whether `name` is a temporary name of any attempt of this job. Once the job has renamed or abandoned its files,
+    /// such a file is an orphan.
     pub(super) fn may_be_left(&self, name: &[u8]) -> bool {
         self.letter(name).is_some()
     }
@@ -37,18 +37,18 @@ impl TemporaryNames {
         rest.first().copied().filter(|_| rest.ends_with(SUFFIX.as_bytes()))
     }
 
-    /// A number that no file of this receiver has had.
+    /// Allocates a number that this receiver has not used.
     pub(super) fn take_number(&mut self) -> u64 {
         self.next += 1;
         self.next
     }
 
-    /// Name of the inline file or link with this number, in `space`.
+    /// Writes the name of the inline file or link with this number into `space`.
     pub(super) fn inline<'a>(&self, number: u64, space: &'a mut NameSpace) -> &'a [u8] {
         space.put(&self.prefix, "", number)
     }
 
-    /// Name of the object with this key, the same in every attempt of the job, in `space`.
+    /// Writes the name of the object with this key into `space`. It is the same in every attempt of the job.
     pub(super) fn keyed<'a>(&self, key: u128, space: &'a mut NameSpace) -> &'a [u8] {
         let mut digits = [0; 32];
         for (index, digit) in digits.iter_mut().enumerate() {
@@ -57,25 +57,26 @@ impl TemporaryNames {
         space.join(&self.prefix, "k", &digits)
     }
 
-    /// Name of a complete file that is no object and gets its final name when the job ends, in `space`.
+    /// Writes into `space` the name of a complete file, other than an object, whose rename is deferred to the end of
+    /// the job.
     pub(super) fn waiting<'a>(&self, number: u64, space: &'a mut NameSpace) -> &'a [u8] {
         space.put(&self.prefix, "w", number)
     }
 
-    /// Name of the object with this number, in `space`.
+    /// Writes the name of the object with this number into `space`.
     pub(super) fn object<'a>(&self, number: u64, space: &'a mut NameSpace) -> &'a [u8] {
         space.put(&self.prefix, "o", number)
     }
 }
 
-/// Room for one temporary name, so that making one allocates nothing.
+/// A buffer for one temporary name, which avoids an allocation.
 #[derive(Debug)]
 pub(super) struct NameSpace {
     bytes: [u8; 64],
 }
 
 impl NameSpace {
-    /// Empty room.
+    /// An empty buffer.
     pub(super) const fn new() -> Self {
         Self { bytes: [0; 64] }
     }
@@ -94,7 +95,7 @@ impl NameSpace {
         self.join(prefix, letter, &digits[first..])
     }
 
-    /// 6 + 16 + 1 of prefix, a letter, at most 32 digits and the suffix: 61 bytes of 64.
+    /// The prefix (6 + 16 + 1), a letter, at most 32 digits and the suffix take 61 of the 64 bytes.
     fn join(&mut self, prefix: &str, letter: &str, digits: &[u8]) -> &[u8] {
         let mut at = 0;
         for part in [prefix.as_bytes(), letter.as_bytes(), digits, SUFFIX.as_bytes()] {
@@ -105,7 +106,7 @@ impl NameSpace {
     }
 }
 
-/// Whether a component is the name of an incomplete file of any job: peers may not use it, scanners pass it by.
+/// Whether a component is a temporary name of any job. Peers may not use such names, and the scanner skips them.
 pub(super) fn is_temporary(component: &[u8]) -> bool {
     let rest = component.strip_prefix(PREFIX.as_bytes()).and_then(|rest| rest.split_at_checked(TAG_DIGITS));
     rest.is_some_and(|(tag, rest)| {
@@ -113,14 +114,14 @@ pub(super) fn is_temporary(component: &[u8]) -> bool {
     })
 }
 
-/// Whether a temporary name is that of an object which no other attempt can find, as one of two with the same path, or
-/// which one comes back for soon or never: a stream.
+/// Whether a temporary name is numbered. Such a file is either an object that no other attempt can find (the second of
+/// two with the same path), or a stream, which is resumed soon or never.
 pub(super) fn is_numbered(temporary: &[u8]) -> bool {
     let letter = temporary.get(PREFIX.len() + TAG_DIGITS + 1);
     letter == Some(&b'o')
 }
 
-/// Whether any component of a path is the name of an incomplete file.
+/// Whether any component of a path is a temporary name.
 pub(super) fn has_temporary(path: &[u8]) -> bool {
     path.split(|byte| *byte == b'/').any(is_temporary)
 }
@@ -133,7 +134,7 @@ pub(super) fn split(path: &[u8]) -> (&[u8], &[u8]) {
     }
 }
 
-/// Shows bytes of any kind as text, with what is not printable escaped.
+/// Displays arbitrary bytes as text, escaping control characters and invalid UTF-8.
 pub(crate) struct Shown<'a>(pub(crate) &'a [u8]);
 
 impl fmt::Display for Shown<'_> {
@@ -155,7 +156,7 @@ impl fmt::Display for Shown<'_> {
 }
 
 const PREFIX: &str = ".dwcp.";
-/// Of the job's tag, in front of a dot.
+/// The number of hex digits in a job's tag.
 const TAG_DIGITS: usize = 16;
 const SUFFIX: &str = ".part";
 
@@ -183,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_no_job_gives_are_their_users() {
+    fn similar_user_names_are_not_temporary() {
         assert!(has_temporary(b"a/.dwcp.00010203040506ff.1.part/b"));
         for name in ["x", "00010203040506f.1", "00010203040506fg.1", "00010203040506ff1"] {
             assert!(!has_temporary(format!("a/.dwcp.{name}.part").as_bytes()), "{name}");

@@ -1,12 +1,12 @@
-//! What an operator should know of a job though nothing of it failed: a few lines, each once.
+//! Warnings for the operator about a job that are not failures.
 use dwcp_abi::wire::NOTES_BYTES_MAX;
 
-/// Lines, bounded.
+/// Distinct lines of text, with a bounded total length.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Notes(String);
 
 impl Notes {
-    /// Appends a line that is not there yet, while there is room.
+    /// Appends a line unless it is a duplicate or does not fit.
     pub fn add(&mut self, line: &str) {
         let is_new = !self.0.lines().any(|known| known == line);
         if is_new && self.0.len() + line.len() < NOTES_BYTES_MAX {

@@ -1,4 +1,4 @@
-//! Large files at the receiver: open under temporary names until all their bytes have come.
+//! Large files at the receiver. They stay open under temporary names until all their data has arrived.
 use super::assembly::{SpoolDirectory, Upload};
 use super::attributes::Attributes;
 use super::directories::Directory;
@@ -29,37 +29,37 @@ use std::time::SystemTime;
 pub struct OpenedObject {
     /// Its number within the job.
     pub object: u64,
-    /// Bytes.
+    /// Size in bytes.
     pub size: u64,
-    /// Whether its bytes are wanted.
+    /// Whether its data is needed.
     pub opening: Opening,
 }
 
-/// What the receiver has of an object.
+/// The receiver's state of an announced object.
 #[derive(Debug)]
 pub enum Opening {
-    /// A partial file of the object, to be written at any offset in any order; then [`super::Receiver::commit`].
+    /// A partial file that can be written at any offset in any order. [`super::Receiver::commit`] completes it.
     Write(Partly),
-    /// The destination has a file of that size and time already: send nothing.
+    /// The destination already has a matching file, so no data is needed.
     Unchanged,
-    /// It was committed before; the pack came a second time.
+    /// The object was already committed; the pack is a duplicate.
     Committed,
 }
 
-/// A partial file that is open.
+/// An open partial file.
 #[derive(Debug, Clone)]
 pub struct Partly {
-    /// All hole, but for what it holds.
+    /// The file. Everything outside `held` is a hole.
     pub file: Arc<OwnedFd>,
-    /// What it holds of a former attempt: ranges of whole chunks, in order.
+    /// The ordered ranges of whole chunks that an earlier attempt has written.
     pub held: Vec<(u64, u64)>,
-    /// Where to note what is written; none where nothing of it is of use to another attempt.
+    /// The resume map in which writes are recorded. `None` if the file cannot be resumed.
     pub partial: Option<Arc<Partial>>,
-    /// Whether its file system keeps anything over a loss of power.
+    /// Whether its file system survives a power loss.
     pub keeps: bool,
-    /// The regular file that it will replace, where that is of interest.
+    /// The regular file that it will replace, if that is wanted as a baseline.
     pub former: Option<Arc<OwnedFd>>,
-    /// Whether zeros are written to it.
+    /// Whether pages of zeros are written or skipped.
     pub zeros: Zeros,
 }
 
@@ -73,7 +73,7 @@ pub(super) struct Objects {
     settled: Settled,
     pub(super) room: Room,
     pub(super) spool: SpoolDirectory,
-    /// Of how many a former attempt has left parts that are of another source.
+    /// The number of partial files that could not be resumed because their source has changed.
     pub(super) changed: u64,
 }
 
@@ -105,14 +105,14 @@ pub(super) struct OpenObject {
     header: EntryHeader,
     pub(super) path: Vec<u8>,
     leaf: Vec<u8>,
-    /// What its entry tells beside the header.
+    /// The optional records of its entry.
     extra: Vec<u8>,
 }
 
-/// How the temporary name of an object is made.
+/// How the temporary name of an object is derived.
 #[derive(Debug, Clone, Copy)]
 enum Temporary {
-    /// Of its path, so that the next attempt finds it.
+    /// From a hash of its path, so that the next attempt finds it.
     Keyed(u128),
     Numbered(u64),
 }
@@ -127,7 +127,7 @@ impl Temporary {
 }
 
 impl Objects {
-    /// None yet. What other jobs have left and last changed before this time goes.
+    /// Partial files of other jobs are removed if their ctime is before `abandoned_before`.
     pub(super) fn new(abandoned_before: Option<SystemTime>) -> Self {
         Self { leftovers: Leftovers::new(abandoned_before), ..Self::default() }
     }
@@ -137,7 +137,7 @@ impl Objects {
         self.open.len()
     }
 
-    /// What is known of an object that is announced, perhaps again.
+    /// The state of an object, if it was announced before.
     pub(super) fn known(&self, header: &EntryHeader, path: &[u8]) -> Result<Option<Opening>, Problem> {
         if self.settled.contains(header.object) {
             return Ok(Some(Opening::Committed));
@@ -146,7 +146,7 @@ impl Objects {
         if open.path != path || open.header.size != header.size {
             return Err(Problem::new(Code::Protocol, path, "another file has the same object number"));
         }
-        // What has been written since is known where it was written.
+        // `held` is not updated: the workers know what they have written since.
         Ok(Some(Opening::Write(open.partly.clone())))
     }
 
@@ -167,14 +167,15 @@ impl Objects {
         let temporary = if keyed { Temporary::Keyed(key) } else { Temporary::Numbered(header.object) };
         let mut space = NameSpace::new();
         let name = temporary.name(names, &mut space);
-        let former = if keyed { find(holder, name, &header, (path, hash), &mut self.changed)? } else { None };
-        // Where nothing is held, a new file costs nothing and has no old bytes in it.
-        let former = former.filter(|found| !found.held.is_empty());
+        let resumed =
+            if keyed { find(holder, name, &header, (path, hash), &mut self.changed)? } else { None };
+        // If the old file holds no chunks, a new one costs nothing and has no stale data.
+        let resumed = resumed.filter(|found| !found.held.is_empty());
         let zeros = Zeros::of(header.size, extra);
-        let mut partly = match former {
+        let mut partly = match resumed {
             Some(Found { partial, held }) => {
                 let file = Arc::clone(partial.file());
-                // What was written and not noted would show where nothing is written now.
+                // Data that was written but not recorded in the map would show through skipped pages of zeros.
                 let is_clear = clear_outside(&file, &held, header.size).is_ok();
                 let zeros = if is_clear { zeros } else { Zeros::Written };
                 Partly { file, held, partial: Some(Arc::new(partial)), keeps, former: None, zeros }
@@ -200,14 +201,14 @@ impl Objects {
         self.open.get(&object).map(|open| open.path.as_slice())
     }
 
-    /// What is known of an open object before it has come.
+    /// Describes an open object for the baseline search.
     pub(super) fn coming(&self, object: u64) -> Option<Coming<'_>> {
         let OpenObject { header, leaf, extra, .. } = self.open.get(&object)?;
         let modified = (header.mtime_s, i64::from(header.mtime_ns));
         Some(Coming { name: leaf, size: header.size, modified, extra })
     }
 
-    /// Takes an open object out.
+    /// Removes an open object from the table and returns it.
     pub(super) fn take(&mut self, object: u64) -> Option<OpenObject> {
         let open = self.open.remove(&object)?;
         if let Temporary::Keyed(key) = open.temporary {
@@ -216,7 +217,7 @@ impl Objects {
         Some(open)
     }
 
-    /// Remembers that nothing of an object is wanted any more.
+    /// Records that an object needs no more data.
     pub(super) fn settle(&mut self, object: u64) {
         self.settled.insert(object);
     }
@@ -226,7 +227,7 @@ impl Objects {
         self.settled.contains(object)
     }
 
-    /// Removes all that is open.
+    /// Removes the partial files of all open objects.
     pub(super) fn discard_all(&mut self, names: &TemporaryNames) {
         self.keys.clear();
         for (_, open) in self.open.drain() {
@@ -234,23 +235,23 @@ impl Objects {
         }
     }
 
-    /// Removes what former attempts have left and this one has not taken up. Whatever it has taken up must have its name
-    /// by now.
+    /// Removes partial files of earlier attempts that this one has not resumed. All resumed files must have been
+    /// renamed by now.
     pub(super) fn remove_leftovers(&mut self) {
         self.leftovers.remove_own();
     }
 
-    /// Lets go of all that is open. What the next attempt can use stays.
+    /// Closes all open objects, and keeps the files that the next attempt can resume.
     pub(super) fn leave_all(&mut self, names: &TemporaryNames) {
         self.keys.clear();
         self.open.drain().for_each(|(_, open)| open.leave(names));
     }
 }
 
-/// The partial file of a former attempt, if it is one of the same source.
+/// Opens the partial file of an earlier attempt if its source is unchanged.
 ///
 /// # Errors
-/// It is, and its disk has no room for it to be used.
+/// The file could be resumed, but its disk has no space for the map.
 fn find(
     directory: &Directory,
     name: &[u8],
@@ -258,7 +259,7 @@ fn find(
     (path, hash): (&[u8], [u8; 32]),
     changed: &mut u64,
 ) -> Result<Option<Found>, Errno> {
-    // Not to be waited for where it is no file at all.
+    // `O_NONBLOCK`, in case the name is a FIFO.
     let flags = OFlag::O_RDWR | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
     let Ok(file) = openat(directory, name, flags, Mode::empty()) else { return Ok(None) };
     // Another user could change a file of its own after it has been verified.
@@ -268,28 +269,28 @@ fn find(
     match found {
         Ok(found) => {
             let held: u64 = found.held.iter().map(|(start, end)| end - start).sum();
-            tracing::info!(path = %Shown(path), held, size = header.size, "goes on from what a former attempt left");
+            tracing::info!(path = %Shown(path), held, size = header.size, "resuming a partial file");
             Ok(Some(found))
         }
         Err(Useless::Changed) => {
-            tracing::info!(path = %Shown(path), "the source has changed since a former attempt: it starts again");
+            tracing::info!(path = %Shown(path), "the source has changed since an earlier attempt; restarting the file");
             *changed += 1;
             Ok(None)
         }
         Err(Useless::Unreadable) => {
-            tracing::warn!(path = %Shown(path), "what a former attempt left is of no use: it starts again");
+            tracing::warn!(path = %Shown(path), "cannot resume the partial file; restarting it");
             Ok(None)
         }
         Err(Useless::NoSpace(errno)) => Err(errno),
     }
 }
 
-/// The regular file of this name, if there is one that can be read and has bytes.
+/// Opens `leaf` if it is a readable regular file that is not empty.
 pub(super) fn regular_file(directory: impl AsFd, leaf: &[u8]) -> Option<OwnedFd> {
     open_regular(directory, leaf).filter(|(_, stat)| stat.st_size > 0).map(|(file, _)| file)
 }
 
-/// A new file of the object's size, with a map where there is room for one.
+/// Creates a file of the object's size, with a resume map if possible.
 fn make(
     directory: &Directory,
     name: &[u8],
@@ -302,7 +303,7 @@ fn make(
     let partial = match Partial::create(&file, header, hash, partial::boot()) {
         Ok(partial) => partial,
         Err(errno) => {
-            tracing::debug!(%errno, "a partial file gets no map");
+            tracing::debug!(%errno, "cannot create the resume map of a partial file");
             None
         }
     };
@@ -326,7 +327,7 @@ impl OpenObject {
         let (file, size, volume) = (&self.partly.file, self.header.size, self.directory.volume);
         let failed = |action: &'static str| move |errno| Problem::storage(errno, action, &self.path, volume);
         if let Some(partial) = &self.partly.partial {
-            partial.cut(size).map_err(failed("make it complete"))?;
+            partial.cut(size).map_err(failed("complete it"))?;
         }
         let set_metadata = |file: &OwnedFd| {
             attributes.apply(file, &self.extra, &self.path);
@@ -361,7 +362,7 @@ impl OpenObject {
         Ok(size)
     }
 
-    /// Lets go of the temporary file. It stays where the next attempt can use it, once nobody writes to it any more.
+    /// Stops using the partial file. If the next attempt can resume it, it is kept once all writes have finished.
     pub(super) fn leave(&self, names: &TemporaryNames) {
         match &self.partly.partial {
             Some(partial) if matches!(self.temporary, Temporary::Keyed(_)) && partial.leave() => {}
@@ -369,7 +370,8 @@ impl OpenObject {
         }
     }
 
-    /// Leaves a complete file that there is no room to name. Where a flush has failed, its map says what is there.
+    /// Keeps a complete file that could not be renamed for lack of space. After a failed flush, its map decides which
+    /// chunks are valid.
     pub(super) fn leave_whole(&self, names: &TemporaryNames) {
         if self.partly.partial.as_ref().is_some_and(|partial| !partial.has_lost()) {
             partial::tell_whole(&self.partly.file, &self.header);
@@ -391,7 +393,7 @@ pub(super) enum Access {
     ReadWrite,
 }
 
-/// Makes a file that nobody else has open; a leftover of the same name from a run that was killed goes first.
+/// Creates a file with `O_EXCL`. A file of the same name, left by a killed run, is removed first.
 pub(super) fn create_exclusive(
     directory: &Directory,
     name: &[u8],
@@ -411,7 +413,7 @@ pub(super) fn create_exclusive(
     openat(directory, name, flags, mode)
 }
 
-/// A set of object numbers as ranges, from first to one past the last.
+/// A set of object numbers, stored as half-open ranges.
 #[derive(Debug, Default)]
 struct Settled {
     ranges: BTreeMap<u64, u64>,
@@ -440,7 +442,7 @@ impl Settled {
         }
     }
 
-    /// Gives up the lowest gap: an honest sender settles objects about in their order.
+    /// Closes the lowest gap. A well-behaved sender completes objects roughly in order.
     fn join_lowest(&mut self) {
         let Some((lowest, _)) = self.ranges.pop_first() else { return };
         let Some((_, end)) = self.ranges.pop_first() else { return };

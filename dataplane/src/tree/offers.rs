@@ -1,8 +1,10 @@
-//! Files that the receiver may have already: packs tell of them without their content, and bring it only where the receiver
-//! says that it wants it. Many files share a question, and several questions are open at once. Of files whose former
-//! versions the answer tells of, differences are sent; those that it had no room for are offered once more, with their
-//! digests: the receiver may also have them under other names. So are those that are missing and have other names here,
-//! once the receiver has heard of these: it may have one. Used by the scanner.
+//! Offers of small files that the receiver may already have. A pack lists them without content, and the content follows
+//! only if the receiver requests it. All files of a pack form one offer, and several offers are in flight at once. Used
+//! by the scanner.
+//!
+//! If the reply has the signature of a file's old version, the file is sent as a delta. A file is offered a second time
+//! - with its digest, if its signature did not fit into the reply or the receiver may have it under another name;
+//! - after the walk, if it is missing and has hard links, because the receiver may have one of the other names.
 use super::answers::{Former, TOLD_BYTES_ENOUGH, formers};
 use super::beneath::{self, Links};
 use super::links::Linked;
@@ -15,35 +17,37 @@ use std::collections::{BTreeMap, VecDeque};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 
-/// What is offered, and what came of it.
+/// The state of a job's offers.
 #[derive(Debug, Default)]
 pub(super) struct Offering {
-    /// Whether the receiver may have anything.
+    /// Whether the receiver may already have files.
     pub(super) is_wanted: bool,
-    /// Whether it says what it wants.
+    /// Whether the receiver replies to offers.
     pub(super) is_answered: bool,
-    /// All is sent sooner than differences are found: what is told of former versions is not used.
+    /// Sending whole files is faster than computing deltas, so signatures are ignored.
     pub(super) is_fast: bool,
     /// The directory that is being walked, and the length of its path.
     root: Option<(Arc<OwnedFd>, usize)>,
-    /// Number of the question of the pack that is being filled, from 1.
+    /// The number of the latest offer. Offers are numbered from 1.
     question: u64,
     filling: Vec<Offer>,
-    /// Offers of packs that are not answered.
+    /// Offers that await a reply.
     open: BTreeMap<u64, Vec<Offer>>,
-    /// Files whose content the receiver wants.
+    /// Files whose content the receiver has requested.
     wanted: VecDeque<Offer>,
-    /// Files to be offered once more.
+    /// Files to be offered again.
     again: VecDeque<Offer>,
-    /// Those that are only when every name was seen.
+    /// Files to be offered again after the walk.
     late: VecDeque<Offer>,
-    /// The file that is being visited is one of either: where it is found, and whether it is of the first.
+    /// Set if the current file comes from `again` or `late`: its root, the root's path length, and whether it is from
+    /// `again`.
     asking: Option<(Arc<OwnedFd>, usize, bool)>,
-    /// What the receiver has told of the file that is being visited.
+    /// The receiver's old version of the current file.
     pub(super) former: Option<Former>,
-    /// What will be told of those that this pack offers once more, if their former versions are as long as they are.
+    /// The expected size of the signatures for this pack's repeated offers, assuming that the old versions have the
+    /// same sizes.
     told_bytes: usize,
-    /// What the engine has not been told.
+    /// Counts that have not been reported to the engine yet.
     told: Offers,
 }
 
@@ -56,22 +60,22 @@ pub(super) struct Offer {
     pub(super) path: Vec<u8>,
     size: u64,
     former: Option<Former>,
-    /// The file has other names: they are told as links to this one.
+    /// Set if the file has other names, which are sent as links to this one.
     pub(super) linked: Option<Linked>,
     is_again: bool,
 }
 
-/// Files smaller than that cost about as much as a question.
+/// Sending a smaller file costs about as much as offering it.
 const BYTES_MIN: u64 = 256;
-/// Questions that may be open: their packs are on their way, and the paths of their files in memory.
+/// The limit on offers in flight. The paths of their files stay in memory.
 const QUESTIONS_MAX: usize = 8;
-/// The same while files are offered once more, of which a pack has few.
+/// The same limit while files are offered again, because such packs hold few files.
 const QUESTIONS_AGAIN_MAX: usize = 16;
-/// Files that wait for the end of the walk, about 3 MB of them. Others are sent.
+/// The limit on files that wait for the end of the walk (about 3 MB). Further ones are sent immediately.
 const LATE_MAX: usize = 1 << 14;
 
 impl Offering {
-    /// Whether a file of that size is worth a question.
+    /// Whether a file of this size is worth offering.
     pub(super) fn takes(&self, size: i64) -> bool {
         self.is_wanted
             && self.is_answered
@@ -79,28 +83,28 @@ impl Offering {
             && u64::try_from(size).is_ok_and(|size| size >= BYTES_MIN)
     }
 
-    /// Whether the file that is being visited is to be offered once more.
+    /// Whether the current file is to be offered again.
     pub(super) const fn is_asking(&self) -> bool {
         self.asking.is_some()
     }
 
-    /// Whether the receiver may have the content of the file that is being visited, and is to hear its digest.
+    /// Whether the current file's offer needs a digest, because the receiver may have its content.
     pub(super) fn is_doubted(&self) -> bool {
         matches!(self.asking, Some((.., true)))
     }
 
-    /// A source's outermost directory is entered: offers inside it are found again from there.
+    /// Records a source's top directory, from which offered files are reopened.
     pub(super) fn enter(&mut self, directory: &OwnedFd, path_length: usize) {
-        // Without a descriptor its files are sent at once.
+        // Without a descriptor, its files are sent without an offer.
         self.root = directory.try_clone().ok().map(|root| (Arc::new(root), path_length));
     }
 
-    /// The number for the files of this pack.
+    /// The offer number for the pack that is being filled.
     pub(super) fn question(&self) -> u64 {
         self.question + 1
     }
 
-    /// A file is in the pack without its content.
+    /// Records a file that was added to the pack as an offer.
     pub(super) fn note(&mut self, path: &[u8], size: u64, linked: Option<Linked>) {
         let asking = self.asking.take();
         let is_again = asking.is_some();
@@ -114,12 +118,12 @@ impl Offering {
         self.filling.push(Offer { root, root_length, path, size, former, linked, is_again });
     }
 
-    /// Whether this pack offers enough: so many bytes, or as much as an answer can tell of.
+    /// Whether this pack offers `bytes_max` bytes, or as many files as a reply has signature space for.
     pub(super) fn is_full(&self, bytes_max: u64) -> bool {
         self.told.offered.bytes >= bytes_max || self.told_bytes >= TOLD_BYTES_ENOUGH
     }
 
-    /// The pack is full: what the engine is to know of it.
+    /// Ends the current pack and returns its counts for the engine.
     pub(super) fn close(&mut self) -> Offers {
         if !self.filling.is_empty() {
             self.question += 1;
@@ -130,18 +134,19 @@ impl Offering {
         std::mem::take(&mut self.told)
     }
 
-    /// The receiver says which files it wants: a bit for each, in order. Behind them it tells of former versions.
+    /// Handles a reply: one bit per offered file, set if it is wanted, followed by the signatures of old versions.
     pub(super) fn hear(&mut self, question: u64, missing: &[u8]) {
         let offers = self.open.remove(&question).unwrap_or_default();
-        let told = missing.get(offers.len().div_ceil(8)..).filter(|_| !self.is_fast).unwrap_or_default();
-        let mut formers = formers(told, offers.len());
-        for (place, mut offer) in offers.into_iter().enumerate() {
-            let bits = missing.get(place / 8).copied().unwrap_or(0);
-            if bits >> (place % 8) & 1 == 0 {
+        let signatures =
+            missing.get(offers.len().div_ceil(8)..).filter(|_| !self.is_fast).unwrap_or_default();
+        let mut old_versions = formers(signatures, offers.len());
+        for (index, mut offer) in offers.into_iter().enumerate() {
+            let bits = missing.get(index / 8).copied().unwrap_or(0);
+            if bits >> (index % 8) & 1 == 0 {
                 self.told.held.add(offer.size);
                 continue;
             }
-            offer.former = formers.remove(&place);
+            offer.former = old_versions.remove(&index);
             match offer.former {
                 Some(Former::Untold) if !offer.is_again => self.again.push_back(offer),
                 None if offer.linked.is_some() && !offer.is_again && self.late.len() < LATE_MAX => {
@@ -152,7 +157,7 @@ impl Offering {
         }
     }
 
-    /// The next file whose content is wanted, or that is to be offered once more.
+    /// The next file to send or to offer again.
     pub(super) fn next(&mut self) -> Option<Offer> {
         (self.former, self.asking) = (None, None);
         let mut offer = match self.wanted.pop_front() {
@@ -168,7 +173,8 @@ impl Offering {
         Some(offer)
     }
 
-    /// Every name was seen, and [`Offering::next`] has none: the next file whose other names the receiver knows by now.
+    /// The next hard-linked file to offer again. Call this after the walk, when [`Offering::next`] returns `None`; the
+    /// receiver knows the file's other names by then.
     pub(super) fn next_late(&mut self) -> Option<Offer> {
         let offer = self.late.pop_front()?;
         self.asking = Some((Arc::clone(&offer.root), offer.root_length, false));
@@ -176,13 +182,13 @@ impl Offering {
         Some(offer)
     }
 
-    /// Whether something is to come of what was offered.
+    /// Whether any offered file is still unresolved.
     pub(super) fn is_open(&self) -> bool {
         let is_settled = self.wanted.is_empty() && self.again.is_empty() && self.late.is_empty();
         !(self.open.is_empty() && self.filling.is_empty() && is_settled)
     }
 
-    /// Whether an answer has to come first.
+    /// Whether the scanner must wait for a reply before it continues.
     pub(super) fn must_wait(&self, is_walked: bool) -> bool {
         let has_more = !self.again.is_empty() || is_walked && !self.late.is_empty();
         let enough = match (has_more, is_walked) {
@@ -195,7 +201,7 @@ impl Offering {
 }
 
 impl Offer {
-    /// The directory that holds the file, found from its root without following a link.
+    /// Reopens the file's directory from its root without following symlinks.
     pub(super) fn parent(&self) -> Result<OwnedFd, Errno> {
         let below = self.path.get(self.root_length..).unwrap_or_default();
         let components = beneath::components(split(below).0, Links::Refuse).ok_or(Errno::EINVAL)?;

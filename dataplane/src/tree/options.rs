@@ -1,66 +1,67 @@
-//! What a receiver takes over, and its bounds.
+//! The receiver's options and limits.
 use std::time::SystemTime;
 
 use dwcp_abi::wire::TreeOptions;
 
 use super::digest::Proof;
 
-/// What a receiver takes over, and its bounds.
+/// The receiver's options and limits.
 #[derive(Debug, Clone, Copy)]
 pub struct Options {
-    /// A regular file that has the size and time of an entry already stays, with the entry's mode.
+    /// Keep an existing regular file that has the entry's size and mtime, and update its mode.
     pub skip_unchanged: bool,
-    /// A regular file that has the content of an entry already stays, with the entry's time and mode.
+    /// Keep an existing regular file that has the entry's content, and update its mtime and mode.
     pub checksum: bool,
-    /// Nothing is changed; what would be is counted and named.
+    /// Change nothing; only count and list the changes.
     pub dry_run: bool,
-    /// The peer may write here and not read: it does not hear what others have put there.
+    /// The peer may write but not read, so it must learn nothing about existing files.
     pub write_only: bool,
-    /// What the source does not have is deleted in the directories that it has sent, once everything else is there.
+    /// Delete entries that the source does not have from the directories that it sent, after everything else has
+    /// arrived.
     pub delete: bool,
     /// If more entries than this would be deleted, none is.
     pub max_delete: Option<u64>,
     /// Replaced and deleted entries are kept; [`super::Receiver::backing_up`] sets this.
     pub backs_up: bool,
-    /// What tells that a pack or an object is what was read.
+    /// The digest that verifies packs and objects.
     pub proof: Proof,
-    /// What the sender may send differences to is looked for.
+    /// Look for baselines that the sender can use for deltas.
     pub baselines: bool,
-    /// Of small files that are wanted, the sender hears what their former versions consist of, and may send
-    /// differences; not of those that have changed since `placed_since`, and only where files are compared at all.
+    /// Send signatures of the old versions of requested small files, so that the sender can send deltas. This applies
+    /// only if files are compared at all, and not to files that have changed since `placed_since`.
     pub patches: bool,
-    /// A regular file that has the size and time of an entry stays, too, if it was put in place after this time, in
-    /// seconds and nanoseconds since 1970: a former attempt of the job has put it there.
+    /// Also keep a regular file with the entry's size and mtime if it was put in place after this time (seconds and
+    /// nanoseconds since 1970), because an earlier attempt of the job wrote it.
     pub placed_since: Option<(i64, i64)>,
-    /// Partial files of other jobs that were last changed before this time are removed where they are met.
+    /// Partial files of other jobs that were last changed before this time are removed when they are found.
     pub abandoned_before: Option<SystemTime>,
-    /// Set-user-ID and set-group-ID bits are taken over.
+    /// Preserve set-user-ID and set-group-ID bits.
     pub special_bits: bool,
-    /// The owner is taken over where that is permitted.
+    /// Preserve the owner if that is permitted.
     pub owner: bool,
-    /// The group is.
+    /// Preserve the group if that is permitted.
     pub group: bool,
-    /// A destination that was there becomes what the folder is whose contents come.
+    /// Give an existing destination the metadata of the directory whose contents are sent.
     pub follows_folder: bool,
-    /// Hard links are made.
+    /// Preserve hard links.
     pub hard_links: bool,
-    /// Extended attributes of users are taken over.
+    /// Preserve `user.*` extended attributes.
     pub xattrs: bool,
-    /// Access control lists are.
+    /// Preserve ACLs.
     pub acls: bool,
-    /// Devices are made.
+    /// Create device nodes.
     pub devices: bool,
-    /// Named pipes and sockets are made.
+    /// Create named pipes and sockets.
     pub specials: bool,
-    /// It is no tree: parts of one file come.
+    /// The job is a stream: parts of one file instead of a tree.
     pub stream: bool,
-    /// Objects open at once; more are refused.
+    /// The limit on open objects; further ones are refused.
     pub objects_max: usize,
-    /// Directories kept open.
+    /// The number of directories that are kept open.
     pub directories_max: usize,
-    /// Bytes of memory for directories' final metadata. What is beyond waits in a file.
+    /// Bytes of memory for directories' final metadata. The rest spills to a file.
     pub finals_memory_max: u32,
-    /// Names that can be told from those to delete; with more, nothing is deleted.
+    /// The limit on received names that are tracked. If it is exceeded, nothing is deleted.
     pub names_max: usize,
 }
 
@@ -98,21 +99,21 @@ impl Default for Options {
 }
 
 impl Options {
-    /// What a job asks for.
+    /// The options that a job requests.
     #[must_use]
     pub fn of(tree: TreeOptions) -> Self {
         Self {
-            // Whoever wants contents compared does not trust times.
+            // `--checksum` means that timestamps are not trusted.
             skip_unchanged: tree.has(TreeOptions::SKIP_UNCHANGED) && !tree.has(TreeOptions::CHECKSUM),
             checksum: tree.has(TreeOptions::CHECKSUM),
             proof: Proof::of(tree),
             dry_run: tree.has(TreeOptions::DRY_RUN),
             delete: tree.has(TreeOptions::DELETE),
-            // With another owner they would let a program run as somebody whom nobody meant.
+            // Under a different owner, set-ID bits would run a program as an unintended user.
             special_bits: tree.has(TreeOptions::OWNER),
             owner: tree.has(TreeOptions::OWNER),
             group: tree.has(TreeOptions::GROUP),
-            // Whoever wants both (`--archive`) wants the same tree, and not its parts in another one.
+            // Owner and group together (`--archive`) ask for an exact copy of the tree, including its top directory.
             follows_folder: tree.has(TreeOptions::OWNER.with(TreeOptions::GROUP, true)),
             hard_links: tree.has(TreeOptions::HARD_LINKS),
             xattrs: tree.has(TreeOptions::XATTRS),
@@ -124,26 +125,26 @@ impl Options {
         }
     }
 
-    /// Without what a peer may only decide in a privileged export.
+    /// Removes the options that a peer may use only in a privileged export.
     #[must_use]
     pub fn unprivileged(self) -> Self {
         Self { special_bits: false, owner: false, group: false, devices: false, ..self }
     }
 
-    /// Without what would tell a peer that may only write what is there: which files it need not send, what is in them,
-    /// and what a rehearsal would delete.
+    /// Removes the options that would reveal the destination to a write-only peer: which files it need not send, their
+    /// content, and what a dry run would delete.
     pub(super) fn unseeing(self) -> Self {
         let delete = self.delete && !self.dry_run;
         Self { skip_unchanged: false, checksum: false, patches: false, delete, ..self }
     }
 
-    /// Whether the sender may send differences of small files. A job that compares nothing has no reason to ask what is
-    /// in them.
+    /// Whether the sender may send small files as deltas. A job that compares no files has no reason to receive their
+    /// signatures.
     pub(super) fn takes_patches(&self) -> bool {
         self.patches && (self.skip_unchanged || self.checksum)
     }
 
-    /// Whether [`Options::unprivileged`] takes anything away.
+    /// Whether [`Options::unprivileged`] removes any option.
     #[must_use]
     pub fn needs_privilege(&self) -> bool {
         self.special_bits || self.owner || self.group || self.devices

@@ -1,4 +1,5 @@
-//! Owners by name: the sender says what its numbers are called, the receiver looks the names up. Root is always 0.
+//! Maps owners by name: the sender attaches user and group names, and the receiver looks up its own IDs. Root is always
+//! 0.
 use super::extra::ExtraList;
 use dwcp_abi::wire::{Entry, EntryHeader, Extra, OWNER_NAME_BYTES_MAX, OwnerName, TreeOptions, extras};
 use nix::sys::stat::FileStat;
@@ -6,7 +7,7 @@ use nix::unistd::{Gid, Group, Uid, User};
 use std::collections::HashMap;
 use std::hash::Hash;
 
-/// What the numbers of a sender are called.
+/// The sender's cache of user and group names.
 #[derive(Debug, Default)]
 pub(super) struct OwnerNames {
     users: HashMap<u32, Option<Vec<u8>>>,
@@ -14,14 +15,14 @@ pub(super) struct OwnerNames {
 }
 
 impl OwnerNames {
-    /// Appends the names of a file's owners to its records, as far as the job wants them and there are any.
+    /// Appends a file's user and group names to its records, if the job preserves them and they exist.
     pub(super) fn push(&mut self, stat: &FileStat, tree: TreeOptions, list: &mut ExtraList) {
         if tree.has(TreeOptions::NUMERIC_IDS) {
             return;
         }
         if tree.has(TreeOptions::OWNER)
             && stat.st_uid != 0
-            && let Some(name) = remembered(&mut self.users, stat.st_uid, |uid| {
+            && let Some(name) = cached(&mut self.users, stat.st_uid, |uid| {
                 User::from_uid(Uid::from_raw(*uid)).ok()?.map(|user| user.name.into_bytes())
             })
         {
@@ -29,7 +30,7 @@ impl OwnerNames {
         }
         if tree.has(TreeOptions::GROUP)
             && stat.st_gid != 0
-            && let Some(name) = remembered(&mut self.groups, stat.st_gid, |gid| {
+            && let Some(name) = cached(&mut self.groups, stat.st_gid, |gid| {
                 Group::from_gid(Gid::from_raw(*gid)).ok()?.map(|group| group.name.into_bytes())
             })
         {
@@ -38,7 +39,7 @@ impl OwnerNames {
     }
 }
 
-/// Which numbers names have at a receiver.
+/// The receiver's cache of user and group IDs.
 #[derive(Debug, Default)]
 pub(super) struct OwnerIds {
     users: HashMap<Vec<u8>, Option<u32>>,
@@ -46,7 +47,7 @@ pub(super) struct OwnerIds {
 }
 
 impl OwnerIds {
-    /// An entry's header with the numbers that its owners have here. A name that is not known here leaves the number.
+    /// An entry's header with local IDs. If a name is unknown here, the sender's ID stays.
     pub(super) fn header(&mut self, entry: &Entry<'_>) -> EntryHeader {
         let mut header = entry.header;
         for extra in extras(entry.extra).map_while(Result::ok) {
@@ -71,21 +72,21 @@ impl OwnerIds {
     }
 
     fn user(&mut self, name: &[u8]) -> Option<u32> {
-        remembered(&mut self.users, usable(name)?.as_bytes().to_vec(), |name| {
+        cached(&mut self.users, usable(name)?.as_bytes().to_vec(), |name| {
             Some(User::from_name(usable(name)?).ok()??.uid.as_raw())
         })
         .copied()
     }
 
     fn group(&mut self, name: &[u8]) -> Option<u32> {
-        remembered(&mut self.groups, usable(name)?.as_bytes().to_vec(), |name| {
+        cached(&mut self.groups, usable(name)?.as_bytes().to_vec(), |name| {
             Some(Group::from_name(usable(name)?).ok()??.gid.as_raw())
         })
         .copied()
     }
 }
 
-/// A name that may be asked for: a peer has written it.
+/// Validates a name from a peer before it is looked up.
 fn usable(name: &[u8]) -> Option<&str> {
     let name = str::from_utf8(name).ok()?;
     let is_usable =
@@ -93,17 +94,17 @@ fn usable(name: &[u8]) -> Option<&str> {
     is_usable.then_some(name)
 }
 
-/// An answer of the system's databases, which may be far away, from memory where it was given before.
-fn remembered<K: Hash + Eq, V>(
+/// Caches a lookup in the user or group database, which may be remote.
+fn cached<K: Hash + Eq, V>(
     known: &mut HashMap<K, Option<V>>,
     key: K,
-    ask: impl FnOnce(&K) -> Option<V>,
+    query: impl FnOnce(&K) -> Option<V>,
 ) -> Option<&V> {
     if known.len() >= KNOWN_MAX && !known.contains_key(&key) {
         known.clear();
     }
-    let answer = |key: &K| ask(key);
-    known.entry(key).or_insert_with_key(answer).as_ref()
+    let lookup = |key: &K| query(key);
+    known.entry(key).or_insert_with_key(lookup).as_ref()
 }
 
 const KNOWN_MAX: usize = 1024;

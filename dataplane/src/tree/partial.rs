@@ -1,7 +1,7 @@
-//! The map in the tail of a partial file (`dwcp_abi::disk`): which chunks are there, for the next attempt after the
-//! end of this process or of the system. A receiver makes it, workers mark what they have written, a thread of its own
-//! flushes ([`super::Flusher`]). What is found of a former life is believed as far as the file says so itself; the
-//! object's digest decides in the end.
+//! The resume map at the end of a partial file (`dwcp_abi::disk`). It records which chunks are written, so that the
+//! next attempt can resume after a crash of the process or the host. The receiver creates it, workers mark the chunks
+//! that they write, and a separate thread flushes ([`super::Flusher`]). A map from an earlier attempt is trusted as far
+//! as its header allows; the object's digest is the final check.
 use std::collections::BTreeMap;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU32, AtomicU64, Ordering};
@@ -24,63 +24,64 @@ use super::metadata;
 pub struct Partial {
     file: Arc<OwnedFd>,
     layout: PartialLayout,
-    /// Writes under way, and [`CLOSED`].
+    /// The number of writes in progress, and the [`CLOSED`] bit.
     writers: AtomicU32,
-    /// First chunk and one past the last that were marked since the last flush, in the upper and the lower half.
+    /// The range of chunks marked since the last flush: its start in the upper 32 bits, its exclusive end in the lower.
     dirty: AtomicU64,
-    /// What a flush came to; 0 = well. The kernel tells of a failure once, so that it must not get lost here.
+    /// The errno of a failed flush, or 0. The kernel reports a writeback error only once, so it must be stored.
     failure: AtomicI32,
-    /// Something is held, or was marked.
+    /// The file has resumed or marked chunks.
     used: AtomicBool,
-    /// Chunks that came in parts and are not complete, with the eighths that are written.
+    /// Incomplete chunks that arrive in pieces, each with a bitmap of its written eighths.
     parts: Mutex<BTreeMap<u64, u8>>,
     size: u64,
     flushing: Mutex<Flushing>,
-    /// Who waits for the last write holds this, and never longer: a worker must not wait for a flush.
+    /// Held only while waiting for the last write. It is separate from `flushing`, because a worker must not wait for a
+    /// flush.
     closing: Mutex<()>,
     quiet: Condvar,
 }
 
 #[derive(Debug, Default)]
 struct Flushing {
-    /// Marks of `synced` that are not durable themselves.
+    /// The `synced` map has marks that are not yet durable themselves.
     unsettled: bool,
-    /// The tail is cut off, or is about to be. Or a flush has failed.
+    /// No more flushes: the map is being truncated, or a flush has failed.
     over: bool,
 }
 
-/// A partial file that was found, and the ranges of bytes that it holds.
+/// A resumable partial file and the byte ranges that it holds.
 pub(super) struct Found {
     pub(super) partial: Partial,
     pub(super) held: Vec<(u64, u64)>,
 }
 
-/// Why a partial file that was found is of no use.
+/// Why a partial file cannot be resumed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Useless {
-    /// It is of a source that has another size or time now.
+    /// The source's size or mtime has changed.
     Changed,
-    /// It is not ours, damaged, or of another version of this program.
+    /// The file is not ours, is damaged, or was written by an incompatible version.
     Unreadable,
-    /// Only for now: its disk has no room for its map.
+    /// Its disk has no space for the map. A later attempt may succeed.
     NoSpace(Errno),
 }
 
 /// No write may start any more.
 const CLOSED: u32 = 1 << 31;
-/// Nothing marked: a first chunk behind the last.
+/// The empty range: its start is after its end.
 const CLEAN: u64 = (u32::MAX as u64) << 32;
-/// Writes that are under way end; a worker that is stuck for so long ends no more.
+/// How long to wait for writes in progress. A worker that takes longer is considered stuck.
 const QUIET_MAX: Duration = Duration::from_secs(60);
 const CHUNK: u64 = CHUNK_BYTES as u64;
 const PIECE: u64 = PIECE_BYTES as u64;
 const _: () = assert!(CHUNK / PIECE == u8::BITS as u64, "a bit for each part of a chunk");
 
 impl Partial {
-    /// Gives a new file its size and an empty map. None where its object has none.
+    /// Sets a new file's size and writes an empty map. Returns `None` if an object of this size has no map.
     ///
     /// # Errors
-    /// What the system says.
+    /// Resizing or writing fails.
     pub(super) fn create(
         file: &Arc<OwnedFd>,
         header: &EntryHeader,
@@ -94,10 +95,10 @@ impl Partial {
         Ok(Some(Self::new(Arc::clone(file), layout, header.size)))
     }
 
-    /// Looks at a file that a former attempt has left. `boot` is this one.
+    /// Resumes a file that an earlier attempt left. `boot` is the current boot ID.
     ///
     /// # Errors
-    /// That, and why, it is of no use.
+    /// The reason why it cannot be resumed.
     pub(super) fn find(
         file: OwnedFd,
         header: &EntryHeader,
@@ -110,14 +111,15 @@ impl Partial {
         if !is_file || stat.st_nlink != 1 {
             return Err(Useless::Unreadable);
         }
-        // What the disk did not take still reads from memory as if it had, and the kernel says so once, perhaps to a
-        // process that is gone. Whoever reads the file again before it gets its name has to see what is on the disk.
+        // Data that failed to be written can still be read from the page cache, and the kernel reports the error only
+        // once, possibly to a process that has exited. Drop the cache, so that the verification before the rename reads
+        // the disk.
         posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)
             .map_err(|_| Useless::Unreadable)?;
         let expected = expected(header, path, boot);
         let is_whole = metadata::is_unchanged(&stat, header);
         let map = if is_whole {
-            // It was complete and about to be named.
+            // The file was complete and about to be renamed.
             vec![CHUNK_WRITTEN; layout.chunks as usize]
         } else if u64::try_from(stat.st_size) == Ok(layout.end) {
             known_chunks(&file, &layout, &expected)?
@@ -160,27 +162,27 @@ impl Partial {
         &self.file
     }
 
-    /// Ends its use for this attempt; whether there is anything in it that another one could use.
+    /// Closes the map for this attempt. Returns whether the file has anything that another attempt can use.
     pub(super) fn leave(&self) -> bool {
         self.used.load(Ordering::Relaxed) && self.close() && (!self.has_lost() || self.take_back().is_ok())
     }
 
-    /// Whether a flush has failed: what was written may still be read, and not be on the disk.
+    /// Whether a flush has failed, so that readable data may be missing on disk.
     pub(super) fn has_lost(&self) -> bool {
         self.failure.load(Ordering::Relaxed) != 0
     }
 
-    /// Only what was durable before counts.
+    /// Resets the map to the chunks that were durable before the failure.
     fn take_back(&self) -> Result<(), Errno> {
         let mut map = vec![0; self.layout.chunks as usize];
         read_all(&self.file, &mut map, self.layout.synced_at)?;
         write_all(&self.file, &map, self.layout.written_at)
     }
 
-    /// A write starts, if one still may. [`Partial::end`] or [`Partial::mark`] ends it.
+    /// Starts a write, or returns false if the map is closed. [`Partial::end`] or [`Partial::mark`] ends the write.
     #[must_use]
     pub fn begin(&self) -> bool {
-        // Acquire and release: who sees CLOSED keeps away from the file; who closes sees what ended before.
+        // AcqRel: a writer that sees CLOSED leaves the file alone, and `close` sees the writes that ended before it.
         if self.writers.fetch_add(1, Ordering::AcqRel) & CLOSED == 0 {
             return true;
         }
@@ -188,17 +190,17 @@ impl Partial {
         false
     }
 
-    /// So many writes end.
+    /// Ends this many writes.
     pub fn end(&self, writes: u32) {
         let before = self.writers.fetch_sub(writes, Ordering::AcqRel);
         if before == CLOSED | writes {
-            // The one who closes looks and waits under this lock.
+            // `close` checks the count and waits under this lock, so the notification cannot be lost.
             drop(self.closing.lock().unwrap_or_else(PoisonError::into_inner));
             self.quiet.notify_all();
         }
     }
 
-    /// Whether a chunk is complete, now that these bytes of it are written.
+    /// Records that a range of a chunk is written, and returns whether the chunk is complete.
     #[must_use]
     pub fn completes(&self, offset: u64, length: u64) -> bool {
         let (chunk, first) = (offset / CHUNK, offset % CHUNK);
@@ -218,8 +220,8 @@ impl Partial {
         is_complete
     }
 
-    /// So many chunks from this one on are written, and their writes end. A mark that cannot be made costs only that
-    /// they are sent again.
+    /// Marks `count` chunks from `first` as written and ends their writes. If marking fails, they are merely sent
+    /// again.
     pub fn mark(&self, first: u32, count: u32) {
         let ones = [CHUNK_WRITTEN; MARKS_MAX as usize];
         let mut at = first;
@@ -228,7 +230,7 @@ impl Partial {
             if let Err(errno) =
                 write_all(&self.file, &ones[..now as usize], self.layout.written_at + u64::from(at))
             {
-                tracing::debug!(%errno, "a chunk that was written cannot be noted");
+                tracing::debug!(%errno, "cannot mark a written chunk in the resume map");
             }
             at += now;
         }
@@ -237,13 +239,13 @@ impl Partial {
             let (known, end) = ((dirty >> 32) as u32, dirty as u32);
             Some(u64::from(known.min(first)) << 32 | u64::from(end.max(first + count)))
         };
-        // Release, for the flush that acquires: it finds the marks, and flushes what they stand for.
+        // Release pairs with the swap in `flush`, which then sees the marks and flushes their chunks.
         let widened = self.dirty.fetch_update(Ordering::AcqRel, Ordering::Relaxed, widen);
-        debug_assert!(widened.is_ok(), "it is widened whatever it was");
+        debug_assert!(widened.is_ok(), "the update never declines");
         self.end(count);
     }
 
-    /// Makes what is marked durable, and notes that it is.
+    /// Makes the marked chunks durable and records them in the `synced` map.
     pub fn flush(&self) {
         let mut flushing = self.flushing.lock().unwrap_or_else(PoisonError::into_inner);
         let dirty = self.dirty.swap(CLEAN, Ordering::AcqRel);
@@ -256,18 +258,18 @@ impl Partial {
         let result = read_all(&self.file, &mut map, self.layout.written_at + first)
             .and_then(|()| fdatasync(&self.file));
         if let Err(errno) = result {
-            // The next one might go well, and say nothing of what is lost.
+            // A later flush could succeed without reporting the lost data.
             flushing.over = true;
             return self.failure.store(errno as i32, Ordering::Relaxed);
         }
         match write_all(&self.file, &map, self.layout.synced_at + first) {
             Ok(()) => flushing.unsettled = !map.is_empty(),
-            // As with a mark: on a full disk, say. The object needs no map.
-            Err(errno) => tracing::debug!(%errno, "what is durable cannot be noted"),
+            // This can fail on a full disk, as can a mark. The object can be completed without its map.
+            Err(errno) => tracing::debug!(%errno, "cannot mark synced chunks in the resume map"),
         }
     }
 
-    /// Waits until no write is under way, and lets none start. False when one does not end.
+    /// Blocks new writes and waits for those in progress. Returns false on timeout.
     fn close(&self) -> bool {
         self.writers.fetch_or(CLOSED, Ordering::AcqRel);
         let closing = self.closing.lock().unwrap_or_else(PoisonError::into_inner);
@@ -279,10 +281,10 @@ impl Partial {
         !timeout.timed_out()
     }
 
-    /// Cuts the map off: what is left is the object.
+    /// Truncates the map, leaving only the object.
     ///
     /// # Errors
-    /// What the system says, also at a flush before this.
+    /// A write does not finish, truncation fails, or an earlier flush has failed.
     pub(super) fn cut(&self, size: u64) -> Result<(), Errno> {
         if !self.close() {
             return Err(Errno::EBUSY);
@@ -294,7 +296,7 @@ impl Partial {
     }
 }
 
-/// Marks of one write.
+/// The number of marks per system call.
 const MARKS_MAX: u32 = 64;
 
 fn expected(header: &EntryHeader, path: [u8; 32], boot: [u8; 16]) -> PartialHeader {
@@ -302,7 +304,7 @@ fn expected(header: &EntryHeader, path: [u8; 32], boot: [u8; 16]) -> PartialHead
     PartialHeader { boot, path, size, mtime_s, mtime_ns }
 }
 
-/// The chunks that a file's own map may be believed about.
+/// Reads the map that can be trusted: the written chunks within the same boot, otherwise only the synced ones.
 fn known_chunks(
     file: &OwnedFd,
     layout: &PartialLayout,
@@ -324,25 +326,25 @@ fn known_chunks(
     Ok(map)
 }
 
-/// Brings the map to what is believed, and makes it this boot's. In this order: a process that ends in between leaves
-/// a map of the former boot, of which only what was durable counts.
+/// Writes the trusted map, then the header with the current boot ID. If the process dies in between, the header still
+/// has the old boot ID, so only synced chunks count.
 fn renew(file: &OwnedFd, layout: &PartialLayout, header: &PartialHeader, map: &[u8]) -> Result<(), Errno> {
     ftruncate(file, i64::try_from(layout.end).map_err(|_| Errno::EFBIG)?)?;
     write_all(file, map, layout.written_at)?;
     write_all(file, &header.to_bytes(), layout.header_at)
 }
 
-/// Lets a complete file be known as one that is about to be named: it has no map, and the size and time of its source.
+/// Marks a complete file as ready to be renamed: it gets the size and mtime of its source and has no map.
 pub(super) fn tell_whole(file: &OwnedFd, header: &EntryHeader) {
     let size = i64::try_from(header.size).map_err(|_| Errno::EFBIG);
-    let told = size.and_then(|size| ftruncate(file, size));
-    let told = told.and_then(|()| futimens(file, &TimeSpec::UTIME_OMIT, &metadata::mtime(header)));
-    if let Err(errno) = told {
+    let result = size.and_then(|size| ftruncate(file, size));
+    let result = result.and_then(|()| futimens(file, &TimeSpec::UTIME_OMIT, &metadata::mtime(header)));
+    if let Err(errno) = result {
         tracing::debug!(%errno, "a complete file may have to be sent again");
     }
 }
 
-/// The system's boot; all zero where the kernel does not say.
+/// The kernel's boot ID, or all zeros if it is unavailable.
 pub(super) fn boot() -> [u8; 16] {
     static BOOT: OnceLock<[u8; 16]> = OnceLock::new();
     *BOOT.get_or_init(|| {
@@ -395,7 +397,7 @@ mod tests {
     fn find(file: &tempfile::NamedTempFile, boot: u8) -> Vec<(u64, u64)> {
         let file = file.reopen().unwrap().into();
         Partial::find(file, &entry(7), [1; 32], [boot; 16])
-            .map_err(|useless| format!("{useless:?}"))
+            .map_err(|rejected| format!("{rejected:?}"))
             .unwrap()
             .held
     }
@@ -406,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kill_keeps_what_was_marked_and_a_loss_of_power_what_was_flushed_before() {
+    fn kill_keeps_marked_chunks_and_power_loss_keeps_synced_ones() {
         let (file, handle) = file();
         let partial = Partial::create(&handle, &entry(7), [1; 32], [1; 16]).unwrap().unwrap();
         write(&partial, 0);
@@ -414,9 +416,9 @@ mod tests {
         write(&partial, 2);
         assert_eq!(find(&file, 1), [(0, CHUNK), (2 * CHUNK, 3 * CHUNK)]);
         assert_eq!(find(&file, 2), [(0, CHUNK)]);
-        // It is a file of boot 2 now, and what boot 1 had marked does not come back.
+        // The file now belongs to boot 2, and the unsynced marks of boot 1 do not return.
         assert_eq!(find(&file, 2), [(0, CHUNK)]);
-        // A kernel that does not tell its boots apart has but the flushed ones.
+        // Without a boot ID, only synced chunks count.
         assert_eq!(find(&file, 0), [(0, CHUNK)]);
         write(&partial, 3);
         partial.flush();
@@ -424,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_flush_has_lost_is_not_left_to_another_attempt() {
+    fn chunks_of_a_failed_flush_are_not_resumed() {
         let (file, handle) = file();
         let partial = Partial::create(&handle, &entry(7), [1; 32], [1; 16]).unwrap().unwrap();
         write(&partial, 0);
@@ -440,14 +442,14 @@ mod tests {
         let (_file, handle) = file();
         let partial = Partial::create(&handle, &entry(7), [1; 32], [1; 16]).unwrap().unwrap();
         assert!(!partial.completes(0, CHUNK / 2));
-        assert!(!partial.completes(0, CHUNK / 2), "twice the same");
+        assert!(!partial.completes(0, CHUNK / 2), "a duplicate piece");
         assert!(!partial.completes(CHUNK / 2, PIECE) && !partial.completes(CHUNK / 4 * 3, CHUNK / 4));
         assert!(partial.completes(CHUNK / 2 + PIECE, PIECE));
-        assert!(partial.completes(CHUNK, CHUNK) && partial.completes(3 * CHUNK, 5), "whole ones");
+        assert!(partial.completes(CHUNK, CHUNK) && partial.completes(3 * CHUNK, 5), "whole chunks");
     }
 
     #[test]
-    fn a_file_of_another_path_or_time_is_of_no_use() {
+    fn file_with_another_path_or_mtime_is_not_resumed() {
         let (file, handle) = file();
         drop(Partial::create(&handle, &entry(7), [1; 32], [1; 16]).unwrap());
         let find = |mtime, path| {
@@ -459,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn who_closes_waits_for_writes_and_lets_none_start() {
+    fn close_waits_for_writes_and_blocks_new_ones() {
         let (_file, handle) = file();
         let partial = Partial::create(&handle, &entry(7), [1; 32], [1; 16]).unwrap().unwrap();
         assert!(partial.begin());

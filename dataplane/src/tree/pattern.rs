@@ -1,33 +1,32 @@
-//! One pattern of names, by the rules of rsync (rsync(1), "PATTERN MATCHING RULES"; `rule_matches` in its exclude.c).
-//! How it is written says `dwcp_abi::wire::PatternText`.
+//! Matches one pattern by the rules of rsync (rsync(1), "PATTERN MATCHING RULES"; `rule_matches` in its exclude.c).
+//! `dwcp_abi::wire::PatternText` defines the syntax.
 //!
-//! - A `/` at the start: the rest matches the whole path. Else it matches the end of the path, from a component on.
-//! - Without another `/` and `**`, only the last component of the path is looked at.
-//! - A `/` at the end: directories only. `/***` at the end: a directory, and all inside of it.
+//! - With a leading `/`, the rest must match the whole path. Otherwise it must match the path's trailing components.
+//! - Without an inner `/` or `**`, only the last component is matched.
+//! - A trailing `/` matches only directories. A trailing `/***` matches a directory and everything in it.
 //!
-//! All places where a match can stand are followed at once (Thompson, "Regular Expression Search Algorithm", CACM
-//! 11(6), 1968): a name takes time in proportion to its length and the pattern's, whatever a peer writes into the
-//! pattern.
+//! The matcher simulates an NFA (Thompson, "Regular Expression Search Algorithm", CACM 11(6), 1968), so its time is
+//! proportional to the length of the name times that of the pattern, even for a hostile pattern.
 use dwcp_abi::wire::{FILTER_PATTERN_BYTES_MAX, PatternError, PatternText, PatternToken as Token};
 
-/// What a name is matched against.
+/// A parsed pattern.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Pattern {
     tokens: Vec<Token>,
-    /// It begins at the root.
+    /// It matches only from the root.
     is_anchored: bool,
-    /// Only the last component counts.
+    /// Only the last component is matched.
     is_leaf: bool,
-    /// It begins with `**`: a `/` is thought before the path.
+    /// It starts with `**`, so the path is matched as if it had a leading `/`.
     is_deep: bool,
     /// Only directories match.
     only_directories: bool,
-    /// It ends with `/***`: a `/` is thought behind a directory's path.
+    /// It ends with `/***`, so a directory's path is matched as if it had a trailing `/`.
     takes_contents: bool,
 }
 
 impl Pattern {
-    /// Understands a pattern.
+    /// Parses a pattern.
     pub(super) fn parse(text: &[u8]) -> Result<Self, PatternError> {
         let pattern = PatternText::parse(text)?;
         let text = pattern.text;
@@ -42,7 +41,7 @@ impl Pattern {
         })
     }
 
-    /// Whether it matches only what is a directory, or matches that differently.
+    /// Whether the result can depend on the path being a directory.
     pub(super) fn depends_on_type(&self) -> bool {
         self.only_directories || self.takes_contents
     }
@@ -53,30 +52,30 @@ impl Pattern {
             return false;
         }
         let name = if self.is_leaf { super::name::split(path).1 } else { path };
-        let mut places = Places::default();
-        places.add(0, &self.tokens);
-        let before: &[u8] = if self.is_deep { b"/" } else { b"" };
-        let behind: &[u8] = if self.takes_contents && is_directory { b"/" } else { b"" };
-        for &byte in before.iter().chain(name).chain(behind) {
-            places = places.after(byte, &self.tokens);
+        let mut states = States::default();
+        states.add(0, &self.tokens);
+        let prefix: &[u8] = if self.is_deep { b"/" } else { b"" };
+        let suffix: &[u8] = if self.takes_contents && is_directory { b"/" } else { b"" };
+        for &byte in prefix.iter().chain(name).chain(suffix) {
+            states = states.after(byte, &self.tokens);
             if byte == b'/' && !self.is_anchored {
-                places.add(0, &self.tokens);
+                states.add(0, &self.tokens);
             }
         }
-        places.has(self.tokens.len())
+        states.has(self.tokens.len())
     }
 }
 
-/// Positions in a pattern up to which what was read matches.
+/// The set of NFA states: positions in the pattern up to which the input matches.
 #[derive(Clone, Copy, Default)]
-struct Places([u64; (FILTER_PATTERN_BYTES_MAX + 1) / 64]);
+struct States([u64; (FILTER_PATTERN_BYTES_MAX + 1) / 64]);
 
-impl Places {
+impl States {
     fn has(&self, at: usize) -> bool {
         self.0[at / 64] >> (at % 64) & 1 == 1
     }
 
-    /// Notes a position, and those behind it that need no byte.
+    /// Adds a position, and the following ones that are reachable without input.
     fn add(&mut self, at: usize, tokens: &[Token]) {
         for at in at..=tokens.len() {
             self.0[at / 64] |= 1 << (at % 64);
@@ -112,7 +111,7 @@ mod tests {
     use super::*;
     use std::time::{Duration, Instant};
 
-    /// Pattern, path (a directory's ends with `/`), and whether rsync 3.5.0 takes them for a match.
+    /// Pattern, path (with a trailing `/` for a directory), and whether they match in rsync 3.5.0.
     const CASES: &[(&str, &str, bool)] = &[
         ("foo", "foo", true),
         ("foo", "a/foo", true),
@@ -170,7 +169,7 @@ mod tests {
         }
     }
 
-    /// A matcher that goes back to its stars would take longer than the universe is old.
+    /// A backtracking matcher would take exponential time.
     #[test]
     fn a_hostile_pattern_costs_no_more_than_its_length() {
         let stars = b"*a".repeat(FILTER_PATTERN_BYTES_MAX / 2 - 1);

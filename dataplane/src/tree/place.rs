@@ -1,4 +1,4 @@
-//! Where a job's entries land: inside the destination, or under its very name.
+//! Resolves where a job's entries go: inside the destination, or under the destination's own name.
 use super::beneath::{self, Links};
 use super::directories::{Directories, Directory};
 use super::export::{Cursor, ExportDirectory};
@@ -26,7 +26,7 @@ pub enum Root {
         /// Path below it, as the peer wrote it.
         destination: Vec<u8>,
     },
-    /// A path of the local operator, whose links are followed.
+    /// A path of the local operator, in which symlinks are followed.
     Local {
         /// Absolute path.
         destination: Vec<u8>,
@@ -34,7 +34,7 @@ pub enum Root {
 }
 
 impl Root {
-    /// An export without the path below it, for whom it may not tell what is there.
+    /// Drops the path below an export, for a peer that must not learn whether it exists.
     pub(super) fn whole(self) -> Self {
         match self {
             Self::Export { directory, .. } => Self::Export { directory, destination: Vec::new() },
@@ -43,8 +43,8 @@ impl Root {
     }
 }
 
-/// A destination as far as it is decided. One that is a directory, or is written like one, takes every entry
-/// inside; any other does so from the first entry that is not the only one of its job.
+/// A job's destination. If it is a directory or is written like one, all entries go inside it. Otherwise it becomes a
+/// directory with the first entry that is not the job's only one.
 #[derive(Debug)]
 pub(super) struct Place {
     /// None for a path of the local operator.
@@ -53,11 +53,11 @@ pub(super) struct Place {
     is_directory: bool,
     standing: Standing,
     inside: Option<Arc<Directory>>,
-    /// This job has made it.
+    /// This job has created the directory.
     is_made: bool,
     /// It is a symlink that a job consisting of one symlink replaces instead of following it.
     is_replaceable_link: bool,
-    /// The mode of one that was there and that its owner may not write to: the job may for a while.
+    /// The original mode of an existing directory without full owner permissions. The job may add them temporarily.
     mode_before: Option<u32>,
     /// The directory that holds the destination.
     parent: Option<Arc<Directory>>,
@@ -65,7 +65,7 @@ pub(super) struct Place {
     parent_mode_before: Option<u32>,
 }
 
-/// What one entry's path starts from.
+/// An entry's path and the directory that it is relative to.
 #[derive(Debug)]
 pub(super) struct Target<'a> {
     pub(super) root: Arc<Directory>,
@@ -86,7 +86,7 @@ impl Place {
             return Err(unusable(Problem::new(Code::Forbidden, &destination, text)));
         };
         if components.iter().any(|component| is_temporary(component)) {
-            let text = "this name is reserved for files that are not complete yet";
+            let text = "this name is reserved for incomplete files";
             return Err(unusable(Problem::new(Code::Forbidden, &destination, text)));
         }
         let names_directory = components.is_empty() || beneath::names_directory(&destination);
@@ -158,7 +158,7 @@ impl Place {
         Err(unusable(Problem::new(Code::Forbidden, &self.destination, text)))
     }
 
-    /// Where an entry of this name goes; makes the destination if need be.
+    /// The target of an entry with this name. Creates the destination if necessary.
     pub(super) fn target<'a>(
         &'a mut self,
         directories: &mut Directories,
@@ -183,7 +183,7 @@ impl Place {
         Ok(Target { root, path })
     }
 
-    /// Says where an entry was to go that is all of its job: the destination may give it another name.
+    /// Prefixes the error of a job's only entry with the destination, which may give the entry another name.
     pub(super) fn named(&self, problem: Problem, sole: Sole) -> Problem {
         if sole == Sole::No || self.destination.is_empty() {
             return problem;
@@ -191,7 +191,7 @@ impl Place {
         Problem { text: format!("{}: {}", shortened(&self.destination), problem.text), ..problem }
     }
 
-    /// Where an entry of this name would go; none where the destination is not there. Makes nothing.
+    /// As [`Place::target`], but creates nothing. Returns `None` if the destination does not exist.
     pub(super) fn look<'a>(
         &'a self,
         directories: &mut Directories,
@@ -213,8 +213,8 @@ impl Place {
         }
     }
 
-    /// Lets go of a destination that somebody has removed, with what is open below it: it is made anew then. Whether that
-    /// is so.
+    /// Checks whether the destination was removed. If so, closes it and the directories below it, so that it is created
+    /// again, and returns true.
     pub(super) fn look_again(&mut self, directories: &mut Directories) -> bool {
         let is_gone = self.inside.as_deref().is_some_and(is_removed);
         if is_gone {
@@ -247,7 +247,7 @@ impl Place {
             && found.is_ok_and(|stat| is_link(&stat) && (stat.st_ctime, stat.st_ctime_nsec) >= since)
     }
 
-    /// The destination as a directory. One that is not there is made with this mode.
+    /// The destination as a directory. If it is missing, it is created with this mode.
     pub(super) fn inside(
         &mut self,
         directories: &mut Directories,
@@ -281,7 +281,7 @@ impl Place {
         self.inside.as_ref()
     }
 
-    /// Whether this job has made the destination as a directory.
+    /// Whether this job has created the destination as a directory.
     pub(super) fn is_made(&self) -> bool {
         self.is_made
     }
@@ -294,7 +294,7 @@ impl Place {
             && !self.export.as_ref().zip(self.inside.as_ref()).is_some_and(is_export)
     }
 
-    /// It is about to get another mode than it had: that is not given back.
+    /// Prevents the original mode from being restored, because the destination is about to get a new one.
     pub(super) fn forget_mode(&mut self) {
         self.mode_before = None;
     }
@@ -320,17 +320,17 @@ impl Place {
     ) -> Result<(Arc<Directory>, bool), TreeError> {
         Cursor::new(self.export.as_ref())
             .and_then(|cursor| make_all(cursor, directories, components, made_with))
-            .map_err(|errno| unusable(Problem::resolving(errno, "make the destination", &self.destination)))
+            .map_err(|errno| unusable(Problem::resolving(errno, "create the destination", &self.destination)))
     }
 }
 
-/// What has the destination's name and is more than a file, where no directory was opened.
+/// The special entry that has the destination's name, if the destination is not an open directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Standing {
     Nothing,
     /// A pipe, a socket or a device.
     Node,
-    /// A link to one, or, as /dev/stdout, to what some process has open.
+    /// A symlink to one of those, or to a process's open file, like `/dev/stdout`.
     LinkToNode,
     /// A symlink that leads out of the export, to a directory or to a target that has not been inspected.
     LinkOutOfExport,
@@ -351,7 +351,7 @@ impl Standing {
     }
 }
 
-/// Whether an entry is all that its job has.
+/// Whether an entry is the only one of its job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sole {
     Yes,
@@ -406,7 +406,7 @@ fn make_directory(parent: &Directory, name: &[u8], made_with: Mode) -> Result<bo
     }
 }
 
-/// Whether a directory that is open has no name any more.
+/// Whether an open directory has been removed.
 fn is_removed(directory: &Directory) -> bool {
     fstat(directory).is_ok_and(|stat| stat.st_nlink == 0)
 }
@@ -432,7 +432,7 @@ fn restore_mode(directory: &Directory, before: Option<u32>) {
     }
 }
 
-/// The mode of a directory that its owner has closed in some way.
+/// The mode of a directory, if its owner lacks any permission.
 fn closed_mode(directory: &Directory) -> Option<u32> {
     let mode = fstat(directory).ok()?.st_mode & 0o7777;
     (mode & 0o700 != 0o700).then_some(mode)

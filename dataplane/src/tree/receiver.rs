@@ -1,5 +1,5 @@
-//! The receiver's end: packs become a tree. Nothing is visible under its final name before it is complete,
-//! verified and durable; nothing outside of the root is ever opened.
+//! The receiver, which turns packs into a tree. Nothing is visible under its final name before it is complete, verified
+//! and durable, and nothing outside the root is ever opened.
 mod entries;
 
 use super::answers::Offered;
@@ -34,31 +34,30 @@ use dwcp_abi::wire::{Code, EntryHeader, open_pack};
 use dwcp_engine::Files;
 use std::sync::Arc;
 
-/// What came of one pack.
+/// The result of unpacking one pack.
 #[derive(Debug, Default)]
 pub struct Unpacked {
-    /// Entries that are in place, or announced objects.
+    /// Entries that were stored, and announced objects.
     pub entries: u64,
-    /// Bytes of content that the pack held and that are in place.
+    /// Bytes of the pack's content that were stored.
     pub bytes: u64,
-    /// Entries that were left alone because they were there already.
+    /// Entries that were skipped because the destination already had them.
     pub skipped: u64,
-    /// Of these, files whose content the pack held.
+    /// The skipped files whose content was in the pack.
     pub sent_in_vain: Files,
-    /// Objects that were announced, also when they were before.
+    /// Announced objects, including repeated announcements.
     pub opened: Vec<OpenedObject>,
-    /// Entries that did not make it, here or at the sender already.
+    /// Entries that failed here or at the sender.
     pub failures: Vec<Failure>,
-    /// Of these, entries of a kind that is not sent: they are named, and nothing is wrong.
+    /// The number of `failures` that the sender skipped on purpose. They are reported but are not errors.
     pub left_out: u64,
-    /// Entries that are not among the others because they did not make it. What fails of an entry that is counted
-    /// there is no other one.
+    /// Failed entries that are in neither `entries` nor `skipped`. A later failure of a counted entry is not included.
     pub lost: u64,
-    /// What it wants of the files that the pack only offers.
+    /// The reply to the pack's offers.
     pub offered: Offered,
 }
 
-/// What a finished job did. Packs that came twice count twice.
+/// The totals of a finished job. Duplicate packs count twice.
 #[derive(Debug, Default)]
 pub struct Totals {
     /// Entries in place.
@@ -67,20 +66,20 @@ pub struct Totals {
     pub objects: u64,
     /// Bytes in place, objects included.
     pub bytes: u64,
-    /// Entries left alone.
+    /// Entries that were skipped.
     pub skipped: u64,
     /// Entries that failed in any call.
     pub failed: u64,
-    /// Of these, in [`Receiver::finish`] itself.
+    /// The number of those that failed in [`Receiver::finish`].
     pub failed_at_end: u64,
-    /// What failed there, at most 100 of it.
+    /// The first 100 failures of [`Receiver::finish`].
     pub failures: Vec<Failure>,
     /// Notes and deletions; other changes only in a dry run or after [`Receiver::count_changes`].
     pub changes: Changes,
 }
 
-/// Makes a tree from packs. Dropped before [`Receiver::finish`], it leaves what is of use to the next attempt: objects
-/// of which the file itself says what is there. [`Receiver::abandon`] leaves nothing.
+/// Builds a tree from packs. If it is dropped before [`Receiver::finish`], it keeps the partial files that the next
+/// attempt can resume. [`Receiver::abandon`] removes those too.
 #[derive(Debug)]
 pub struct Receiver {
     pub(super) place: Place,
@@ -91,26 +90,26 @@ pub struct Receiver {
     pub(super) staged: Staged,
     pub(super) objects: Objects,
     pub(super) finals: Finals,
-    /// What takes the place of full directories when the job ends.
+    /// Entries that replace non-empty directories when the job ends.
     pub(super) waiting: Waiting,
     pub(super) backups: Backups,
     /// Mount points below the destination whose file system an earlier attempt saw and this one does not.
     missing_mounts: Vec<Vec<u8>>,
-    /// What the destination is at the source, where contents of a folder come, and its records.
+    /// The header and records of the source directory, if its contents are sent.
     pub(super) folder: Option<(EntryHeader, Vec<u8>)>,
     spellings: Spellings,
-    /// Where files may be that are missing under their names.
+    /// Finds missing files under other names.
     elsewhere: Elsewhere,
-    /// What a peer may bring.
+    /// The names that the peer may send.
     asked: AskedNames,
-    /// What a sweep spares, beside what was sent.
+    /// The job's filters. Excluded names are not deleted.
     pub(super) filters: Filters,
     pub(super) sent: Sent,
-    /// Failures after which nothing may be deleted: something may be missing here that the source has.
+    /// The number of failures that forbid deletion, because the source may have entries that did not arrive.
     pub(super) errors: u64,
-    /// The first entry that there was no room for.
+    /// The first entry that failed for lack of space.
     pub(super) lack: Option<Failure>,
-    /// Hard links that wait for what they lead to.
+    /// Hard links that are created when the job ends.
     pub(super) links: Links,
     pub(super) attributes: Attributes,
     owner_ids: OwnerIds,
@@ -121,11 +120,11 @@ pub struct Receiver {
 }
 
 impl Receiver {
-    /// Receives at `root`. `tag` tells the temporary files of this job from those of others, and is the same when
-    /// the job is tried again.
+    /// Creates a receiver for `root`. `tag` distinguishes this job's temporary files from those of other jobs, and is
+    /// the same in every attempt.
     ///
     /// # Errors
-    /// [`TreeError::Destination`].
+    /// [`TreeError::Destination`] if the destination cannot be used.
     pub fn open(root: Root, tag: [u8; 8], options: Options) -> Result<Self, TreeError> {
         let mut directories = Directories::new(options.directories_max);
         directories.volumes.is_dry_run = options.dry_run;
@@ -180,7 +179,7 @@ impl Receiver {
         })
     }
 
-    /// Has something said at the job's end, though nothing failed.
+    /// Adds a warning to the job's result.
     pub fn note(&mut self, line: &str) {
         self.totals.changes.notes.add(line);
     }
@@ -190,7 +189,7 @@ impl Receiver {
         self.attributes.allow_privileged();
     }
 
-    /// Takes nothing else.
+    /// Rejects entries outside the requested names.
     #[must_use]
     pub fn taking(mut self, asked: AskedNames) -> Self {
         self.asked = asked;
@@ -204,7 +203,7 @@ impl Receiver {
         self
     }
 
-    /// Spares what the job leaves out, where it deletes.
+    /// Protects names that the job's filters exclude from deletion.
     #[must_use]
     pub fn sparing(mut self, filters: Filters) -> Self {
         self.filters = filters;
@@ -221,26 +220,25 @@ impl Receiver {
         self
     }
 
-    /// Puts all of a pack in place. The same pack may come again at any time. This is [`Receiver::stage`] and
-    /// [`Receiver::publish`] in one.
+    /// Runs [`Receiver::stage`] and then [`Receiver::publish`]. The same pack may be unpacked again at any time.
     ///
     /// # Errors
-    /// As those two.
+    /// Those of the two steps.
     pub fn unpack(&mut self, pack: &[u8]) -> Result<Unpacked, TreeError> {
         let mut unpacked = self.stage(pack, None)?;
         unpacked.failures.extend(self.publish()?);
         Ok(unpacked)
     }
 
-    /// Writes all of a pack under temporary names. What the answer counts is in place, and the pack may be
-    /// acknowledged, after [`Receiver::publish`]: a flush costs the same for one pack and for many. `checksum` is the
-    /// pack's CRC-32C, if somebody has made one of these very bytes.
+    /// Writes a pack's entries under temporary names. They are in place, and the pack may be acknowledged, only after
+    /// [`Receiver::publish`], which can flush many packs for the cost of one. `checksum` is the CRC-32C of exactly
+    /// these bytes, if the caller has it.
     ///
     /// # Errors
-    /// [`TreeError::Damaged`] where the digest does not match, and nothing else has changed;
-    /// [`TreeError::Malformed`] where the peer breaks the format and [`TreeError::Destination`] where no further
-    /// entry could be stored: all files that were not in place by then, of former packs too, are gone. Only where there
-    /// is no room for more, those that are complete may still be published.
+    /// [`TreeError::Damaged`] if the digest does not match; nothing has changed then. [`TreeError::Malformed`] if the
+    /// pack is invalid, and [`TreeError::Destination`] if no further entry can be stored. Both remove all staged files,
+    /// including those of earlier packs, unless the cause is a lack of space: complete files can then still be
+    /// published.
     pub fn stage(&mut self, pack: &[u8], checksum: Option<u32>) -> Result<Unpacked, TreeError> {
         let (digest, entries) = open_pack(pack)?;
         if digest.is_some_and(|digest| !self.options.proof.is_of_pack(digest, entries, checksum)) {
@@ -266,10 +264,10 @@ impl Receiver {
         Ok(unpacked)
     }
 
-    /// Makes every staged file durable, then puts it in place. The entries that this failed for.
+    /// Makes every staged file durable, then renames it. Returns the entries for which that failed.
     ///
     /// # Errors
-    /// [`TreeError::Destination`] where the flush fails; all staged files are gone.
+    /// [`TreeError::Destination`] if the flush fails. All staged files are then removed.
     pub fn publish(&mut self) -> Result<Vec<Failure>, TreeError> {
         let mut failures = Vec::new();
         let published = self.publish_staged(0, &mut failures);
@@ -282,8 +280,8 @@ impl Receiver {
     /// Puts an object in place after all of its bytes were written and verified.
     ///
     /// # Errors
-    /// [`TreeError::Entry`] or [`TreeError::Destination`]; the object is then gone, and may be announced again. Only
-    /// where there was no room, what is on the disk of it stays for the next attempt.
+    /// [`TreeError::Entry`] or [`TreeError::Destination`]. The object is closed and may be announced again. Its file is
+    /// removed, unless the cause is a lack of space; then it stays for the next attempt.
     pub fn commit(&mut self, object: u64) -> Result<(), TreeError> {
         let Some(open) = self.objects.take(object) else {
             if self.objects.is_settled(object) {
@@ -329,7 +327,7 @@ impl Receiver {
         self.objects.path(object)
     }
 
-    /// What is known of an open object, where the sender wants to hear of what is like it.
+    /// Describes an open object for the baseline search, if the job uses baselines.
     pub fn coming(&self, object: u64) -> Option<Coming<'_>> {
         if self.options.baselines { self.objects.coming(object) } else { None }
     }
@@ -341,7 +339,8 @@ impl Receiver {
         self.leave_out(object)
     }
 
-    /// The same of one that its source does not have any more: nothing is missing here, and others may be deleted.
+    /// As [`Receiver::discard`], for an object that was removed at the source. That is not a failure, so deletion stays
+    /// allowed.
     pub fn leave_out(&mut self, object: u64) -> Option<Vec<u8>> {
         let open = self.objects.take(object)?;
         self.tally.take_object(object);
@@ -370,7 +369,7 @@ impl Receiver {
         }
     }
 
-    /// `before`: failures that are not counted yet.
+    /// `before` is the number of failures that are not yet in `errors`.
     fn publish_staged(&mut self, before: u64, failures: &mut Vec<Failure>) -> Result<(), TreeError> {
         let Self {
             place, directories, sent, filters, names, options, errors, totals, waiting, backups, ..
@@ -384,7 +383,8 @@ impl Receiver {
         }
         flushed.map_err(|errno| {
             self.tally.discard_staged();
-            // The kernel tells of it once: the next flush would go well, and name what is not on the disk.
+            // The kernel reports the error only once. A later flush would succeed and publish files that are not on
+            // disk.
             self.staged.discard(&self.names);
             error(stop(Problem::system(errno, "flush to disk", b"destination")), b"", None)
         })
@@ -403,14 +403,14 @@ pub(super) fn error(problem: Problem, path: &[u8], object: Option<u64>) -> TreeE
     }
 }
 
-/// Memory for hard links: about half a million of them. Others wait in a file.
+/// Memory for about half a million hard links. Further ones spill to a file.
 const LINKS_MEMORY_MAX: usize = 64 << 20;
 const GONE: &str =
-    "the destination was removed while the job ran: what had come by then is gone; send it again";
+    "the destination was removed while the job ran, with the files received until then; send them again";
 const UNSEEN: &str =
-    "this node may only write there: all is counted as new, and what would be deleted is not said";
-const NO_OWNERS: &str = "owners are not kept: dwcp-dataplane may not give files away; give its service CAP_CHOWN, CAP_FOWNER \
-    and CAP_FSETID, as the example owners.conf in dwcp's documentation does, or leave --owner out";
+    "the export is write-only, so every entry is counted as new and deletions are not listed";
+const NO_OWNERS: &str = "owners are not kept: dwcp-dataplane may not change file owners; give its service CAP_CHOWN, CAP_FOWNER \
+    and CAP_FSETID, as the example owners.conf in dwcp's documentation does, or omit --owner";
 
 #[cfg(test)]
 mod tests {
@@ -432,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn two_names_that_are_one_here_do_not_replace_each_other() {
+    fn names_that_differ_only_in_case_do_not_replace_each_other() {
         let space = tempfile::tempdir().unwrap();
         std::fs::create_dir(space.path().join("to")).unwrap();
         let destination = space.path().join("to/").into_os_string().into_encoded_bytes();
@@ -448,9 +448,9 @@ mod tests {
         assert!(!space.path().join("to/READ.ME").exists());
     }
 
-    /// A former attempt that was killed may have put it there, and not have flushed its directory.
+    /// An earlier attempt may have renamed the file and been killed before it flushed the directory.
     #[test]
-    fn what_is_there_already_is_flushed_before_the_job_is_done() {
+    fn skipped_recent_file_is_flushed_before_the_job_ends() {
         let space = tempfile::tempdir().unwrap();
         std::fs::write(space.path().join("there"), "there").unwrap();
         let destination = space.path().as_os_str().as_encoded_bytes().to_vec();

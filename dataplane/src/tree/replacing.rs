@@ -1,7 +1,8 @@
-//! Gives what is complete its final name, also where a directory stands. An empty one gives way at once, a full one
-//! only where the job deletes, and then at its end, when everything else has arrived and nothing has failed. It goes
-//! whole or not at all: what the job leaves out, what is not complete and other file systems stay, and with them all
-//! that is beside them. What the job itself has brought gives way to nothing of another kind.
+//! Renames complete entries into place, even if a directory has the name. An empty directory is replaced immediately. A
+//! non-empty one is replaced only under `--delete`, at the end of the job, and only if nothing has failed.
+//!
+//! Such a directory is deleted entirely or not at all: it stays intact if it contains excluded names, incomplete files
+//! or a mount point. An entry of this job is never replaced by one of another type.
 use super::backups::{Backups, Existing};
 use super::changes::Changes;
 use super::directories::{Directories, Directory, Making};
@@ -24,19 +25,19 @@ use nix::sys::stat::{fstat, fstatat};
 use std::os::fd::AsFd;
 use std::sync::Arc;
 
-/// The parts of a receiver that this needs.
+/// The parts of a receiver that a rename needs.
 pub(super) struct Replacing<'a> {
-    /// The destination, where it is a directory. It gives way to nothing.
+    /// The destination, if it is a directory. It is never replaced.
     pub(super) root: Option<&'a Arc<Directory>>,
     pub(super) directories: &'a mut Directories,
     pub(super) sent: &'a mut Sent,
     pub(super) filters: &'a Filters,
     pub(super) names: &'a TemporaryNames,
     pub(super) options: &'a Options,
-    /// Failures so far: after any, nothing is deleted.
+    /// The number of failures so far. After any failure, nothing is deleted.
     pub(super) errors: u64,
     pub(super) changes: &'a mut Changes,
-    /// What gets its name at the end.
+    /// Entries whose rename is deferred to the end of the job.
     pub(super) waiting: &'a mut Waiting,
     pub(super) backups: &'a mut Backups,
 }
@@ -68,7 +69,7 @@ impl Replacing<'_> {
         renamed.map_err(|errno| Problem::storage(errno, "put it in place", path, directory.volume))
     }
 
-    /// Finds out for a rehearsal whether the directory would go that has a name which something else is to get.
+    /// For a dry run: checks whether the directory that has an entry's name would be removed.
     pub(super) fn rehearse(&mut self, parent: &Directory, leaf: &[u8], path: &[u8]) -> Result<(), Problem> {
         let removable = if self.may_delete(path) { Removable::Any } else { Removable::Empty };
         if self.remove(parent, leaf, path, (Sweeping::Rehearse, removable))? {
@@ -84,11 +85,11 @@ impl Replacing<'_> {
         let mut count = 0;
         for (path, temporary) in self.waiting.take() {
             let (parent, leaf) = split(&path);
-            let looked = self.directories.open(root, parent, Making::Refuse).and_then(|directory| {
-                let looked = self.look(&directory, (&temporary, leaf), &path);
-                looked.inspect_err(|_| remove(&directory, &temporary))
+            let checked = self.directories.open(root, parent, Making::Refuse).and_then(|directory| {
+                let checked = self.look(&directory, (&temporary, leaf), &path);
+                checked.inspect_err(|_| remove(&directory, &temporary))
             });
-            match looked {
+            match checked {
                 Ok(entries) => {
                     count += entries;
                     self.waiting.put_back(path, temporary);
@@ -109,16 +110,16 @@ impl Replacing<'_> {
         let stat = |name| fstatat(directory, name, AtFlags::AT_SYMLINK_NOFOLLOW);
         stat(temporary)
             .map_err(|errno| Problem::storage(errno, "put it in place", path, directory.volume))?;
-        if !stat(leaf).is_ok_and(|there| kind_of(&there) == Some(Type::Directory)) {
+        if !stat(leaf).is_ok_and(|existing| kind_of(&existing) == Some(Type::Directory)) {
             return Ok(0);
         }
         let before = self.changes.clone();
-        let would_go = self.remove(directory, leaf, path, (Sweeping::Look, Removable::Any));
+        let is_removable = self.remove(directory, leaf, path, (Sweeping::Look, Removable::Any));
         let count = std::mem::replace(self.changes, before).deleted - self.changes.deleted;
-        if would_go? { Ok(count) } else { Err(self.in_the_way(path)) }
+        if is_removable? { Ok(count) } else { Err(self.in_the_way(path)) }
     }
 
-    /// Gives what has waited its final name, now that everything else is there.
+    /// Renames the deferred entries, after everything else has arrived.
     pub(super) fn place_waiting(&mut self, root: &Arc<Directory>, failures: &mut Failures) {
         for (path, temporary) in self.waiting.take() {
             if let Err(problem) = self.place(root, &temporary, &path) {
@@ -148,7 +149,7 @@ impl Replacing<'_> {
         let failed = |errno| Problem::storage(errno, "put it in place", path, directory.volume);
         match rename(directory, temporary, leaf) {
             Err(Errno::EISDIR) => {}
-            // Also where the file itself is gone: then nothing is deleted for it.
+            // This includes a missing temporary file, for which nothing must be deleted.
             other => return other.map_err(failed),
         }
         let is_gone = self.may_delete(path)
@@ -167,7 +168,7 @@ impl Replacing<'_> {
         Problem::new(Code::Io, path, if self.options.delete { HELD } else { FULL })
     }
 
-    /// Whether the directory of this name is gone, or would go.
+    /// Removes the directory `leaf`, or simulates that. Returns whether it is or would be gone.
     fn remove(
         &mut self,
         parent: &Directory,
@@ -176,8 +177,9 @@ impl Replacing<'_> {
         (sweeping, removable): (Sweeping, Removable),
     ) -> Result<bool, Problem> {
         let failed = |errno| Problem::system(errno, "put it in place", path);
-        let there = fstatat(parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).map_err(failed)?;
-        let is_inside = self.root.is_some_and(|root| fstat(root).is_ok_and(|root| !is_same(&root, &there)));
+        let existing = fstatat(parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).map_err(failed)?;
+        let is_inside =
+            self.root.is_some_and(|root| fstat(root).is_ok_and(|root| !is_same(&root, &existing)));
         if !is_inside || self.sent.may_have(path, SentAs::Directory) {
             return Err(failed(Errno::EISDIR));
         }
@@ -195,7 +197,7 @@ impl Replacing<'_> {
             changes: self.changes,
             failures: &mut failures,
         };
-        let is_gone = sweep.remove_directory(parent, leaf, &there, device, &mut path.to_vec(), 0)?;
+        let is_gone = sweep.remove_directory(parent, leaf, &existing, device, &mut path.to_vec(), 0)?;
         if is_gone && sweeping == Sweeping::Delete {
             self.directories.forget(path);
         }
@@ -212,13 +214,13 @@ impl Replacing<'_> {
 fn rename(directory: &Directory, temporary: &[u8], leaf: &[u8]) -> Result<(), Errno> {
     let rename = || renameat(directory, temporary, directory, leaf);
     match rename() {
-        // Another job may have given it its final mode meanwhile.
+        // Another job may have given the directory its final, read-only mode.
         Err(Errno::EACCES) => open_up(directory).and_then(|()| rename()),
         other => other,
     }
 }
 
-/// Which directories may go.
+/// Which directories may be removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Removable {
     Empty,
@@ -227,5 +229,5 @@ enum Removable {
 
 const FULL: &str = "a directory that is not empty is in the way: send with --delete, remove it or choose another \
     destination";
-const HELD: &str = "a directory is in the way that is not deleted, because it holds what the job leaves out or what is not \
-    complete, or because something has failed before: see the other failures, remove it or choose another destination";
+const HELD: &str = "a directory is in the way and was not deleted, because it contains excluded or incomplete files, or because of \
+ an earlier failure: see the other failures, remove it or choose another destination";

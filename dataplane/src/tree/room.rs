@@ -1,5 +1,6 @@
-//! Whether a disk has room for a large file, or for the rest of it: said before the first byte of an attempt, and not
-//! hours later. Only where that is sure: what compresses or shares blocks may take more than it says.
+//! Checks that a disk has space for a large file, or for the rest of it, so that an attempt fails before its first byte
+//! and not hours later. The check runs only if its result is reliable: a file system that compresses or shares blocks
+//! can hold more than it reports.
 use dwcp_abi::wire::{Extra, extras};
 use nix::sys::statfs::{EXT4_SUPER_MAGIC, TMPFS_MAGIC, XFS_SUPER_MAGIC, fstatfs};
 use nix::sys::statvfs::fstatvfs;
@@ -7,14 +8,14 @@ use std::os::fd::OwnedFd;
 use std::thread;
 use std::time::Duration;
 
-/// Smaller files find out soon enough.
+/// Smaller files are not checked, because writing them fails soon enough.
 pub(super) const ASKED_BYTES_MIN: u64 = 64 << 20;
-/// What was deleted a moment ago gives its room back a little later: XFS does that in the background. A job waits for
-/// that so often, over all its files.
+/// Space of recently deleted files may become free with a delay; XFS releases it in the background. A job pauses for
+/// that at most this many times in total.
 const PAUSES_MAX: u32 = 5;
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// How the objects of one job ask for room.
+/// The free-space check of one job.
 #[derive(Debug)]
 pub(super) struct Room {
     pauses_left: u32,
@@ -27,32 +28,32 @@ impl Default for Room {
 }
 
 impl Room {
-    /// What a file that holds so many bytes lacks to become one of `size` bytes with these records, in words. Nothing
-    /// where it needs fewer than `asked_min`.
+    /// Returns an error message if a file that holds `held` bytes cannot grow to `size`, given its records `extra`. The
+    /// check is skipped if it needs fewer than `checked_min` bytes.
     pub(super) fn lacking(
         &mut self,
         file: &OwnedFd,
         (size, held, asked_min): (u64, u64, u64),
         extra: &[u8],
     ) -> Option<String> {
-        // Holes that it holds take none: it may need more, and never needs less.
+        // `held` includes holes, which take no space, so this is a lower bound.
         let needed = needed(size, extra)?.saturating_sub(held);
         if needed < asked_min {
             return None;
         }
         loop {
-            let (free, most) = free(file)?;
+            let (free, total) = free(file)?;
             if needed <= free.saturating_add(free / 20) {
                 return None;
             }
-            if self.pauses_left == 0 || needed > most {
+            if self.pauses_left == 0 || needed > total {
                 let (needed, free) = (shown(needed), shown(free));
-                let beside = match held {
+                let received = match held {
                     0 => String::new(),
-                    held => format!(" beside the {} that are there", shown(held)),
+                    held => format!(" in addition to the {} already received", shown(held)),
                 };
                 return Some(format!(
-                    "needs {needed}{beside}, and {free} are free at the receiver: make room there"
+                    "needs {needed}{received}, and {free} are free at the receiver: free some space there"
                 ));
             }
             self.pauses_left -= 1;
@@ -61,7 +62,8 @@ impl Room {
     }
 }
 
-/// Bytes that the file will take. None where nobody can say: it has room at the sender for holes that take none here.
+/// The bytes that the file will occupy. `None` if that is unknown, because the source has preallocated holes that take
+/// no space here.
 pub(super) fn needed(size: u64, extra: &[u8]) -> Option<u64> {
     let allocated = extras(extra).map_while(Result::ok).find_map(|extra| match extra {
         Extra::Allocated(bytes) => Some(bytes),
@@ -70,15 +72,15 @@ pub(super) fn needed(size: u64, extra: &[u8]) -> Option<u64> {
     allocated.map_or(Some(size), |bytes| (bytes < size).then_some(bytes))
 }
 
-/// Bytes that are free on a file's disk, with those that are kept for root, and all that it has. The file is asked, and not its directory:
-/// of that ext4 and XFS tell the quota, and a soft one may be exceeded.
+/// The free bytes, including root's reserve, and the total bytes of a file's disk. This queries the file, because for a
+/// directory ext4 and XFS report the quota, and a soft quota may be exceeded.
 fn free(file: &OwnedFd) -> Option<(u64, u64)> {
     let kind = fstatfs(file).ok()?.filesystem_type();
     let disk = fstatvfs(file).ok()?;
-    // A tmpfs without a limit has no blocks at all.
-    let is_sure = matches!(kind, EXT4_SUPER_MAGIC | XFS_SUPER_MAGIC | TMPFS_MAGIC) && disk.blocks() > 0;
+    // A tmpfs without a size limit reports no blocks.
+    let is_reliable = matches!(kind, EXT4_SUPER_MAGIC | XFS_SUPER_MAGIC | TMPFS_MAGIC) && disk.blocks() > 0;
     let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
-    is_sure.then(|| (bytes(disk.blocks_free()), bytes(disk.blocks())))
+    is_reliable.then(|| (bytes(disk.blocks_free()), bytes(disk.blocks())))
 }
 
 fn shown(bytes: u64) -> String {
@@ -93,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn holes_need_no_room() {
+    fn holes_need_no_space() {
         let needed_with = |allocated| {
             let mut records = ExtraList::default();
             records.push(&Extra::Allocated(allocated));
@@ -104,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_said_in_few_digits() {
+    fn sizes_are_shown_with_one_decimal() {
         let sizes = [0, 67_108_864, 200_000_000_000, 1_899_999_999_999].map(shown);
         assert_eq!(sizes, ["0.0 MB", "67.1 MB", "200.0 GB", "1.8 TB"]);
     }

@@ -1,12 +1,14 @@
-//! The sender's side of a tree: it becomes packs of entries, as many as are asked for and no sooner. `walk` says which
-//! name comes next, `visit` takes it into the pack.
+//! The sender's side of a tree transfer: it turns sources into packs of entries, on demand. `walk` yields the next
+//! name, and `visit` adds it to the pack.
 //!
-//! Memory: one open directory (a descriptor and glibc's 32 KiB) per level of the walk, at most
-//! [`Limits::depth_max`]; one path; the final metadata of every directory seen, about 100 bytes each, at most
-//! [`Limits::finals_memory_max`], and beyond that in a file; with hard links, files of which not all names have come:
-//! 69 MB for 1.8 million of them and 64 MiB of their names, the others in a file; the paths of files that were offered
-//! in the last eight packs, or sixteen while some are offered once more, with at most 16 KiB of what each answer tells;
-//! and those of 16384 files with other names, which are offered again when the walk is over.
+//! Memory use:
+//! - one path, and one open directory (a descriptor and glibc's 32 KiB buffer) per level, up to [`Limits::depth_max`];
+//! - the final metadata of every directory, about 100 bytes each, up to [`Limits::finals_memory_max`]; the rest spills
+//!   to a file;
+//! - with hard links, files whose names have not all been seen: 69 MB for 1.8 million files, and 64 MiB for their
+//!   names; further names spill to a file;
+//! - the paths of the files offered in the last 8 packs (16 while files are offered again), and up to 16 KiB per reply;
+//! - the paths of up to 16384 hard-linked files that are offered again after the walk.
 use super::attributes::AttributeReader;
 use super::digest::Proof;
 use super::extra::ExtraList;
@@ -33,18 +35,18 @@ use nix::sys::stat::FileStat;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-/// Bounds of a scan.
+/// The limits of a scan.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     /// Largest file that travels inside a pack, in bytes.
     pub inline_bytes_max: u64,
     /// Objects after which a pack ends, so that their content can start to flow.
     pub objects_per_pack_max: usize,
-    /// Bytes of offered files after which a pack ends.
+    /// A pack ends once it offers this many bytes.
     pub offered_bytes_max: u64,
-    /// Directories inside each other.
+    /// The maximum nesting of directories.
     pub depth_max: usize,
-    /// Bytes of memory for directories' final metadata. What is beyond waits in a file.
+    /// Bytes of memory for directories' final metadata. The rest spills to a file.
     pub finals_memory_max: u32,
 }
 
@@ -60,7 +62,7 @@ impl Default for Limits {
     }
 }
 
-/// One pack.
+/// The result of filling one pack.
 #[derive(Debug, Default)]
 pub struct Filled {
     /// Bytes of the pack.
@@ -69,40 +71,40 @@ pub struct Filled {
     pub entries: u32,
     /// Bytes of content inside it.
     pub bytes: u64,
-    /// Files that were announced in it; their content is sent by other means.
+    /// Large files that it announces. Their content is sent separately.
     pub objects: Vec<FoundObject>,
     /// Entries that could not be read. Each is also in the pack, for the receiver.
     pub failures: Vec<Failure>,
-    /// Nothing is left after this pack.
+    /// This is the last pack.
     pub end: bool,
-    /// What it asks the receiver about.
+    /// The counts of offered files.
     pub offers: Offers,
 }
 
-/// Fills packs with what is in a job's sources.
+/// Fills packs with the entries of a job's sources.
 #[derive(Debug)]
 pub struct Scanner {
     pub(super) walk: Walk,
     pub(super) limits: Limits,
     pub(super) tree: TreeOptions,
-    /// The current item, when it found no room in the last pack.
+    /// The current item, if it did not fit into the last pack.
     held: Option<Item>,
     pub(super) quiet: Quiet,
     pub(super) objects: u64,
-    /// Files with further names that were sent.
+    /// Sent files that have further names.
     pub(super) seen: SeenFiles,
     pub(super) owners: OwnerNames,
     pub(super) attributes: AttributeReader,
-    /// What is to be told of the current item, though it is sent.
+    /// An error to report for the current item, although the item is sent.
     pub(super) complaint: Option<Problem>,
-    /// What the current file is now, where links to it say otherwise.
+    /// The current file's new header, if links to it were sent with another mtime.
     pub(super) renewed: Option<EntryHeader>,
     pub(super) offering: Offering,
-    /// What the destination is at the source, once that was sent.
+    /// The header of the source directory whose contents are sent, once it has been packed.
     pub(super) folder: Option<EntryHeader>,
-    /// What the receiver got before, for files that are like it.
+    /// The files sent to this receiver before, for finding similar ones.
     pub(super) sent: Option<SentTo>,
-    /// Every name was seen.
+    /// The walk is complete.
     is_walked: bool,
     /// The file system of the source that is being walked.
     device: u64,
@@ -111,13 +113,12 @@ pub struct Scanner {
     settle: Option<Settle>,
 }
 
-/// Smallest buffer that a pack may be written to: a longest name with a longest text, twice over, and the most that an
-/// entry may tell beside.
+/// The smallest buffer for a pack: twice the longest name and text, plus the largest optional records.
 pub const PACK_BYTES_MIN: usize = (16 << 10) + EXTRA_BYTES_MAX;
 
-/// Files that are remembered because they have further names: what a hash table of 2²¹ places takes before it grows.
+/// The limit on tracked hard-linked files: the capacity of a hash table with 2²¹ buckets.
 const SEEN_FILES_MAX: usize = 7 << 18;
-/// Memory for the names of these files. Others wait in a file.
+/// Memory for the names of these files. Further names spill to a file.
 const SEEN_MEMORY_MAX: usize = 64 << 20;
 
 #[cfg(test)]
@@ -131,7 +132,7 @@ impl std::fmt::Debug for Settle {
 }
 
 impl Scanner {
-    /// Will walk `sources` one after the other, without what `filters` leave out. Opens nothing yet.
+    /// Creates a scanner that walks `sources` in order and skips what `filters` exclude. It opens nothing yet.
     #[must_use]
     pub fn new(sources: Vec<Source>, filters: Filters, limits: Limits) -> Self {
         Self {
@@ -157,32 +158,32 @@ impl Scanner {
         }
     }
 
-    /// Reads the trees as a job with these options wants them.
+    /// Applies a job's options.
     #[must_use]
     pub fn treating(mut self, tree: TreeOptions) -> Self {
         self.tree = tree;
         self.attributes.select(tree);
         self.walk.stays_on_file_systems(tree.has(TreeOptions::ONE_FILE_SYSTEM));
         if tree.has(TreeOptions::CHECKSUM) {
-            // Each was read whole before: the first need not wait for the others. The receiver reads its small files
-            // while the next ones are read here.
+            // Each file is hashed before it is announced, so small packs keep the first from waiting for the others.
+            // The receiver then hashes its small files while the sender hashes the next ones.
             self.limits.objects_per_pack_max = 1;
             self.limits.offered_bytes_max = 16 << 20;
         }
         self
     }
 
-    /// What the receiver may have, because it keeps what is unchanged or got a part at a former attempt, is offered
-    /// before it is sent. A rehearsal sends nothing anyway.
+    /// Enables offers if the receiver may already have files, because it skips unchanged ones or this is a retry. A dry
+    /// run sends no content and needs no offers.
     #[must_use]
     pub fn at_attempt(mut self, attempt: u32) -> Self {
-        let may_be_there =
+        let may_have_files =
             attempt > 1 || self.tree.has(TreeOptions::SKIP_UNCHANGED) || self.tree.has(TreeOptions::CHECKSUM);
-        self.offering.is_wanted = may_be_there && !self.tree.has(TreeOptions::DRY_RUN);
+        self.offering.is_wanted = may_have_files && !self.tree.has(TreeOptions::DRY_RUN);
         self
     }
 
-    /// What waits for the end of the walk, and finds no room in memory, goes to a file in the state directory.
+    /// Lets records that exceed their memory limit spill to a file in the state directory.
     #[must_use]
     pub fn spilling_to(mut self, streams: &Arc<Streams>) -> Self {
         self.finals.records.go_on_in(streams);
@@ -195,42 +196,41 @@ impl Scanner {
         &self.walk.filters
     }
 
-    /// Whether the receiver answers offers. Until that is said, everything is sent at once.
+    /// Sets whether the receiver replies to offers. Until this is enabled, all content is sent immediately.
     pub fn may_offer(&mut self, answers: bool) {
         self.offering.is_answered = answers;
     }
 
-    /// On a fast path small files are sent whole, whatever the receiver tells of their former versions: one thread
-    /// would look for the differences.
+    /// On a fast network path, small files are sent whole and signatures are ignored, because a single thread would
+    /// have to compute all deltas.
     pub fn hurry(&mut self, is_fast: bool) {
         self.offering.is_fast = is_fast;
     }
 
-    /// From now on large files are compared with what the receiver got before, whatever that was called.
+    /// Compares later large files with the files sent to this receiver before, under any name.
     pub fn compare_with(&mut self, sent: Option<SentTo>) {
         self.sent = sent;
     }
 
-    /// The receiver has said which files it wants: a bit for each of a question, and what it has of them, as in
-    /// [`dwcp_abi::wire::Wanted`].
+    /// Handles the receiver's reply to an offer, in the format of [`dwcp_abi::wire::Wanted`].
     pub fn hear(&mut self, question: u64, missing: &[u8]) {
         self.offering.hear(question, missing);
     }
 
-    /// Whether [`Scanner::fill`] has nothing to do before [`Scanner::hear`].
+    /// Whether [`Scanner::fill`] has nothing to do until the next reply arrives.
     #[must_use]
     pub fn must_wait(&self) -> bool {
         self.held.is_none() && self.offering.must_wait(self.is_walked)
     }
 
-    /// Walks on until `out` is full, enough objects were found, or everything was seen.
+    /// Continues the walk until `out` is full, enough objects were found, or the walk ends.
     ///
     /// # Panics
-    /// Where `out` is smaller than [`PACK_BYTES_MIN`].
+    /// If `out` is smaller than [`PACK_BYTES_MIN`].
     pub fn fill(&mut self, out: &mut [u8]) -> Filled {
         assert!(out.len() >= PACK_BYTES_MIN, "a pack needs {PACK_BYTES_MIN} bytes");
         let mut filled = Filled::default();
-        let (mut pack, told) = self.begin(out);
+        let (mut pack, repeated) = self.begin(out);
         while filled.objects.len() < self.limits.objects_per_pack_max
             && !self.offering.is_full(self.limits.offered_bytes_max)
         {
@@ -261,7 +261,7 @@ impl Scanner {
                 self.held.get_or_insert(Item::Renewed(header));
             }
         }
-        filled.entries = pack.entries() - told;
+        filled.entries = pack.entries() - repeated;
         filled.length = pack.seal(|entries| Proof::of(self.tree).of_pack(entries));
         filled.offers = self.offering.close();
         if filled.offers != Offers::default() {
@@ -270,14 +270,15 @@ impl Scanner {
         filled
     }
 
-    /// After the last pack of [`Scanner::fill`]: the final metadata of all directories, deepest first.
+    /// Fills a pack with the final metadata of directories, deepest first. Call this after the last pack of
+    /// [`Scanner::fill`].
     ///
     /// # Panics
-    /// Where `out` is smaller than [`PACK_BYTES_MIN`].
+    /// If `out` is smaller than [`PACK_BYTES_MIN`].
     pub fn fill_finals(&mut self, out: &mut [u8]) -> Filled {
         assert!(out.len() >= PACK_BYTES_MIN, "a pack needs {PACK_BYTES_MIN} bytes");
         let mut filled = Filled::default();
-        let (mut pack, told) = self.begin(out);
+        let (mut pack, repeated) = self.begin(out);
         filled.end = loop {
             let Some((header, path, extra)) = self.finals.last() else {
                 break self.tell_dropped(&mut pack, &mut filled) && self.tell_notes(&mut pack);
@@ -287,12 +288,12 @@ impl Scanner {
             }
             self.finals.pop();
         };
-        filled.entries = pack.entries() - told;
+        filled.entries = pack.entries() - repeated;
         filled.length = pack.seal(|entries| Proof::of(self.tree).of_pack(entries));
         filled
     }
 
-    /// Tells of directories that found no room, now that the walk is over; false where the pack has none, either.
+    /// Reports the directories whose metadata could not be stored. Returns false if the pack is full.
     fn tell_dropped(&mut self, pack: &mut PackWriter<'_>, filled: &mut Filled) -> bool {
         let dropped = self.finals.dropped;
         if dropped == 0 {
@@ -301,12 +302,12 @@ impl Scanner {
         let text =
             format!("mode and time of {dropped} directories are not kept: the state directory is full");
         self.walk.path.clear();
-        let told = self.fail(&Problem::new(Code::Busy, b"tree", &text), pack, filled);
-        let is_told = !matches!(told, Ok(Visited::NoRoom));
-        if is_told {
+        let visited = self.fail(&Problem::new(Code::Busy, b"tree", &text), pack, filled);
+        let is_reported = !matches!(visited, Ok(Visited::NoRoom));
+        if is_reported {
             self.finals.dropped = 0;
         }
-        is_told
+        is_reported
     }
 
     /// Appends the notes about what the scan left out. False if the pack is full; the next pack then repeats all of
@@ -323,20 +324,21 @@ impl Scanner {
             && append(self.attributes.note_for_old_receiver(), Attribute::IGNORED_NOTE_MODE)
     }
 
-    /// A new pack, and how many entries it has that were sent before. It begins with what the destination is at the
-    /// source: one pack may overtake another, and the first that arrives makes it. A rehearsal makes nothing.
+    /// Starts a pack, and returns it with the number of repeated entries in it. Every pack starts with the source
+    /// directory's entry, because packs can be reordered and the first to arrive creates the destination. A dry run
+    /// creates nothing and omits the entry.
     fn begin<'a>(&self, out: &'a mut [u8]) -> (PackWriter<'a>, u32) {
         let mut pack = PackWriter::new(out);
         if let Some(folder) = self.folder.filter(|_| !self.tree.has(TreeOptions::DRY_RUN)) {
-            // The pack is empty: there is room.
-            let _room = pack.append(folder, b"", &[]);
+            // The pack is empty, so this cannot fail.
+            let _appended = pack.append(folder, b"", &[]);
         }
-        let told = pack.entries();
-        (pack, told)
+        let repeated = pack.entries();
+        (pack, repeated)
     }
 
-    /// Files that were offered go first: those that are wanted, and those that are to be offered once more. Some of
-    /// these go last.
+    /// Requested and repeated offers come first, then the walk, then the offers that were deferred until after the
+    /// walk.
     fn next_item(&mut self) -> Option<Item> {
         if let Some(offer) = self.offering.next() {
             return Some(self.walk.turn_to(offer));
@@ -345,7 +347,7 @@ impl Scanner {
         walked.or_else(|| self.offering.next_late().map(|offer| self.walk.turn_to(offer)))
     }
 
-    /// Goes on inside a directory that was announced, unless another file system begins there and the job stays on one.
+    /// Descends into an announced directory, unless it is a mount point and the job stays on one file system.
     fn enter(&mut self, directory: OwnedFd, stat: &FileStat, extra: &ExtraList) {
         let path = &self.walk.path;
         if self.walk.depth() == 0 {
@@ -353,7 +355,7 @@ impl Scanner {
             self.device = stat.st_dev;
         }
         let is_left_out = self.tree.has(TreeOptions::ONE_FILE_SYSTEM) && stat.st_dev != self.device;
-        // A directory that several sources have gets the first one's.
+        // A directory that several sources have gets the metadata of the first.
         if !path.is_empty() && !self.walk.is_merged {
             let flags = if is_left_out { FLAG_MOUNTED } else { 0 };
             let header = EntryHeader { flags, ..header(EntryKind::DirectoryFinal, stat) };
@@ -365,8 +367,8 @@ impl Scanner {
         self.held = self.walk.enter(directory).err().map(Item::Broken);
     }
 
-    /// Tells the receiver about something that cannot be sent. A path that cannot even be named is reported under
-    /// the directory that holds it.
+    /// Reports an entry that cannot be sent to the receiver. If its path is not a valid name, the nearest valid
+    /// ancestor is used.
     fn fail(
         &self,
         problem: &Problem,
@@ -413,7 +415,7 @@ mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
     use std::time::{Duration, SystemTime};
 
-    /// Scans one file of 1000 bytes whose writer acts each time between the look at it and its reading.
+    /// Scans one file of 1000 bytes, and calls `act` each time between the stat and the read.
     fn scan_while(act: impl Fn(u32, &File) + Send + 'static) -> (Filled, Vec<u8>) {
         scan_as(TreeOptions::NONE, act)
     }
@@ -425,8 +427,8 @@ mod tests {
         let writer = File::options().write(true).open(&path).unwrap();
         let source = Source { base: Base::Local, path: path.as_os_str().as_bytes().to_vec() };
         let mut scanner = Scanner::new(vec![source], Filters::default(), Limits::default()).treating(tree);
-        let turns = AtomicU32::new(0);
-        scanner.settle = Some(Settle(Box::new(move || act(turns.fetch_add(1, Ordering::Relaxed), &writer))));
+        let calls = AtomicU32::new(0);
+        scanner.settle = Some(Settle(Box::new(move || act(calls.fetch_add(1, Ordering::Relaxed), &writer))));
         let mut bytes = vec![0; 256 << 10];
         let filled = scanner.fill(&mut bytes);
         bytes.truncate(filled.length);
@@ -436,8 +438,8 @@ mod tests {
     #[test]
     fn a_file_that_changes_once_is_read_again() {
         for length in [500, 1500] {
-            let (filled, bytes) = scan_while(move |turn, file| {
-                if turn == 0 {
+            let (filled, bytes) = scan_while(move |call, file| {
+                if call == 0 {
                     file.set_len(length).unwrap();
                 }
             });
@@ -449,7 +451,7 @@ mod tests {
 
     #[test]
     fn a_file_that_keeps_changing_is_reported() {
-        let (filled, bytes) = scan_while(|turn, file| file.set_len(u64::from(turn)).unwrap());
+        let (filled, bytes) = scan_while(|call, file| file.set_len(u64::from(call)).unwrap());
         assert_eq!((filled.failures.len(), filled.failures[0].code), (1, Code::Changed));
         assert_eq!(
             Pack::new(open_pack(&bytes).unwrap().1).next().unwrap().unwrap().header.kind,
@@ -457,11 +459,11 @@ mod tests {
         );
     }
 
-    /// A log that is written to all the time.
+    /// Like a log that is appended to continuously.
     #[test]
-    fn a_file_that_becomes_longer_each_time_is_sent_as_it_was() {
-        let (filled, bytes) = scan_while(|turn, file| {
-            file.write_all_at(&[2; 100], 1000 + 100 * u64::from(turn)).unwrap();
+    fn growing_file_is_sent_at_a_consistent_length() {
+        let (filled, bytes) = scan_while(|call, file| {
+            file.write_all_at(&[2; 100], 1000 + 100 * u64::from(call)).unwrap();
         });
         assert_eq!((filled.failures.len(), filled.bytes), (0, 1100));
         let entry = Pack::new(open_pack(&bytes).unwrap().1).next().unwrap().unwrap();
@@ -472,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_read_again_has_its_later_time_in_links_to_it() {
+    fn links_to_a_reread_file_carry_its_new_mtime() {
         let space = tempfile::tempdir().unwrap();
         let path = space.path().join("file");
         fs::write(&path, [1; 1000]).unwrap();
@@ -482,17 +484,17 @@ mod tests {
         let sources = vec![Source { base: Base::Local, path: contents }];
         let scanner = Scanner::new(sources, Filters::default(), Limits::default());
         let mut scanner = scanner.treating(TreeOptions::HARD_LINKS);
-        let turns = AtomicU32::new(0);
+        let calls = AtomicU32::new(0);
         scanner.settle = Some(Settle(Box::new(move || {
-            if turns.fetch_add(1, Ordering::Relaxed) == 0 {
+            if calls.fetch_add(1, Ordering::Relaxed) == 0 {
                 writer.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(5)).unwrap();
             }
         })));
         let mut bytes = vec![0; 256 << 10];
         let length = scanner.fill(&mut bytes).length;
         let entries = Pack::new(open_pack(&bytes[..length]).unwrap().1).map(Result::unwrap);
-        let told: Vec<_> = entries.map(|entry| (entry.header.kind, entry.header.mtime_s)).collect();
-        assert_eq!(told[1..], [(EntryKind::InlineFile, 5), (EntryKind::HardLink, 5)]);
+        let packed: Vec<_> = entries.map(|entry| (entry.header.kind, entry.header.mtime_s)).collect();
+        assert_eq!(packed[1..], [(EntryKind::InlineFile, 5), (EntryKind::HardLink, 5)]);
     }
 
     #[test]

@@ -1,27 +1,27 @@
-//! Which names a job has brought, so that others can be told from them when it deletes, or when something of another kind
-//! is in the way.
+//! The set of names that a job has received. It decides what `--delete` removes, and whether an entry may replace one
+//! of another type.
 //!
-//! Eight bytes for each name, a keyed hash of its path: two names with the same hash would only let a name stay that
-//! should go, once in 2⁶² pairs. What the source has is remembered here and not listed by the sender once more, because
-//! nothing more than that crosses the wire, several sources may fill one directory, and the names are those that were
-//! really sent, whatever happened at the source since.
+//! Each name takes eight bytes, a keyed hash of its path. A collision, once in 2⁶² pairs, can only keep a name that
+//! should be deleted. The receiver records the names, instead of having the sender list them again, for three reasons:
+//! nothing extra is sent, several sources can fill one directory, and the set reflects what was really sent even if the
+//! source has changed since.
 use dwcp_abi::wire::EntryKind;
 use std::hash::{BuildHasher, RandomState};
 
-/// What a name was brought as: the last bits of its hash.
+/// The type under which a name was received. It is stored in the low bits of the hash.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum SentAs {
     /// The sender could not read it.
     Failure = 0,
     Directory = 1,
-    /// A file, a link or the like.
+    /// A file, link or special file.
     Other = 2,
     /// A file that was created or replaced, in a job that counts changes; its other names change with it.
     Replacement = 3,
 }
 
 impl SentAs {
-    /// What entries of this kind bring.
+    /// The type for entries of this kind.
     pub(super) fn of(kind: EntryKind) -> Self {
         match kind {
             EntryKind::Directory | EntryKind::DirectoryFinal => Self::Directory,
@@ -43,29 +43,29 @@ impl SentAs {
 pub(super) struct Sent {
     hasher: RandomState,
     hashes: Vec<u64>,
-    /// So many of them are in order.
+    /// The length of the sorted prefix of `hashes`.
     sorted: usize,
     names_max: usize,
-    /// Names have found no room: nothing may be deleted.
+    /// The set has overflowed, so nothing may be deleted.
     is_full: bool,
-    /// The destination's own directory is one that was sent.
+    /// The destination directory itself was sent.
     pub(super) root: bool,
 }
 
 impl Sent {
-    /// Holds at most so many names.
+    /// Holds at most `names_max` names.
     pub(super) fn new(names_max: usize) -> Self {
         let (hasher, hashes) = (RandomState::new(), Vec::new());
         Self { hasher, hashes, sorted: 0, names_max, is_full: false, root: false }
     }
 
-    /// Takes a name in, perhaps again.
+    /// Adds a name, which may be a duplicate.
     pub(super) fn insert(&mut self, path: &[u8], sent_as: SentAs) {
         if self.is_full {
             return;
         }
         if self.hashes.len() >= self.names_max {
-            // A pack that came twice has brought its names twice.
+            // Duplicate packs add duplicate names; sorting removes them.
             self.sort();
             self.is_full = self.hashes.len() >= self.names_max;
         }
@@ -74,7 +74,7 @@ impl Sent {
         }
     }
 
-    /// Whether a name was brought as this, as far as is known: it may have been where names have found no room.
+    /// Whether a name may have been received with this type. Always true after an overflow.
     pub(super) fn may_have(&mut self, path: &[u8], sent_as: SentAs) -> bool {
         if self.hashes.len() - self.sorted > UNSORTED_MAX {
             self.sort();
@@ -84,13 +84,13 @@ impl Sent {
         self.is_full || sorted.binary_search(&hash).is_ok() || others.contains(&hash)
     }
 
-    /// Makes [`Sent::contains`] fast; says whether all names are in it.
+    /// Sorts the set, which makes [`Sent::contains`] fast. Returns false if it has overflowed.
     pub(super) fn close(&mut self) -> bool {
         self.sort();
         !self.is_full
     }
 
-    /// Whether a name was brought, as whatever.
+    /// Whether a name was received with any type.
     pub(super) fn contains(&self, path: &[u8]) -> bool {
         let hash = self.hash(path);
         let (sorted, others) = self.hashes.split_at(self.sorted);
@@ -102,7 +102,7 @@ impl Sent {
         self.hasher.hash_one(path) & !SENT_AS
     }
 
-    /// The stable sort only merges what is new into what is in order.
+    /// The stable sort detects the sorted prefix and only merges the new names into it.
     fn sort(&mut self) {
         self.hashes.sort();
         self.hashes.dedup();
@@ -112,7 +112,7 @@ impl Sent {
 
 /// The bits that a [`SentAs`] takes.
 const SENT_AS: u64 = 3;
-/// Names that are looked through one by one: about a microsecond's work.
+/// The limit on names that are searched linearly, which takes about a microsecond.
 const UNSORTED_MAX: usize = 4096;
 
 #[cfg(test)]
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_name_was_brought_as_is_known_at_once_and_later() {
+    fn type_of_a_name_is_found_before_and_after_sorting() {
         let mut sent = Sent::new(1 << 20);
         sent.insert(b"a", SentAs::Directory);
         for count in [1, UNSORTED_MAX, 1] {
@@ -152,6 +152,6 @@ mod tests {
             assert!(sent.may_have(&[0; 8], SentAs::Other) && !sent.may_have(&[0; 8], SentAs::Directory));
             assert!(sent.contains(b"a") && sent.contains(&[0; 8]) && !sent.contains(b"b"));
         }
-        assert!(sent.sorted > 0, "most of them were put in order");
+        assert!(sent.sorted > 0, "the set was sorted");
     }
 }

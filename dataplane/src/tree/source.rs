@@ -1,4 +1,4 @@
-//! Where a scan begins: the names that the operator or a peer gave.
+//! The sources of a scan: the paths that the operator or a peer specified.
 use super::beneath::{self, Links};
 use super::export::{Cursor, ExportDirectory};
 use super::failure::Problem;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 /// What a source's path is relative to.
 #[derive(Debug, Clone)]
 pub enum Base {
-    /// The local file system's root: the path is the operator's, and links on the way to it are followed.
+    /// The root of the local file system. The path is the operator's, so symlinks in it are followed.
     Local,
     /// An export's directory: the path is a peer's, and symlinks on the way are followed only inside the export.
     Export(Arc<ExportDirectory>),
@@ -34,16 +34,16 @@ pub struct Source {
     pub path: Vec<u8>,
 }
 
-/// A source that was found.
+/// An opened source.
 pub(super) enum OpenedSource {
-    /// What is inside this directory arrives.
+    /// The contents of this directory are sent.
     Contents(OwnedFd),
-    /// This name inside this directory arrives.
+    /// This name in this directory is sent.
     Entry(OwnedFd, Vec<u8>),
 }
 
 impl Source {
-    /// Opens the regular file that the path names, to be read.
+    /// Opens the source for reading if it is a regular file.
     #[must_use]
     pub fn open_if_file(&self) -> Option<OwnedFd> {
         match self.open() {
@@ -52,7 +52,7 @@ impl Source {
         }
     }
 
-    /// Opens the directory that holds the source, or the source itself where its contents are meant.
+    /// Opens the source's parent directory, or the source itself if its contents are meant.
     pub(super) fn open(&self) -> Result<OpenedSource, Problem> {
         let (from, links) = match &self.base {
             Base::Local => (Cursor::new(None), Links::Follow),
@@ -81,11 +81,11 @@ impl Source {
         }
     }
 
-    /// Opens the source as one regular file, for a stream: the file, and a header with its size, mode and time, and
-    /// what must stay the same while it is read.
+    /// Opens the source as a single regular file for a stream. Returns the file, a header with its size, mode and
+    /// mtime, and the status that must not change while it is read.
     ///
     /// # Errors
-    /// What to tell the one who asked.
+    /// The code and message for the requester.
     pub fn open_file(&self) -> Result<(OwnedFd, EntryHeader, Fingerprint), (Code, String)> {
         let refuse = |problem: Problem| (problem.code, problem.text);
         let not_a_file = || {
@@ -105,7 +105,7 @@ impl Source {
         if kind_of(&stat) != Some(Type::File) {
             return Err(not_a_file());
         }
-        // Its last byte, or one that an empty file cannot have. The parts of a stream are planned by the size.
+        // Read the last byte, or verify that an empty file has none, because the size determines the parts of a stream.
         let last = pread(&file, &mut [0], (stat.st_size - 1).max(0)).map_err(failed)?;
         if (last > 0) != (stat.st_size > 0) {
             return Err(refuse(Problem::new(Code::Io, self.shown(), SIZELESS)));
@@ -120,7 +120,7 @@ impl Source {
         matches!(self.base, Base::Local | Base::PrivilegedExport(_))
     }
 
-    /// The name that it arrives as; empty where its contents do.
+    /// The name under which it arrives; empty if its contents are sent.
     pub(super) fn arrives_as(&self) -> &[u8] {
         if beneath::names_directory(&self.path) { b"" } else { split(&self.path).1 }
     }
@@ -139,7 +139,7 @@ impl Source {
         self.refused(errno, "open it to read")
     }
 
-    /// A system call that failed while it tried to `action` the source.
+    /// The error of a system call that tried to `action` the source.
     pub(super) fn refused(&self, errno: Errno, action: &str) -> Problem {
         let mut problem = Problem::resolving(errno, action, self.shown());
         if errno == Errno::ENOENT && self.path.iter().any(|byte| b"*?[".contains(byte)) {
@@ -148,14 +148,14 @@ impl Source {
         problem
     }
 
-    /// What messages call it. A peer's path starts at an export, and is empty where it means that.
+    /// Its name in messages. A peer's path is relative to an export, and empty for the export itself.
     pub(crate) fn shown(&self) -> &[u8] {
         if self.path.is_empty() { b"the export" } else { &self.path }
     }
 }
 
-/// A shell finds no names at the peer, and hands the pattern over.
-const NO_PATTERN: &str = "; a source is no pattern: name its directory and what you want of it, as with \
+/// A shell cannot expand a pattern at the peer and passes it on unchanged.
+const NO_PATTERN: &str = "; a source cannot contain wildcards: name its directory and select files with filters, as in \
     --include '*.tar' --exclude '*' PEER:DIR/";
 
 #[cfg(test)]
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_export_that_is_wanted_as_one_file_has_a_name_in_the_answer() {
+    fn error_names_the_export_if_it_is_requested_as_a_file() {
         let export = tempfile::tempdir().unwrap();
         let directory = OwnedFd::from(std::fs::File::open(export.path()).unwrap());
         let source = Source { base: Base::Export(Arc::new(directory.into())), path: Vec::new() };
@@ -173,11 +173,11 @@ mod tests {
     }
 
     #[test]
-    fn a_file_without_a_size_becomes_no_empty_stream() {
+    fn file_with_a_false_size_is_not_streamed_as_empty() {
         let open = |path: &[u8]| Source { base: Base::Local, path: path.to_vec() }.open_file();
         let (code, text) = open(b"/proc/version").unwrap_err();
         assert_eq!(code, Code::Io);
-        assert!(text.starts_with("/proc/version: its size says nothing of its content"), "{text}");
+        assert!(text.starts_with("/proc/version: its reported size does not match its content"), "{text}");
         let directory = tempfile::tempdir().unwrap();
         for content in ["", "x"] {
             let path = directory.path().join("file");

@@ -1,4 +1,4 @@
-//! Named pipes, sockets and devices at the receiver: made as nodes, never opened.
+//! Creates named pipes, sockets and device nodes at the receiver. They are never opened.
 use super::directories::Directory;
 use super::failure::Problem;
 use super::metadata::{self, Policy};
@@ -8,7 +8,7 @@ use dwcp_abi::wire::{Code, Entry, EntryHeader, Extra, Node, NodeKind, extras};
 use nix::errno::Errno;
 use nix::sys::stat::{FileStat, SFlag, makedev, mknodat};
 
-/// What an entry's records say that it is.
+/// The node type and device number in an entry's records.
 pub(super) fn node(extra: &[u8]) -> Option<Node> {
     extras(extra).map_while(Result::ok).find_map(|extra| match extra {
         Extra::Node(node) => Some(node),
@@ -25,13 +25,16 @@ pub(super) fn node(extra: &[u8]) -> Option<Node> {
 /// Returns the node of an entry if the job may create it.
 pub(super) fn admit(options: &Options, entry: &Entry<'_>) -> Result<Node, Problem> {
     let Some(node) = node(entry.extra) else {
-        return Err(Problem::new(Code::Protocol, entry.name, "the sender does not say what it is"));
+        return Err(Problem::new(
+            Code::Protocol,
+            entry.name,
+            "the entry does not specify the type of the special file",
+        ));
     };
     let is_allowed = if is_device(node) { options.devices } else { options.specials };
     if is_allowed { Ok(node) } else { Err(Problem::new(Code::Forbidden, entry.name, NOT_MADE)) }
 }
 
-/// Whether it stands for a device.
 fn is_device(node: Node) -> bool {
     match node.kind {
         NodeKind::Fifo | NodeKind::Socket => false,
@@ -39,13 +42,13 @@ fn is_device(node: Node) -> bool {
     }
 }
 
-/// Whether it is what stands under a name.
+/// Whether an existing file has the node's type and device number.
 pub(super) fn is_there(stat: &FileStat, node: Node) -> bool {
     stat.st_mode & SFlag::S_IFMT.bits() == kind(node).bits()
         && (!is_device(node) || stat.st_rdev == number(node))
 }
 
-/// Makes it for this user alone, then gives it its metadata.
+/// Creates a node with mode 0600, then applies its metadata.
 pub(super) fn make(
     directory: &Directory,
     name: &[u8],
@@ -77,5 +80,5 @@ fn number(node: Node) -> u64 {
     if is_device(node) { makedev(node.major.into(), node.minor.into()) } else { 0 }
 }
 
-const NOT_MADE: &str = "special files of this kind are not made here: the job must ask for them (--specials, --devices), \
-    and for devices of a peer `privileged` must be set in `exports`";
+const NOT_MADE: &str = "special files of this kind are not created: the job needs --specials or --devices, and devices from a peer also \
+ need `privileged` in `exports`";

@@ -1,12 +1,12 @@
-//! Names that a file system takes for one, because they differ in the case of their letters alone: the second would
-//! replace the first without a word. Asked by the receiver for what goes to such file systems, and for nothing else.
+//! Detects names that differ only in case. On a case-insensitive file system the second would silently replace the
+//! first. The receiver uses this only for such file systems.
 use std::collections::HashMap;
 
 use super::failure::Problem;
 use super::name::Shown;
 use dwcp_abi::wire::Code;
 
-/// Paths that have come, by what they are for such a file system.
+/// The received paths, keyed by their case-folded form.
 #[derive(Debug, Default)]
 pub(super) struct Spellings {
     known: HashMap<Vec<u8>, Vec<u8>>,
@@ -14,10 +14,10 @@ pub(super) struct Spellings {
 }
 
 impl Spellings {
-    /// Takes a path in, perhaps again.
+    /// Records a path, which may be a duplicate.
     ///
     /// # Errors
-    /// Another one has come that is the same there. Both are named.
+    /// A different path with the same folded form was received. The message names both.
     pub(super) fn take(&mut self, path: &[u8]) -> Result<(), Problem> {
         let folded = path.split(|byte| *byte == b'/').map(fold).collect::<Vec<_>>().join(&b'/');
         match self.known.get(&folded) {
@@ -40,12 +40,12 @@ impl Spellings {
     }
 }
 
-/// One name as the file system compares it: of one that is no text it compares the bytes.
+/// Folds the case of one name. A name that is not UTF-8 is compared as bytes.
 fn fold(name: &[u8]) -> Vec<u8> {
     str::from_utf8(name).map_or_else(|_| name.to_vec(), |text| text.to_lowercase().into_bytes())
 }
 
-/// What comes after so much is not compared.
+/// The memory limit. Further paths are not recorded.
 const BYTES_MAX: usize = 64 << 20;
 
 #[cfg(test)]
@@ -61,7 +61,7 @@ mod tests {
         let text = spellings.take(b"src/makefile").unwrap_err().text;
         assert!(text.starts_with("src/makefile: ") && text.contains(" src/Makefile,"), "{text}");
         assert!(spellings.take("src/\u{e4}rger".as_bytes()).is_err());
-        assert!(spellings.take(b"src/makefile").is_err(), "also when it comes again");
+        assert!(spellings.take(b"src/makefile").is_err(), "a repeated name is refused again");
         for path in [&b"src/\xe4"[..], b"src/\xc4", b"SRC\xff/a"] {
             spellings.take(path).unwrap();
         }

@@ -1,6 +1,6 @@
-//! Records that are of use until a job ends: the first in memory, all beyond a bound in a file without a name. So a
-//! tree may have more directories and hard links than memory holds. The file is gone with its job: another attempt
-//! hears everything again.
+//! An append-only record store for the duration of a job. Records beyond a memory limit spill to an unnamed file, so a
+//! tree can have more directories and hard links than fit in memory. The file does not outlive the attempt; the next
+//! one receives all entries again.
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
@@ -11,45 +11,45 @@ use nix::sys::statvfs::fstatvfs;
 use crate::baselines::has_room;
 use crate::streams::{Spool, Streams};
 
-/// Each record has its length in front, and is whole in one of the two places.
+/// Length-prefixed records. Each is entirely in memory or entirely in the file.
 #[derive(Debug)]
 pub(super) struct Spill {
     memory: Vec<u8>,
     memory_max: usize,
-    /// Makes the file, where there is a state directory for it.
+    /// Creates the spill file. `None` if there is no state directory.
     streams: Option<Arc<Streams>>,
     file: Option<File>,
-    /// Bytes in both places.
+    /// The total bytes in memory and in the file.
     length: u64,
 }
 
 impl Spill {
-    /// Keeps so many bytes in memory, and has no other place yet.
+    /// Holds up to `memory_max` bytes in memory. Spilling is not enabled yet.
     pub(super) fn new(memory_max: usize) -> Self {
         Self { memory: Vec::new(), memory_max, streams: None, file: None, length: 0 }
     }
 
-    /// An empty one with the same bound, and the same place for the rest.
+    /// An empty store with the same limit and spill directory.
     pub(super) fn another(&self) -> Self {
         Self { streams: self.streams.clone(), ..Self::new(self.memory_max) }
     }
 
-    /// What finds no room in memory goes to a file from now on.
+    /// Enables spilling to a file in the state directory.
     pub(super) fn go_on_in(&mut self, streams: &Arc<Streams>) {
         self.streams = Some(Arc::clone(streams));
     }
 
-    /// Appends a record, which is these parts; where it begins, or none where there is no room for it.
+    /// Appends the concatenation of `parts` as one record. Returns its offset, or `None` if there is no space.
     pub(super) fn push(&mut self, parts: &[&[u8]]) -> Option<u64> {
         let length = parts.iter().map(|part| part.len()).sum::<usize>();
         let prefix = u32::try_from(length).ok()?.to_le_bytes();
         let start = self.length;
-        // Behind what is in the file nothing goes to memory: a place says where to look.
+        // Once the file exists, nothing more goes to memory, so that an offset determines where a record is.
         if self.file.is_none() && self.memory.len() + prefix.len() + length <= self.memory_max {
             self.memory.extend_from_slice(&prefix);
             parts.iter().for_each(|part| self.memory.extend_from_slice(part));
         } else if let Err(error) = self.write(&[&prefix[..], &parts.concat()[..]].concat()) {
-            tracing::debug!(%error, "no room for what waits for the end of a job");
+            tracing::debug!(%error, "cannot spill a record to disk");
             return None;
         }
         self.length += (prefix.len() + length) as u64;
@@ -67,34 +67,34 @@ impl Spill {
         let file = self.file.insert(file);
         let at = self.length - self.memory.len() as u64;
         let disk = fstatvfs(&*file)?;
-        // A peer decides how much there is to remember, and others keep what they need on the same disk.
+        // A peer controls the number of records, and the disk is shared with other state.
         if at + record.len() as u64 > FILE_BYTES_MAX || !has_room(&disk, 0) {
             return Err(io::ErrorKind::StorageFull.into());
         }
         file.write_all_at(record, at)
     }
 
-    /// Forgets all records, and gives the file's room back.
+    /// Removes all records and releases the file.
     pub(super) fn clear(&mut self) {
         self.memory.clear();
         (self.file, self.length) = (None, 0);
     }
 
-    /// Bytes of all records: where the next one will begin.
+    /// The total length, which is the offset of the next record.
     pub(super) fn length(&self) -> u64 {
         self.length
     }
 
-    /// The record that begins there, if it is in memory.
+    /// The record at this offset, if it is in memory.
     pub(super) fn in_memory(&self, start: u64) -> Option<&[u8]> {
         let (length, rest) = self.memory.get(usize::try_from(start).ok()?..)?.split_first_chunk()?;
         rest.get(..u32::from_le_bytes(*length) as usize)
     }
 
-    /// Reads the record that begins there; where the next one does.
+    /// Reads the record at `start`, and returns the offset of the next one.
     ///
     /// # Errors
-    /// When the file cannot be read.
+    /// The file cannot be read.
     pub(super) fn read(&self, start: u64, record: &mut Vec<u8>) -> io::Result<u64> {
         let mut length = [0; 4];
         if let Some(known) = self.in_memory(start) {
@@ -111,7 +111,7 @@ impl Spill {
     }
 }
 
-/// Bytes of one file.
+/// The size limit of a spill file.
 const FILE_BYTES_MAX: u64 = 1 << 30;
 
 #[cfg(test)]
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_finds_no_room_in_memory_comes_back_from_the_file() {
+    fn spilled_records_are_read_back_from_the_file() {
         let state = tempfile::tempdir().unwrap();
         let mut spill = Spill::new(20);
         assert_eq!([spill.push(&[b"one", b"!"]), spill.push(&[&[7; 100]])], [Some(0), None]);

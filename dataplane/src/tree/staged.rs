@@ -1,4 +1,4 @@
-//! Small files and links that are complete under temporary names: made durable together, then put in place.
+//! A batch of complete small files and links under temporary names. They are flushed together and then renamed.
 use super::backups::Existing;
 use super::directories::Directory;
 use super::durable::{concurrently, sync_and_close};
@@ -15,11 +15,11 @@ use std::sync::Arc;
 #[derive(Debug, Default)]
 pub(super) struct Staged {
     files: Vec<StagedFile>,
-    /// Path of each file and its last component at the destination, one after the other.
+    /// The path and the final name of each file, concatenated.
     names: Vec<u8>,
-    /// Times that the directory changed from one file to the next.
+    /// The number of times that the directory changed between consecutive files.
     directories: usize,
-    /// What is in the files.
+    /// The total size of the files.
     bytes: u64,
     /// Files that are still open because they need their own `fsync`.
     unsynced: usize,
@@ -176,18 +176,19 @@ impl Staged {
     }
 }
 
-/// Removes a temporary file. That it is gone already, or cannot be removed, changes nothing for anyone.
+/// Removes a temporary file. A failure is harmless and is only logged.
 pub(super) fn remove(directory: &Directory, temporary: &[u8]) {
     if let Err(errno) = unlinkat(directory, temporary, UnlinkatFlags::NoRemoveDir) {
-        tracing::debug!(%errno, "temporary file stays");
+        tracing::debug!(%errno, "cannot remove a temporary file");
     }
 }
 
-/// Measured on ext4: one syncfs for 5000 files of 400 bytes takes a fifteenth of the time of as many fdatasyncs, for
-/// 4 of 120 KB a third. It also waits for what others wrote, so a file or two go alone.
+/// Measured on ext4: for 5000 files of 400 bytes, one syncfs takes a fifteenth of the time of one fdatasync each; for 4
+/// files of 120 KB, a third. But syncfs also waits for other writers' data, so one or two files are synced
+/// individually.
 const FLUSHED_ONE_BY_ONE_MAX: usize = 2;
 const DIRECTORIES_MAX: usize = 128;
 const FILES_MAX: usize = 8192;
 const UNSYNCED_MAX: usize = 64;
-/// Bytes of files that wait for a flush.
+/// The limit on staged bytes that wait for a flush.
 pub const BYTES_PER_FLUSH_MAX: u64 = 16 << 20;

@@ -1,4 +1,4 @@
-//! Puts one file, link or object of a pack on disk, under a temporary name where it has to wait.
+//! Writes one file, link or object of a pack to disk, under a temporary name if it must wait for a flush.
 use super::assembly::{SPOOL_FULL, spool_has_room};
 use super::attributes::Attributes;
 use super::directories::Directory;
@@ -26,7 +26,7 @@ use nix::unistd::{Whence, ftruncate, linkat, lseek, symlinkat, write};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-/// What came of one entry.
+/// The result of processing one entry.
 pub(super) enum Done {
     Stored(u64),
     /// The existing file was kept.
@@ -34,18 +34,18 @@ pub(super) enum Done {
     /// The file was copied or linked from another name at the destination, so its content was not sent.
     Copied,
     Opened(OpenedObject),
-    /// It was offered, and is not here as it is there; with its former version, where the sender is to hear of that.
+    /// The offered file is missing or differs. Holds its old version if the sender should get a signature.
     Wanted(Option<SmallFile>),
-    /// The same, but it may be here under another name: the sender is to say first what is in it.
+    /// The offered file may exist under another name, so the sender must offer it again with its digest.
     Doubted,
-    /// Another pack has told the same.
+    /// Another pack has already delivered the entry.
     Again,
     Told(Failure),
 }
 
 /// The parts of a receiver that storing one file needs.
 pub(super) struct Store<'a> {
-    /// What paths of entries start from.
+    /// The directory that entry paths are relative to.
     pub(super) root: &'a Directory,
     pub(super) elsewhere: &'a mut Elsewhere,
     pub(super) names: &'a mut TemporaryNames,
@@ -117,7 +117,7 @@ impl Store<'_> {
         Ok(Done::Stored(entry.header.size))
     }
 
-    /// Finds out what there is in place of the content of a file that is not here as it is there.
+    /// Handles an offered file that is missing or differs: copies it from another name, or requests it.
     fn offered(&mut self, parent: Arc<Directory>, leaf: &[u8], entry: &Entry<'_>) -> Result<Done, Problem> {
         match self.look_elsewhere(&parent, leaf, entry) {
             Some(Found::Content(content)) => {
@@ -130,8 +130,9 @@ impl Store<'_> {
         }
     }
 
-    /// Looks for a file under other names: only where differences pay, too. With hard links it may be a further name of
-    /// another file, which is known at the end. What was doubted is looked at in any case.
+    /// Looks for a file under other names, but only if the job uses deltas. With hard links it may be a name of another
+    /// file, which is known only at the end, so there is no search. A repeated offer is checked even if the budget is
+    /// used up.
     fn look_elsewhere(&mut self, parent: &Directory, leaf: &[u8], entry: &Entry<'_>) -> Option<Found> {
         let is_searched = self.options.takes_patches()
             && !self.options.hard_links
@@ -147,26 +148,26 @@ impl Store<'_> {
         }
     }
 
-    /// What the sender is to hear of, so that it can send differences. What has changed since the job began may go on
-    /// doing so, as a log does: at a later attempt it comes whole.
+    /// The old version to send a signature of. A file that has changed since the job began may keep changing, as a log
+    /// does, so later attempts request it whole.
     fn former(&self, parent: &Directory, leaf: &[u8], entry: &Entry<'_>) -> Option<SmallFile> {
         if !self.options.takes_patches() || entry.header.size < PATCHED_BYTES_MIN as u64 {
             return None;
         }
         let since = self.options.placed_since;
         SmallFile::open(parent, leaf)
-            .filter(|former| former.size >= PATCHED_BYTES_MIN)
-            .filter(|former| since.is_none_or(|since| !former.has_changed_since(since)))
+            .filter(|old| old.size >= PATCHED_BYTES_MIN)
+            .filter(|old| since.is_none_or(|since| !old.has_changed_since(since)))
     }
 
-    /// Makes a file of what is here. Where that is not any more what the sender was told of, only another attempt can
-    /// bring the file.
+    /// Applies a delta to the existing file. If that file has changed since its signature was sent, the job must be
+    /// retried.
     fn patched(&mut self, parent: Arc<Directory>, leaf: &[u8], entry: &Entry<'_>) -> Result<Done, Problem> {
         if !self.options.takes_patches() {
-            return Err(Problem::new(Code::Protocol, entry.name, "differences that nobody asked for"));
+            return Err(Problem::new(Code::Protocol, entry.name, "unexpected delta entry"));
         }
-        let former = SmallFile::open(&*parent, leaf).and_then(|former| former.read()).unwrap_or_default();
-        let made = apply_patch(entry.content, &former);
+        let old = SmallFile::open(&*parent, leaf).and_then(|old| old.read()).unwrap_or_default();
+        let made = apply_patch(entry.content, &old);
         let made = made.map_err(|error| Problem::new(Code::Protocol, entry.name, &error.to_string()))?;
         let Some(content) = made else {
             return Err(Problem { stops_job: true, ..Problem::new(Code::Again, entry.name, CHANGED) });
@@ -176,7 +177,7 @@ impl Store<'_> {
         self.inline(parent, leaf, &whole)
     }
 
-    /// Makes the file without a name, so that nothing of it can stay behind, and names it when it is complete.
+    /// Creates the file with `O_TMPFILE`, so that a crash leaves nothing behind, and links it when it is complete.
     fn nameless(
         &mut self,
         parent: &Directory,
@@ -200,7 +201,7 @@ impl Store<'_> {
             if errno != Errno::EEXIST {
                 return Err(errno);
             }
-            // Left by a run that was killed.
+            // A killed run has left this name.
             remove(parent, temporary);
             name(temporary)?;
         }
@@ -230,7 +231,7 @@ impl Store<'_> {
         let number = self.names.take_number();
         let mut space = NameSpace::new();
         let temporary = self.names.inline(number, &mut space);
-        let failed = |errno| Problem::storage(errno, "make the link", entry.name, parent.volume);
+        let failed = |errno| Problem::storage(errno, "create the link", entry.name, parent.volume);
         let make = || symlinkat(entry.content, &*parent, temporary);
         match make() {
             Err(Errno::EEXIST) => {
@@ -262,7 +263,7 @@ impl Store<'_> {
         let made = special::make(&parent, temporary, node, (self.policy, &entry.header));
         let unset = made.map_err(|errno| {
             remove(&parent, temporary);
-            Problem::storage(errno, "make the special file", entry.name, parent.volume)
+            Problem::storage(errno, "create the special file", entry.name, parent.volume)
         })?;
         let written = Written { directory: parent, number, bytes: 0, path: entry.name, leaf, file: None };
         Ok(self.stage_node(written, unset))
@@ -300,33 +301,32 @@ impl Store<'_> {
             wants_baseline: self.options.baselines,
         };
         let created = self.objects.create(self.names, announced);
-        let opening =
-            created.map_err(|errno| Problem::storage(errno, "make room for it", entry.name, volume))?;
-        if let Opening::Write(partly) = &opening {
-            let held: u64 = partly.held.iter().map(|(start, end)| end - start).sum();
-            // A write that finds no room ends the attempt for all, also for those that go to another disk.
-            let asked_min = if volume.is_root() { ASKED_BYTES_MIN } else { 1 };
-            let needs = (size, held, asked_min);
+        let opening = created.map_err(|errno| Problem::storage(errno, "create it", entry.name, volume))?;
+        if let Opening::Write(open_partial) = &opening {
+            let held: u64 = open_partial.held.iter().map(|(start, end)| end - start).sum();
+            // A write that runs out of space ends the whole attempt, so files for another disk are checked at any size.
+            let checked_min = if volume.is_root() { ASKED_BYTES_MIN } else { 1 };
+            let needs = (size, held, checked_min);
             let lack = if is_spooled {
                 let missing = room::needed(size, entry.extra).unwrap_or(size).saturating_sub(held);
-                (!spool_has_room(&partly.file, missing)).then(|| SPOOL_FULL.to_owned())
+                (!spool_has_room(&open_partial.file, missing)).then(|| SPOOL_FULL.to_owned())
             } else {
-                self.objects.room.lacking(&partly.file, needs, entry.extra)
+                self.objects.room.lacking(&open_partial.file, needs, entry.extra)
             };
             if let Some(lack) = lack {
                 if let Some(open) = self.objects.take(object) {
                     open.leave(self.names);
                 }
                 let problem = Problem::new(Code::NoSpace, entry.name, &lack);
-                // What has begun comes before what has not, which would take the room that is made for it. What goes to
-                // another disk takes none there.
+                // A resumed file stops the job, or new files would use up the space that is freed for it. A file on
+                // another disk does not compete with them.
                 return Err(Problem { stops_job: held > 0 && volume.is_root(), ..problem });
             }
         }
         opened(opening)
     }
 
-    /// Whether what is there shall stay.
+    /// Keeps the existing file if it matches the entry, and updates its metadata. Returns whether it was kept.
     fn is_there(&mut self, parent: &Directory, leaf: &[u8], entry: &Entry<'_>) -> bool {
         let Some(same) = is_there(self.options, self.shared_inodes, parent, leaf, entry) else {
             return false;
@@ -335,7 +335,7 @@ impl Store<'_> {
             return false;
         }
         if same.is_young() {
-            // Whoever has put it there may have been killed before its name was on the disk.
+            // The process that renamed it may have been killed before the rename was durable.
             self.volumes.mark(parent);
         }
         let unset = same.finish((self.policy, self.attributes), (parent, leaf), entry);
@@ -343,20 +343,20 @@ impl Store<'_> {
     }
 }
 
-/// Least bytes of a file and of its former version. A block is a good part of smaller ones, and the sums of a few bytes
-/// would tell what they are.
+/// The minimum size of a file and its old version for a delta. In smaller files one block is a large share, and the
+/// checksums of a few bytes would reveal them.
 const PATCHED_BYTES_MIN: usize = 2048;
-const CHANGED: &str = "changed here while its next version was on its way: the job is tried again";
+const CHANGED: &str = "changed at the destination while its delta was in transit: the job is retried";
 
-/// How far a file that was made without a name has come.
+/// The name that a file created with `O_TMPFILE` has received.
 enum Named {
     Finally,
-    /// The final name is taken: a rename has to replace it.
+    /// The final name exists, so a rename must replace it.
     Temporarily,
     NotAtAll,
 }
 
-/// Writes a sparse file, which is new, but for its pages of zeros.
+/// Writes a new sparse file, skipping its pages of zeros.
 fn write_data(file: &OwnedFd, content: &[u8]) -> Result<(), Errno> {
     ftruncate(file, content.len() as i64)?;
     let (mut from, mut to) = next_data(content, 0);

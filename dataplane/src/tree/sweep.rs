@@ -1,9 +1,8 @@
-//! Deletes what the source does not have, inside the directories that a job has sent; or says what it would delete.
+//! Deletes entries that the source does not have from the directories that a job has sent, or lists them in a dry run.
 //!
-//! Everything is reached from a directory that is open already, one component at a time and without following links, so
-//! that nothing outside of it can go. Files that other jobs have not completed yet, as long as somebody may come back for
-//! them, names that the job leaves out, and whatever lies on another file system stay, and with them the directories that
-//! hold them.
+//! Every entry is reached from an open directory, one component at a time and without following symlinks, so nothing
+//! outside it can be deleted. Unexpired temporary files of other jobs, excluded names and other file systems are kept,
+//! along with the directories that contain them.
 use super::backups::{Backups, Existing};
 use super::beneath::{Links, open_directory};
 use super::changes::Changes;
@@ -23,27 +22,27 @@ use nix::sys::stat::{FchmodatFlags, FileStat, Mode, SFlag, fchmodat, fstat, fsta
 use nix::unistd::{AccessFlags, UnlinkatFlags, faccessat, unlinkat};
 use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
 
-/// Whether names go, or are only named.
+/// Whether entries are deleted or only counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sweeping {
     Delete,
-    /// The look before a deletion that must not stop half way: what cannot go is a failure. It gives itself the rights
-    /// that the deletion needs.
+    /// A check before a deletion that must not stop halfway. An entry that cannot be deleted is a failure. The check
+    /// adds the permissions that the deletion needs.
     Look,
-    /// Nothing is touched. What cannot be seen for that would go.
+    /// Changes nothing. An entry that cannot be inspected without changing permissions counts as deleted.
     Rehearse,
 }
 
-/// What a sweep needs of a receiver.
+/// The parts of a receiver that deletion needs.
 pub(super) struct Sweep<'a> {
     pub(super) sent: &'a Sent,
     pub(super) filters: &'a Filters,
-    /// Those of the job, of which whatever a former attempt has left may go.
+    /// The job's temporary names. Files of earlier attempts with these names may be removed.
     pub(super) names: &'a TemporaryNames,
-    /// Says what other jobs have left for good.
+    /// Decides which temporary files of other jobs have expired.
     pub(super) leftovers: &'a Leftovers,
     pub(super) sweeping: Sweeping,
-    /// Nothing goes but what was left, and directories that have nothing else in them.
+    /// Remove only orphaned temporary files, and directories that contain nothing else.
     pub(super) only_empty: bool,
     /// A backstop for entries that appeared after the count, or that the count could not see.
     pub(super) max_delete: Option<u64>,
@@ -53,28 +52,29 @@ pub(super) struct Sweep<'a> {
 }
 
 impl Sweep<'_> {
-    /// Sweeps one directory that was sent; `path` is its name below the destination, empty for the destination itself.
+    /// Processes one directory that was sent. `path` is its path below the destination, empty for the destination
+    /// itself.
     pub(super) fn directory(&mut self, directory: &Directory, path: &[u8]) {
         if self.backups.protects(path) {
             return;
         }
         let swept = fstat(directory).and_then(|stat| {
             if self.sweeping == Sweeping::Delete && !path.is_empty() && stat.st_mode & 0o700 != 0o700 {
-                // It gets its final mode after this.
+                // The directory gets its final mode afterwards.
                 open_up(directory)?;
             }
             let mut path = path.to_vec();
             self.inside(directory, stat.st_dev, &mut path, 0)
         });
-        // What was left where nobody may look harms nobody.
+        // Orphans in a directory that cannot be listed are harmless.
         if let Err(errno) = swept
             && !self.only_empty
         {
-            self.fail(Problem::system(errno, "look for what the source does not have", shown(path)), path);
+            self.fail(Problem::system(errno, "search it for entries to delete", shown(path)), path);
         }
     }
 
-    /// Removes what was left in a directory, and the names that were not sent; whether it is empty then.
+    /// Removes a directory's orphaned files and the names that were not sent. Returns whether it is then empty.
     fn inside(
         &mut self,
         directory: impl AsFd,
@@ -94,7 +94,7 @@ impl Sweep<'_> {
         let (mut is_empty, length) = (true, path.len());
         let mut names = listing.iter();
         loop {
-            // Read ahead of what is removed: a file system may lose its place in a directory that shrinks.
+            // Read a batch before removing it, because a file system may lose its position in a directory that shrinks.
             let batch: Vec<Vec<u8>> = names
                 .by_ref()
                 .take(BATCH)
@@ -109,12 +109,12 @@ impl Sweep<'_> {
                 }
                 path.extend_from_slice(name);
                 let is_temporary = is_temporary(name);
-                let is_left = self.names.may_be_left(name)
+                let is_orphan = self.names.may_be_left(name)
                     || is_temporary && self.leftovers.is_abandoned(&directory, name);
-                is_empty &= if is_left {
+                is_empty &= if is_orphan {
                     self.unlink(&directory, name, path, UnlinkatFlags::NoRemoveDir).is_ok()
                 } else {
-                    // A file system that folds case may drop the dots at the end of a name, too.
+                    // A case-insensitive file system may also drop trailing dots from names.
                     let with_dots = |dots| [&path[..], &b"........"[..dots]].concat();
                     let is_shortened =
                         || folds_case(&directory) && (1..=8).any(|dots| self.sent.contains(&with_dots(dots)));
@@ -126,7 +126,7 @@ impl Sweep<'_> {
         }
     }
 
-    /// Removes a name and all inside of it; whether it is gone.
+    /// Removes an entry recursively. Returns whether it is gone.
     fn remove(
         &mut self,
         parent: impl AsFd,
@@ -137,15 +137,15 @@ impl Sweep<'_> {
     ) -> bool {
         let stat = match fstatat(&parent, name, AtFlags::AT_SYMLINK_NOFOLLOW) {
             Ok(stat) => stat,
-            // Somebody else was first.
+            // Another process has already removed it.
             Err(Errno::ENOENT) => return true,
-            // A rehearsal gives itself no rights to a directory. The job does, and deletes what is in it.
+            // A dry run does not add directory permissions. A real run does, and deletes the entries.
             Err(Errno::EACCES) if self.sweeping == Sweeping::Rehearse => {
-                let goes = !self.filters.exclude(path, || false);
-                if goes {
+                let is_deleted = !self.filters.exclude(path, || false);
+                if is_deleted {
                     self.changes.note(Change::Deleted, path, 0);
                 }
-                return goes;
+                return is_deleted;
             }
             Err(errno) => {
                 self.fail(Problem::system(errno, "delete it", path), path);
@@ -158,7 +158,7 @@ impl Sweep<'_> {
         }
         let removed = match is_directory {
             true => self.remove_directory(&parent, name, &stat, device, path, depth),
-            false if is_another_spelling(&parent, name, &stat) => Err(Problem::new(Code::Io, path, FOLDED)),
+            false if has_case_alias(&parent, name, &stat) => Err(Problem::new(Code::Io, path, FOLDED)),
             false => self
                 .before_delete(Existing { directory: parent.as_fd(), leaf: name, path }, &stat)
                 .and_then(|()| self.unlink(&parent, name, path, UnlinkatFlags::NoRemoveDir))
@@ -194,8 +194,8 @@ impl Sweep<'_> {
         self.backups.before_delete(old, stat)
     }
 
-    /// Removes a directory and all inside of it that does not have to stay; whether it is gone. `device` is the file system
-    /// of its parent.
+    /// Removes a directory and everything in it that is not protected. Returns whether it is gone. `device` is the file
+    /// system of its parent.
     pub(super) fn remove_directory(
         &mut self,
         parent: impl AsFd,
@@ -217,7 +217,7 @@ impl Sweep<'_> {
                 ),
             ));
         }
-        if is_another_spelling(&parent, name, stat) {
+        if has_case_alias(&parent, name, stat) {
             return Err(Problem::new(Code::Io, path, FOLDED));
         }
         let failed = |errno, path: &[u8]| Problem::system(errno, "delete it", path);
@@ -226,7 +226,8 @@ impl Sweep<'_> {
         }
         self.before_delete(Existing { directory: parent.as_fd(), leaf: name, path }, stat)?;
         if self.sweeping == Sweeping::Delete {
-            // What is mounted may lie on the same file system (bind mounts): rmdir(2) looks for that first.
+            // A bind mount can have the same device as its parent. rmdir(2) reports it with EBUSY before it checks for
+            // entries.
             match unlinkat(&parent, name, UnlinkatFlags::RemoveDir) {
                 Ok(()) => return Ok(true),
                 Err(Errno::EBUSY) => return Err(Problem::new(Code::Io, path, MOUNTED)),
@@ -234,7 +235,8 @@ impl Sweep<'_> {
             }
         }
         let directory = match self.open(&parent, name, stat) {
-            // It has something in it, or could be removed; and what a rehearsal may not look into would go.
+            // It is not empty, or rmdir would have succeeded. A dry run assumes that an unreadable directory is
+            // deleted.
             Err(Errno::EACCES) if self.only_empty => return Ok(false),
             Err(Errno::EACCES) if self.sweeping == Sweeping::Rehearse => return Ok(true),
             opened => opened.map_err(|errno| failed(errno, path))?,
@@ -246,13 +248,13 @@ impl Sweep<'_> {
         self.unlink(parent, name, path, UnlinkatFlags::RemoveDir).map(|()| true)
     }
 
-    /// Opens a directory that is to be emptied. Its owner may need more rights for that than it gives.
+    /// Opens a directory that is to be emptied, first giving its owner full permissions if necessary.
     fn open(&self, parent: impl AsFd, name: &[u8], stat: &FileStat) -> Result<OwnedFd, Errno> {
         if self.sweeping != Sweeping::Rehearse && !self.only_empty && stat.st_mode & 0o700 != 0o700 {
             let wanted = mode(stat.st_mode & 0o7777 | 0o700);
             if let Err(errno) = fchmodat(&parent, name, wanted, FchmodatFlags::NoFollowSymlink) {
-                // Somebody else's may be open to this user all the same.
-                tracing::debug!(%errno, "a directory keeps its mode");
+                // Another user's directory may still be accessible.
+                tracing::debug!(%errno, "cannot add permissions to a directory");
             }
         }
         open_directory(parent, name, Links::Refuse)
@@ -276,7 +278,7 @@ impl Sweep<'_> {
     }
 
     fn fail(&mut self, problem: Problem, path: &[u8]) {
-        // It may be anybody's name.
+        // The name may belong to another peer's file.
         let problem = match self.changes.hides_names {
             true => Problem::new(problem.code, b"destination", UNNAMED),
             false => problem,
@@ -285,7 +287,7 @@ impl Sweep<'_> {
     }
 }
 
-/// Removes a name, without following it. That somebody else was first is as good.
+/// Removes a name without following it. A name that is already gone counts as success.
 pub(super) fn unlink(parent: impl AsFd, name: &[u8], flags: UnlinkatFlags) -> Result<(), Errno> {
     match unlinkat(&parent, name, flags) {
         Err(Errno::EACCES) => open_up(&parent).and_then(|()| unlinkat(&parent, name, flags)),
@@ -294,32 +296,32 @@ pub(super) fn unlink(parent: impl AsFd, name: &[u8], flags: UnlinkatFlags) -> Re
     }
 }
 
-/// Whether the same file is found under the name with the case of its letters turned round, and is no second link: then
-/// the file system does not tell them apart, and the name may be one that was sent in another spelling.
-fn is_another_spelling(parent: impl AsFd, name: &[u8], stat: &FileStat) -> bool {
+/// Whether the name with its case inverted refers to the same file. The file system is then assumed to be
+/// case-insensitive, so the name may have been sent in another spelling.
+fn has_case_alias(parent: impl AsFd, name: &[u8], stat: &FileStat) -> bool {
     if !name.is_ascii() && folds_case(&parent) {
-        // Which other letters it takes for the same is its own affair.
+        // Case folding of non-ASCII letters varies between file systems.
         return true;
     }
-    let turned: Vec<u8> =
+    let inverted: Vec<u8> =
         (name.iter())
             .map(|byte| {
                 if byte.is_ascii_uppercase() { byte.to_ascii_lowercase() } else { byte.to_ascii_uppercase() }
             })
             .collect();
-    turned != name
-        && fstatat(parent, &turned[..], AtFlags::AT_SYMLINK_NOFOLLOW)
+    inverted != name
+        && fstatat(parent, &inverted[..], AtFlags::AT_SYMLINK_NOFOLLOW)
             .is_ok_and(|other| (other.st_dev, other.st_ino) == (stat.st_dev, stat.st_ino))
 }
 
-/// How a directory is called in an error about it.
+/// The name of a directory in error messages.
 fn shown(path: &[u8]) -> &[u8] {
     if path.is_empty() { b"destination" } else { path }
 }
 
-const FOLDED: &str = "this file system does not tell capital letters from small ones: what may have been sent in another \
-    spelling is not deleted";
+const FOLDED: &str =
+    "not deleted: this file system is case-insensitive, and the name may have been sent in another spelling";
 const MOUNTED: &str = "another file system is mounted here: it is not deleted";
-const UNNAMED: &str = "something that the source does not have cannot be deleted; its node may say what";
-/// Names that are read before any of them is removed.
+const UNNAMED: &str = "an entry that the source does not have cannot be deleted; its name is hidden because the export is write-only";
+/// The number of names that are read before any of them is removed.
 const BATCH: usize = 1024;

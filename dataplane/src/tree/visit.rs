@@ -1,4 +1,4 @@
-//! How the scanner takes one item of its walk into a pack.
+//! Adds one item of the scanner's walk to a pack.
 use super::consistency::{Timestamps, compare};
 use super::digest::Proof;
 use super::extents::allocated;
@@ -22,11 +22,11 @@ use nix::sys::stat::{FileStat, fstat, fstatat, major, minor};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 
-/// What came of an item.
+/// The result of visiting an item.
 pub(super) enum Visited {
     Packed(u64),
     Object(FoundObject),
-    /// The directory, its state, and the records for its closing entry.
+    /// The directory, its status, and the records for its closing entry.
     Directory(OwnedFd, FileStat, ExtraList),
     NoRoom,
 }
@@ -93,7 +93,7 @@ impl Scanner {
         mut stat: FileStat,
         pack: &mut PackWriter<'_>,
     ) -> Result<Visited, Problem> {
-        // A file that was offered is known by this name already.
+        // An offered file has already been recorded under this name.
         let has_names =
             stat.st_nlink > 1 && self.tree.has(TreeOptions::HARD_LINKS) && !self.walk.was_offered();
         if has_names && let Some(visited) = self.visit_other_name(&stat, pack) {
@@ -112,10 +112,10 @@ impl Scanner {
         Ok(visited)
     }
 
-    /// Sends a further name of a file that was sent.
+    /// Packs a later name of an already sent file as a hard link.
     fn visit_other_name(&mut self, stat: &FileStat, pack: &mut PackWriter<'_>) -> Option<Visited> {
         let (mtime_s, first) = self.seen.first_name(stat)?;
-        // It was written to, or is another file that has this inode by now: that is sent as what it is.
+        // The inode may have been reused by another file, which must be sent separately.
         if mtime_s != stat.st_mtime && !self.walk.leads_to(&first, stat) {
             return None;
         }
@@ -146,13 +146,13 @@ impl Scanner {
                 return Ok(visited);
             }
         }
-        let told = extra.len();
-        tell_holes(&file, stat, &mut extra);
-        let place = (self.walk.path.as_slice(), extra.as_bytes(), self.walk.sole_flag());
+        let base_length = extra.len();
+        push_allocated(&file, stat, &mut extra);
+        let named = (self.walk.path.as_slice(), extra.as_bytes(), self.walk.sole_flag());
         let settle = || self.settle();
         let limit = self.limits.inline_bytes_max;
         let former = self.offering.former.as_ref();
-        match found::read_whole(pack, &file, stat, (place, former), (limit, &settle))
+        match found::read_whole(pack, &file, stat, (named, former), (limit, &settle))
             .map_err(|errno| self.walk.problem(errno))?
         {
             Read::Packed(bytes) => Ok(Visited::Packed(bytes)),
@@ -160,14 +160,14 @@ impl Scanner {
             Read::Changed => Err(self.changed()),
             Read::Unsized => Err(Problem::new(Code::Io, &self.walk.path, SIZELESS)),
             Read::Large => {
-                extra.truncate(told);
+                extra.truncate(base_length);
                 self.announce(file, stat, extra, pack)
             }
         }
     }
 
-    /// Tells of a small file that the receiver may have. None of one that changes while it is read, or cannot be: it is
-    /// for whoever sends it to try again.
+    /// Offers a small file that the receiver may have. Returns `None` if its digest is needed and the file changes or
+    /// cannot be read; the caller then tries to send it.
     fn offer(
         &mut self,
         (file, stat): (&OwnedFd, &FileStat),
@@ -180,10 +180,10 @@ impl Scanner {
                 return Some(Visited::NoRoom);
             }
             let digest = self.digest(file, stat).ok()?;
-            // Where other records leave no room for it, the receiver wants the file.
+            // If the digest does not fit next to the other records, the receiver requests the file.
             extra.push(&Extra::Digest(ContentDigest { digest }));
         }
-        tell_holes(file, stat, extra);
+        push_allocated(file, stat, extra);
         let object = self.offering.question();
         let header = EntryHeader { size, object, ..header(EntryKind::Offered, stat) };
         if pack.append_with(header, (&self.walk.path, extra.as_bytes()), &[]).is_err() {
@@ -194,13 +194,13 @@ impl Scanner {
         Some(Visited::Packed(0))
     }
 
-    /// Whether the current item fits with all that can be told of its content. No file is read for nothing.
+    /// Whether the current item fits with the largest possible content records. Checking first avoids a wasted read.
     fn has_room(&self, extra: &ExtraList, pack: &mut PackWriter<'_>) -> bool {
         let room = [extra.as_bytes(), &[0; RECORDS_ROOM]].concat();
         pack.content_room(&self.walk.path, &room).is_some()
     }
 
-    /// Tells of a file whose bytes come by other means, or not at all.
+    /// Announces a file whose content is sent separately, or not at all in a dry run.
     fn announce(
         &mut self,
         file: OwnedFd,
@@ -213,7 +213,7 @@ impl Scanner {
         }
         if self.tree.has(TreeOptions::CHECKSUM) {
             let digest = self.digest(&file, stat)?;
-            // Where other records leave no room for it, the file is sent.
+            // If the digest does not fit next to the other records, the file is sent.
             extra.push(&Extra::Digest(ContentDigest { digest }));
         }
         let (size, object) = (u64::try_from(stat.st_size).unwrap_or(0), self.objects + 1);
@@ -222,7 +222,7 @@ impl Scanner {
         for content in like {
             extra.push(&Extra::Like(content));
         }
-        tell_holes(&file, stat, &mut extra);
+        push_allocated(&file, stat, &mut extra);
         for part in &parts {
             extra.push(&Extra::Part(part.content));
         }
@@ -292,8 +292,8 @@ impl Scanner {
         Ok(Visited::Directory(directory, stat, extra))
     }
 
-    /// Tells all about the first folder whose contents are sent. It has no closing entry: the destination may have been
-    /// there, and then keeps what it has.
+    /// Packs the entry and records of the first directory whose contents are sent. It has no closing entry, because an
+    /// existing destination may keep its own metadata.
     fn visit_folder(&mut self, directory: OwnedFd, stat: FileStat, pack: &mut PackWriter<'_>) -> Visited {
         if self.folder.is_none() {
             let extra = self.extra(&directory, &stat);
@@ -306,8 +306,8 @@ impl Scanner {
         Visited::Directory(directory, stat, ExtraList::default())
     }
 
-    /// Whether the operator named a block device, or a link to one: that is to have what is on it, whatever becomes of
-    /// those inside trees.
+    /// Whether the operator named a block device or a symlink to one. Its content is then sent, whatever the job does
+    /// with devices inside trees.
     fn is_device_to_read(&self) -> bool {
         let kind = || {
             fstatat(self.walk.parent(), self.walk.leaf(), AtFlags::empty()).ok().as_ref().and_then(kind_of)
@@ -315,10 +315,10 @@ impl Scanner {
         self.walk.is_named() && kind() == Some(Type::BlockDevice)
     }
 
-    /// What is on a block device becomes a file.
+    /// Sends the content of a block device as a regular file.
     fn visit_device(&mut self, pack: &mut PackWriter<'_>) -> Result<Visited, Problem> {
         if self.tree.has(TreeOptions::SKIP_UNCHANGED) && !self.tree.has(TreeOptions::CHECKSUM) {
-            let text = "nobody can tell by its time whether a device has changed: use --checksum in place of \
+            let text = "the modification time of a device does not show whether its content has changed: use --checksum instead of \
                 --skip-unchanged";
             return Err(Problem::new(Code::Io, &self.walk.path, text));
         }
@@ -334,7 +334,7 @@ impl Scanner {
         self.announce(file, &stat, ExtraList::default(), pack)
     }
 
-    /// A pipe, a socket or a device, which is made at the receiver and never opened here.
+    /// Packs a pipe, socket or device node without opening it.
     fn visit_special(&mut self, pack: &mut PackWriter<'_>) -> Result<Visited, Problem> {
         let stat = self.walk.stat()?;
         let kind = match kind_of(&stat) {
@@ -364,29 +364,28 @@ impl Scanner {
         }
     }
 
-    /// What an entry tells beside its header.
+    /// Builds an entry's optional records: owner names and extended attributes.
     fn extra(&mut self, file: &OwnedFd, stat: &FileStat) -> ExtraList {
         let mut extra = ExtraList::default();
         self.owners.push(stat, self.tree, &mut extra);
         let read = self.attributes.read(file, &self.walk.path, &mut extra);
-        // The file itself is sent all the same.
+        // The file itself is still sent.
         self.complaint = read.err().filter(|_| !self.walk.was_offered());
         extra
     }
 
     fn special(&self) -> Problem {
-        let text = "not a regular file, directory or symbolic link; it is left out, unless --specials and --devices \
-            ask for it";
+        let text = "not a regular file, directory or symbolic link; it is left out unless --specials or --devices is given";
         Problem { left_out: true, ..Problem::new(Code::Io, &self.walk.path, text) }
     }
 }
 
-/// Tells what a file takes that has holes: it is to take no more where it arrives.
-fn tell_holes(file: &OwnedFd, stat: &FileStat, extra: &mut ExtraList) {
+/// Records the allocated size of a file with holes, so that it stays as sparse at the destination.
+fn push_allocated(file: &OwnedFd, stat: &FileStat, extra: &mut ExtraList) {
     if let Some(bytes) = allocated(file, stat) {
         extra.push(&Extra::Allocated(bytes));
     }
 }
 
-/// A record with a digest, those with names of content, and one with a number.
+/// Space for a digest record, the content ID records and an allocated-size record.
 const RECORDS_ROOM: usize = 1 + 32 + (LIKE_MAX + PARTS_MAX) * (1 + CONTENT_ID_BYTES) + 1 + 8;

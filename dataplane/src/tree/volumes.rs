@@ -55,9 +55,9 @@ struct Volume {
     durability: Durability,
     /// The next flush must call `syncfs`.
     dirty: bool,
-    /// Whether a file without a name can be made here and be named later.
+    /// Whether files are created with `O_TMPFILE` and linked afterwards.
     nameless: bool,
-    /// Whether names that differ in the case of their letters alone are one here.
+    /// Whether the file system is case-insensitive.
     folds: bool,
     /// A directory on this file system, for `syncfs`.
     directory: OwnedFd,
@@ -131,7 +131,7 @@ impl Volumes {
         self.known.get(usize::from(index.0))
     }
 
-    /// Whether files on it survive a power cut at all: tmpfs needs no flushing.
+    /// Whether the file system survives a power loss. tmpfs does not, and needs no flushing.
     pub(super) fn keeps(&self, index: VolumeIndex) -> bool {
         self.get(index).is_none_or(|volume| volume.durability != Durability::Volatile)
     }
@@ -145,36 +145,36 @@ impl Volumes {
         })
     }
 
-    /// Whether names that differ in the case of their letters alone are one there.
+    /// Whether the file system is case-insensitive.
     pub(super) fn folds(&self, index: VolumeIndex) -> bool {
         self.get(index).is_some_and(|volume| volume.folds)
     }
 
-    /// As if it were another file system, which tests cannot have.
+    /// Treats all file systems as case-insensitive, because tests cannot mount one.
     #[cfg(test)]
     pub(super) fn fold_all(&mut self) {
         self.known.iter_mut().for_each(|volume| volume.folds = true);
     }
 
-    /// As if none were in memory, as those of tests may be.
+    /// Treats all file systems as persistent, because tests may run on tmpfs.
     #[cfg(test)]
     pub(super) fn keep_all(&mut self) {
         self.known.iter_mut().for_each(|volume| volume.durability = Durability::Syncfs);
     }
 
-    /// Whether all is durable that was put there.
+    /// Whether all changes have been flushed.
     #[cfg(test)]
     pub(super) fn is_flushed(&self) -> bool {
         self.dirty_directories.is_empty() && self.known.iter().all(|volume| !volume.dirty)
     }
 
-    /// Whether it pays to make files without a name and to name them when they are complete: a tenth cheaper than
-    /// a rename on tmpfs, but no help where files are flushed in batches, which would have to stay open.
+    /// Whether to create files with `O_TMPFILE` and link them when they are complete. On tmpfs that is 10% cheaper than
+    /// a rename. It does not help if files are flushed in batches, because they would have to stay open.
     pub(super) fn takes_nameless(&self, index: VolumeIndex) -> bool {
         self.get(index).is_some_and(|volume| volume.nameless)
     }
 
-    /// Files without a name do not work there: an old kernel, or a missing right.
+    /// Stops using `O_TMPFILE` on a file system, for example because the kernel is too old or a capability is missing.
     pub(super) fn refuse_nameless(&mut self, index: VolumeIndex) {
         if let Some(volume) = self.known.get_mut(usize::from(index.0)) {
             volume.nameless = false;

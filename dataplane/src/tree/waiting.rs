@@ -1,5 +1,5 @@
-//! Complete files, links and special files whose names full directories have. They keep temporary names until the job
-//! ends, so that nothing of those directories goes before everything else has arrived.
+//! Complete files, links and special files whose names are taken by non-empty directories. They keep temporary names
+//! until the job ends, so that nothing in those directories is deleted before everything else has arrived.
 use super::directories::{Directories, Directory, Making};
 use super::failure::Problem;
 use super::name::{NameSpace, TemporaryNames, split};
@@ -9,18 +9,18 @@ use nix::fcntl::renameat;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// What one job has of them.
+/// The deferred renames of one job.
 #[derive(Debug, Default)]
 pub(super) struct Waiting {
-    /// Paths below the destination, and the temporary names beside those.
+    /// Maps each path below the destination to its temporary name in the same directory.
     files: BTreeMap<Vec<u8>, Vec<u8>>,
     bytes: usize,
-    /// So many got another temporary name for this.
+    /// The number of files that were given a new temporary name while they wait.
     renamed: u64,
 }
 
 impl Waiting {
-    /// Takes one in. A former one of the same path goes.
+    /// Defers a rename. An earlier file for the same path is removed.
     pub(super) fn push(
         &mut self,
         names: &TemporaryNames,
@@ -34,46 +34,47 @@ impl Waiting {
         }
         let mut space = NameSpace::new();
         let mut kept = temporary;
-        // The next attempt finds an object by its name, and must find nothing else by one that it would use itself.
+        // An object keeps its name, so that the next attempt finds it. Other files get a name that the next attempt
+        // will not use.
         if !names.is_object(temporary) {
             self.renamed += 1;
             kept = names.waiting(self.renamed, &mut space);
             renameat(directory, temporary, directory, kept)
-                .map_err(|errno| Problem::storage(errno, "keep it for the end", path, directory.volume))?;
+                .map_err(|errno| Problem::storage(errno, "defer its rename", path, directory.volume))?;
         }
         self.bytes += cost;
-        if let Some(former) = self.files.insert(path.to_vec(), kept.to_vec())
-            && former != kept
+        if let Some(previous) = self.files.insert(path.to_vec(), kept.to_vec())
+            && previous != kept
         {
-            remove(directory, &former);
+            remove(directory, &previous);
         }
         Ok(())
     }
 
-    /// The temporary name of what waits for this path.
+    /// The temporary name of the file that waits for this path.
     pub(super) fn name_of(&self, path: &[u8]) -> Option<&[u8]> {
         self.files.get(path).map(Vec::as_slice)
     }
 
-    /// All of them, for whoever gives them their names.
+    /// Removes and returns all entries, so that the caller can rename them.
     pub(super) fn take(&mut self) -> BTreeMap<Vec<u8>, Vec<u8>> {
         std::mem::take(&mut self.files)
     }
 
-    /// Returns one that [`Waiting::take`] has handed out.
+    /// Puts back an entry that [`Waiting::take`] has returned.
     pub(super) fn put_back(&mut self, path: Vec<u8>, temporary: Vec<u8>) {
         self.files.insert(path, temporary);
     }
 
-    /// Forgets all, and removes those that `goes` says so of by their temporary names.
+    /// Forgets all entries, and deletes the files whose temporary names `should_remove` accepts.
     pub(super) fn discard(
         &mut self,
         root: Option<&Arc<Directory>>,
         directories: &mut Directories,
-        goes: impl Fn(&[u8]) -> bool,
+        should_remove: impl Fn(&[u8]) -> bool,
     ) {
         for (path, temporary) in self.take() {
-            if goes(&temporary)
+            if should_remove(&temporary)
                 && let Some(root) = root
                 && let Ok(directory) = directories.open(root, split(&path).0, Making::Refuse)
             {
@@ -83,9 +84,9 @@ impl Waiting {
     }
 }
 
-/// Memory for them: about a hundred thousand.
+/// The memory limit, enough for about 100,000 entries.
 const BYTES_MAX: usize = 16 << 20;
-/// About what one takes beside its path.
+/// The approximate overhead per entry, in addition to its path.
 const FILE_BYTES: usize = 128;
 const TOO_MANY: &str =
     "the list of non-empty directories to replace exceeds its limit of 16 MiB; send the tree in parts";

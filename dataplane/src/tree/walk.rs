@@ -1,5 +1,5 @@
-//! The way through a job's sources, in the order that the file system gives: which name comes next, and where it is.
-//! The scanner packs what it meets. Names that the job leaves out are not met.
+//! Walks a job's sources in directory order and yields each name with its location, for the scanner to pack. Excluded
+//! names are skipped.
 use super::earlier::Sources;
 use super::failure::Problem;
 use super::filters::Filters;
@@ -15,25 +15,25 @@ use nix::fcntl::AtFlags;
 use nix::sys::stat::{FileStat, fstatat};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-/// Where the scan of some sources is.
+/// The current position in the sources.
 #[derive(Debug)]
 pub(super) struct Walk {
     sources: Sources,
     pub(super) filters: Filters,
     /// There is one source, and it is not a directory's contents.
     one_name: bool,
-    /// The operator named the source that is being walked, and no peer.
+    /// The current source was specified by the local operator, not by a peer.
     is_local: bool,
-    /// Holds the source that is being walked, unless its contents are.
+    /// The parent directory of the current source, unless the source's contents are sent.
     top: Option<OwnedFd>,
     stack: Vec<Frame>,
     /// Path of the current item, relative to the destination.
     pub(super) path: Vec<u8>,
-    /// The current item is a directory that an earlier source has brought: its own names join those.
+    /// The current item is a directory that an earlier source also has, so their contents are merged.
     pub(super) is_merged: bool,
-    /// Incomplete files of transfers that were passed by.
+    /// The number of skipped temporary files of other transfers.
     pub(super) incomplete: u64,
-    /// A file that is sent because the receiver wants it, while the walk rests.
+    /// Set while the walk is suspended to revisit an offered file.
     again: Option<Again>,
 }
 
@@ -44,30 +44,30 @@ struct Frame {
     path_length: usize,
 }
 
-/// Where a file is that was offered.
+/// The location of an offered file that is being revisited.
 #[derive(Debug)]
 struct Again {
     parent: Option<OwnedFd>,
     linked: Option<Linked>,
-    /// What the path was before.
+    /// The path at which the walk resumes.
     walked: Vec<u8>,
 }
 
-/// What the path stands for.
+/// The item at the current path.
 #[derive(Debug)]
 pub(super) enum Item {
-    /// A name inside the current directory, and its type where the directory tells.
+    /// A name in the current directory, with its type if the directory entry has one.
     Name(Option<Type>),
-    /// The destination itself, and the directory whose contents it gets.
+    /// A directory whose contents go directly into the destination.
     Contents(OwnedFd),
-    /// Something that cannot be read.
+    /// An entry that cannot be read.
     Broken(Problem),
-    /// What the current file is now that it was sent, though links to it say otherwise.
+    /// The header with which the current file was sent, if links to it carry another mtime.
     Renewed(EntryHeader),
 }
 
 impl Walk {
-    /// Will go through `sources` one after the other, without what `filters` leave out. Opens nothing yet.
+    /// Creates a walk over `sources`, in order, that skips what `filters` exclude. It opens nothing yet.
     pub(super) fn new(sources: Vec<Source>, filters: Filters) -> Self {
         Self {
             one_name: sources.len() == 1,
@@ -83,12 +83,13 @@ impl Walk {
         }
     }
 
-    /// Whether nothing is sent of what is mounted inside a source: nor does an earlier one bring it then.
+    /// Sets whether file systems mounted inside a source are skipped. Their names then do not conflict with later
+    /// sources.
     pub(super) fn stays_on_file_systems(&mut self, stays: bool) {
         self.sources.stays_on_file_systems = stays;
     }
 
-    /// Puts a file into `path` that was offered and is wanted. The walk rests until [`Walk::next`].
+    /// Makes an offered file the current item. The walk is suspended until [`Walk::next`].
     pub(super) fn turn_to(&mut self, offer: Offer) -> Item {
         let parent = offer.parent();
         let before = std::mem::replace(&mut self.path, offer.path);
@@ -101,7 +102,7 @@ impl Walk {
         item
     }
 
-    /// Puts the next name that is not left out into `path`.
+    /// Advances to the next name that is not excluded.
     pub(super) fn next(&mut self) -> Option<Item> {
         if let Some(again) = self.again.take() {
             self.path = again.walked;
@@ -111,7 +112,7 @@ impl Walk {
             if self.is_excluded(&item) {
                 continue;
             }
-            // One that was named is for the receiver to refuse.
+            // A temporary name that is itself a source is sent, and the receiver refuses it.
             if matches!(item, Item::Name(_)) && !self.stack.is_empty() && is_temporary(self.leaf()) {
                 self.incomplete += 1;
             } else if let Some(item) = self.merge(item) {
@@ -158,14 +159,14 @@ impl Walk {
     fn is_excluded(&self, item: &Item) -> bool {
         match item {
             Item::Name(kind) => self.filters.exclude(&self.path, || {
-                // What cannot be looked at is no directory here; its visit tells of the trouble.
+                // An entry that cannot be inspected counts as a non-directory here. Its visit reports the error.
                 kind.or_else(|| self.look().ok().flatten()) == Some(Type::Directory)
             }),
             Item::Contents(_) | Item::Broken(_) | Item::Renewed(_) => false,
         }
     }
 
-    /// From the innermost directory that has a further name, or from the next source.
+    /// The next name from the innermost unfinished directory, or else from the next source.
     fn next_found(&mut self) -> Option<Item> {
         while let Some(frame) = self.stack.last_mut() {
             self.path.truncate(frame.path_length);
@@ -212,14 +213,14 @@ impl Walk {
         }
     }
 
-    /// Goes on inside the current directory.
+    /// Descends into the current directory.
     pub(super) fn enter(&mut self, directory: OwnedFd) -> Result<(), Problem> {
         let directory = Dir::from_fd(directory).map_err(|errno| self.problem(errno))?;
         self.stack.push(Frame { directory, path_length: self.path.len() });
         Ok(())
     }
 
-    /// Directories that are being read, inside each other.
+    /// The number of nested directories that are open.
     pub(super) fn depth(&self) -> usize {
         self.stack.len()
     }
@@ -229,12 +230,12 @@ impl Walk {
         self.again.is_some()
     }
 
-    /// What the current file was when it was offered, if it has other names.
+    /// The current file's identity and mtime when it was offered, if it has other names.
     pub(super) fn linked(&self) -> Option<Linked> {
         self.again.as_ref().and_then(|again| again.linked)
     }
 
-    /// Whether a path that was sent still is a name of this file.
+    /// Whether a sent path still refers to this file.
     pub(super) fn leads_to(&self, path: &[u8], file: &FileStat) -> bool {
         self.sources.has(path, file)
     }
@@ -256,7 +257,7 @@ impl Walk {
         split(&self.path).1
     }
 
-    /// Whether the current name is what the operator named, and not something inside it.
+    /// Whether the current name is itself a source of the local operator.
     pub(super) fn is_named(&self) -> bool {
         self.is_local && self.stack.is_empty()
     }
@@ -269,7 +270,7 @@ impl Walk {
         fstatat(self.parent(), self.leaf(), AtFlags::AT_SYMLINK_NOFOLLOW).map_err(|errno| self.problem(errno))
     }
 
-    /// The type of the current name, where the directory does not tell it.
+    /// The type of the current name, for directory entries that have none.
     pub(super) fn look(&self) -> Result<Option<Type>, Problem> {
         self.stat().map(|stat| kind_of(&stat))
     }
@@ -277,11 +278,12 @@ impl Walk {
     pub(super) fn problem(&self, errno: Errno) -> Problem {
         let is_source = self.stack.is_empty() && self.again.is_none();
         if errno == Errno::ENOENT && !is_source {
-            // The source does not have it any more: nothing is missing at the receiver, where the name stays this time.
+            // The source no longer has the entry, so the receiver lacks nothing. The name is not deleted there in this
+            // job.
             let problem = Problem::new(Code::Changed, &self.path, "vanished while its directory was read");
             return Problem { left_out: true, ..problem };
         }
-        // As it was written, and not only its last name.
+        // For a source, report the full path as it was specified.
         match self.sources.current().filter(|_| is_source) {
             Some(source) => source.refused(errno, "read it"),
             None => Problem::system(errno, "read it", &self.path),
@@ -292,12 +294,12 @@ impl Walk {
 fn next_name(directory: &mut Dir) -> Option<Result<nix::dir::Entry, Errno>> {
     let mut names = directory.iter();
     let next = names.next();
-    // Dropped, the iterator would start the directory again from its first name.
+    // Dropping the iterator would rewind the directory.
     std::mem::forget(names);
     next
 }
 
 const BROUGHT_BEFORE: &str =
-    "left out, because an earlier source brings the same name; send it to another directory";
+    "left out, because an earlier source has the same name; send it to another directory";
 const TYPE_CONFLICT: &str =
     "left out, because another source has a directory of the same name; send it to another directory";

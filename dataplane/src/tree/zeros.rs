@@ -1,9 +1,9 @@
-//! Which pages of a chunk, or of a small file, hold anything: those of a sparse file that do not are left out when it is
+//! Finds the pages of a chunk or small file that contain data. All-zero pages of a sparse file are skipped when it is
 //! written.
 use dwcp_engine::ZERO_CHUNK;
 
-/// The next run of pages that are not all zeros, from its first byte to the one behind its last. `from` is where a
-/// former run ended, or 0. Empty where nothing follows.
+/// The next run of non-zero pages, as a half-open byte range. `from` is the end of the previous run, or 0. The range is
+/// empty if no data follows.
 pub(crate) fn next_data(chunk: &[u8], from: u32) -> (u32, u32) {
     let mut pages = chunk[from as usize..].chunks(PAGE_BYTES);
     let Some(zeros) = pages.position(has_data) else { return (chunk.len() as u32, chunk.len() as u32) };
@@ -12,28 +12,28 @@ pub(crate) fn next_data(chunk: &[u8], from: u32) -> (u32, u32) {
     (start as u32, chunk.len().min(start + data * PAGE_BYTES) as u32)
 }
 
-/// Most pages with data show it in their first bytes, and the comparison ends there.
+/// Most data pages differ from zero in their first bytes, so the comparison ends early.
 fn has_data(page: &[u8]) -> bool {
     *page != ZERO_CHUNK[..page.len()]
 }
 
-/// What file systems give room in, and holes begin and end at.
+/// The unit in which file systems allocate space and holes.
 const PAGE_BYTES: usize = 4096;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// All runs of a chunk in which only these bytes are not zero.
+    /// All runs of a chunk in which only the bytes at `set` are non-zero.
     fn runs(length: usize, set: &[usize]) -> Vec<(u32, u32)> {
         let mut chunk = vec![0; length];
         for &at in set {
             chunk[at] = 1;
         }
-        let mut behind = 0;
+        let mut end = 0;
         let next = || {
-            let run = next_data(&chunk, behind);
-            behind = run.1;
+            let run = next_data(&chunk, end);
+            end = run.1;
             (run.0 < run.1).then_some(run)
         };
         std::iter::from_fn(next).collect()

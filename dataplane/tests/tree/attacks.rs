@@ -1,4 +1,4 @@
-//! Packs that mean harm. Beside every root lies a canary directory that must stay as it was.
+//! Hostile packs. Next to each root is a canary directory that must not change.
 use crate::support::{
     Random, exported, header, inline, link, names, object, pack, receiver_with, seal, state,
 };
@@ -19,7 +19,7 @@ struct Arena {
 
 impl Arena {
     fn new() -> Self {
-        // In memory where there is such a place: thousands of flushes cost minutes on a slow disk.
+        // Use tmpfs if possible, because thousands of flushes take minutes on a slow disk.
         let space = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
         let (export, canary) = (space.path().join("export"), space.path().join("canary"));
         fs::create_dir_all(export.join("in")).unwrap();
@@ -199,7 +199,7 @@ fn an_export_is_never_replaced_by_a_file() {
 }
 
 #[test]
-fn numbers_of_objects_are_bounded_and_their_own() {
+fn open_objects_are_limited_and_their_numbers_unique() {
     let arena = Arena::new();
     let options = Options { objects_max: 2, ..Options::default() };
     let mut receiver = receiver_with(arena.export.join("in"), options).unwrap();
@@ -208,7 +208,7 @@ fn numbers_of_objects_are_bounded_and_their_own() {
     assert_eq!(unpacked.opened.len(), 2);
     let codes: Vec<_> = unpacked.failures.iter().map(|failure| (failure.object, failure.code)).collect();
     assert_eq!(codes, [(Some(3), Code::Busy), (Some(1), Code::Protocol)]);
-    // A size that no file system here allows is this entry's failure, and leaves nothing behind.
+    // A size that the file system does not allow fails only this entry and leaves no file.
     receiver.discard(1);
     let unpacked = receiver.unpack(&pack(&[object(9, b"huge", i64::MAX as u64)])).unwrap();
     for opened in unpacked.opened {
@@ -264,7 +264,7 @@ fn mutated_packs_stay_inside_and_never_panic() {
     assert_eq!(leftovers, 0);
 }
 
-/// Packs may have closed directories, even to their owner.
+/// Restores access to directories whose permissions the packs have removed.
 fn open_up(directory: &Path) {
     fs::set_permissions(directory, Permissions::from_mode(0o700)).unwrap();
     for entry in fs::read_dir(directory).unwrap() {
@@ -276,7 +276,7 @@ fn open_up(directory: &Path) {
 }
 
 #[test]
-fn a_full_directory_in_the_way_is_reported() {
+fn a_non_empty_directory_in_the_way_is_reported() {
     let arena = Arena::new();
     fs::create_dir_all(arena.export.join("in/taken/full")).unwrap();
     fs::write(arena.export.join("in/plain"), "file").unwrap();
@@ -317,7 +317,7 @@ fn only_a_link_replaces_a_link_to_a_directory_outside_the_export() {
         assert!(error.to_string().contains("it is a symbolic link"), "{error}");
     }
     assert_eq!(fs::read_link(arena.export.join("current")).unwrap(), Path::new("../canary"));
-    // What leads nowhere is replaced, as any other link is.
+    // A dangling symlink is replaced like any other.
     for (destination, pack) in [("loose", &file), ("current", &pointer)] {
         let mut receiver = exported(&arena.export, destination.as_bytes()).unwrap();
         receiver.unpack(pack).unwrap();

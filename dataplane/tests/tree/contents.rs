@@ -1,4 +1,4 @@
-//! Files that are equal by content stay, whatever their times say; those that stay get a new mode all the same.
+//! `--checksum` keeps files with equal content regardless of their mtimes. Kept files still get the new mode.
 use crate::support::{access_list, state, treated};
 use dwcp_abi::wire::TreeOptions;
 use dwcp_sys::attributes;
@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 const CHECKSUM: TreeOptions = TreeOptions::CHECKSUM;
 const SIZES: [usize; 5] = [0, 1, 5_000, 200_000, 1 << 20];
 
-/// Files of every size, all dated alike.
+/// Creates files of all sizes with the same mtime.
 fn fill(root: &Path, seconds: u64) {
     fs::create_dir_all(root).unwrap();
     for size in SIZES {
@@ -30,7 +30,7 @@ fn inodes(root: &Path) -> Vec<u64> {
 }
 
 #[test]
-fn equal_content_stays_and_takes_time_and_mode_over() {
+fn file_with_equal_content_is_kept_and_gets_mtime_and_mode() {
     let space = tempfile::tempdir().unwrap();
     let (from, to) = (space.path().join("from"), space.path().join("to"));
     fill(&from, 1_000);
@@ -41,7 +41,7 @@ fn equal_content_stays_and_takes_time_and_mode_over() {
     assert!(report.failures.is_empty());
     assert_eq!(inodes(&to), before);
     assert_eq!(state(&from), state(&to));
-    // Times that are not trusted do not decide.
+    // With `--checksum`, equal mtimes do not count.
     let both = CHECKSUM.with(TreeOptions::SKIP_UNCHANGED, true);
     for name in ["1", "5000", "1048576"] {
         let mut bytes = fs::read(to.join(name)).unwrap();
@@ -58,7 +58,7 @@ fn equal_content_stays_and_takes_time_and_mode_over() {
 }
 
 #[test]
-fn a_new_mode_comes_though_the_file_stays() {
+fn unchanged_file_gets_the_new_mode() {
     let space = tempfile::tempdir().unwrap();
     let (from, to) = (space.path().join("from"), space.path().join("to"));
     fill(&from, 1_000);
@@ -72,9 +72,9 @@ fn a_new_mode_comes_though_the_file_stays() {
     assert_eq!((inodes(&to), state(&to)), (before, state(&from)));
 }
 
-/// What was closed at the source and is open again is so here, too. But a directory's access list may leave others out.
+/// A file that has become more permissive at the source does so here too, unless a default ACL may be restricting it.
 #[test]
-fn a_file_that_stays_is_opened_unless_access_lists_are_there() {
+fn kept_file_gains_permissions_unless_there_are_acls() {
     let space = tempfile::tempdir().unwrap();
     let (from, to) = (space.path().join("from"), space.path().join("to"));
     fill(&from, 1_000);

@@ -1,4 +1,4 @@
-//! What a job deletes that the source does not have, and what it spares.
+//! Which entries `--delete` removes, and which it keeps.
 use crate::filtering::list;
 use crate::support::{
     TAG, deliver, header, inline, is_root, names, pack, receiver_with, source, state, treated,
@@ -16,7 +16,7 @@ use std::time::{Duration, SystemTime};
 
 const DELETE: TreeOptions = TreeOptions::DELETE;
 
-/// Files with their own names in them.
+/// Creates files that contain their own names.
 fn fill(root: &Path, names: &[&str]) {
     for name in names {
         let path = root.join(name);
@@ -35,7 +35,7 @@ fn listed(changes: &Changes) -> Vec<String> {
 }
 
 #[test]
-fn what_the_source_does_not_have_goes_in_the_directories_that_were_sent() {
+fn extraneous_entries_are_deleted_in_sent_directories() {
     let space = tempfile::tempdir().unwrap();
     let (from, to) = (space.path().join("from"), space.path().join("to"));
     fill(&from, &["a", "sub/b", "sub/deep/c"]);
@@ -51,13 +51,13 @@ fn what_the_source_does_not_have_goes_in_the_directories_that_were_sent() {
         (report.totals.changes.deleted, listed(&report.totals.changes)),
         (9, gone.map(String::from).to_vec())
     );
-    // The next time there is nothing to do.
+    // A second run changes nothing.
     assert_eq!(treated(DELETE, b"", from.join(""), &to).totals.changes, Changes::default());
 }
 
-/// It was not sent, whatever it is.
+/// The contents of the mount were not sent, so they say nothing about the destination.
 #[test]
-fn what_lies_where_the_source_has_another_file_system_stays() {
+fn nothing_is_deleted_below_a_source_mount_point() {
     let space = tempfile::tempdir().unwrap();
     let to = space.path().join("to");
     fill(&to, &["mounted/x", "old"]);
@@ -73,9 +73,9 @@ fn what_lies_where_the_source_has_another_file_system_stays() {
     assert_eq!(names(&to), ["mounted", "mounted/x"]);
 }
 
-/// Beside a directory that is sent by its name, and around a single file, nothing goes.
+/// Siblings of a directory that is sent by name, or of a single file, are not deleted.
 #[test]
-fn nothing_goes_outside_of_what_was_sent() {
+fn nothing_is_deleted_outside_sent_directories() {
     let space = tempfile::tempdir().unwrap();
     let (from, to) = (space.path().join("from"), space.path().join("to"));
     fill(&from, &["a", "sub/b"]);
@@ -101,9 +101,9 @@ fn two_sources_may_fill_one_directory() {
     assert_eq!(names(&to), ["a", "b", "sub", "sub/x", "sub/y"]);
 }
 
-/// As in rsync, and whatever holds it stays, too.
+/// As in rsync. Their parent directories are kept too.
 #[test]
-fn what_is_left_out_and_what_is_not_complete_stays() {
+fn excluded_and_incomplete_files_are_kept() {
     let space = tempfile::tempdir().unwrap();
     let (from, to) = (space.path().join("from"), space.path().join("to"));
     fill(&from, &["a", "skip.o"]);
@@ -127,10 +127,10 @@ fn what_is_left_out_and_what_is_not_complete_stays() {
     assert_eq!(report.totals.changes.deleted, 1);
 }
 
-/// As `kill -9` leaves it. Own files go at the end of a later attempt, also where nothing is deleted; those of other jobs
-/// when they are old.
+/// Orphans as `kill -9` leaves them. The job's own are removed at the end of a later attempt, even without `--delete`.
+/// Those of other jobs are removed when they expire.
 #[test]
-fn what_was_left_goes_and_holds_no_directory() {
+fn orphans_are_removed_and_do_not_keep_their_directory() {
     let (own, other) = (".dwcp.000000000000002a.7.part", ".dwcp.0000000000000007.7.part");
     let left = |tree: TreeOptions, options: Options| {
         let space = tempfile::tempdir().unwrap();
@@ -153,9 +153,9 @@ fn what_was_left_goes_and_holds_no_directory() {
     assert_eq!(left(TreeOptions::NONE, again), ["gone", "gone/other", "gone/own"]);
 }
 
-/// What could not be read would look like what was removed.
+/// An entry that could not be read would look as if it had been removed.
 #[test]
-fn nothing_is_deleted_where_anything_failed() {
+fn nothing_is_deleted_after_any_failure() {
     let space = tempfile::tempdir().unwrap();
     let to = space.path().join("to");
     fill(&to, &["old"]);
@@ -165,10 +165,10 @@ fn nothing_is_deleted_where_anything_failed() {
     receiver.unpack(&pack(&[root, failed[0]])).unwrap();
     let totals = receiver.finish().unwrap();
     assert!(totals.changes.notes.as_str().contains("nothing is deleted"), "{:?}", totals.changes);
-    assert_eq!(totals.failed, 1, "that is no entry more");
+    assert_eq!(totals.failed, 1, "the note is not counted as a failure");
     assert_eq!((totals.changes.deleted, names(&to)), (0, vec!["old".to_owned()]));
 
-    // A socket or the like is named, and is no error.
+    // A skipped socket is reported, but is not an error.
     let left_out = dwcp_abi::wire::EntryHeader { flags: FLAG_LEFT_OUT, ..header(EntryKind::Failed) };
     let mut receiver = receiver_with(&to, Options::of(DELETE)).unwrap();
     receiver.unpack(&pack(&[root, (left_out, b"old", b"a socket")])).unwrap();
@@ -177,7 +177,7 @@ fn nothing_is_deleted_where_anything_failed() {
     receiver.unpack(&pack(&[root, (left_out, b"other", b"a socket")])).unwrap();
     assert_eq!(receiver.finish().unwrap().changes.deleted, 1);
 
-    // Names that found no room, and an object that never came.
+    // The set of names overflows; then an object never arrives.
     fill(&to, &["old"]);
     let mut receiver = receiver_with(&to, Options { names_max: 1, ..Options::of(DELETE) }).unwrap();
     receiver.unpack(&pack(&[root, inline(b"a", b"1")])).unwrap();
@@ -187,12 +187,12 @@ fn nothing_is_deleted_where_anything_failed() {
     assert_eq!(receiver.finish().unwrap().changes.deleted, 0);
     assert_eq!(names(&to), ["a", "old"]);
 
-    // One that its source does not have any more.
+    // An object that was removed at the source.
     let mut receiver = receiver_with(&to, Options::of(DELETE)).unwrap();
     receiver.unpack(&pack(&[root, crate::support::object(1, b"old", 1 << 20)])).unwrap();
     assert!(receiver.leave_out(1).is_some());
     assert_eq!(receiver.finish().unwrap().changes.deleted, 1);
-    assert_eq!(names(&to), ["old"], "it stays this time");
+    assert_eq!(names(&to), ["old"], "the name is kept in this job");
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn a_hostile_sender_deletes_nothing_outside_of_the_export() {
     let mut receiver = Receiver::open(root, TAG, Options::of(DELETE)).unwrap();
     let directory = |name: &'static [u8]| (header(EntryKind::Directory), name, &b""[..]);
     let last = |name: &'static [u8]| (header(EntryKind::DirectoryFinal), name, &b""[..]);
-    // The name of a link as that of a directory: the link gives way, and what it leads to is not swept.
+    // The sender uses a symlink's name for a directory. The symlink is replaced, and its target is untouched.
     receiver.unpack(&pack(&[directory(b""), directory(b"planted"), last(b"planted")])).unwrap();
     let totals = receiver.finish().unwrap();
     assert_eq!((totals.changes.deleted, names(&canary)), (1, vec!["bird".to_owned()]));
@@ -221,7 +221,7 @@ fn a_hostile_sender_deletes_nothing_outside_of_the_export() {
 }
 
 #[test]
-fn what_protects_itself_is_named_and_what_is_only_closed_goes() {
+fn directory_without_permissions_is_deleted() {
     let space = tempfile::tempdir().unwrap();
     let (from, to) = (space.path().join("from"), space.path().join("to"));
     fill(&from, &["a"]);
@@ -252,7 +252,7 @@ fn directories_that_their_owner_may_not_enter_are_emptied() {
 }
 
 #[test]
-fn a_directory_in_the_way_that_cannot_go_whole_stays_whole() {
+fn obstructing_directory_is_deleted_entirely_or_not_at_all() {
     if !is_root() {
         println!("skipped: only root can give directories to others");
         return;
@@ -266,7 +266,7 @@ fn a_directory_in_the_way_that_cannot_go_whole_stays_whole() {
     chown(to.join("d/others"), Some(2), Some(2)).unwrap();
     let before = names(&to);
     let (source, destination) = (from.join(""), to.clone());
-    // It takes root's rights from this thread alone.
+    // `setfsuid` drops root's file privileges for this thread only.
     let sending = thread::spawn(move || {
         nix::unistd::setfsuid(nix::unistd::Uid::from_raw(1));
         treated(DELETE, b"", source, destination)
@@ -276,9 +276,9 @@ fn a_directory_in_the_way_that_cannot_go_whole_stays_whole() {
     assert_eq!(names(&to), before);
 }
 
-/// Where one file answers to two spellings, the names may be those of one entry: they are named and stay.
+/// If two spellings refer to one file, they may be a single entry. They are reported and kept.
 #[test]
-fn names_that_differ_in_case_alone_and_are_one_file_stay() {
+fn case_aliases_of_one_file_are_kept() {
     let space = tempfile::tempdir().unwrap();
     let (from, to) = (space.path().join("from"), space.path().join("to"));
     fill(&from, &["a"]);
@@ -286,13 +286,13 @@ fn names_that_differ_in_case_alone_and_are_one_file_stay() {
     fs::hard_link(to.join("Read.Me"), to.join("rEAD.mE")).unwrap();
     let report = treated(DELETE, b"", from.join(""), &to);
     assert_eq!(report.totals.failures.len(), 2, "{:?}", report.totals.failures);
-    assert!(report.totals.failures[0].text.contains("capital letters"));
+    assert!(report.totals.failures[0].text.contains("case-insensitive"));
     assert_eq!((names(&to).len(), report.totals.changes.deleted), (3, 1));
 }
 
 /// A tree as deep as names can be is deleted without running out of stack or descriptors.
 #[test]
-fn deep_trees_go() {
+fn deep_trees_are_deleted() {
     let space = tempfile::tempdir().unwrap();
     let (from, to) = (space.path().join("from"), space.path().join("to"));
     fill(&from, &["a"]);

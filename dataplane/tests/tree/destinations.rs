@@ -1,5 +1,5 @@
-//! A destination that a job makes is what its folder is at the source; one that was there keeps what it has, but in an
-//! archive.
+//! A destination that the job creates gets the source directory's metadata. An existing one keeps its own, except with
+//! `--archive`.
 use crate::support::{
     TAG, exported, inline, is_root, names, pack, receiver, receiver_with, scan, source, transfer, treated,
 };
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, SystemTime};
 
-fn folder() -> (tempfile::TempDir, PathBuf, SystemTime) {
+fn source_directory() -> (tempfile::TempDir, PathBuf, SystemTime) {
     let space = tempfile::tempdir().unwrap();
     let from = space.path().join("from");
     fs::create_dir(&from).unwrap();
@@ -29,8 +29,8 @@ fn mode(path: &Path) -> u32 {
 }
 
 #[test]
-fn a_new_destination_is_as_private_as_its_folder_whichever_pack_comes_first() {
-    let (space, from, _) = folder();
+fn new_destination_is_as_private_as_its_source_in_any_pack_order() {
+    let (space, from, _) = source_directory();
     for number in 0..8 {
         fs::write(from.join(format!("{number}")), vec![1; 100 << 10]).unwrap();
     }
@@ -42,22 +42,22 @@ fn a_new_destination_is_as_private_as_its_folder_whichever_pack_comes_first() {
     let mut entries = 0;
     for pack in finals.iter().chain(packs.iter().rev().map(|(pack, _)| pack)) {
         entries += receiving.unpack(pack).unwrap().entries;
-        assert_eq!(mode(&to) & !0o710, 0, "nobody else may look inside meanwhile");
+        assert_eq!(mode(&to) & !0o710, 0, "the destination is never more permissive than its source");
     }
-    assert_eq!(entries, 10, "nine files and the folder, which is counted once");
+    assert_eq!(entries, 10, "nine files and the directory, which is counted once");
     assert_eq!(packs.iter().map(|(_, filled)| u64::from(filled.entries)).sum::<u64>(), entries);
     assert_eq!(receiving.finish().unwrap().failed, 0);
     assert_eq!((mode(&to), fs::metadata(&to).unwrap().modified().unwrap()), (0o710, time));
 }
 
 #[test]
-fn a_destination_that_was_there_keeps_what_it_has() {
-    let (space, from, time) = folder();
+fn existing_destination_keeps_its_metadata() {
+    let (space, from, time) = source_directory();
     let to = space.path().join("to");
     let (packs, _) = scan(source(from.join("")), Limits::default());
-    let mut broken_off = receiver(&to);
-    broken_off.unpack(&packs[0].0).unwrap();
-    drop(broken_off);
+    let mut interrupted = receiver(&to);
+    interrupted.unpack(&packs[0].0).unwrap();
+    drop(interrupted);
     fs::set_permissions(&to, Permissions::from_mode(0o1750)).unwrap();
     transfer(source(from.join("")), Limits::default(), receiver(&to));
     assert_eq!(mode(&to), 0o1750);
@@ -66,10 +66,10 @@ fn a_destination_that_was_there_keeps_what_it_has() {
 
 const ARCHIVE: TreeOptions = TreeOptions::OWNER.with(TreeOptions::GROUP, true);
 
-/// As with `rsync -a from/ to`. What its owner may not write to has another mode while the job runs.
+/// As with `rsync -a from/ to`. A read-only destination is made writable while the job runs.
 #[test]
-fn in_an_archive_a_destination_that_was_there_becomes_what_its_folder_is() {
-    let (space, from, time) = folder();
+fn archive_gives_an_existing_destination_the_source_metadata() {
+    let (space, from, time) = source_directory();
     for before in [0o755, 0o510] {
         let to = space.path().join(format!("{before:o}"));
         fs::create_dir(&to).unwrap();
@@ -82,14 +82,14 @@ fn in_an_archive_a_destination_that_was_there_becomes_what_its_folder_is() {
     }
 }
 
-/// What came into it is all there.
+/// The entries still arrive.
 #[test]
-fn in_an_archive_a_destination_of_somebody_else_keeps_what_it_has() {
+fn archive_leaves_another_users_destination_unchanged() {
     if !is_root() {
         println!("skipped: only root can give directories to others");
         return;
     }
-    let (space, from, _) = folder();
+    let (space, from, _) = source_directory();
     let to = space.path().join("to");
     fs::create_dir(&to).unwrap();
     fs::set_permissions(&to, Permissions::from_mode(0o777)).unwrap();
@@ -98,7 +98,7 @@ fn in_an_archive_a_destination_of_somebody_else_keeps_what_it_has() {
     }
     chown(&to, Some(2), Some(2)).unwrap();
     let destination = to.clone();
-    // It takes root's rights from this thread alone.
+    // `setfsuid` drops root's file privileges for this thread only.
     let sending = thread::spawn(move || {
         nix::unistd::setfsuid(nix::unistd::Uid::from_raw(1));
         treated(ARCHIVE, b"", from.join(""), destination)
@@ -110,18 +110,18 @@ fn in_an_archive_a_destination_of_somebody_else_keeps_what_it_has() {
 }
 
 #[test]
-fn a_file_that_cannot_be_made_is_named_with_its_destination() {
+fn error_of_a_sole_file_names_its_destination() {
     let (header, name, content) = inline(b"key", b"secret");
     let pack = pack(&[(EntryHeader { flags: FLAG_SOLE, ..header }, name, content)]);
-    // Nobody can make files there.
+    // Not even root can create files in /proc.
     let failures = receiver("/proc/new").unpack(&pack).unwrap().failures;
     assert!(failures.len() == 1 && failures[0].text.starts_with("/proc/new: key: cannot "), "{failures:?}");
 }
 
-/// A peer that writes below an export does not decide who may look into it.
+/// A peer must not be able to change the permissions of the export itself.
 #[test]
-fn the_directory_of_an_export_stays_as_its_operator_made_it() {
-    let (space, from, time) = folder();
+fn export_directory_keeps_its_metadata() {
+    let (space, from, time) = source_directory();
     let to = space.path().join("to");
     fs::create_dir(&to).unwrap();
     fs::set_permissions(&to, Permissions::from_mode(0o750)).unwrap();
@@ -134,7 +134,7 @@ fn the_directory_of_an_export_stays_as_its_operator_made_it() {
 
 #[test]
 fn a_new_destination_inherits_as_any_other_directory() {
-    let (space, from, _) = folder();
+    let (space, from, _) = source_directory();
     let shared = space.path().join("shared");
     fs::create_dir(&shared).unwrap();
     fs::set_permissions(&shared, Permissions::from_mode(0o2775)).unwrap();
@@ -147,14 +147,14 @@ fn a_new_destination_inherits_as_any_other_directory() {
     assert_eq!(mode(&contents), 0o2710);
 }
 
-/// Whoever names one wants the bytes written to it.
+/// A user who names a pipe wants the data written to it.
 #[test]
-fn no_file_takes_the_place_of_a_pipe_that_was_named() {
+fn file_does_not_replace_a_pipe_named_as_destination() {
     let space = tempfile::tempdir().unwrap();
     let [pipe, link, output] = ["pipe", "link", "output"].map(|name| space.path().join(name));
     mkfifo(&pipe, Mode::S_IRWXU).unwrap();
     symlink(&pipe, &link).unwrap();
-    // As /dev/stdout is, whatever that is here.
+    // Like /dev/stdout, which points into /proc.
     symlink("/proc/self/exe", &output).unwrap();
     let from = space.path().join("from");
     fs::write(&from, "content").unwrap();
@@ -172,14 +172,15 @@ fn no_file_takes_the_place_of_a_pipe_that_was_named() {
     assert_eq!(receiver(&pipe).unpack(&packs[0].0).unwrap_err().code(), Code::Forbidden);
 }
 
-/// The second time may be another attempt of the same job.
+/// The second transfer may be a retry of the same job.
 #[test]
-fn a_link_comes_as_often_as_it_is_sent_wherever_it_leads() {
+fn symlink_can_be_sent_repeatedly_whatever_its_target() {
     let space = tempfile::tempdir().unwrap();
-    let [pipe, folder, from, to] = ["pipe", "folder", "from", "to"].map(|name| space.path().join(name));
+    let [pipe, source_directory, from, to] =
+        ["pipe", "folder", "from", "to"].map(|name| space.path().join(name));
     mkfifo(&pipe, Mode::S_IRWXU).unwrap();
-    fs::create_dir(&folder).unwrap();
-    for target in [pipe.as_path(), &folder, Path::new("/dev/null"), Path::new("/proc/self/exe")] {
+    fs::create_dir(&source_directory).unwrap();
+    for target in [pipe.as_path(), &source_directory, Path::new("/dev/null"), Path::new("/proc/self/exe")] {
         symlink(target, &from).unwrap();
         let (packs, _) = scan(source(&from), Limits::default());
         for placed_since in [None, Some((0, 0))] {
@@ -192,7 +193,7 @@ fn a_link_comes_as_often_as_it_is_sent_wherever_it_leads() {
         fs::remove_file(&from).unwrap();
         fs::remove_file(&to).unwrap();
     }
-    assert!(names(&folder).is_empty());
+    assert!(names(&source_directory).is_empty());
 }
 
 fn receive(mut receiver: Receiver, pack: &[u8]) {
@@ -201,20 +202,20 @@ fn receive(mut receiver: Receiver, pack: &[u8]) {
 }
 
 #[test]
-fn a_destination_that_is_removed_meanwhile_is_made_anew() {
+fn destination_removed_during_the_job_is_recreated() {
     let space = tempfile::tempdir().unwrap();
     let to = space.path().join("to");
     let mut receiving = receiver(&to);
     receiving.unpack(&pack(&[inline(b"d/first", b"1")])).unwrap();
     fs::remove_dir_all(&to).unwrap();
     let unpacked = receiving.unpack(&pack(&[inline(b"d/second", b"2")])).unwrap();
-    assert_eq!(unpacked.failures.len(), 1, "what had come is gone: {:?}", unpacked.failures);
+    assert_eq!(unpacked.failures.len(), 1, "the loss of earlier files is reported: {:?}", unpacked.failures);
     receiving.finish().unwrap();
     assert_eq!(names(&to), ["d", "d/second"]);
 }
 
 #[test]
-fn a_file_gets_its_name_in_a_directory_that_another_job_has_closed() {
+fn rename_succeeds_in_a_directory_that_became_read_only() {
     let space = tempfile::tempdir().unwrap();
     let to = space.path().join("to");
     fs::create_dir(&to).unwrap();
@@ -227,9 +228,9 @@ fn a_file_gets_its_name_in_a_directory_that_another_job_has_closed() {
     assert_eq!(fs::read(to.join("key")).unwrap(), b"secret");
 }
 
-/// Root needs no leave to write there: what others do is done by hand.
+/// Root needs no extra permission, so the test makes the mode change that the receiver makes for other users.
 #[test]
-fn a_destination_that_its_owner_may_not_write_to_is_closed_again() {
+fn read_only_destination_gets_its_mode_back() {
     let space = tempfile::tempdir().unwrap();
     let closed = space.path().join("closed");
     fs::create_dir(&closed).unwrap();
@@ -241,8 +242,8 @@ fn a_destination_that_its_owner_may_not_write_to_is_closed_again() {
 }
 
 #[test]
-fn what_a_former_attempt_has_made_is_finished_by_the_next() {
-    let (space, from, time) = folder();
+fn destination_created_by_an_earlier_attempt_gets_its_metadata() {
+    let (space, from, time) = source_directory();
     let to = space.path().join("to");
     let before = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs() as i64 - 1;
     for (since, expected) in [(i64::MAX, 0o755), (before, 0o710)] {
@@ -257,8 +258,8 @@ fn what_a_former_attempt_has_made_is_finished_by_the_next() {
 }
 
 #[test]
-fn a_private_folder_closes_a_destination_that_others_had_opened() {
-    let (space, from, _) = folder();
+fn private_source_restricts_a_destination_created_before_it() {
+    let (space, from, _) = source_directory();
     let to = space.path().join("to");
     let mut receiving = receiver(&to);
     receiving.unpack(&pack(&[inline(b"notes", b"open")])).unwrap();

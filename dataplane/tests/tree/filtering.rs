@@ -1,4 +1,4 @@
-//! What rules leave out of a scan, and what they do not.
+//! Include and exclude rules in the scanner.
 use crate::support::{drain, entries, source};
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{EntryKind, FILTERS_MAX, FilterAction, FilterRule};
@@ -7,7 +7,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 
-/// Rules in the words of rsync: `- PATTERN` or `+ PATTERN`.
+/// Encodes rules in rsync's notation: `- PATTERN` or `+ PATTERN`.
 pub(crate) fn list(rules: &[&str]) -> Vec<u8> {
     let mut bytes = vec![0; 64 << 10];
     let mut length = 0;
@@ -20,7 +20,7 @@ pub(crate) fn list(rules: &[&str]) -> Vec<u8> {
     bytes
 }
 
-/// Names that are sent, sorted; a closing entry for each directory is demanded.
+/// The sorted names that are sent. Asserts that each directory has a closing entry.
 fn sent(path: impl AsRef<Path>, rules: &[&str]) -> Vec<String> {
     let filters = Filters::parse(&list(rules)).unwrap();
     let (packs, finals) = drain(Scanner::new(source(path), filters, Limits::default()));
@@ -68,7 +68,7 @@ fn the_first_rule_that_matches_decides() {
 
 /// As in rsync, the source's own name belongs to the path, unless its contents are sent.
 #[test]
-fn a_slash_at_the_start_means_the_root_of_what_is_sent() {
+fn leading_slash_anchors_at_the_transfer_root() {
     let space = tempfile::tempdir().unwrap();
     let root = space.path().join("tree");
     source_tree(&root);
@@ -80,9 +80,9 @@ fn a_slash_at_the_start_means_the_root_of_what_is_sent() {
     assert_eq!(sent(&root, &["- tree/"]), [""; 0]);
 }
 
-/// Nothing of it can fail the job, however it is protected.
+/// An excluded entry cannot fail the job, whatever its permissions.
 #[test]
-fn what_is_left_out_is_not_opened() {
+fn excluded_entries_are_not_opened() {
     let space = tempfile::tempdir().unwrap();
     let closed = space.path().join("closed");
     fs::create_dir(&closed).unwrap();
@@ -93,7 +93,7 @@ fn what_is_left_out_is_not_opened() {
 }
 
 #[test]
-fn rules_that_cannot_be_understood_are_named() {
+fn invalid_rules_are_named_in_the_error() {
     let error = Filters::parse(&list(&["- good", "+ b[ad"])).unwrap_err();
     assert!(error.contains("'b[ad'") && error.contains("`\\[`"), "{error}");
     let many = vec!["- x"; FILTERS_MAX + 1];

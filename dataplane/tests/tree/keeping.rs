@@ -1,4 +1,4 @@
-//! What is taken over of a tree beside contents, modes and times: hard links, attributes, owners, special files.
+//! Preserved metadata beyond content, mode and mtime: hard links, extended attributes, owners and special files.
 mod privileged;
 mod relinking;
 
@@ -32,7 +32,7 @@ fn inode(path: impl AsRef<Path>) -> u64 {
 }
 
 /// A pack of one entry with records.
-fn told(header: EntryHeader, name: &[u8], extra: &[Extra<'_>]) -> Vec<u8> {
+fn pack_with_records(header: EntryHeader, name: &[u8], extra: &[Extra<'_>]) -> Vec<u8> {
     let mut records = Vec::new();
     for extra in extra {
         let mut bytes = vec![0; 1024];
@@ -49,7 +49,7 @@ fn told(header: EntryHeader, name: &[u8], extra: &[Extra<'_>]) -> Vec<u8> {
 }
 
 #[test]
-fn names_of_one_file_stay_names_of_one_file() {
+fn hard_links_are_preserved() {
     let (_space, from, to) = pair();
     fs::create_dir(from.join("sub")).unwrap();
     for (name, size) in [("small", 5), ("large", 1 << 20), ("alone", 7)] {
@@ -59,7 +59,7 @@ fn names_of_one_file_stay_names_of_one_file() {
     fs::hard_link(from.join("small"), from.join("third")).unwrap();
     fs::hard_link(from.join("large"), from.join("sub/large")).unwrap();
     let tree = TreeOptions::HARD_LINKS;
-    // What stands in the way of a link is replaced.
+    // An existing file with the link's name is replaced.
     fs::create_dir_all(to.join("sub")).unwrap();
     fs::write(to.join("sub/large"), "in the way").unwrap();
     for _ in 0..2 {
@@ -77,22 +77,22 @@ fn names_of_one_file_stay_names_of_one_file() {
         assert_eq!(inode(to.join("large")), inode(to.join("sub/large")));
         assert_eq!(fs::read(to.join("sub/large")).unwrap(), vec![1; 1 << 20]);
     }
-    let rehearsal = tree.with(TreeOptions::DRY_RUN, true).with(TreeOptions::CHECKSUM, true);
-    assert_eq!(treated(rehearsal, b"", from.join(""), &to).totals.changes.replaced, 0);
+    let dry_run = tree.with(TreeOptions::DRY_RUN, true).with(TreeOptions::CHECKSUM, true);
+    assert_eq!(treated(dry_run, b"", from.join(""), &to).totals.changes.replaced, 0);
     fs::remove_file(to.join("third")).unwrap();
-    assert_eq!(treated(rehearsal, b"", from.join(""), &to).totals.changes.created, 1);
-    // Without the option they are files of their own.
+    assert_eq!(treated(dry_run, b"", from.join(""), &to).totals.changes.created, 1);
+    // Without the option they become separate files.
     treated(TreeOptions::NONE, b"", from.join(""), to.join("again"));
     assert_ne!(inode(to.join("again/small")), inode(to.join("again/third")));
 }
 
 #[test]
-fn a_file_that_is_written_to_between_its_names_stays_one_file() {
+fn file_modified_between_its_names_stays_linked() {
     let (_space, from, to) = pair();
     let names = ["one", "two", "three"];
     fs::write(from.join(names[0]), [1; 1000]).unwrap();
     names[1..].iter().for_each(|name| fs::hard_link(from.join(names[0]), from.join(name)).unwrap());
-    // A pack ends with the first name, whichever that is.
+    // A pack ends after the first name, whichever that is.
     let limits = Limits { inline_bytes_max: 10, objects_per_pack_max: 1, ..Limits::default() };
     let tree = TreeOptions::HARD_LINKS;
     let mut scanner = Scanner::new(source(from.join("")), Filters::default(), limits).treating(tree);
@@ -101,7 +101,9 @@ fn a_file_that_is_written_to_between_its_names_stays_one_file() {
     while !end {
         let filled = scanner.fill(&mut bytes);
         for opened in receiver.unpack(&bytes[..filled.length]).unwrap().opened {
-            let Opening::Write(partly) = opened.opening else { panic!("it is there already") };
+            let Opening::Write(partly) = opened.opening else {
+                panic!("the object must be opened for writing")
+            };
             handle(&partly).write_all_at(&[1; 1000], 0).unwrap();
             receiver.commit(opened.object).unwrap();
             objects += 1;
@@ -116,7 +118,7 @@ fn a_file_that_is_written_to_between_its_names_stays_one_file() {
 }
 
 #[test]
-fn a_hostile_link_leads_nowhere() {
+fn hostile_hard_links_are_refused() {
     let (space, _, to) = pair();
     fs::create_dir_all(to.join("sub")).unwrap();
     fs::write(space.path().join("secret"), "s").unwrap();
@@ -137,7 +139,7 @@ fn a_hostile_link_leads_nowhere() {
     assert_eq!(totals.failed_at_end, 5, "{:?}", totals.failures);
     assert!(totals.changes.notes.as_str().contains("nothing is deleted"));
     assert_eq!(names(&to), ["link", "planted", "sub"]);
-    // Nobody asked for any, or the job is but one file.
+    // Links are refused if the job did not request them, or if it consists of one file.
     let mut receiver = receiver_with(&to, Options::default()).unwrap();
     assert_eq!(receiver.unpack(&pack(&entries)).unwrap().failures.len(), 5);
     let mut receiver = receiver_with(&to, options).unwrap();
@@ -154,7 +156,7 @@ fn value(path: &Path, name: &CStr) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn attributes_and_access_lists_are_kept_where_they_are_asked_for() {
+fn xattrs_and_acls_are_preserved_on_request() {
     let (_space, from, to) = pair();
     fs::create_dir(from.join("sub")).unwrap();
     fs::write(from.join("small"), "x").unwrap();
@@ -186,7 +188,7 @@ fn attributes_and_access_lists_are_kept_where_they_are_asked_for() {
         fs::metadata(from.join("sub")).unwrap().mtime()
     );
 
-    // What a directory has of its own goes; a file whose content stays gets the new value.
+    // Extra attributes of a directory are removed, and a kept file gets the new value.
     set(&to.join("sub"), c"user.other", b"x").unwrap();
     set(&from.join("small"), c"user.comment", b"new").unwrap();
     let before = inode(to.join("small"));
@@ -202,9 +204,9 @@ fn attributes_and_access_lists_are_kept_where_they_are_asked_for() {
     assert_eq!(value(&to.join("without/small"), c"system.posix_acl_access"), None);
 }
 
-/// Whoever is not root gives none to what it may not write to.
+/// A user other than root cannot set attributes on a read-only directory.
 #[test]
-fn a_destination_that_was_there_gets_its_attributes_before_its_mode() {
+fn existing_destination_gets_attributes_before_its_mode() {
     let (space, from, to) = pair();
     fs::create_dir(&to).unwrap();
     fs::write(from.join("file"), "x").unwrap();
@@ -217,7 +219,7 @@ fn a_destination_that_was_there_gets_its_attributes_before_its_mode() {
         chown(own, Some(1.into()), Some(1.into())).unwrap();
     }
     let (source, destination) = (from.join(""), to.clone());
-    // It takes root's rights from this thread alone.
+    // `setfsuid` drops root's file privileges for this thread only.
     let sending = std::thread::spawn(move || {
         nix::unistd::setfsuid(nix::unistd::Uid::from_raw(1));
         let tree = TreeOptions::OWNER.with(TreeOptions::GROUP, true).with(TreeOptions::XATTRS, true);
@@ -229,13 +231,12 @@ fn a_destination_that_was_there_gets_its_attributes_before_its_mode() {
     assert_eq!(fs::metadata(&to).unwrap().mode() & 0o7777, 0o555);
 }
 
-/// A file arrives without attributes that are too large, and the report says so; a peer cannot set those that programs
-/// trust.
+/// A file arrives without attributes that are too large, and that is reported. A peer cannot set privileged attributes.
 #[test]
 fn attributes_are_bounded_and_never_trusted() {
     let (_space, from, to) = pair();
     fs::write(from.join("file"), "x").unwrap();
-    // ext4 has no room for as much; then there is nothing to bound.
+    // ext4 cannot store such a large attribute, so this part is skipped there.
     if set(&from.join("file"), c"user.large", &vec![1; 20 << 10]).is_ok() {
         let report = treated(TreeOptions::XATTRS, b"", from.join(""), &to);
         assert!(report.failures[0].text.contains("16 KiB"), "{:?}", report.failures);
@@ -245,10 +246,18 @@ fn attributes_are_bounded_and_never_trusted() {
         receiver_with(&to, Options::of(TreeOptions::XATTRS.with(TreeOptions::ACLS, true))).unwrap();
     let attribute = |name: &'static [u8]| Extra::Attribute(Attribute { name, value: b"v" });
     let names: [&[u8]; 4] = [b"security.capability", b"trusted.x", b"user.", b"user.good"];
-    receiver.unpack(&told(header(EntryKind::InlineFile), b"evil", &names.map(attribute))).unwrap();
-    receiver.unpack(&told(header(EntryKind::InlineFile), b"nul", &[attribute(b"user.a\0b")])).unwrap();
     receiver
-        .unpack(&told(header(EntryKind::InlineFile), b"acl", &[attribute(b"system.posix_acl_access")]))
+        .unpack(&pack_with_records(header(EntryKind::InlineFile), b"evil", &names.map(attribute)))
+        .unwrap();
+    receiver
+        .unpack(&pack_with_records(header(EntryKind::InlineFile), b"nul", &[attribute(b"user.a\0b")]))
+        .unwrap();
+    receiver
+        .unpack(&pack_with_records(
+            header(EntryKind::InlineFile),
+            b"acl",
+            &[attribute(b"system.posix_acl_access")],
+        ))
         .unwrap();
     let totals = receiver.finish().unwrap();
     let failures = &totals.failures;
@@ -260,7 +269,7 @@ fn attributes_are_bounded_and_never_trusted() {
 }
 
 #[test]
-fn special_files_are_made_where_they_are_asked_for() {
+fn special_files_are_created_on_request() {
     let (_space, from, to) = pair();
     mkfifo(&from.join("pipe"), Mode::from_bits_truncate(0o640)).unwrap();
     drop(std::os::unix::net::UnixListener::bind(from.join("socket")).unwrap());
@@ -282,13 +291,13 @@ fn special_files_are_made_where_they_are_asked_for() {
     if has_device {
         assert!(kind("null").file_type().is_char_device() && kind("null").rdev() == device);
     }
-    let rehearsal = treated(tree.with(TreeOptions::DRY_RUN, true), b"", from.join(""), &to).totals.changes;
-    assert_eq!((rehearsal.created, rehearsal.replaced), (0, 0));
+    let dry_run = treated(tree.with(TreeOptions::DRY_RUN, true), b"", from.join(""), &to).totals.changes;
+    assert_eq!((dry_run.created, dry_run.replaced), (0, 0));
 }
 
-/// Whatever a job asks for: without privilege a peer makes no device, no other owner and no set-user-ID program.
+/// Whatever the job requests, an unprivileged peer cannot create devices, change owners or set set-ID bits.
 #[test]
-fn a_peer_without_privilege_gets_none() {
+fn unprivileged_peer_gets_no_devices_owners_or_set_id_bits() {
     let (_space, _, to) = pair();
     fs::create_dir(&to).unwrap();
     let all = [TreeOptions::OWNER, TreeOptions::GROUP, TreeOptions::DEVICES, TreeOptions::SPECIALS];
@@ -302,11 +311,11 @@ fn a_peer_without_privilege_gets_none() {
     let node = |kind| [Extra::Node(Node { kind, major: 1, minor: 3 })];
     let special = header(EntryKind::Special);
     for kind in [NodeKind::Block, NodeKind::Character] {
-        let failures = receiver.unpack(&told(special, b"device", &node(kind))).unwrap().failures;
+        let failures = receiver.unpack(&pack_with_records(special, b"device", &node(kind))).unwrap().failures;
         assert!(failures[0].text.contains("privileged"), "{failures:?}");
     }
-    assert_eq!(receiver.unpack(&told(special, b"nothing", &[])).unwrap().failures.len(), 1);
-    receiver.unpack(&told(special, b"pipe", &node(NodeKind::Fifo))).unwrap();
+    assert_eq!(receiver.unpack(&pack_with_records(special, b"nothing", &[])).unwrap().failures.len(), 1);
+    receiver.unpack(&pack_with_records(special, b"pipe", &node(NodeKind::Fifo))).unwrap();
     receiver.finish().unwrap();
     assert_eq!(names_of(&to), ["pipe", "program"]);
     let made = fs::metadata(to.join("program")).unwrap();
@@ -321,7 +330,7 @@ fn names_of(root: &Path) -> Vec<String> {
 }
 
 #[test]
-fn owners_go_by_name_or_by_number() {
+fn owners_are_mapped_by_name_or_number() {
     if !is_root() {
         println!("skipped: owners need root");
         return;
@@ -344,26 +353,26 @@ fn owners_go_by_name_or_by_number() {
     let found = fs::metadata(to.join("group/file")).unwrap();
     assert_eq!((found.uid(), found.gid(), found.mode() & 0o7777), (0, 4321, 0o755));
 
-    // What has size and time already gets a new owner all the same.
+    // An unchanged file still gets the new owner.
     chown(&from.join("file"), Some(77.into()), None).unwrap();
     let skipping = both.with(TreeOptions::SKIP_UNCHANGED, true).with(TreeOptions::NUMERIC_IDS, true);
     let before = inode(to.join("file"));
     treated(skipping, b"", from.join(""), &to);
     assert_eq!((owners("file"), inode(to.join("file"))), ((77, 4321), before));
 
-    // A name that is known here counts more than the number, and one that is not leaves it.
-    let known = nix::unistd::User::from_name("daemon").unwrap().expect("there is a user called daemon");
+    // A known name takes precedence over the numeric ID. With an unknown name, the ID is used.
+    let known = nix::unistd::User::from_name("daemon").unwrap().expect("the user daemon exists");
     let mut receiver = receiver_with(&to, Options::of(both)).unwrap();
     let foreign = EntryHeader { uid: 54_321, gid: 54_321, ..header(EntryKind::InlineFile) };
     let user = |name: &'static [u8]| [Extra::User(OwnerName { name })];
-    receiver.unpack(&told(foreign, b"known", &user(b"daemon"))).unwrap();
-    receiver.unpack(&told(foreign, b"unknown", &user(b"nobody-of-that-name"))).unwrap();
+    receiver.unpack(&pack_with_records(foreign, b"known", &user(b"daemon"))).unwrap();
+    receiver.unpack(&pack_with_records(foreign, b"unknown", &user(b"nobody-of-that-name"))).unwrap();
     receiver.finish().unwrap();
     assert_eq!((owners("known"), owners("unknown")), ((known.uid.as_raw(), 54_321), (54_321, 54_321)));
 }
 
 #[test]
-fn a_set_group_id_bit_of_a_directory_goes_with_the_senders() {
+fn directory_set_group_id_bit_follows_the_source() {
     if !is_root() {
         println!("skipped: owners need root");
         return;
@@ -377,13 +386,13 @@ fn a_set_group_id_bit_of_a_directory_goes_with_the_senders() {
         treated(TreeOptions::OWNER, b"", from.join(""), &to);
         assert_eq!(found(), bits);
     }
-    // Without the sender's bits it is the receiver's own.
+    // If the sender's special bits are not preserved, the receiver's bit stays.
     set(to.join("d"), 0o2755);
     treated(TreeOptions::NONE, b"", from.join(""), &to);
     assert_eq!(found(), 0o2755);
 }
 
-/// Nothing but what is named in the source is told.
+/// Entries have optional records only if an option requests them.
 #[test]
 fn a_tree_without_options_has_no_records() {
     let (_space, from, _) = pair();

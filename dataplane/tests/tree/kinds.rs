@@ -1,4 +1,4 @@
-//! Names that are of another kind now than at the last run: what gives way to what, and what stays.
+//! Entries whose type has changed since the last run: which existing entries are replaced, and which are kept.
 use crate::filtering::list;
 use crate::support::{header, inline, names, object, pack, receiver, receiver_with, state, treated};
 use dwcp_abi::wire::{EntryKind, TreeOptions};
@@ -19,10 +19,10 @@ fn pair() -> (tempfile::TempDir, PathBuf, PathBuf) {
     (space, from, to)
 }
 
-/// Entries of each kind that is no directory.
-const WHATEVER: [&str; 4] = ["small", "large", "other", "link"];
+/// One entry of each type other than a directory.
+const NON_DIRECTORIES: [&str; 4] = ["small", "large", "other", "link"];
 
-fn whatever() -> (tempfile::TempDir, PathBuf, PathBuf) {
+fn non_directories() -> (tempfile::TempDir, PathBuf, PathBuf) {
     let (space, from, to) = pair();
     fs::write(from.join("small"), "small").unwrap();
     fs::write(from.join("large"), vec![1; 1 << 20]).unwrap();
@@ -31,8 +31,8 @@ fn whatever() -> (tempfile::TempDir, PathBuf, PathBuf) {
     (space, from, to)
 }
 
-/// A file `d` at the source, and a directory of that name with something in it at the receiver.
-fn file_and_full_directory() -> (tempfile::TempDir, PathBuf, PathBuf) {
+/// A file `d` at the source, and a non-empty directory `d` at the destination.
+fn file_and_non_empty_directory() -> (tempfile::TempDir, PathBuf, PathBuf) {
     let (space, from, to) = pair();
     fs::write(from.join("d"), "file").unwrap();
     fs::create_dir_all(to.join("d/sub")).unwrap();
@@ -42,7 +42,7 @@ fn file_and_full_directory() -> (tempfile::TempDir, PathBuf, PathBuf) {
 }
 
 #[test]
-fn a_file_link_or_pipe_gives_way_to_a_directory() {
+fn directory_replaces_a_file_link_or_pipe() {
     let (space, from, to) = pair();
     for name in ["file", "link", "pipe"] {
         fs::create_dir(from.join(name)).unwrap();
@@ -54,9 +54,9 @@ fn a_file_link_or_pipe_gives_way_to_a_directory() {
     fs::write(to.join("file"), "old").unwrap();
     symlink(&canary, to.join("link")).unwrap();
     mkfifo(&to.join("pipe"), Mode::S_IRWXU).unwrap();
-    let rehearsed = treated(TreeOptions::DRY_RUN, b"", from.join(""), &to).totals.changes;
-    assert_eq!((rehearsed.replaced, rehearsed.created, rehearsed.deleted), (3, 3, 0));
-    assert!(fs::symlink_metadata(to.join("link")).unwrap().is_symlink(), "a rehearsal changes nothing");
+    let dry_run = treated(TreeOptions::DRY_RUN, b"", from.join(""), &to).totals.changes;
+    assert_eq!((dry_run.replaced, dry_run.created, dry_run.deleted), (3, 3, 0));
+    assert!(fs::symlink_metadata(to.join("link")).unwrap().is_symlink(), "a dry run changes nothing");
     let report = treated(TreeOptions::NONE, b"", from.join(""), &to);
     assert!(report.failures.is_empty() && report.totals.failures.is_empty(), "{:?}", report.failures);
     assert_eq!(state(&from), state(&to));
@@ -64,7 +64,7 @@ fn a_file_link_or_pipe_gives_way_to_a_directory() {
 }
 
 #[test]
-fn what_is_inside_may_come_before_its_directory() {
+fn child_may_arrive_before_its_directory() {
     let (_space, _, to) = pair();
     fs::write(to.join("d"), "old").unwrap();
     let mut receiver = receiver(&to);
@@ -76,15 +76,15 @@ fn what_is_inside_may_come_before_its_directory() {
 }
 
 #[test]
-fn an_empty_directory_gives_way_to_whatever_comes() {
-    let (_space, from, to) = whatever();
-    for name in WHATEVER {
+fn any_entry_replaces_an_empty_directory() {
+    let (_space, from, to) = non_directories();
+    for name in NON_DIRECTORIES {
         fs::create_dir(to.join(name)).unwrap();
     }
     let tree = TreeOptions::HARD_LINKS;
-    let rehearsed = treated(tree.with(TreeOptions::DRY_RUN, true), b"", from.join(""), &to);
-    assert!(rehearsed.failures.is_empty(), "{:?}", rehearsed.failures);
-    assert_eq!((rehearsed.totals.changes.replaced, rehearsed.totals.changes.created), (4, 0));
+    let dry_run = treated(tree.with(TreeOptions::DRY_RUN, true), b"", from.join(""), &to);
+    assert!(dry_run.failures.is_empty(), "{:?}", dry_run.failures);
+    assert_eq!((dry_run.totals.changes.replaced, dry_run.totals.changes.created), (4, 0));
     assert!(to.join("small").is_dir());
     let report = treated(tree, b"", from.join(""), &to);
     assert!(report.failures.is_empty() && report.totals.failures.is_empty(), "{:?}", report.failures);
@@ -92,8 +92,8 @@ fn an_empty_directory_gives_way_to_whatever_comes() {
 }
 
 #[test]
-fn a_full_directory_gives_way_only_where_the_job_deletes() {
-    let (_space, from, to) = file_and_full_directory();
+fn non_empty_directory_is_replaced_only_with_delete() {
+    let (_space, from, to) = file_and_non_empty_directory();
     let before = state(&to);
     for tree in [TreeOptions::NONE, TreeOptions::DRY_RUN] {
         let report = treated(tree, b"", from.join(""), &to);
@@ -101,8 +101,8 @@ fn a_full_directory_gives_way_only_where_the_job_deletes() {
         assert!(failure.text.starts_with("d: ") && failure.text.contains("--delete"), "{}", failure.text);
         assert_eq!(state(&to), before);
     }
-    let rehearsed = treated(DELETE.with(TreeOptions::DRY_RUN, true), b"", from.join(""), &to);
-    let changes = rehearsed.totals.changes;
+    let dry_run = treated(DELETE.with(TreeOptions::DRY_RUN, true), b"", from.join(""), &to);
+    let changes = dry_run.totals.changes;
     assert_eq!((changes.replaced, changes.created, changes.deleted), (1, 0, 3));
     assert_eq!(state(&to), before);
     let report = treated(DELETE, b"", from.join(""), &to);
@@ -111,22 +111,22 @@ fn a_full_directory_gives_way_only_where_the_job_deletes() {
 }
 
 #[test]
-fn a_directory_stays_whole_with_what_the_job_leaves_out() {
+fn directory_with_excluded_entries_stays_intact() {
     for rule in ["- *.o", "- d/"] {
-        let (_space, from, to) = file_and_full_directory();
+        let (_space, from, to) = file_and_non_empty_directory();
         let before = state(&to);
         let report = treated(DELETE, &list(&[rule]), from.join(""), &to);
         let failure = report.failures.iter().chain(&report.totals.failures).next().unwrap();
         let text = &failure.text;
-        assert!(text.starts_with("d: ") && text.contains("what the job leaves out"), "{text}");
+        assert!(text.starts_with("d: ") && text.contains("excluded or incomplete"), "{text}");
         assert_eq!((state(&to), report.totals.changes.deleted), (before, 0));
     }
 }
 
-/// What is in it may have moved to a name that the job has not come to.
+/// Its contents may have moved to a name that has not arrived yet.
 #[test]
-fn a_full_directory_stays_whole_until_everything_else_has_arrived() {
-    let (_space, _, to) = file_and_full_directory();
+fn non_empty_directory_stays_until_everything_else_has_arrived() {
+    let (_space, _, to) = file_and_non_empty_directory();
     let before = state(&to);
     let receive = || {
         let mut receiver = receiver_with(&to, Options::of(DELETE)).unwrap();
@@ -138,11 +138,11 @@ fn a_full_directory_stays_whole_until_everything_else_has_arrived() {
     receive().abandon();
     assert_eq!(state(&to), before, "cancelled");
     drop(receive());
-    assert_eq!(state(&to), before, "broken off");
+    assert_eq!(state(&to), before, "interrupted");
     let totals = receive().finish().unwrap();
     assert!(totals.failures[0].text.starts_with("d: a directory is in the way"), "{:?}", totals.failures);
     assert_eq!((totals.failed_at_end, totals.changes.deleted), (1, 0));
-    assert_eq!(state(&to), before, "an object has not come");
+    assert_eq!(state(&to), before, "an object is missing");
     let mut receiver = receive();
     receiver.commit(1).unwrap();
     assert_eq!(receiver.finish().unwrap().failed_at_end, 0);
@@ -151,9 +151,9 @@ fn a_full_directory_stays_whole_until_everything_else_has_arrived() {
 }
 
 #[test]
-fn whatever_comes_takes_the_place_of_full_directories() {
-    let (_space, from, to) = whatever();
-    for name in WHATEVER {
+fn any_entry_replaces_a_non_empty_directory_with_delete() {
+    let (_space, from, to) = non_directories();
+    for name in NON_DIRECTORIES {
         fs::create_dir_all(to.join(name).join("old/deep")).unwrap();
     }
     let report = treated(DELETE.with(TreeOptions::HARD_LINKS, true), b"", from.join(""), &to);
@@ -164,8 +164,8 @@ fn whatever_comes_takes_the_place_of_full_directories() {
 }
 
 #[test]
-fn an_object_that_has_waited_is_held_by_the_next_attempt() {
-    let (_space, _, to) = file_and_full_directory();
+fn deferred_object_is_reused_by_the_next_attempt() {
+    let (_space, _, to) = file_and_non_empty_directory();
     for held in [vec![], vec![(0, 1 << 20)]] {
         let mut receiver = receiver_with(&to, Options::of(DELETE)).unwrap();
         let unpacked = receiver.unpack(&pack(&[object(1, b"d", 1 << 20)])).unwrap();
@@ -182,7 +182,7 @@ fn an_object_that_has_waited_is_held_by_the_next_attempt() {
 
 #[test]
 fn nothing_in_the_way_is_deleted_after_a_failure() {
-    let (_space, _, to) = file_and_full_directory();
+    let (_space, _, to) = file_and_non_empty_directory();
     let before = names(&to);
     let mut receiver = receiver_with(&to, Options::of(DELETE)).unwrap();
     receiver.unpack(&pack(&[(header(EntryKind::Failed), b"x", b"it broke")])).unwrap();

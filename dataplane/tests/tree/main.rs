@@ -1,5 +1,5 @@
-//! Trees go through scanner and receiver and come out equal; hostile packs and unlucky file systems do no harm.
-//! Everything runs in temporary directories of its own.
+//! Tests of the scanner and the receiver: trees arrive intact, and hostile packs and failing file systems do no harm.
+//! Each test uses its own temporary directories.
 mod as_nobody;
 mod attacks;
 mod contents;

@@ -1,21 +1,21 @@
-//! Manifests that no honest sender would write, and those of trees with a million names.
+//! Manifests that a well-behaved sender would not write, and trees with a million names.
 use crate::support::{header, inline, link, names, object, pack, receiver_with};
 use dwcp_abi::wire::{EntryKind, TreeOptions, check_name};
 use dwcp_dataplane::tree::{Opening, Options};
 use std::fs;
 
-/// A million names of a thousand directories, as a receiver meets them: what it remembers of them is bounded by the bytes
-/// of their hashes and by what it keeps of directories.
+/// A million names in a thousand directories. The receiver's memory is bounded by their hashes and the directory
+/// metadata.
 #[test]
 fn a_million_entries_cost_a_receiver_little() {
-    // Memory is that of the process: other tests must not run in it.
+    // Memory is measured per process, so this test runs in its own.
     const ALONE: &str = "DWCP_TEST_ALONE";
     if std::env::var_os(ALONE).is_none() {
         let mut test = std::process::Command::new(std::env::current_exe().unwrap());
         test.args(["--exact", "manifests::a_million_entries_cost_a_receiver_little"]).env(ALONE, "1");
         let ran = test.output().unwrap();
-        let said = String::from_utf8_lossy(&ran.stdout);
-        return assert!(ran.status.success() && said.contains("1 passed"), "{said}");
+        let stdout = String::from_utf8_lossy(&ran.stdout);
+        return assert!(ran.status.success() && stdout.contains("1 passed"), "{stdout}");
     }
     let space = tempfile::tempdir().unwrap();
     let tree = TreeOptions::DRY_RUN.with(TreeOptions::DELETE, true);
@@ -36,9 +36,9 @@ fn a_million_entries_cost_a_receiver_little() {
     assert!(changes.to_bytes().len() < 10 << 10);
 }
 
-/// The last entry of a name counts, of whatever kind; a directory is not replaced by a file, nor a file by a directory.
+/// The last entry for a name wins, except that files and directories of one job do not replace each other.
 #[test]
-fn one_name_may_be_said_twice() {
+fn a_name_may_be_sent_twice() {
     let space = tempfile::tempdir().unwrap();
     let to = space.path().join("to");
     let mut receiver = receiver_with(&to, Options::default()).unwrap();
@@ -51,7 +51,7 @@ fn one_name_may_be_said_twice() {
     let other = receiver.unpack(&pack(&[object(2, b"d", 1 << 20)])).unwrap();
     assert!(matches!(other.opened[..], [ref opened] if matches!(opened.opening, Opening::Committed)));
     let directory = |name: &'static [u8]| (header(EntryKind::Directory), name, &b""[..]);
-    // A directory that would be its own parent, a file as one, and a name in two spellings.
+    // Conflicts between files and directories, and a name in two spellings.
     let clashes =
         [directory(b"b"), directory(b"e"), inline(b"e", b"x"), inline(b"b/f", b"x"), inline(b"B", b"y")];
     let failures = receiver.unpack(&pack(&clashes)).unwrap().failures;
@@ -63,15 +63,15 @@ fn one_name_may_be_said_twice() {
 }
 
 #[test]
-fn names_that_are_none_are_refused() {
+fn invalid_names_are_refused() {
     for name in [&b"a/../b"[..], b"..", b"/a", b"a//b", b"a/", b".", b"a\0b", b""] {
         assert!(check_name(name).is_err(), "{name:?}");
     }
 }
 
-/// Links that lead to each other end nowhere, and nothing is written by way of them.
+/// Link cycles resolve to nothing, and no entry is written through them.
 #[test]
-fn links_in_a_circle_are_made_or_refused_one_by_one() {
+fn link_cycles_are_created_or_refused_individually() {
     let space = tempfile::tempdir().unwrap();
     let to = space.path().join("to");
     let hard = |name: &'static [u8], target: &'static [u8]| (header(EntryKind::HardLink), name, target);

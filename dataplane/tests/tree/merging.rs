@@ -81,9 +81,9 @@ fn a_directory_wins_over_other_types_in_any_order() {
     }
 }
 
-/// A link is sent as one, so it brings none of the names behind it.
+/// A symlink is sent as a symlink, so the names below its target do not conflict.
 #[test]
-fn names_behind_a_link_are_free() {
+fn names_below_a_symlink_target_do_not_conflict() {
     let space = tempfile::tempdir().unwrap();
     let [one, two, three, to] = ["one", "two", "three", "to"].map(|name| space.path().join(name));
     fs::create_dir_all(one.join("d")).unwrap();

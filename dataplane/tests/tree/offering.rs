@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 const TREE: TreeOptions = TreeOptions::SKIP_UNCHANGED.with(TreeOptions::HARD_LINKS, true);
 
-/// Sends a tree as a job does whose peer answers, or does not. Gives back the kinds of the files' entries.
+/// Sends a tree to a peer that does or does not reply to offers. Returns the kinds of the file entries.
 fn send(from: &Path, to: &Path, is_answered: bool) -> Vec<EntryKind> {
     treated(TREE, from, to, is_answered)
 }
@@ -20,7 +20,7 @@ fn treated(tree: TreeOptions, from: &Path, to: &Path, is_answered: bool) -> Vec<
     let mut receiver: Receiver = receiver_with(to, Options::of(tree)).unwrap();
     let (mut kinds, mut space, mut end) = (Vec::new(), vec![0; 512 << 10], false);
     while !end {
-        assert!(!scanner.must_wait(), "every question was answered");
+        assert!(!scanner.must_wait(), "every offer has had a reply");
         let filled = scanner.fill(&mut space);
         let pack = &space[..filled.length];
         kinds.extend(entries(pack).iter().map(|entry| entry.header.kind));
@@ -49,7 +49,7 @@ fn only_wanted_files_follow_and_keep_their_other_names() {
     fs::write(from.join("inside/one"), [1; 1000]).unwrap();
     fs::hard_link(from.join("inside/one"), from.join("other")).unwrap();
     fs::write(from.join("alone"), [2; 1000]).unwrap();
-    // Its other name is never seen.
+    // Its other name is outside the source.
     fs::hard_link(from.join("alone"), space.path().join("elsewhere")).unwrap();
     let arrived = to.join("from");
     let same = || {
@@ -59,7 +59,7 @@ fn only_wanted_files_follow_and_keep_their_other_names() {
     };
 
     use EntryKind::{HardLink, InlineFile, Offered};
-    // What is missing is offered again when all names are known.
+    // Missing files are offered again once all names are known.
     let first = [InlineFile, InlineFile, HardLink, Offered, Offered, Offered, Offered];
     assert_eq!(send(&from, &to, true), first);
     same();
@@ -70,9 +70,9 @@ fn only_wanted_files_follow_and_keep_their_other_names() {
     same();
 }
 
-/// As in a series of snapshots. Which name is read first is the file system's affair.
+/// As in a series of snapshots. The file system decides which name is read first.
 #[test]
-fn a_new_name_of_an_unchanged_file_costs_no_content() {
+fn new_link_to_an_unchanged_file_sends_no_content() {
     let space = tempfile::tempdir().unwrap();
     let (from, to) = (space.path().join("from"), space.path().join("to"));
     fs::create_dir(&from).unwrap();
@@ -82,7 +82,7 @@ fn a_new_name_of_an_unchanged_file_costs_no_content() {
     names[1..].iter().for_each(|name| fs::hard_link(from.join(&names[0]), from.join(name)).unwrap());
     send(&from, &to, true);
     let arrived = to.join("from");
-    // Each of them is the only one that is there once, and one of them is read first.
+    // Each name in turn is the only one at the destination, including the one that is read first.
     for left in &names {
         let others = names.iter().filter(|name| *name != left);
         others.for_each(|name| fs::remove_file(arrived.join(name)).unwrap());
@@ -91,21 +91,21 @@ fn a_new_name_of_an_unchanged_file_costs_no_content() {
         assert_eq!(state(&from), state(&arrived));
         assert_eq!(fs::metadata(arrived.join(left)).unwrap().nlink(), 8);
     }
-    // A file that is not the same is no other name of it.
+    // A file with different content is not used as a link target.
     names[1..].iter().for_each(|name| fs::remove_file(arrived.join(name)).unwrap());
     fs::write(arrived.join(&names[0]), [2; 999]).unwrap();
     assert!(send(&from, &to, true).contains(&EntryKind::InlineFile));
     assert_eq!(state(&from), state(&arrived));
 }
 
-/// Writes a file as it was at that time.
+/// Writes a file whose content and mtime derive from `seconds`.
 fn write(path: &Path, seconds: u64) {
     fs::write(path, [seconds as u8; 1000]).unwrap();
     let time = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
     File::options().write(true).open(path).unwrap().set_modified(time).unwrap();
 }
 
-/// Links to it were told when it was older than what is sent of it.
+/// The links were sent with an older mtime than the content.
 #[test]
 fn a_linked_file_that_is_written_to_before_it_is_sent_keeps_its_names() {
     let space = tempfile::tempdir().unwrap();
@@ -131,7 +131,7 @@ fn a_linked_file_that_is_written_to_before_it_is_sent_keeps_its_names() {
     assert_eq!(fs::metadata(arrived.join("one")).unwrap().nlink(), 2);
 }
 
-/// Its other names were told as links to it: they get neither what has its place nor its former version.
+/// Its other names were sent as links to it. They must get neither the replacement nor the old version.
 #[test]
 fn a_linked_file_that_is_replaced_or_gone_before_it_is_sent_is_a_failure() {
     for is_replaced in [true, false] {
@@ -144,7 +144,7 @@ fn a_linked_file_that_is_replaced_or_gone_before_it_is_sent_is_a_failure() {
         fs::hard_link(from.join("one"), from.join("other")).unwrap();
         let (mut scanner, mut bytes) = (asking(&from, TREE, Limits::default()), vec![0; 512 << 10]);
         let mut receiver: Receiver = receiver_with(&to, Options::of(TREE)).unwrap();
-        for turn in 0.. {
+        for round in 0.. {
             let filled = scanner.fill(&mut bytes);
             let pack = &bytes[..filled.length];
             let unpacked = receiver.unpack(pack).unwrap();
@@ -152,9 +152,9 @@ fn a_linked_file_that_is_replaced_or_gone_before_it_is_sent_is_a_failure() {
             if filled.end {
                 break;
             }
-            if turn == 0 {
-                let told = entries(pack);
-                let first = told.iter().find(|entry| entry.header.kind == EntryKind::Offered).unwrap();
+            if round == 0 {
+                let packed = entries(pack);
+                let first = packed.iter().find(|entry| entry.header.kind == EntryKind::Offered).unwrap();
                 let first = space.path().join(str::from_utf8(first.name).unwrap());
                 if is_replaced {
                     write(&new, 3);
@@ -172,7 +172,7 @@ fn a_linked_file_that_is_replaced_or_gone_before_it_is_sent_is_a_failure() {
 }
 
 #[test]
-fn files_that_are_offered_again_share_no_round_trip() {
+fn repeated_offers_are_pipelined() {
     let space = tempfile::tempdir().unwrap();
     let from = space.path().join("from");
     fs::create_dir(&from).unwrap();
@@ -189,10 +189,10 @@ fn files_that_are_offered_again_share_no_round_trip() {
     assert_eq!(questions, [1, 2]);
     questions.iter().for_each(|question| scanner.hear(*question, &[1]));
     assert_eq!(scanner.fill(&mut bytes).offers.question, 3);
-    assert!(!scanner.must_wait(), "the other one waits for an answer");
+    assert!(!scanner.must_wait(), "the second file is offered without waiting for a reply");
 }
 
-/// Times do not matter then, neither equal nor different ones.
+/// With `--checksum`, neither equal nor different mtimes matter.
 #[test]
 fn contents_are_compared_without_being_sent() {
     let space = tempfile::tempdir().unwrap();

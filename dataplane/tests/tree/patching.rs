@@ -1,4 +1,4 @@
-//! Small files of which the receiver has another version come as their differences to that.
+//! Small files are sent as deltas if the receiver has an old version.
 use crate::support::{asking, entries, header, pack, receiver, receiver_with};
 use dwcp_abi::wire::{Code, EntryHeader, EntryKind, TreeOptions};
 use dwcp_dataplane::tree::{Limits, Options, Scanner, TreeError};
@@ -9,8 +9,8 @@ use std::time::{Duration, SystemTime};
 
 const TREE: TreeOptions = TreeOptions::SKIP_UNCHANGED;
 
-/// Where files come from, where they go, and where they are then.
-fn places() -> (tempfile::TempDir, PathBuf, PathBuf, PathBuf) {
+/// The source, the destination, and the source's path inside the destination.
+fn directories() -> (tempfile::TempDir, PathBuf, PathBuf, PathBuf) {
     let space = tempfile::tempdir().unwrap();
     let (from, to) = (space.path().join("from"), space.path().join("to"));
     let arrived = to.join("from");
@@ -24,15 +24,15 @@ fn text(length: usize, seed: u32) -> Vec<u8> {
     (0..).flat_map(line).take(length).collect()
 }
 
-/// The next version has one line more.
-fn write_versions(former: &Path, next: &Path, content: &[u8]) {
-    fs::write(former, content).unwrap();
+/// Writes an old version, and a new one with one more line.
+fn write_versions(old: &Path, next: &Path, content: &[u8]) {
+    fs::write(old, content).unwrap();
     let (front, back) = content.split_at(content.len() / 2);
     fs::write(next, [front, b"a line that is new\n", back].concat()).unwrap();
 }
 
-/// Sends a tree as a job does, each pack twice; `act` has its turn after each answer. How often files were offered,
-/// sent as they are, and sent as differences.
+/// Sends a tree with each pack twice, and calls `act` after each reply. Returns how many files were offered, sent
+/// whole, and sent as deltas.
 fn send(from: &Path, to: &Path, options: Options, act: impl Fn()) -> Result<[usize; 3], TreeError> {
     deliver(scanner(from), to, options, act)
 }
@@ -50,14 +50,17 @@ fn deliver(
     let mut receiver = receiver_with(to, options)?;
     let (mut kinds, mut space, mut end) = (Vec::new(), vec![0; 512 << 10], false);
     while !end {
-        assert!(!scanner.must_wait(), "every question was answered");
+        assert!(!scanner.must_wait(), "every offer has had a reply");
         let filled = scanner.fill(&mut space);
         let pack = &space[..filled.length];
         kinds.extend(entries(pack).iter().map(|entry| entry.header.kind));
         let unpacked = receiver.unpack(pack)?;
         assert!(unpacked.failures.is_empty(), "{:?}", unpacked.failures);
-        assert_eq!(unpacked.bytes, filled.bytes, "what a patch stands for counts");
-        assert!(filled.bytes == 0 || filled.offers.pack_bytes == filled.length as u64, "and what it weighs");
+        assert_eq!(unpacked.bytes, filled.bytes, "a delta counts with the size of its file");
+        assert!(
+            filled.bytes == 0 || filled.offers.pack_bytes == filled.length as u64,
+            "the pack's own size is reported"
+        );
         assert!(receiver.unpack(pack)?.failures.is_empty());
         if unpacked.offered.question != 0 {
             assert!(unpacked.offered.missing.len() < 16_000, "it fits a frame");
@@ -84,11 +87,11 @@ fn assert_arrived(from: &Path, arrived: &Path) {
 }
 
 #[test]
-fn only_files_with_a_former_version_that_is_like_them_are_patched() {
-    let (_space, from, to, arrived) = places();
+fn only_files_with_a_similar_old_version_are_patched() {
+    let (_space, from, to, arrived) = directories();
     write_versions(&arrived.join("changed"), &from.join("changed"), &text(20_000, 1));
     write_versions(&arrived.join("tiny"), &from.join("tiny"), &text(1000, 2));
-    // Of a size that no other has: it would be looked for under their names.
+    // Each size is unique, or rename detection would find a candidate.
     fs::write(from.join("new"), text(21_000, 3)).unwrap();
     fs::write(from.join("other"), text(22_000, 4)).unwrap();
     fs::write(arrived.join("other"), vec![7_u8; 30_000]).unwrap();
@@ -99,8 +102,8 @@ fn only_files_with_a_former_version_that_is_like_them_are_patched() {
 }
 
 #[test]
-fn files_that_an_answer_has_no_room_for_are_offered_once_more() {
-    let (_space, from, to, arrived) = places();
+fn files_whose_signatures_do_not_fit_are_offered_again() {
+    let (_space, from, to, arrived) = directories();
     for number in 0..250 {
         let name = number.to_string();
         write_versions(&arrived.join(&name), &from.join(&name), &text(10_000, number * 1000));
@@ -111,17 +114,17 @@ fn files_that_an_answer_has_no_room_for_are_offered_once_more() {
     assert_arrived(&from, &arrived);
 }
 
-/// Writes a file with the time that headers made by hand have.
+/// Writes a file with the mtime of the hand-made headers.
 fn write_dated(path: &Path, content: &[u8]) {
     fs::write(path, content).unwrap();
     let time = SystemTime::UNIX_EPOCH + Duration::new(1_000_000_000, 5);
     File::options().write(true).open(path).unwrap().set_modified(time).unwrap();
 }
 
-/// As after `mv old new`; but one of them is another file of the same size and time.
+/// As after `mv old new`, except that one file has different content with the same size and mtime.
 #[test]
-fn files_under_new_names_are_copied_where_their_content_is_there() {
-    let (_space, from, to, arrived) = places();
+fn renamed_files_are_copied_if_their_content_matches() {
+    let (_space, from, to, arrived) = directories();
     let (old, new) = (arrived.join("old"), from.join("new"));
     [&old, &new].into_iter().for_each(|directory| fs::create_dir(directory).unwrap());
     for number in 0..10 {
@@ -133,10 +136,10 @@ fn files_under_new_names_are_copied_where_their_content_is_there() {
     assert_arrived(&new, &arrived.join("new"));
 }
 
-/// Each has the name that the next one had: but for the last one, something else is there under it.
+/// Each file has taken the name of the next, so all names but the last exist with other content.
 #[test]
-fn rotated_files_are_copied_from_under_their_former_names() {
-    let (_space, from, to, arrived) = places();
+fn rotated_files_are_copied_from_their_old_names() {
+    let (_space, from, to, arrived) = directories();
     for number in 0..5 {
         let content = text(20_000 + number, number as u32);
         write_dated(&arrived.join(format!("log.{number}")), &content);
@@ -148,29 +151,29 @@ fn rotated_files_are_copied_from_under_their_former_names() {
 }
 
 #[test]
-fn a_peer_that_may_only_write_does_not_hear_of_files_under_other_names() {
-    let (_space, _from, to, arrived) = places();
+fn write_only_peer_learns_nothing_about_other_names() {
+    let (_space, _from, to, arrived) = directories();
     write_dated(&arrived.join("other"), &text(20_000, 1));
-    assert!(told(&to, with_patches()) > 0);
-    assert_eq!(told(&to, Options { write_only: true, ..with_patches() }), 0);
+    assert!(signature_bytes(&to, with_patches()) > 0);
+    assert_eq!(signature_bytes(&to, Options { write_only: true, ..with_patches() }), 0);
 }
 
 #[test]
-fn where_a_former_version_changes_under_way_another_attempt_brings_that_file_whole() {
-    let (space, from, to, arrived) = places();
+fn file_is_resent_whole_if_its_old_version_changes() {
+    let (space, from, to, arrived) = directories();
     let (theirs, ours) = (text(20_000, 9), arrived.join("file"));
     write_versions(&ours, &from.join("file"), &text(20_000, 1));
     write_versions(&arrived.join("other"), &from.join("other"), &text(20_000, 2));
     let since = changed_after(&arrived.join("other"), &space.path().join("clock"));
     let error = send(&from, &to, with_patches(), || fs::write(&ours, &theirs).unwrap()).unwrap_err();
     assert_eq!(error.code(), Code::Again, "{error}");
-    assert!(fs::read(&ours).unwrap() == theirs, "nothing else has taken its place");
+    assert!(fs::read(&ours).unwrap() == theirs, "the changed file was not replaced");
     let options = Options { placed_since: Some(since), ..with_patches() };
     assert_eq!(send(&from, &to, options, || ()).unwrap(), [2, 1, 1]);
     assert_arrived(&from, &arrived);
 }
 
-/// A time at which this file had been changed before, as its file system counts: that has a tick of some milliseconds.
+/// A time after this file's ctime, on the file system's clock, which ticks only every few milliseconds.
 fn changed_after(file: &Path, clock: &Path) -> (i64, i64) {
     let changed = |path: &Path| {
         let found = fs::metadata(path).unwrap();
@@ -186,7 +189,7 @@ fn changed_after(file: &Path, clock: &Path) -> (i64, i64) {
 
 #[test]
 fn on_a_fast_path_all_files_are_sent_whole() {
-    let (_space, from, to, arrived) = places();
+    let (_space, from, to, arrived) = directories();
     write_versions(&arrived.join("file"), &from.join("file"), &text(20_000, 1));
     let mut scanner = scanner(&from);
     scanner.hurry(true);
@@ -194,22 +197,22 @@ fn on_a_fast_path_all_files_are_sent_whole() {
     assert_arrived(&from, &arrived);
 }
 
-/// A sender may offer what it does not have, to hear what the receiver has.
+/// A sender could offer files that it does not have, to learn what the receiver has.
 #[test]
-fn of_tiny_files_and_where_nothing_is_compared_nothing_is_told() {
-    let (_space, from, to, arrived) = places();
+fn no_signatures_for_tiny_files_or_without_comparison() {
+    let (_space, from, to, arrived) = directories();
     for length in [3, 2000] {
         fs::write(arrived.join("file"), text(length, 1)).unwrap();
-        assert_eq!(told(&to, with_patches()), 0, "of {length} bytes");
+        assert_eq!(signature_bytes(&to, with_patches()), 0, "of {length} bytes");
     }
     write_versions(&arrived.join("file"), &from.join("file"), &text(20_000, 1));
-    assert!(told(&to, with_patches()) > 100);
-    assert_eq!(told(&to, Options { patches: true, ..Options::default() }), 0);
+    assert!(signature_bytes(&to, with_patches()) > 100);
+    assert_eq!(signature_bytes(&to, Options { patches: true, ..Options::default() }), 0);
     assert_eq!(send(&from, &to, Options { patches: true, ..Options::default() }, || ()).unwrap(), [1, 1, 0]);
 }
 
-/// Bytes behind the bits of the answer to an offer.
-fn told(to: &Path, options: Options) -> usize {
+/// The number of signature bytes in the reply to an offer.
+fn signature_bytes(to: &Path, options: Options) -> usize {
     let offered = EntryHeader { object: 1, size: 20_000, ..header(EntryKind::Offered) };
     let offer = pack(&[(offered, b"from/file", b"")]);
     let missing = receiver_with(to, options).unwrap().unpack(&offer).unwrap().offered.missing;
@@ -217,18 +220,18 @@ fn told(to: &Path, options: Options) -> usize {
     missing.len() - 1
 }
 
-/// By differences to a file it could guess what is in that.
+/// A delta would let it test guesses about a file's content.
 #[test]
-fn a_peer_that_may_only_write_hears_nothing_and_cannot_guess() {
-    let (_space, from, to, arrived) = places();
+fn write_only_peer_gets_no_signatures_and_cannot_guess() {
+    let (_space, from, to, arrived) = directories();
     write_versions(&arrived.join("file"), &from.join("file"), &text(20_000, 1));
     let options = Options { write_only: true, ..with_patches() };
     assert_eq!(send(&from, &to, options, || ()).unwrap(), [1, 1, 0]);
     let content = text(20_000, 1);
     let sums = dwcp_hde::block_sums(&content, 1 << 50);
     let guess = dwcp_hde::make_patch(&content, 1 << 50, (content.len() as u32, &sums)).unwrap();
-    for there in [&content[..], b"another"] {
-        fs::write(to.join("pin"), there).unwrap();
+    for existing in [&content[..], b"another"] {
+        fs::write(to.join("pin"), existing).unwrap();
         let guess = pack(&[(header(EntryKind::Patched), b"pin", &guess)]);
         let unpacked = receiver(to.join("")).unpack(&guess).unwrap();
         assert_eq!(unpacked.failures[0].code, Code::Protocol);

@@ -1,4 +1,4 @@
-//! A receiver on file systems that fail, in jobs that end early.
+//! The receiver on failing file systems and in jobs that end early.
 use crate::support::{handle, header, inline, link, names, object, pack, receiver, receiver_with, seal};
 use dwcp_abi::wire::{CHUNK_BYTES, Code, EntryHeader, EntryKind};
 use dwcp_dataplane::tree::{BYTES_PER_FLUSH_MAX, Opening, Options, Partly, TreeError, Unpacked};
@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-/// A small tmpfs of its own, or `None` with a line that says why.
+/// A small private tmpfs. Mounting prints the reason and returns `None` if it is not possible.
 struct Small<'a>(&'a Path);
 
 impl<'a> Small<'a> {
@@ -22,7 +22,7 @@ impl<'a> Small<'a> {
         Some(Self(at))
     }
 
-    /// It may grow, and shrink to what is in it.
+    /// It can grow, or shrink down to its current usage.
     fn resize(&self, options: &str) {
         let nothing = None::<&str>;
         mount(nothing, self.0, nothing, MsFlags::MS_REMOUNT, Some(options)).unwrap();
@@ -52,7 +52,7 @@ fn nothing_incomplete_is_visible_when_a_job_ends_early() {
 }
 
 #[test]
-fn a_damaged_pack_is_refused_whole_and_may_come_again() {
+fn damaged_pack_is_refused_entirely_and_can_be_resent() {
     let space = tempfile::tempdir().unwrap();
     let mut receiver = receiver(space.path());
     let sent = pack(&[inline(b"fine", b"x"), inline(b"damaged", b"before")]);
@@ -83,7 +83,7 @@ fn a_pack_that_breaks_the_format_leaves_only_complete_files() {
 
 #[test]
 fn staged_packs_become_visible_together() {
-    // On a disk where there is one: in memory files are put in place at once.
+    // Use a disk if possible, because on tmpfs files get their final names immediately.
     let space = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).or_else(|_| tempfile::tempdir()).unwrap();
     let mut receiver = receiver(space.path());
     fs::create_dir_all(space.path().join("taken/full")).unwrap();
@@ -122,8 +122,8 @@ fn the_last_of_two_equal_names_wins() {
 fn failures_at_the_sender_are_passed_on() {
     let space = tempfile::tempdir().unwrap();
     let mut receiver = receiver(space.path());
-    let told = pack(&[(header(EntryKind::Failed), b"a/b", b"a/b: cannot read it\x1b[2J")]);
-    let failures = receiver.unpack(&told).unwrap().failures;
+    let sent = pack(&[(header(EntryKind::Failed), b"a/b", b"a/b: cannot read it\x1b[2J")]);
+    let failures = receiver.unpack(&sent).unwrap().failures;
     assert_eq!(failures[0].path, b"a/b");
     assert_eq!(failures[0].text, "a/b: cannot read it\\u{1b}[2J (at the sender)");
     assert_eq!(receiver.finish().unwrap().failed, 1);
@@ -133,7 +133,7 @@ fn failures_at_the_sender_are_passed_on() {
 fn a_name_that_the_file_system_refuses_fails_alone() {
     let space = tempfile::tempdir().unwrap();
     let mut receiver = receiver(space.path());
-    // 300 levels of 10 bytes pass PATH_MAX as a whole, and are opened a component at a time.
+    // The path of 300 levels is long, but it is opened one component at a time.
     let deep = [b"0123456789/".repeat(300), b"x".to_vec()].concat();
     let unpacked = receiver.unpack(&pack(&[inline(&deep, b"x"), inline(b"b", b"x")])).unwrap();
     assert_eq!(unpacked.failures, []);
@@ -143,7 +143,7 @@ fn a_name_that_the_file_system_refuses_fails_alone() {
 #[test]
 fn metadata_of_too_many_directories_is_reported() {
     let space = tempfile::tempdir().unwrap();
-    // Room for two, and no file to go on in.
+    // Memory for two directories, and no spill file.
     let options = Options { finals_memory_max: 90, ..Options::default() };
     let mut receiver = receiver_with(space.path(), options).unwrap();
     let directory = header(EntryKind::Directory);
@@ -158,19 +158,19 @@ fn metadata_of_too_many_directories_is_reported() {
     receiver.unpack(&pack).unwrap();
     let totals = receiver.finish().unwrap();
     assert_eq!((totals.failed, totals.failures.len()), (1, 1));
-    assert!(totals.failures[0].text.contains("too many directories"));
+    assert!(totals.failures[0].text.contains("keep a provisional mode"));
 }
 
 #[test]
-fn a_full_disk_stops_the_job_and_keeps_what_was_complete() {
+fn full_disk_stops_the_job_and_keeps_complete_files() {
     let space = tempfile::tempdir().unwrap();
     let Some(_small) = Small::mount(space.path(), "size=256k") else { return };
     let mut receiver = receiver(space.path().join("to"));
     let content = vec![7; 100 << 10];
     let fits = pack(&[inline(b"fits", &content)]);
     assert_eq!(receiver.unpack(&fits).unwrap().failures, []);
-    // What replaces it waits for the others of its pack.
-    fs::write(space.path().join("to/b"), "former").unwrap();
+    // A file that replaces another is staged until the rest of its pack is written.
+    fs::write(space.path().join("to/b"), "old").unwrap();
     let full = pack(&[inline(b"small", b"x"), inline(b"b", &content), inline(b"c", &content)]);
     let Err(TreeError::Destination(failure)) = receiver.unpack(&full) else { panic!("the disk is full") };
     assert_eq!(failure.code, Code::NoSpace);
@@ -182,17 +182,18 @@ fn a_full_disk_stops_the_job_and_keeps_what_was_complete() {
 }
 
 #[test]
-fn what_has_begun_stays_while_there_is_no_room_for_the_rest() {
+fn partial_file_is_kept_while_the_disk_is_full() {
     let space = tempfile::tempdir().unwrap();
     let Some(small) = Small::mount(space.path(), "size=9g") else { return };
     let sent = pack(&[object(1, b"image", 8 << 30)]);
-    break_off(space.path(), &sent, &vec![7; CHUNK_BYTES as usize]);
-    // It lacks room for its map, and then for all that is missing.
-    let lacks = [("size=520k", "make room for it"), ("size=1m", "beside the 0.5 MB that are there")];
+    interrupt(space.path(), &sent, &vec![7; CHUNK_BYTES as usize]);
+    // First there is no space for the resume map, then none for the missing data.
+    let lacks =
+        [("size=520k", "cannot create it"), ("size=1m", "in addition to the 0.5 MB already received")];
     for (size, reason) in lacks {
         small.resize(size);
         let mut next = receiver(space.path());
-        let Err(TreeError::Destination(failure)) = next.unpack(&sent) else { panic!("there is no room") };
+        let Err(TreeError::Destination(failure)) = next.unpack(&sent) else { panic!("the disk is full") };
         assert_eq!(failure.code, Code::NoSpace);
         assert!(failure.text.contains(reason), "{}", failure.text);
     }
@@ -202,25 +203,25 @@ fn what_has_begun_stays_while_there_is_no_room_for_the_rest() {
 }
 
 #[test]
-fn a_complete_file_is_not_sent_again_and_needs_no_room_for_its_map() {
+fn complete_file_is_not_resent_and_needs_no_space_for_its_map() {
     let space = tempfile::tempdir().unwrap();
     let Some(small) = Small::mount(space.path(), "size=9g") else { return };
     let size: u64 = 8 << 30;
     let sent = pack(&[object(1, b"image", size)]);
-    let begun = break_off(space.path(), &sent, b"");
-    // It is as a process leaves it that is killed before it has named it.
+    let begun = interrupt(space.path(), &sent, b"");
+    // The state that a process leaves if it is killed just before the rename.
     let time = SystemTime::UNIX_EPOCH + Duration::new(1_000_000_000, 5);
     handle(&begun).set_len(size).unwrap();
     handle(&begun).set_modified(time).unwrap();
     small.resize("size=4k");
     let mut next = receiver(space.path());
-    let Err(TreeError::Destination(failure)) = next.unpack(&sent) else { panic!("there is no room") };
+    let Err(TreeError::Destination(failure)) = next.unpack(&sent) else { panic!("the disk is full") };
     assert_eq!(failure.code, Code::NoSpace);
     small.resize("size=9g");
     let mut last = receiver(space.path());
     let found = partly(last.unpack(&sent).unwrap());
     assert_eq!(found.held, [(0, size)]);
-    // Its map has taken five pages, and wants more of them when it is flushed.
+    // The map has taken five pages, and a flush needs more.
     let partial = found.partial.as_ref().unwrap();
     let chunks = (size / u64::from(CHUNK_BYTES)) as u32;
     (0..chunks).for_each(|_| assert!(partial.begin()));
@@ -231,8 +232,8 @@ fn a_complete_file_is_not_sent_again_and_needs_no_room_for_its_map() {
     assert_eq!(fs::metadata(space.path().join("image")).unwrap().len(), size);
 }
 
-/// An attempt that breaks off when the first chunk has arrived, with this content. Its partial file stays.
-fn break_off(at: &Path, sent: &[u8], content: &[u8]) -> Partly {
+/// Runs an attempt that is interrupted after a first chunk with this content. Its partial file stays.
+fn interrupt(at: &Path, sent: &[u8], content: &[u8]) -> Partly {
     let mut receiver = receiver(at);
     let begun = partly(receiver.unpack(sent).unwrap());
     let partial = begun.partial.as_ref().unwrap();
@@ -251,7 +252,7 @@ fn partly(unpacked: Unpacked) -> Partly {
 }
 
 #[test]
-fn a_file_that_can_never_fit_is_refused_alone_and_before_it_comes() {
+fn oversized_file_fails_alone_before_it_is_sent() {
     let Ok(space) = tempfile::tempdir_in("/dev/shm") else { return println!("skipped: no files in memory") };
     let mut receiver = receiver(space.path());
     let sent = pack(&[object(1, b"image", 1 << 44), object(2, b"fits", 1 << 20), inline(b"small", b"x")]);
@@ -276,7 +277,7 @@ fn a_read_only_file_system_stops_the_job() {
 }
 
 #[test]
-fn another_file_system_that_is_full_holds_up_nothing_else_and_the_job_waits_for_it() {
+fn full_nested_mount_blocks_no_other_file_but_fails_the_attempt() {
     let space = tempfile::tempdir().unwrap();
     let below = space.path().join("below");
     fs::create_dir(&below).unwrap();
@@ -293,13 +294,13 @@ fn another_file_system_that_is_full_holds_up_nothing_else_and_the_job_waits_for_
 }
 
 #[test]
-fn what_has_begun_on_another_file_system_that_is_full_holds_up_nothing_else() {
+fn partial_file_on_a_full_nested_mount_blocks_no_other_file() {
     let space = tempfile::tempdir().unwrap();
     let below = space.path().join("below");
     fs::create_dir(&below).unwrap();
     let Some(small) = Small::mount(&below, "size=9m") else { return };
     let sent = pack(&[object(1, b"below/image", 4 << 20), inline(b"b", b"x")]);
-    break_off(space.path(), &sent, &vec![7; CHUNK_BYTES as usize]);
+    interrupt(space.path(), &sent, &vec![7; CHUNK_BYTES as usize]);
     small.resize("size=1m");
     let mut next = receiver(space.path());
     let unpacked = next.unpack(&sent).unwrap();
@@ -310,7 +311,7 @@ fn what_has_begun_on_another_file_system_that_is_full_holds_up_nothing_else() {
     assert_eq!(partly(last.unpack(&sent).unwrap()).held, [(0, u64::from(CHUNK_BYTES))]);
 }
 
-/// A pack of differences may make hundreds of megabytes.
+/// A pack of deltas can expand to hundreds of megabytes.
 #[test]
 fn a_bounded_number_of_bytes_waits_for_a_flush() {
     let space = tempfile::tempdir().unwrap();
@@ -318,7 +319,7 @@ fn a_bounded_number_of_bytes_waits_for_a_flush() {
     let (content, full) = (vec![7; 500_000], BYTES_PER_FLUSH_MAX.div_ceil(500_000));
     let paths: Vec<_> = (0..=full).map(|number| space.path().join(number.to_string())).collect();
     for path in &paths {
-        fs::write(path, "former").unwrap();
+        fs::write(path, "old").unwrap();
         receiver.stage(&pack(&[inline(path.file_name().unwrap().as_bytes(), &content)]), None).unwrap();
     }
     let placed = || paths.iter().filter(|path| fs::read(path).unwrap() == content).count() as u64;
@@ -328,8 +329,8 @@ fn a_bounded_number_of_bytes_waits_for_a_flush() {
 }
 
 #[test]
-fn a_directory_without_rights_is_this_users_to_open() {
-    if crate::as_nobody::ran_as_nobody("receiving::a_directory_without_rights_is_this_users_to_open") {
+fn own_directory_without_permissions_is_made_writable() {
+    if crate::as_nobody::ran_as_nobody("receiving::own_directory_without_permissions_is_made_writable") {
         return;
     }
     let space = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! A rehearsal says what would happen, and nothing happens.
+//! A dry run reports the changes and makes none.
 mod counting;
 
 use crate::filtering::list;
@@ -42,7 +42,7 @@ fn trees(from: &Path, to: &Path) {
 }
 
 #[test]
-fn what_would_be_sent_replaced_and_deleted_is_said() {
+fn creations_replacements_and_deletions_are_reported() {
     let space = tempfile::tempdir().unwrap();
     let (from, to) = (space.path().join("from"), space.path().join("to"));
     trees(&from, &to);
@@ -57,13 +57,13 @@ fn what_would_be_sent_replaced_and_deleted_is_said() {
         (Change::Replaced, "other"),
         (Change::Deleted, "sub/old"),
     ];
-    // The links and their directories were not made at the same moment.
+    // The symlinks and directories of the two trees have different mtimes.
     let listed = listed(changes).into_iter().filter(|(change, _)| *change != Change::Metadata);
     assert_eq!(listed.collect::<Vec<_>>(), expected.map(|(change, name)| (change, name.to_owned())));
     assert_eq!((changes.created, changes.replaced, changes.deleted, changes.bytes), (2, 1, 1, 300_005));
     assert_eq!(state(&to), before);
 
-    // It foretells what happens.
+    // The real run does what the dry run predicted.
     let report = treated(
         TreeOptions::DELETE.with(TreeOptions::SKIP_UNCHANGED, true),
         &list(&["- *.o"]),
@@ -75,14 +75,14 @@ fn what_would_be_sent_replaced_and_deleted_is_said() {
 }
 
 #[test]
-fn another_mode_or_time_is_said() {
+fn mode_and_mtime_changes_are_reported() {
     let space = tempfile::tempdir().unwrap();
     let (from, to) = (space.path().join("from"), space.path().join("to"));
     trees(&from, &space.path().join("unused"));
     let tree = TreeOptions::CHECKSUM;
-    let rehearsed = || treated(DRY.with(tree, true), b"", from.join(""), &to).totals.changes;
+    let dry_run = || treated(DRY.with(tree, true), b"", from.join(""), &to).totals.changes;
     treated(tree, b"", from.join(""), &to);
-    assert_eq!(rehearsed(), Changes::default());
+    assert_eq!(dry_run(), Changes::default());
     for (name, mode) in [("same", 0o604), ("empty", 0o705)] {
         fs::set_permissions(from.join(name), Permissions::from_mode(mode)).unwrap();
     }
@@ -90,18 +90,18 @@ fn another_mode_or_time_is_said() {
         let time = SystemTime::UNIX_EPOCH + Duration::from_secs(5);
         File::open(from.join(name)).unwrap().set_modified(time).unwrap();
     }
-    let (before, changes) = (state(&to), rehearsed());
+    let (before, changes) = (state(&to), dry_run());
     let expected = ["empty", "same", "sub", "sub/new"].map(|name| (Change::Metadata, name.to_owned()));
     assert_eq!((listed(&changes), changes.metadata), (expected.to_vec(), 4));
     assert_eq!((changes.created, changes.replaced, changes.bytes), (0, 0, 0));
     assert_eq!(state(&to), before);
 
     treated(tree, b"", from.join(""), &to);
-    assert_eq!(rehearsed(), Changes::default());
+    assert_eq!(dry_run(), Changes::default());
 }
 
 #[test]
-fn another_owner_is_said_and_what_the_destination_becomes() {
+fn owner_and_destination_metadata_changes_are_reported() {
     if !is_root() {
         println!("skipped: only root gives files away");
         return;
@@ -122,7 +122,7 @@ fn another_owner_is_said_and_what_the_destination_becomes() {
 }
 
 #[test]
-fn a_destination_that_is_not_there_is_not_made() {
+fn missing_destination_is_not_created() {
     let space = tempfile::tempdir().unwrap();
     let (from, to) = (space.path().join("from"), space.path().join("to"));
     trees(&from, &space.path().join("unused"));
@@ -156,7 +156,7 @@ fn all_names_of_a_changed_file_count() {
 }
 
 #[test]
-fn names_are_told_apart_as_long_as_in_the_job_itself() {
+fn name_limit_is_the_same_as_in_a_real_run() {
     let space = tempfile::tempdir().unwrap();
     let (from, to) = (space.path().join("from"), space.path().join("to"));
     fs::create_dir(&from).unwrap();
@@ -175,7 +175,7 @@ fn names_are_told_apart_as_long_as_in_the_job_itself() {
 }
 
 #[test]
-fn what_is_in_the_way_is_named() {
+fn obstructing_directory_is_reported() {
     let space = tempfile::tempdir().unwrap();
     let (from, to) = (space.path().join("from"), space.path().join("to"));
     for root in [&from, &to] {

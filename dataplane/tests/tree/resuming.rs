@@ -1,4 +1,4 @@
-//! What a receiver leaves for the next attempt, and what it makes of what it finds.
+//! The partial files that a receiver leaves, and how the next attempt resumes them.
 use crate::support::{handle, header, inline, names, object, pack, receiver, receiver_with};
 use dwcp_abi::wire::{CHUNK_BYTES, EntryHeader, EntryKind};
 use dwcp_dataplane::tree::{Opening, Options, Partly};
@@ -32,7 +32,7 @@ fn write(partly: &Partly, chunk: u64) {
     partial.mark(chunk as u32, 1);
 }
 
-/// Leaves two of four chunks behind: the file.
+/// Leaves a partial file with two of four chunks, and returns its path.
 fn leave(space: &Path) -> PathBuf {
     let mut receiver = receiver(space.join("to"));
     let partly = open(&mut receiver, 1, 5);
@@ -40,13 +40,13 @@ fn leave(space: &Path) -> PathBuf {
     write(&partly, 3);
     write(&partly, 1);
     drop(receiver);
-    assert!(!partly.partial.unwrap().begin(), "nobody writes to what was left");
-    let left = names(space).into_iter().find(|name| name.contains(".dwcp.")).expect("something is left");
+    assert!(!partly.partial.unwrap().begin(), "no write can start after the attempt has ended");
+    let left = names(space).into_iter().find(|name| name.contains(".dwcp.")).expect("a partial file exists");
     space.join(left)
 }
 
 #[test]
-fn what_was_written_is_held_by_the_next_attempt_under_another_number() {
+fn written_chunks_are_resumed_under_another_object_number() {
     let space = tempfile::tempdir().unwrap();
     leave(space.path());
     let mut receiver = receiver(space.path().join("to"));
@@ -57,11 +57,11 @@ fn what_was_written_is_held_by_the_next_attempt_under_another_number() {
     receiver.commit(9).unwrap();
     receiver.finish().unwrap();
     assert_eq!(names(space.path()), ["to", "to/d", "to/d/large"]);
-    assert!(fs::read(space.path().join("to/d/large")).unwrap() == content(), "nothing but the object");
+    assert!(fs::read(space.path().join("to/d/large")).unwrap() == content(), "the resume map was removed");
 }
 
 #[test]
-fn what_was_written_and_not_noted_does_not_show_where_the_next_attempt_writes_nothing() {
+fn unmarked_data_is_cleared_on_resume() {
     let space = tempfile::tempdir().unwrap();
     let left = File::options().write(true).open(leave(space.path())).unwrap();
     left.write_all_at(&[1; 4096], 2 * CHUNK).unwrap();
@@ -77,7 +77,7 @@ fn what_was_written_and_not_noted_does_not_show_where_the_next_attempt_writes_no
 }
 
 #[test]
-fn what_is_of_another_source_or_damaged_is_not_held() {
+fn damaged_or_outdated_partial_file_is_not_resumed() {
     for damage in 0..5 {
         let space = tempfile::tempdir().unwrap();
         let left = leave(space.path());
@@ -102,7 +102,7 @@ fn what_is_of_another_source_or_damaged_is_not_held() {
 }
 
 #[test]
-fn a_file_that_was_complete_and_not_named_yet_is_held_whole() {
+fn complete_file_that_was_not_renamed_is_reused() {
     let space = tempfile::tempdir().unwrap();
     let left = leave(space.path());
     let file = File::options().write(true).open(&left).unwrap();
@@ -116,16 +116,17 @@ fn a_file_that_was_complete_and_not_named_yet_is_held_whole() {
     assert!(fs::read(space.path().join("to/d/large")).unwrap() == content());
 }
 
-/// Bytes that this thread has had read from a disk, where the kernel counts them.
+/// The bytes that this thread has read from storage, or 0 if the kernel does not count them.
 fn read_from_disk() -> u64 {
-    let told = fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
-    let count = told.lines().find_map(|line| line.strip_prefix("read_bytes: "));
+    let stats = fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
+    let count = stats.lines().find_map(|line| line.strip_prefix("read_bytes: "));
     count.and_then(|count| count.parse().ok()).unwrap_or(0)
 }
 
-/// A disk may have refused it, and only a process that is gone has heard of that: memory goes on showing it.
+/// A write may have failed with the error reported only to a process that has exited, while the page cache still has
+/// the data.
 #[test]
-fn what_is_held_is_compared_as_it_is_on_the_disk() {
+fn resumed_chunks_are_read_from_disk() {
     let space = tempfile::tempdir().unwrap();
     let left = File::open(leave(space.path())).unwrap();
     left.sync_all().unwrap();
@@ -140,15 +141,15 @@ fn what_is_held_is_compared_as_it_is_on_the_disk() {
     }
     let mut receiver = receiver(space.path().join("to"));
     assert_eq!(open(&mut receiver, 1, 5).held, [(CHUNK, 2 * CHUNK), (3 * CHUNK, SIZE)]);
-    assert!(read() > 0, "it came from memory");
+    assert!(read() > 0, "the data was read from the page cache");
 }
 
 #[test]
-fn leftovers_of_this_job_go_when_it_ends_and_those_of_others_stay() {
+fn own_orphans_are_removed_at_the_end_and_others_stay() {
     let space = tempfile::tempdir().unwrap();
     leave(space.path());
     let directory = space.path().join("to/d");
-    // The content of one that is about to be named is as old as its source.
+    // A file that is about to be renamed already has the old mtime of its source.
     let other = directory.join(".dwcp.0000000000000007.k0000000000000000000000000000abce.part");
     File::create(&other).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
     let mut receiver = receiver(space.path().join("to"));
@@ -159,7 +160,7 @@ fn leftovers_of_this_job_go_when_it_ends_and_those_of_others_stay() {
 }
 
 #[test]
-fn what_was_left_in_a_directory_does_not_hold_it_where_a_file_must_go() {
+fn orphans_do_not_stop_a_file_from_replacing_their_directory() {
     let space = tempfile::tempdir().unwrap();
     leave(space.path());
     let mut receiver = receiver(space.path().join("to"));
@@ -183,20 +184,20 @@ fn two_objects_of_one_path_do_not_share_a_file() {
 }
 
 #[test]
-fn what_an_attempt_has_put_in_place_stays_and_what_was_there_before_does_not() {
+fn only_files_placed_by_an_earlier_attempt_are_skipped() {
     let space = tempfile::tempdir().unwrap();
-    let place = space.path().join("file");
+    let path = space.path().join("file");
     let mut entry = crate::support::inline(b"file", b"new");
     (entry.0.mtime_s, entry.0.mtime_ns) = (5, 0);
     let put = |since: Option<(i64, i64)>| {
-        fs::write(&place, "old").unwrap();
+        fs::write(&path, "old").unwrap();
         let time = SystemTime::UNIX_EPOCH + Duration::from_secs(5);
-        File::options().write(true).open(&place).unwrap().set_modified(time).unwrap();
+        File::options().write(true).open(&path).unwrap().set_modified(time).unwrap();
         let options = Options { placed_since: since, ..Options::default() };
         let mut receiver = receiver_with(space.path(), options).unwrap();
         receiver.unpack(&pack(&[entry])).unwrap();
         receiver.finish().unwrap();
-        fs::read(&place).unwrap()
+        fs::read(&path).unwrap()
     };
     assert_eq!(put(None), b"new");
     assert_eq!(put(Some((i64::MAX, 0))), b"new");

@@ -1,4 +1,4 @@
-//! What is sent arrives as it was.
+//! Trees arrive unchanged.
 use crate::support::{
     deliver, exported, handle, is_root, names, receiver, receiver_with, scan, source, state, transfer,
 };
@@ -23,7 +23,7 @@ fn bytes(length: usize) -> Vec<u8> {
     (0..length).map(|at| (at * 7 + at / 251) as u8).collect()
 }
 
-/// A tree with everything that file systems allow and tools trip over.
+/// A tree with the edge cases that file systems allow and that tools often mishandle.
 fn nasty(root: &Path) {
     let now = UNIX_EPOCH + Duration::new(1_700_000_000, 123_456_789);
     let early = UNIX_EPOCH - Duration::new(86_400, 5);
@@ -55,7 +55,7 @@ fn nasty(root: &Path) {
     }
 }
 
-/// They travel whole. Files in memory are made in another way.
+/// Small files are sent with their zeros. tmpfs uses a different write path, so it is tested too.
 #[test]
 fn small_files_keep_their_holes() {
     let taken = |path: &Path| fs::metadata(path).unwrap().blocks() * 512;
@@ -70,13 +70,13 @@ fn small_files_keep_their_holes() {
         assert_eq!(state(&to), state(&from));
         let [before, after] = [&from, &to].map(|root| taken(&root.join("thin")));
         assert!(after <= before + (16 << 10), "{before} bytes became {after}");
-        // What has room for its zeros keeps it.
+        // A fully allocated file of zeros stays allocated.
         assert!(taken(&to.join("zeros")) >= taken(&from.join("zeros")).min(1 << 16));
     }
 }
 
 #[test]
-fn directories_that_find_no_room_in_memory_get_their_modes_and_times() {
+fn spilled_directory_metadata_is_applied() {
     let space = tempfile::tempdir().unwrap();
     let (from, to) = (space.path().join("from"), space.path().join("to"));
     fs::create_dir(&from).unwrap();
@@ -109,7 +109,7 @@ fn a_nasty_tree_arrives_equal() {
     let sparse = fs::metadata(to.join("from/sparse")).unwrap();
     assert!(sparse.blocks() * 512 < 1 << 20, "holes stay holes: {} blocks", sparse.blocks());
 
-    // Over what is there already, including directories that cannot be written to.
+    // Send again over the existing tree, including its read-only directories.
     let report = transfer(source(&from), Limits::default(), receiver(&to));
     assert_eq!(report.failures, []);
     assert_eq!(state(&to.join("from")), state(&from));
@@ -120,7 +120,7 @@ fn a_nasty_tree_arrives_equal() {
 }
 
 #[test]
-fn only_names_that_jobs_give_are_left_out() {
+fn only_real_temporary_names_are_skipped() {
     let space = tempfile::tempdir().unwrap();
     let (from, to) = (space.path().join("from"), space.path().join("to"));
     fs::create_dir(&from).unwrap();
@@ -160,7 +160,7 @@ fn packs_may_come_in_any_order_and_more_than_once() {
 }
 
 #[test]
-fn names_follow_the_habits_of_cp_and_rsync() {
+fn destination_names_follow_cp_and_rsync() {
     let space = tempfile::tempdir().unwrap();
     let root = space.path();
     fs::create_dir_all(root.join("tree/sub")).unwrap();
@@ -188,7 +188,7 @@ fn names_follow_the_habits_of_cp_and_rsync() {
 }
 
 #[test]
-fn an_export_serves_and_takes_what_is_below_it() {
+fn export_paths_work_as_source_and_destination() {
     let space = tempfile::tempdir().unwrap();
     let export = space.path().join("export");
     fs::create_dir_all(export.join("data/sub")).unwrap();
@@ -231,7 +231,7 @@ fn set_id_bits_and_owners_need_an_option() {
 }
 
 #[test]
-fn an_object_of_a_pack_that_came_twice_is_opened_twice_and_settled_once() {
+fn object_of_a_duplicate_pack_is_opened_twice_and_committed_once() {
     let space = tempfile::tempdir().unwrap();
     let from = space.path().join("large");
     put(&from, &bytes(300 << 10), 0o644, UNIX_EPOCH);

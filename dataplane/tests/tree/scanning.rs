@@ -1,4 +1,4 @@
-//! A scanner on trees that it cannot read, or not all of.
+//! The scanner on trees that are partly or entirely unreadable.
 use crate::filtering::list;
 use crate::support::{drain, entries, scan, source};
 use dwcp_abi::wire::{Code, EntryKind, FLAG_LEFT_OUT, FLAG_MOUNTED, TreeOptions};
@@ -32,21 +32,21 @@ fn special_files_are_reported_and_not_opened() {
 }
 
 #[test]
-fn a_source_that_is_not_there_is_named() {
-    for (path, told) in [
+fn missing_source_is_named_in_the_error() {
+    for (path, prefix) in [
         ("/no/such/place", "/no/such/place: cannot open it to read: "),
         ("/proc/place", "/proc/place: cannot read it: "),
     ] {
         let (packs, _) = scan(source(path), Limits::default());
         let failure = &packs[0].1.failures[0];
         assert_eq!((failure.path.as_slice(), failure.code), (&b"place"[..], Code::NotFound));
-        assert!(failure.text.starts_with(told), "{}", failure.text);
-        assert!(!failure.text.contains("pattern"), "{}", failure.text);
+        assert!(failure.text.starts_with(prefix), "{}", failure.text);
+        assert!(!failure.text.contains("wildcards"), "{}", failure.text);
     }
 }
 
 #[test]
-fn whoever_names_a_pattern_hears_how_to_send_by_one() {
+fn wildcard_source_gets_a_hint_about_filters() {
     for path in ["/no/such/*", "/proc/*.tar", "/proc/[a-z]?"] {
         let (packs, _) = scan(source(path), Limits::default());
         let failure = &packs[0].1.failures[0];
@@ -55,7 +55,7 @@ fn whoever_names_a_pattern_hears_how_to_send_by_one() {
 }
 
 #[test]
-fn a_file_that_the_kernel_makes_when_it_is_read_is_to_be_sent_as_a_stream() {
+fn proc_file_gets_a_hint_to_send_it_as_a_stream() {
     let (packs, _) = scan(source("/proc/version"), Limits::default());
     let failure = &packs[0].1.failures[0];
     assert_eq!((failure.path.as_slice(), failure.code), (&b"version"[..], Code::Io));
@@ -78,17 +78,17 @@ fn files_that_vanish_during_the_walk_are_reported() {
     }
     let rest = scanner.fill(&mut bytes);
     assert!(rest.end);
-    // The one name that found no room in the first pack is among them.
+    // They include the name that did not fit into the first pack.
     assert_eq!(rest.failures.len() as u32, 20 - sent);
     assert!(rest.failures.iter().all(|failure| failure.code == Code::Changed));
-    // The receiver may delete all the same.
-    let told = entries(&bytes[..rest.length]);
-    assert!(told.iter().all(|entry| entry.header.flags & FLAG_LEFT_OUT != 0));
+    // Vanished files do not prevent deletion at the receiver.
+    let packed = entries(&bytes[..rest.length]);
+    assert!(packed.iter().all(|entry| entry.header.flags & FLAG_LEFT_OUT != 0));
 }
 
-/// As rsync does it: an empty directory stands for what is mounted, unless that is a source, too.
+/// As in rsync, a mount point is sent as an empty directory unless it is also a source.
 #[test]
-fn nothing_is_sent_of_what_is_mounted_inside_a_source() {
+fn one_file_system_skips_the_contents_of_mounts() {
     let device = |path: &str| fs::metadata(path).map(|found| found.dev()).ok();
     let Ok(mounted) = tempfile::tempdir_in("/dev/shm") else { return println!("skipped: no /dev/shm") };
     if device("/dev") == device("/dev/shm") {
@@ -101,8 +101,8 @@ fn nothing_is_sent_of_what_is_mounted_inside_a_source() {
         let sources = sources.iter().flat_map(source).collect();
         let scanner = Scanner::new(sources, Filters::parse(&rules).unwrap(), Limits::default());
         let (packs, finals) = drain(scanner.treating(TreeOptions::ONE_FILE_SYSTEM));
-        let told: Vec<_> = packs.iter().flat_map(|(pack, _)| entries(pack)).collect();
-        let has = |name: &str| told.iter().any(|entry| entry.name == name.as_bytes());
+        let packed: Vec<_> = packs.iter().flat_map(|(pack, _)| entries(pack)).collect();
+        let has = |name: &str| packed.iter().any(|entry| entry.name == name.as_bytes());
         assert_eq!((has("shm"), has(&format!("shm/{name}/file"))), (true, inside));
         let closing = entries(&finals[0]).into_iter().find(|entry| entry.name == b"shm").unwrap();
         assert_eq!(closing.header.flags & FLAG_MOUNTED, FLAG_MOUNTED);

@@ -1,4 +1,4 @@
-//! What the tests share: a transfer in one thread, entries made by hand, and the state of a tree to compare.
+//! Shared test helpers: a single-threaded transfer, hand-made entries, and snapshots of trees for comparison.
 use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, Pack, PackWriter, TreeOptions, open_pack};
 use dwcp_dataplane::tree::{
     Base, Failure, Filled, Filters, Limits, Opening, Options, Partly, Receiver, Root, Scanner, Source,
@@ -13,12 +13,12 @@ use std::path::Path;
 
 pub(crate) const TAG: [u8; 8] = [0, 0, 0, 0, 0, 0, 0, 42];
 
-/// One source as the operator names it.
+/// One local source.
 pub(crate) fn source(path: impl AsRef<Path>) -> Vec<Source> {
     vec![Source { base: Base::Local, path: path.as_ref().as_os_str().as_bytes().to_vec() }]
 }
 
-/// Reads a tree as a job does whose receiver may answer what it has.
+/// A scanner that offers files, as for a receiver that replies to offers.
 pub(crate) fn asking(from: &Path, tree: TreeOptions, limits: Limits) -> Scanner {
     let mut scanner = Scanner::new(source(from), Filters::default(), limits).treating(tree).at_attempt(1);
     scanner.may_offer(true);
@@ -42,7 +42,7 @@ pub(crate) fn exported(export: &Path, destination: &[u8]) -> Result<Receiver, Tr
     Receiver::open(root, TAG, Options::default())
 }
 
-/// A pack's bytes, and what the scanner said of it.
+/// A pack's bytes and the scanner's result for it.
 pub(crate) type Packed = (Vec<u8>, Filled);
 
 /// All packs of a scan, and those with final metadata.
@@ -83,7 +83,7 @@ pub(crate) fn transfer(sources: Vec<Source>, limits: Limits, receiver: Receiver)
     deliver(Scanner::new(sources, Filters::default(), limits), receiver)
 }
 
-/// Sends a source to a local path as a job with these options and rules would.
+/// Sends a source to a local path with these options and filter rules.
 pub(crate) fn treated(
     tree: TreeOptions,
     rules: &[u8],
@@ -95,7 +95,7 @@ pub(crate) fn treated(
     deliver(scanner, receiver_with(to, Options::of(tree)).unwrap().sparing(filters()))
 }
 
-/// Gives all that a scanner finds to a receiver.
+/// Delivers all packs and objects of a scanner to a receiver.
 pub(crate) fn deliver(scanner: Scanner, mut receiver: Receiver) -> Report {
     let (packs, finals) = drain(scanner);
     let mut failures = Vec::new();
@@ -157,7 +157,7 @@ fn copy(from: &OwnedFd, to: &File, size: u64) {
     }
 }
 
-/// Everything about a tree that must survive: kind, mode, time, and content or target. Keys are relative paths.
+/// A snapshot of a tree by relative path: type and mode, mtime, and content hash or link target.
 pub(crate) fn state(root: &Path) -> BTreeMap<Vec<u8>, (u32, i64, i64, Vec<u8>)> {
     let mut found = BTreeMap::new();
     collect(root, b"", &mut found);
@@ -219,7 +219,7 @@ pub(crate) fn link<'a>(name: &'a [u8], target: &'a [u8]) -> (EntryHeader, &'a [u
     (header(EntryKind::Symlink), name, target)
 }
 
-/// Gives bytes that were tampered with the digest that a hostile peer would give them.
+/// Recomputes the digest of a modified pack, as a hostile peer would.
 pub(crate) fn seal(pack: &mut [u8]) {
     if let Some((digest, entries)) = pack.split_first_chunk_mut() {
         *digest = *blake3::hash(entries).as_bytes();
@@ -231,23 +231,23 @@ pub(crate) fn entries(pack: &[u8]) -> Vec<Entry<'_>> {
     Pack::new(open_pack(pack).unwrap().1).collect::<Result<_, _>>().unwrap()
 }
 
-/// Numbers that a seed fixes.
+/// A seeded pseudorandom generator.
 pub(crate) struct Random(pub(crate) u64);
 
 impl Random {
-    /// The next one; Knuth's multiplier for 64-bit linear congruential generators (MMIX).
+    /// The next number of a 64-bit linear congruential generator with Knuth's MMIX constants.
     pub(crate) fn next(&mut self) -> usize {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) as usize
     }
 }
 
-/// Whether this process may do everything.
+/// Whether this process runs as root.
 pub(crate) fn is_root() -> bool {
     nix::unistd::geteuid().is_root()
 }
 
-/// An access list that lets user 1234 read (linux/posix_acl_xattr.h: version 2, then tag, permissions, number).
+/// An ACL that lets user 1234 read (linux/posix_acl_xattr.h: version 2, then tag, permissions and ID per entry).
 pub(crate) fn access_list() -> Vec<u8> {
     let mut list = 2u32.to_le_bytes().to_vec();
     for (tag, permissions, id) in

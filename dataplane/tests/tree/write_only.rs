@@ -1,4 +1,4 @@
-//! A peer that may write and not read does not learn what others have put there.
+//! A write-only peer learns nothing about the existing files at the destination.
 use crate::support::{Report, TAG, deliver, receiver_with, source, treated};
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{JobChanges, TreeOptions, changed_names};
@@ -22,25 +22,25 @@ fn sent(tree: TreeOptions, from: &Path, to: &Path) -> Report {
 }
 
 #[test]
-fn its_rehearsal_says_the_same_whatever_is_there() {
+fn dry_run_result_is_independent_of_the_destination() {
     let (_space, from, to) = pair();
     fs::write(from.join("pin"), "4711").unwrap();
     let tree = TreeOptions::DRY_RUN.with(TreeOptions::CHECKSUM, true).with(TreeOptions::DELETE, true);
-    let nothing_there = sent(tree, &from, &to).totals.changes;
-    assert_eq!((nothing_there.created, nothing_there.replaced, nothing_there.deleted), (2, 0, 0));
-    let bytes = nothing_there.to_bytes();
+    let when_empty = sent(tree, &from, &to).totals.changes;
+    assert_eq!((when_empty.created, when_empty.replaced, when_empty.deleted), (2, 0, 0));
+    let bytes = when_empty.to_bytes();
     let names = changed_names(JobChanges::decode(&bytes).unwrap().names);
     let names: BTreeSet<&[u8]> = names.map(|named| named.unwrap().name).collect();
-    assert_eq!(names, BTreeSet::from([&b"."[..], b"pin"]), "it knows its own names");
+    assert_eq!(names, BTreeSet::from([&b"."[..], b"pin"]), "only the peer's own names are listed");
     for content in ["4710", "4711"] {
         fs::write(to.join("pin"), content).unwrap();
         fs::write(to.join(content), "another's").unwrap();
-        assert_eq!(sent(tree, &from, &to).totals.changes, nothing_there, "{content}");
+        assert_eq!(sent(tree, &from, &to).totals.changes, when_empty, "{content}");
     }
 }
 
 #[test]
-fn its_rehearsal_does_not_tell_files_from_directories() {
+fn dry_run_does_not_reveal_file_types() {
     let (_space, _from, to) = pair();
     fs::write(to.join("secret"), "another's").unwrap();
     let options = Options { write_only: true, ..Options::of(TreeOptions::DRY_RUN) };
@@ -51,7 +51,7 @@ fn its_rehearsal_does_not_tell_files_from_directories() {
 }
 
 #[test]
-fn its_guesses_are_not_confirmed() {
+fn guessed_content_is_not_confirmed() {
     let (_space, from, to) = pair();
     fs::write(from.join("pin"), "4711").unwrap();
     for tree in [TreeOptions::CHECKSUM, TreeOptions::SKIP_UNCHANGED] {
@@ -62,9 +62,9 @@ fn its_guesses_are_not_confirmed() {
     }
 }
 
-/// Two names of one file that differ in case look like a file system that does not tell them apart: they stay.
+/// Two links to one file whose names differ in case look like a case-insensitive file system, so they are not deleted.
 #[test]
-fn names_that_cannot_be_deleted_are_counted_and_not_told() {
+fn undeletable_entries_are_counted_but_not_named() {
     let (_space, from, to) = pair();
     fs::write(to.join("merger"), "another's").unwrap();
     fs::hard_link(to.join("merger"), to.join("MERGER")).unwrap();
@@ -73,5 +73,8 @@ fn names_that_cannot_be_deleted_are_counted_and_not_told() {
     };
     let report = sent(TreeOptions::DELETE, &from, &to);
     assert_eq!((report.totals.failed_at_end, names_it(&report)), (2, false), "{:?}", report.totals);
-    assert!(names_it(&treated(TreeOptions::DELETE, b"", from.join(""), &to)), "who may read hears of it");
+    assert!(
+        names_it(&treated(TreeOptions::DELETE, b"", from.join(""), &to)),
+        "a peer that may read gets the name"
+    );
 }

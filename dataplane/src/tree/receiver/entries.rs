@@ -1,4 +1,4 @@
-//! The entries of a pack, one after the other: each goes where its kind belongs.
+//! Checks each entry of a pack and dispatches it by kind.
 use dwcp_abi::wire::{
     Attribute, Change, Code, Entry, EntryKind, FLAG_LEFT_OUT, FLAG_SOLE, NOTE_NAME, Pack, ROOT_CHANGED,
 };
@@ -25,10 +25,10 @@ impl Receiver {
                 offers += 1;
             }
             match result {
-                // It is counted when its content comes, or was counted before.
+                // The entry is counted when its content arrives, or was counted before.
                 Ok(Done::Wanted(_) | Done::Doubted | Done::Again) => {}
                 Ok(Done::Stored(bytes)) => {
-                    // A directory's closing entry is no other one.
+                    // A directory's closing entry does not count as another entry.
                     unpacked.entries += u64::from(entry.header.kind != EntryKind::DirectoryFinal);
                     unpacked.bytes += bytes;
                 }
@@ -82,7 +82,7 @@ impl Receiver {
         Err(TreeError::Destination(Failure { path, object: None, code, text, left_out: false }))
     }
 
-    /// One entry: an outer error ends the job, an inner one only this entry.
+    /// Processes one entry. The outer error stops the job; the inner one fails only this entry.
     fn entry(&mut self, entry: &Entry<'_>) -> Result<Result<Done, Problem>, TreeError> {
         if entry.header.kind == EntryKind::Failed && entry.name == NOTE_NAME {
             if entry.header.mode != Attribute::IGNORED_NOTE_MODE {
@@ -91,9 +91,9 @@ impl Receiver {
             return Ok(Ok(Done::Again));
         }
         let is_link = entry.header.kind == EntryKind::HardLink;
-        let is_asked = self.asked.covers(entry.name) && (!is_link || self.asked.covers(entry.content));
-        if entry.header.kind != EntryKind::Failed && !is_asked {
-            let text = "the peer was not asked for it";
+        let is_requested = self.asked.covers(entry.name) && (!is_link || self.asked.covers(entry.content));
+        if entry.header.kind != EntryKind::Failed && !is_requested {
+            let text = "the peer sent a name that was not requested";
             return Ok(Err(Problem::new(Code::Forbidden, entry.name, text)));
         }
         self.refuse_missing_mount(entry.name)?;
@@ -105,7 +105,7 @@ impl Receiver {
             return Ok(Ok(Done::Told(Failure { path, object: None, code: Code::Io, text, left_out })));
         }
         if has_temporary(entry.name) || is_link && has_temporary(entry.content) {
-            let text = "this name is reserved for files that are not complete yet";
+            let text = "this name is reserved for incomplete files";
             return Ok(Err(Problem::new(Code::Forbidden, entry.name, text)));
         }
         let sole = if entry.header.flags & FLAG_SOLE == 0 { Sole::No } else { Sole::Yes };
@@ -141,12 +141,12 @@ impl Receiver {
         }
         let target = self.place.target(&mut self.directories, entry.name, sole)?;
         let (directories, spellings) = (&mut self.directories, &mut self.spellings);
-        let mut no_other_spelling = |volumes: &Volumes, directory: &Directory| {
+        let mut check_case_collision = |volumes: &Volumes, directory: &Directory| {
             if volumes.folds(directory.volume) { spellings.take(entry.name) } else { Ok(()) }
         };
         let (sent, backups) = (&mut self.sent, &mut self.backups);
-        // The destination's own name is not an entry's to replace.
-        let may_go = |path: &[u8]| {
+        // An entry must not replace the destination itself.
+        let may_remove = |path: &[u8]| {
             sole == Sole::No
                 && !sent.may_have(path, SentAs::Other)
                 && backups.before_directory(&target.root, path)
@@ -154,20 +154,20 @@ impl Receiver {
         let result = match entry.header.kind {
             EntryKind::Directory => {
                 let made = Making::Create(self.policy.directory_mode(&entry.header));
-                let opened = directories.open_replacing(&target.root, target.path, made, may_go);
+                let opened = directories.open_replacing(&target.root, target.path, made, may_remove);
                 opened
-                    .and_then(|directory| no_other_spelling(&directories.volumes, &directory))
+                    .and_then(|directory| check_case_collision(&directories.volumes, &directory))
                     .map(|()| Done::Stored(0))
             }
             EntryKind::DirectoryFinal => {
-                // Records that nobody will use take no room.
+                // Do not store records that will not be applied.
                 let extra = if self.attributes.any() { entry.extra } else { &[] };
                 self.finals.push(&entry.header, target.path, extra);
                 Ok(Done::Stored(0))
             }
             EntryKind::HardLink => self.defer_link(entry, sole),
             EntryKind::StreamEnd => {
-                Err(Problem::new(Code::Protocol, entry.name, "the end of a stream that nobody asked for"))
+                Err(Problem::new(Code::Protocol, entry.name, "unexpected end-of-stream entry"))
             }
             EntryKind::InlineFile
             | EntryKind::Patched
@@ -178,8 +178,8 @@ impl Receiver {
             | EntryKind::Failed => {
                 let (parent, leaf) = split(target.path);
                 let made = Making::Create(mode(0o700));
-                directories.open_replacing(&target.root, parent, made, may_go).and_then(|parent| {
-                    no_other_spelling(&directories.volumes, &parent)?;
+                directories.open_replacing(&target.root, parent, made, may_remove).and_then(|parent| {
+                    check_case_collision(&directories.volumes, &parent)?;
                     let mut store = Store {
                         root: &target.root,
                         elsewhere: &mut self.elsewhere,

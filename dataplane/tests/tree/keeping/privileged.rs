@@ -72,7 +72,7 @@ fn notes(scanner: Scanner, receiver: Receiver) -> String {
 }
 
 #[test]
-fn they_survive_chown_and_follow_the_source() {
+fn privileged_attributes_survive_chown_and_follow_the_source() {
     let Some(trees) = Trees::new() else { return };
     let send = |tree| assert_eq!(notes(trees.scanner(tree), trees.privileged(tree)), "");
     send(TREE);

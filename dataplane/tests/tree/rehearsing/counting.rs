@@ -56,8 +56,8 @@ fn compare_runs(from: &Path, to: &Path, tree: TreeOptions) -> BTreeMap<String, C
     let (real, failures) = run(from, to, tree);
     let (after, reported) = (snapshot(to, tree).0, listed(&dry));
     assert_eq!(dry_failures, failures);
-    assert_eq!((listed(&real), figures(&real), &real.notes), (listed(&dry), figures(&dry), &dry.notes));
-    assert_eq!(figures(&dry)[..4].iter().sum::<u64>(), reported.len() as u64, "{reported:?}");
+    assert_eq!((listed(&real), counts(&real), &real.notes), (listed(&dry), counts(&dry), &dry.notes));
+    assert_eq!(counts(&dry)[..4].iter().sum::<u64>(), reported.len() as u64, "{reported:?}");
     assert_matches_difference(&reported, &before, &after);
     if failures.is_empty() && tree.has(TreeOptions::HARD_LINKS) {
         let source = snapshot(from, tree).0;
@@ -115,7 +115,7 @@ fn a_sole_file_is_counted_under_any_destination_name() {
             let mut receiver = receiver_with(space.path().join("new/other"), Options::of(tree)).unwrap();
             receiver.count_changes(None);
             let scanner = Scanner::new(source(&from), Filters::default(), Limits::default()).treating(tree);
-            assert_eq!(figures(&answered(scanner, receiver).totals.changes), expected);
+            assert_eq!(counts(&answered(scanner, receiver).totals.changes), expected);
         }
     }
 }
@@ -137,7 +137,7 @@ fn packs_that_arrive_twice_and_in_reverse_order_count_once() {
     for pack in packs.iter().map(|(pack, _)| pack).chain(&finals).rev().flat_map(|pack| [pack, pack]) {
         assert_eq!(receiver.unpack(pack).unwrap().failures, []);
     }
-    assert_eq!(figures(&receiver.finish().unwrap().changes), [13, 0, 0, 0, 1_200_000]);
+    assert_eq!(counts(&receiver.finish().unwrap().changes), [13, 0, 0, 0, 1_200_000]);
 }
 
 #[test]
@@ -168,7 +168,7 @@ fn counts_carry_over_to_the_next_attempt_or_a_note_says_that_they_do_not() {
         }
         fs::write(from.join("later"), "1").unwrap();
         let changes = answered(scanner(), attempt(Some((0, 0)))).totals.changes;
-        assert_eq!(figures(&changes), if is_killed { [1, 0, 0, 0, 1] } else { [3, 1, 0, 0, 11] });
+        assert_eq!(counts(&changes), if is_killed { [1, 0, 0, 0, 1] } else { [3, 1, 0, 0, 11] });
         assert_eq!(changes.notes.as_str().contains("omit an earlier attempt"), is_killed);
     }
 }
@@ -184,7 +184,7 @@ fn run(from: &Path, to: &Path, tree: TreeOptions) -> (Changes, BTreeSet<Vec<u8>>
     (report.totals.changes, failures.map(|failure| failure.path).collect())
 }
 
-fn figures(changes: &Changes) -> [u64; 5] {
+fn counts(changes: &Changes) -> [u64; 5] {
     [changes.created, changes.replaced, changes.deleted, changes.metadata, changes.bytes]
 }
 
