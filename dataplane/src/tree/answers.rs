@@ -30,52 +30,52 @@ pub struct Offered {
 
 /// The sender's information about the receiver's old version of a file.
 #[derive(Debug)]
-pub(super) enum Former {
+pub(super) enum OldVersion {
     /// Its length, its block checksums and their multiplier.
-    Told { length: u32, sums: Vec<u8>, factor: u64 },
+    Signature { length: u32, sums: Vec<u8>, factor: u64 },
     /// An old version may exist, but its signature did not fit into the reply, or it has another name.
-    Untold,
+    Unknown,
 }
 
 /// Limit on the signatures in one reply. Together with two bits for each file of a pack, they stay below
 /// [`dwcp_abi::wire::CONTROL_PAYLOAD_MAX`].
-const TOLD_BYTES_MAX: usize = 13 * 1024;
+const SIGNATURE_BYTES_MAX: usize = 13 * 1024;
 
 /// Above this size the next signature may not fit: that of the largest file takes half a KiB, and the old version may
 /// be longer than the new one.
-pub(super) const TOLD_BYTES_ENOUGH: usize = TOLD_BYTES_MAX - 1024;
+pub(super) const SIGNATURE_BYTES_NEARLY_FULL: usize = SIGNATURE_BYTES_MAX - 1024;
 
 impl Offered {
     /// Adds the result for the next offered file. `place` is its index in the pack.
     pub(super) fn answer(&mut self, question: u64, place: usize, done: Option<&Done>) {
-        let is_wanted = matches!(done, Some(Done::Wanted(_) | Done::Doubted));
+        let is_wanted = matches!(done, Some(Done::Wanted(_) | Done::NeedsDigest));
         self.question = question;
         self.missing.resize(place / 8 + 1, 0);
         self.missing[place / 8] |= u8::from(is_wanted) << (place % 8);
         match done {
-            Some(Done::Wanted(Some(old))) => self.tell(place, old),
-            Some(Done::Doubted) => self.ask_again(place),
+            Some(Done::Wanted(Some(old))) => self.add_signature(place, old),
+            Some(Done::NeedsDigest) => self.request_reoffer(place),
             Some(Done::Wanted(None) | Done::Stored(_) | Done::Skipped | Done::Opened(_)) => {}
-            Some(Done::Copied | Done::Again | Done::Told(_)) | None => {}
+            Some(Done::Copied | Done::Duplicate | Done::SenderFailure(_)) | None => {}
         }
     }
 
     /// Adds the signature of a file's old version if it fits.
-    fn tell(&mut self, place: usize, old: &SmallFile) {
+    fn add_signature(&mut self, place: usize, old: &SmallFile) {
         self.begin();
         if !self.is_full {
             let Some(bytes) = old.read() else { return };
             let (length, sums) = (bytes.len() as u32, block_sums(&bytes, self.factor));
-            if self.signatures.len() + FORMER_FILE_BYTES + sums.len() <= TOLD_BYTES_MAX {
+            if self.signatures.len() + FORMER_FILE_BYTES + sums.len() <= SIGNATURE_BYTES_MAX {
                 return self.push_file(place, length, &sums);
             }
             self.is_full = true;
         }
-        self.ask_again(place);
+        self.request_reoffer(place);
     }
 
     /// Requests that a file be offered again with its digest, because the receiver may have the same content.
-    fn ask_again(&mut self, place: usize) {
+    fn request_reoffer(&mut self, place: usize) {
         self.begin();
         let (first, bits) = self.reoffered.get_or_insert((place, Vec::new()));
         let place = place - *first;
@@ -111,30 +111,30 @@ impl Offered {
     }
 }
 
-impl Former {
+impl OldVersion {
     /// Encodes the file as a delta, if that is worthwhile.
     pub(super) fn patch(&self, file: &[u8]) -> Option<Vec<u8>> {
         match self {
-            Self::Told { length, sums, factor } => make_patch(file, *factor, (*length, sums)),
-            Self::Untold => None,
+            Self::Signature { length, sums, factor } => make_patch(file, *factor, (*length, sums)),
+            Self::Unknown => None,
         }
     }
 }
 
 /// Parses the signatures that follow the bitmap in a reply about `files` files, keyed by file index. Parsing stops
 /// silently at a malformed record.
-pub(super) fn formers(signatures: &[u8], files: usize) -> HashMap<usize, Former> {
+pub(super) fn parse_signatures(signatures: &[u8], files: usize) -> HashMap<usize, OldVersion> {
     let (mut reader, mut found) = (Reader::new(signatures), HashMap::new());
     let Ok(FormerHead { factor }) = FormerHead::read(&mut reader) else { return found };
     while let Ok(FormerFile { place, length, sums }) = FormerFile::read(&mut reader) {
         let place = usize::from(place);
         if length > 0 {
-            found.insert(place, Former::Told { length, sums: sums.to_vec(), factor });
+            found.insert(place, OldVersion::Signature { length, sums: sums.to_vec(), factor });
             continue;
         }
         let is_set = |at: &usize| sums.get(at / 8).is_some_and(|bits| bits >> (at % 8) & 1 == 1);
         let reoffered = (0..files.saturating_sub(place)).filter(is_set);
-        found.extend(reoffered.map(|at| (place + at, Former::Untold)));
+        found.extend(reoffered.map(|at| (place + at, OldVersion::Unknown)));
     }
     found
 }

@@ -1,12 +1,12 @@
 //! Extended attributes and ACLs: reads them from a source file into its entry's records, and applies those to a
 //! destination file. ACLs are attributes too; the users and groups in them stay numeric.
 //!
-//! `security.capability` and `trusted.*` are privileged: the kernel and system services trust them, so a receiver sets them
-//! only after [`Attributes::allow_privileged`]. Other `security.*` attributes are labels and signatures that are valid
-//! on one host, and are never copied. A note reports everything that is left out.
+//! `security.capability` and `trusted.*` are privileged: the kernel and system services trust them, so a receiver sets
+//! them only after [`Attributes::allow_privileged`]. Other `security.*` attributes are labels and signatures that are
+//! valid on one host, and are never copied. A note reports everything that is left out.
 use super::capabilities::Capability;
 use super::extra::ExtraList;
-use super::failure::{Failures, Problem};
+use super::failure::{EntryError, Failures};
 use super::name::Shown;
 use super::notes::Notes;
 use super::options::Options;
@@ -44,14 +44,19 @@ impl AttributeReader {
     pub(super) fn select(&mut self, tree: TreeOptions) {
         let (users, lists) = (tree.has(TreeOptions::XATTRS), tree.has(TreeOptions::ACLS));
         let trusted = users && self.may_send_trusted && Capability::SysAdmin.is_held();
-        self.kinds = Kinds { users, lists, capability: users, trusted };
+        self.kinds = Kinds { users, acls: lists, capability: users, trusted };
     }
 
     /// Appends the attributes of a file to its records.
     ///
     /// # Errors
     /// The attributes are too large or unreadable. None of them is appended then.
-    pub(super) fn read(&mut self, file: impl AsFd, path: &[u8], list: &mut ExtraList) -> Result<(), Problem> {
+    pub(super) fn read(
+        &mut self,
+        file: impl AsFd,
+        path: &[u8],
+        list: &mut ExtraList,
+    ) -> Result<(), EntryError> {
         if !self.kinds.any() {
             return Ok(());
         }
@@ -59,8 +64,8 @@ impl AttributeReader {
         let Err(errno) = self.read_all(file, list) else { return Ok(()) };
         list.truncate(start);
         Err(match errno {
-            Errno::ERANGE => Problem::new(Code::Io, path, TOO_LARGE),
-            errno => Problem::system(errno, "read its extended attributes", path),
+            Errno::ERANGE => EntryError::new(Code::Io, path, TOO_LARGE),
+            errno => EntryError::system(errno, "read its extended attributes", path),
         })
     }
 
@@ -120,7 +125,7 @@ pub(super) struct Attributes {
 impl Attributes {
     /// Applies `user.*` attributes and ACLs as the options request.
     pub(super) fn new(options: &Options) -> Self {
-        let kinds = Kinds { users: options.xattrs, lists: options.acls, ..Kinds::default() };
+        let kinds = Kinds { users: options.xattrs, acls: options.acls, ..Kinds::default() };
         Self { kinds, allows_privileged: false, lacking: RefCell::default(), refused: Cell::new(None) }
     }
 
@@ -193,7 +198,7 @@ impl Attributes {
             lacking.0 += 1;
         }
         if (kinds.capability || kinds.trusted)
-            && let Err(errno) = apply_all(&file, Kinds { users: false, lists: false, ..kinds }, extra)
+            && let Err(errno) = apply_all(&file, Kinds { users: false, acls: false, ..kinds }, extra)
         {
             self.refused.set(Some(errno));
         }
@@ -220,14 +225,14 @@ impl Attributes {
     }
 
     /// Reports all files that lack ordinary attributes as one failure.
-    pub(super) fn tell(&self, failures: &mut Failures) {
+    pub(super) fn report_failures(&self, failures: &mut Failures) {
         let lacking = self.lacking.borrow();
         if lacking.0 > 0 {
             let text = format!(
                 "{} entries lack some of their extended attributes; the first:  {}",
                 lacking.0, lacking.1
             );
-            failures.push(Problem::new(Code::Io, b"destination", &text).of(b"", None));
+            failures.push(EntryError::new(Code::Io, b"destination", &text).of(b"", None));
         }
     }
 
@@ -246,13 +251,13 @@ impl Attributes {
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 struct Kinds {
     users: bool,
-    lists: bool,
+    acls: bool,
     capability: bool,
     trusted: bool,
 }
 
 impl Kinds {
-    const PRIVILEGED: Self = Self { users: false, lists: false, capability: true, trusted: true };
+    const PRIVILEGED: Self = Self { users: false, acls: false, capability: true, trusted: true };
 
     /// The privileged kinds that an entry's records list completely.
     fn listed_in(extra: &[u8]) -> Self {
@@ -273,7 +278,7 @@ impl Kinds {
         let is_in = |namespace: &[u8]| name.len() > namespace.len() && name.starts_with(namespace);
         name.len() <= ATTRIBUTE_NAME_BYTES_MAX
             && (self.users && is_in(b"user.")
-                || self.lists && ACCESS_LISTS.contains(&name)
+                || self.acls && ACL_NAMES.contains(&name)
                 || self.capability && name == CAPABILITY.to_bytes()
                 || self.trusted && is_in(b"trusted."))
     }
@@ -327,11 +332,11 @@ fn names_of(list: &[u8]) -> impl Iterator<Item = &CStr> {
 
 const CAPABILITY: &CStr = c"security.capability";
 /// linux/posix_acl_xattr.h.
-const ACCESS_LISTS: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_default"];
+const ACL_NAMES: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_default"];
 /// linux/limits.h, `XATTR_LIST_MAX`.
 const NAMES_BYTES_MAX: usize = 64 * 1024;
-const TOO_LARGE: &str = "its extended attributes are not sent: one is larger than 16 KiB, or they are larger than 64 KiB \
-    together";
+const TOO_LARGE: &str = "its extended attributes are not sent: one is larger than 16 KiB, or they are larger than \
+    64 KiB together";
 const NOT_PRIVILEGED: &str = "security.capability or trusted.* attributes were left out: a send needs a `privileged` \
     export, a fetch needs --owner";
 const NO_CAPABILITY: &str = "security.capability or trusted.* attributes were left out: the receiving dwcp-dataplane \
@@ -351,7 +356,7 @@ mod tests {
 
     #[test]
     fn each_kind_selects_only_its_own_names() {
-        let ordinary = Kinds { users: true, lists: true, ..Kinds::default() };
+        let ordinary = Kinds { users: true, acls: true, ..Kinds::default() };
         for name in ["security.capability", "trusted.overlay.opaque"] {
             assert!(!ordinary.has(name.as_bytes()) && Kinds::PRIVILEGED.has(name.as_bytes()), "{name}");
         }
@@ -360,7 +365,7 @@ mod tests {
         }
         assert!(ordinary.has(b"user.a") && ordinary.has(b"system.posix_acl_access"));
         assert!(!Kinds { users: false, ..ordinary }.has(b"user.a"));
-        assert!(!Kinds { lists: false, ..ordinary }.has(b"system.posix_acl_default"));
+        assert!(!Kinds { acls: false, ..ordinary }.has(b"system.posix_acl_default"));
         assert!(!ordinary.has(&[b"user.".as_slice(), &[b'x'; 255]].concat()));
     }
 }

@@ -18,11 +18,11 @@ use nix::sys::stat::{FileStat, fstatat};
 use nix::unistd::{UnlinkatFlags, linkat, unlinkat};
 
 use super::beneath::open_inside;
-use super::directories::{Directories, Directory, Making};
-use super::failure::{Problem, TreeError, shortened};
+use super::directories::{Directories, Directory, MkdirPolicy};
+use super::failure::{EntryError, TreeError, shortened};
 use super::metadata::{kind_of, mode};
-use super::name::{NameSpace, TemporaryNames, split};
-use super::place::{Place, Root};
+use super::name::{NameBuffer, TemporaryNames, split};
+use super::place::{Destination, Root};
 use super::receiver::Receiver;
 use super::staged::remove;
 use journal::Journal;
@@ -45,7 +45,7 @@ pub(super) struct Backups {
     /// Absent in a dry run, too.
     tree: Option<BackupTree>,
     /// Why [`Backups::before_directory`] last returned false.
-    pub(super) failed: Option<Problem>,
+    pub(super) failed: Option<EntryError>,
 }
 
 /// An existing entry of the destination.
@@ -59,7 +59,7 @@ pub(super) struct Existing<'a> {
 
 #[derive(Debug)]
 struct BackupTree {
-    place: Place,
+    place: Destination,
     directories: Directories,
     journal: Journal,
     temporary: Vec<u8>,
@@ -83,11 +83,11 @@ impl Receiver {
             return Ok(self);
         }
         let unusable = |code, why: String| {
-            TreeError::Destination(Problem::new(code, b"--backup-dir", &why).of(b"", None))
+            TreeError::Destination(EntryError::new(code, b"--backup-dir", &why).of(b"", None))
         };
         let mut directories = Directories::new(self.options.directories_max);
-        let place =
-            Place::find(root, &mut directories).map_err(|error| unusable(error.code(), error.to_string()))?;
+        let place = Destination::find(root, &mut directories)
+            .map_err(|error| unusable(error.code(), error.to_string()))?;
         let journal = Journal::open(&journal).map_err(|error| {
             unusable(Code::Io, format!("cannot open its journal in the receiver's state directory: {error}"))
         })?;
@@ -107,7 +107,7 @@ impl Receiver {
 
     /// Whether the destination exists and is no directory.
     pub fn replaces_file(&self) -> bool {
-        self.place.is_file()
+        self.destination.is_file()
     }
 }
 
@@ -124,14 +124,14 @@ impl Backups {
         &mut self,
         old: Existing<'_>,
         replacement: Option<&[u8]>,
-    ) -> Result<(), Problem> {
+    ) -> Result<(), EntryError> {
         let Some(tree) = self.tree.as_mut().filter(|tree| !tree.journal.contains(old.path)) else {
             return Ok(());
         };
         match fstatat(old.directory, old.leaf, AtFlags::AT_SYMLINK_NOFOLLOW) {
             Err(Errno::ENOENT) => {}
             Err(errno) => return Err(old.not_backed_up(errno)),
-            // The sweep backs up what a directory holds.
+            // The contents of a directory are backed up when they are deleted.
             Ok(stat) if kind_of(&stat) == Some(Type::Directory) => {}
             Ok(stat)
                 if tree.compares && replacement.is_some_and(|new| copy::is_identical(old, &stat, new)) =>
@@ -145,7 +145,7 @@ impl Backups {
     }
 
     /// Makes the backups so far durable, then their journal records. `path` is the entry that waits for this.
-    pub(super) fn commit(&mut self, path: &[u8]) -> Result<(), Problem> {
+    pub(super) fn commit(&mut self, path: &[u8]) -> Result<(), EntryError> {
         self.tree.as_mut().map_or(Ok(()), |tree| tree.commit(path))
     }
 
@@ -156,7 +156,7 @@ impl Backups {
             return true;
         }
         let (parent, leaf) = split(path);
-        let parent = open_inside(root, parent).map_err(|errno| Problem::system(errno, BACK_UP, path));
+        let parent = open_inside(root, parent).map_err(|errno| EntryError::system(errno, BACK_UP, path));
         let kept = parent
             .and_then(|parent| self.before_replace(Existing { directory: parent.as_fd(), leaf, path }, None))
             .and_then(|()| self.commit(path));
@@ -165,7 +165,7 @@ impl Backups {
     }
 
     /// Backs up an entry that is about to be deleted. It may be gone afterwards: a rename is the cheapest backup.
-    pub(super) fn before_delete(&mut self, old: Existing<'_>, stat: &FileStat) -> Result<(), Problem> {
+    pub(super) fn before_delete(&mut self, old: Existing<'_>, stat: &FileStat) -> Result<(), EntryError> {
         let rest = self.inside.as_ref().and_then(|inside| inside.strip_prefix(old.path));
         let is_directory = kind_of(stat) == Some(Type::Directory);
         let holds_backups = is_directory && rest.is_some_and(|rest| rest.starts_with(b"/"));
@@ -191,7 +191,7 @@ impl Backups {
 
 impl BackupTree {
     /// Gives an entry a second name, or a copy, in the backup tree. That atomically replaces an older backup.
-    fn duplicate(&mut self, old: Existing<'_>, stat: &FileStat) -> Result<(), Problem> {
+    fn duplicate(&mut self, old: Existing<'_>, stat: &FileStat) -> Result<(), EntryError> {
         let to = self.directory(old, b"", split(old.path).0)?;
         let temporary = &self.temporary[..];
         remove(&to, temporary);
@@ -208,15 +208,15 @@ impl BackupTree {
         named.map_err(|errno| old.not_backed_up(errno))
     }
 
-    /// Opens the counterpart of the destination's directory `path`, which is `relative` (empty, or with a final slash) to
-    /// the directory of `old`. New directories get the owner and mode of their originals, so backups are as private.
+    /// Opens the counterpart of the destination's directory `path`, which is `relative` (empty, or with a final slash)
+    /// to the directory of `old`. New directories get the owner and mode of their originals, so backups are as private.
     fn directory(
         &mut self,
         old: Existing<'_>,
         relative: &[u8],
         path: &[u8],
-    ) -> Result<Arc<Directory>, Problem> {
-        let failed = |code, why: &str| Problem::new(code, old.path, &format!("cannot {BACK_UP}: {why}"));
+    ) -> Result<Arc<Directory>, EntryError> {
+        let failed = |code, why: &str| EntryError::new(code, old.path, &format!("cannot {BACK_UP}: {why}"));
         let mut ends = vec![0];
         ends.extend((1..=path.len()).filter(|end| matches!(path.get(*end), None | Some(b'/'))));
         let original = |depth: usize| {
@@ -226,23 +226,27 @@ impl BackupTree {
         let is_first = self.place.opened().is_none();
         let root = self.place.inside(&mut self.directories, mode(0o700));
         let root = Arc::clone(root.map_err(|error| failed(error.code(), &error.to_string()))?);
-        if is_first && self.place.is_made() {
+        if is_first && self.place.is_created() {
             copy::adopt_directory(&root, original(0));
         }
-        let mut opened = self.directories.open(&root, path, Making::Refuse);
+        let mut opened = self.directories.open(&root, path, MkdirPolicy::Refuse);
         if opened.is_err() {
             for (depth, end) in ends.iter().enumerate().skip(1) {
                 let part = &path[..*end];
-                if self.directories.open(&root, part, Making::Refuse).is_err() {
+                if self.directories.open(&root, part, MkdirPolicy::Refuse).is_err() {
                     // As in rsync, an older backup of a file gives way to a directory.
-                    let made =
-                        self.directories.open_replacing(&root, part, Making::Create(mode(0o700)), |_| true);
+                    let made = self.directories.open_replacing(
+                        &root,
+                        part,
+                        MkdirPolicy::Create(mode(0o700)),
+                        |_| true,
+                    );
                     let made = made.map_err(|problem| failed(problem.code, &problem.text))?;
                     copy::adopt_directory(&made, original(depth));
                     self.directories.volumes.mark(&made);
                 }
             }
-            opened = self.directories.open(&root, path, Making::Refuse);
+            opened = self.directories.open(&root, path, MkdirPolicy::Refuse);
         }
         let directory = opened.map_err(|problem| failed(problem.code, &problem.text))?;
         self.directories.volumes.mark(&directory);
@@ -257,12 +261,12 @@ impl BackupTree {
         found.is_some_and(|stat| kind_of(&stat) != Some(Type::Directory))
     }
 
-    fn commit(&mut self, path: &[u8]) -> Result<(), Problem> {
+    fn commit(&mut self, path: &[u8]) -> Result<(), EntryError> {
         if self.broken.is_none() {
             self.broken = self.flush().err().map(|error| error.to_string());
         }
         self.broken.as_ref().map_or(Ok(()), |why| {
-            Err(Problem::new(
+            Err(EntryError::new(
                 Code::Io,
                 path,
                 &format!("cannot flush the backups or their journal to disk: {why}"),
@@ -282,8 +286,8 @@ impl BackupTree {
 }
 
 impl Existing<'_> {
-    fn not_backed_up(&self, errno: Errno) -> Problem {
-        let mut problem = Problem::system(errno, BACK_UP, self.path);
+    fn not_backed_up(&self, errno: Errno) -> EntryError {
+        let mut problem = EntryError::system(errno, BACK_UP, self.path);
         if errno == Errno::ENOSPC {
             // Other failures for lack of space resend the entry, which would not help here.
             problem.code = Code::Io;
@@ -296,7 +300,7 @@ impl Existing<'_> {
 
 /// No object of a job has this number.
 fn temporary_name(names: &TemporaryNames) -> Vec<u8> {
-    names.object(u64::MAX, &mut NameSpace::new()).to_vec()
+    names.object(u64::MAX, &mut NameBuffer::new()).to_vec()
 }
 
 const BACK_UP: &str = "keep its old version in --backup-dir";

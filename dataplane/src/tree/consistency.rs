@@ -9,7 +9,7 @@
 //!
 //! A writer that is paused in the middle of an update during both reads cannot be detected.
 use super::digest::Proof;
-use super::found::{Fingerprint, look_at};
+use super::found::{Fingerprint, stat_file};
 use dwcp_abi::wire::{PART_BYTES, StreamPart};
 use dwcp_engine::{FinalCheck, Hash};
 use dwcp_sys::lease;
@@ -125,7 +125,7 @@ impl Timestamps {
 
 /// Compares the current size and timestamps of a file with earlier ones.
 pub(super) fn compare(file: &OwnedFd, before: &Fingerprint) -> Timestamps {
-    look_at(file).map_or(Timestamps::Modified, |stat| Timestamps::between(before, &Fingerprint::of(&stat)))
+    stat_file(file).map_or(Timestamps::Modified, |stat| Timestamps::between(before, &Fingerprint::of(&stat)))
 }
 
 /// Whether a small file is to be read twice even if its timestamps do not change. Must be called before the first read.

@@ -1,6 +1,6 @@
 //! An LRU cache of a receiver's open directories, keyed by path.
 use super::beneath::{Links, open_directory, open_drop_box};
-use super::failure::Problem;
+use super::failure::EntryError;
 use super::metadata::{mode, open_up};
 use super::probe::Capabilities;
 use super::sweep::unlink;
@@ -36,7 +36,7 @@ impl AsFd for Directory {
 
 /// What to do if a directory is missing.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Making {
+pub(super) enum MkdirPolicy {
     /// Create it with this mode, and missing ancestors with mode 0700.
     Create(Mode),
     /// Return an error.
@@ -76,9 +76,9 @@ impl Directories {
         &mut self,
         root: &Arc<Directory>,
         path: &[u8],
-        making: Making,
-    ) -> Result<Arc<Directory>, Problem> {
-        self.open_replacing(root, path, making, |_| false)
+        if_missing: MkdirPolicy,
+    ) -> Result<Arc<Directory>, EntryError> {
+        self.open_replacing(root, path, if_missing, |_| false)
     }
 
     /// As [`Directories::open`], but removes a file, symlink or special file that is in a directory's place, if
@@ -87,9 +87,9 @@ impl Directories {
         &mut self,
         root: &Arc<Directory>,
         path: &[u8],
-        making: Making,
-        mut may_go: impl FnMut(&[u8]) -> bool,
-    ) -> Result<Arc<Directory>, Problem> {
+        if_missing: MkdirPolicy,
+        mut may_remove: impl FnMut(&[u8]) -> bool,
+    ) -> Result<Arc<Directory>, EntryError> {
         if path.is_empty() {
             return Ok(Arc::clone(root));
         }
@@ -98,21 +98,21 @@ impl Directories {
         while end < path.len() {
             let start = if end == 0 { 0 } else { end + 1 };
             end = path[start..].iter().position(|byte| *byte == b'/').map_or(path.len(), |at| start + at);
-            let making = match making {
-                Making::Create(_) if end < path.len() => Making::Create(mode(0o700)),
+            let if_missing = match if_missing {
+                MkdirPolicy::Create(_) if end < path.len() => MkdirPolicy::Create(mode(0o700)),
                 last => last,
             };
             let name = &path[start..end];
-            let opened = match open_child(&directory, name, making, &mut self.volumes) {
+            let opened = match open_child(&directory, name, if_missing, &mut self.volumes) {
                 // On a case-insensitive file system, the obstacle may be an entry of this job whose name differs only
                 // in case.
                 Err(Errno::ENOTDIR | Errno::ELOOP)
                     if !self.volumes.folds(directory.volume)
                         && !folds_case(&*directory)
-                        && may_go(&path[..end]) =>
+                        && may_remove(&path[..end]) =>
                 {
                     unlink(&directory, name, UnlinkatFlags::NoRemoveDir)
-                        .and_then(|()| open_child(&directory, name, making, &mut self.volumes))
+                        .and_then(|()| open_child(&directory, name, if_missing, &mut self.volumes))
                 }
                 other => other,
             };
@@ -165,7 +165,7 @@ impl Directories {
 fn open_child(
     parent: &Directory,
     name: &[u8],
-    making: Making,
+    if_missing: MkdirPolicy,
     volumes: &mut Volumes,
 ) -> Result<OwnedFd, Errno> {
     let open = || open_directory(parent, name, Links::Refuse);
@@ -173,8 +173,8 @@ fn open_child(
         let directory = open_drop_box(parent, name)?;
         if fstat(&directory)?.st_uid == geteuid().as_raw() { Err(Errno::EACCES) } else { Ok(directory) }
     };
-    match (open(), making) {
-        (Err(Errno::ENOENT), Making::Create(mode)) => {
+    match (open(), if_missing) {
+        (Err(Errno::ENOENT), MkdirPolicy::Create(mode)) => {
             match mkdirat(parent, name, mode) {
                 Err(Errno::EACCES) => {
                     open_up(parent)?;
@@ -187,7 +187,7 @@ fn open_child(
             volumes.mark(parent);
             open()
         }
-        (Err(Errno::EACCES), Making::Create(_)) => {
+        (Err(Errno::EACCES), MkdirPolicy::Create(_)) => {
             // An earlier run may have left a directory of ours with its final mode. Another user's directory keeps its
             // mode, even if this process has CAP_FOWNER.
             other_users_drop_box().or_else(|_| {
@@ -197,19 +197,19 @@ fn open_child(
                 }
             })
         }
-        (Err(Errno::EACCES), Making::Refuse) => other_users_drop_box(),
-        (opened, Making::Create(_) | Making::Refuse) => opened,
+        (Err(Errno::EACCES), MkdirPolicy::Refuse) => other_users_drop_box(),
+        (opened, MkdirPolicy::Create(_) | MkdirPolicy::Refuse) => opened,
     }
 }
 
-fn problem(errno: Errno, path: &[u8], volume: VolumeIndex) -> Problem {
+fn problem(errno: Errno, path: &[u8], volume: VolumeIndex) -> EntryError {
     match errno {
         Errno::ENOTDIR | Errno::ELOOP => {
             let text =
                 "a file or link is in the way of this directory; remove it or choose another destination";
             // The directory itself does not exist.
-            Problem::new(Code::NotFound, path, text)
+            EntryError::new(Code::NotFound, path, text)
         }
-        errno => Problem::storage(errno, "open or create the directory", path, volume),
+        errno => EntryError::storage(errno, "open or create the directory", path, volume),
     }
 }

@@ -28,7 +28,7 @@ pub(super) struct Sources {
 
 /// An entry that another source has under the same path.
 #[derive(Debug)]
-pub(super) struct Rival {
+pub(super) struct Duplicate {
     /// Its source precedes the current one.
     pub(super) is_earlier: bool,
     pub(super) stat: FileStat,
@@ -65,7 +65,7 @@ impl Sources {
     }
 
     /// The entries that the other sources have under a path, in the order of the sources.
-    pub(super) fn rivals(&mut self, path: &[u8]) -> Vec<Rival> {
+    pub(super) fn rivals(&mut self, path: &[u8]) -> Vec<Duplicate> {
         if self.all.len() == 1 {
             return Vec::new();
         }
@@ -79,7 +79,7 @@ impl Sources {
         let lookup = |index: usize| {
             let source = self.rivals[index];
             let stat = fstatat(self.directory(source, parent)?, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok()?;
-            Some(Rival { is_earlier: source < self.begun, stat })
+            Some(Duplicate { is_earlier: source < self.begun, stat })
         };
         indices.filter_map(lookup).collect()
     }

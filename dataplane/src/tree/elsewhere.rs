@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 /// An index of the part of the destination that has been scanned. Directory paths end with a slash, except that of the
 /// destination itself, which is empty.
 #[derive(Debug)]
-pub(super) struct Elsewhere {
+pub(super) struct RenameDetector {
     /// The peer may read the destination.
     may_read: bool,
     /// Directories that have not been scanned yet, each with its depth.
@@ -41,14 +41,14 @@ pub(super) struct Elsewhere {
     /// The remaining memory for the index, in bytes.
     memory_left: usize,
     /// The remaining budget for unsuccessful lookups. Each match adds to it.
-    looks_left: usize,
+    lookups_left: usize,
 }
 
 /// A candidate for a missing file.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Found {
+pub(super) enum Candidate {
     /// The content cannot be compared yet, because the sender has not sent a digest.
-    Perhaps,
+    Unconfirmed,
     /// The digest matches; this is the content.
     Content(Vec<u8>),
 }
@@ -68,13 +68,13 @@ const NAME_BYTES: usize = 128;
 /// Smaller files are not matched by name and size alone, because the second offer may cost as much as sending them.
 const GUESSED_BYTES_MIN: u64 = 2048;
 /// The initial lookup budget. An unconfirmed candidate costs 1, and about this many can arrive within one RTT.
-const LOOKS_MAX: usize = 32_000;
+const LOOKUPS_MAX: usize = 32_000;
 /// The cost of a lookup without a candidate. A thousand of them end the search.
-const LOOKS_IN_VAIN: usize = 32;
+const MISS_COST: usize = 32;
 /// The credit for a match, which pays for ten misses.
-const LOOKS_EARNED: usize = 10 * LOOKS_IN_VAIN;
+const MATCH_CREDIT: usize = 10 * MISS_COST;
 
-impl Elsewhere {
+impl RenameDetector {
     /// Creates an empty index. If the peer may not read the destination, a file matches only if the peer knows its
     /// mtime to the nanosecond, which shows that it has had that file.
     pub(super) fn new(may_read: bool) -> Self {
@@ -87,52 +87,52 @@ impl Elsewhere {
             names_left: NAMES_AT_ONCE,
             time_left: TIME_MAX,
             memory_left: MEMORY_MAX,
-            looks_left: LOOKS_MAX,
+            lookups_left: LOOKUPS_MAX,
         }
     }
 
     /// Whether further lookups are worthwhile.
-    pub(super) const fn goes_on(&self) -> bool {
-        self.looks_left > 0
+    pub(super) const fn has_budget(&self) -> bool {
+        self.lookups_left > 0
     }
 
     /// Looks for a file that is missing under the entry's name.
-    pub(super) fn find(&mut self, root: &Directory, entry: &Entry<'_>) -> Option<Found> {
+    pub(super) fn find(&mut self, root: &Directory, entry: &Entry<'_>) -> Option<Candidate> {
         let found = self.look_for(root, entry);
-        self.count(found, LOOKS_IN_VAIN)
+        self.count(found, MISS_COST)
     }
 
     /// Looks for a file whose name is taken by a different file. That one is usually its old version, so only a
     /// candidate with the same size and exact mtime is accepted, and a miss costs nothing.
-    pub(super) fn find_moved(&mut self, root: &Directory, entry: &Entry<'_>) -> Option<Found> {
+    pub(super) fn find_moved(&mut self, root: &Directory, entry: &Entry<'_>) -> Option<Candidate> {
         let (header, leaf) = (&entry.header, split(entry.name).1);
         if header.mtime_ns == 0 {
             return None;
         }
-        self.look_around(root, &entry.name[..entry.name.len() - leaf.len()]);
-        let [key, _] = self.marks(header.size, (header.mtime_s, i64::from(header.mtime_ns)), leaf);
+        self.scan_nearby(root, &entry.name[..entry.name.len() - leaf.len()]);
+        let [key, _] = self.keys(header.size, (header.mtime_s, i64::from(header.mtime_ns)), leaf);
         let found = self.files.get(&key).and_then(|path| self.compare(root, path, entry));
         self.count(found, 0)
     }
 
     /// Updates the lookup budget with a result.
-    fn count(&mut self, found: Option<Found>, miss_cost: usize) -> Option<Found> {
-        self.looks_left = match &found {
-            Some(Found::Content(_)) => self.looks_left.saturating_add(LOOKS_EARNED),
-            Some(Found::Perhaps) => self.looks_left.saturating_sub(1),
-            None => self.looks_left.saturating_sub(miss_cost),
+    fn count(&mut self, found: Option<Candidate>, miss_cost: usize) -> Option<Candidate> {
+        self.lookups_left = match &found {
+            Some(Candidate::Content(_)) => self.lookups_left.saturating_add(MATCH_CREDIT),
+            Some(Candidate::Unconfirmed) => self.lookups_left.saturating_sub(1),
+            None => self.lookups_left.saturating_sub(miss_cost),
         };
         found
     }
 
-    fn look_for(&mut self, root: &Directory, entry: &Entry<'_>) -> Option<Found> {
+    fn look_for(&mut self, root: &Directory, entry: &Entry<'_>) -> Option<Candidate> {
         let expected = self.expected(entry.name);
         if let Some(found) = expected.and_then(|path| self.compare(root, &path, entry)) {
             return Some(found);
         }
         let (header, leaf) = (&entry.header, split(entry.name).1);
-        self.look_around(root, &entry.name[..entry.name.len() - leaf.len()]);
-        for key in self.marks(header.size, (header.mtime_s, i64::from(header.mtime_ns)), leaf) {
+        self.scan_nearby(root, &entry.name[..entry.name.len() - leaf.len()]);
+        for key in self.keys(header.size, (header.mtime_s, i64::from(header.mtime_ns)), leaf) {
             let Some(path) = self.files.get(&key) else { continue };
             if let Some(found) = self.compare(root, path, entry) {
                 self.renamed = renaming(entry.name, path).or_else(|| self.renamed.take());
@@ -150,7 +150,7 @@ impl Elsewhere {
     }
 
     /// Compares a candidate with the entry. Returns `None` if it differs, or if the peer must not learn of the match.
-    fn compare(&self, root: &Directory, path: &[u8], entry: &Entry<'_>) -> Option<Found> {
+    fn compare(&self, root: &Directory, path: &[u8], entry: &Entry<'_>) -> Option<Candidate> {
         let ((parent, leaf), header) = (split(path), &entry.header);
         let file = SmallFile::open(below(root, parent)?, leaf)?;
         let is_same_time = file.modified == (header.mtime_s, i64::from(header.mtime_ns));
@@ -162,18 +162,18 @@ impl Elsewhere {
         if !is_candidate || file.size as u64 != header.size {
             return None;
         }
-        let Some(digest) = digest(entry) else { return Some(Found::Perhaps) };
+        let Some(digest) = digest(entry) else { return Some(Candidate::Unconfirmed) };
         let content = file.read()?;
-        (*blake3::hash(&content).as_bytes() == digest).then_some(Found::Content(content))
+        (*blake3::hash(&content).as_bytes() == digest).then_some(Candidate::Content(content))
     }
 
     /// The two lookup keys of a file: hashes of size and mtime, and of size and name.
-    fn marks(&self, size: u64, modified: (i64, i64), leaf: &[u8]) -> [u64; 2] {
+    fn keys(&self, size: u64, modified: (i64, i64), leaf: &[u8]) -> [u64; 2] {
         [self.hasher.hash_one((size, modified)), self.hasher.hash_one((size, leaf))]
     }
 
     /// Scans more directories for a file that is missing in `missing_in`.
-    fn look_around(&mut self, root: &Directory, missing_in: &[u8]) {
+    fn scan_nearby(&mut self, root: &Directory, missing_in: &[u8]) {
         self.names_left = (self.names_left + NAMES_PER_FILE).min(NAMES_AT_ONCE);
         let until = Instant::now() + self.time_left;
         while self.names_left > 0
@@ -181,7 +181,7 @@ impl Elsewhere {
             && Instant::now() < until
             && let Some((depth, path)) = self.next(missing_in)
         {
-            self.look_through(root, (depth, &path), until);
+            self.scan_directory(root, (depth, &path), until);
         }
         self.time_left = until.saturating_duration_since(Instant::now());
     }
@@ -210,7 +210,7 @@ impl Elsewhere {
 
     /// Indexes the small files of a directory and queues its subdirectories. A very large directory is scanned only in
     /// part, because the first match reveals where the other files are.
-    fn look_through(&mut self, root: &Directory, (depth, path): (usize, &[u8]), until: Instant) {
+    fn scan_directory(&mut self, root: &Directory, (depth, path): (usize, &[u8]), until: Instant) {
         self.names_left -= NAMES_PER_DIRECTORY;
         let Some(directory) = below(root, path) else { return };
         let listing = beneath::open_directory(&directory, b".", Links::Refuse).and_then(Dir::from_fd);
@@ -245,7 +245,7 @@ impl Elsewhere {
         if size > PATCHED_BYTES_MAX as u64 {
             return;
         }
-        for key in self.marks(size, (stat.st_mtime, stat.st_mtime_nsec), leaf) {
+        for key in self.keys(size, (stat.st_mtime, stat.st_mtime_nsec), leaf) {
             self.files.entry(key).or_insert_with(|| [directory, leaf].concat());
         }
     }
@@ -302,7 +302,7 @@ mod tests {
             file.set_modified(SystemTime::UNIX_EPOCH + time).unwrap();
         }
 
-        fn find(&self, detector: &mut Elsewhere, name: &str, time: Duration) -> Option<Found> {
+        fn find(&self, detector: &mut RenameDetector, name: &str, time: Duration) -> Option<Candidate> {
             let (mtime_s, mtime_ns) = (time.as_secs() as i64, time.subsec_nanos());
             let bare = EntryHeader::bare(EntryKind::Offered);
             let header = EntryHeader { size: SIZE as u64, mtime_s, mtime_ns, ..bare };
@@ -313,7 +313,7 @@ mod tests {
 
     #[test]
     fn scan_starts_nearby_and_stays_within_budget() {
-        let (space, mut detector) = (Space::new(), Elsewhere::new(true));
+        let (space, mut detector) = (Space::new(), RenameDetector::new(true));
         (0..60).for_each(|number| fs::create_dir(space.directory.path().join(number.to_string())).unwrap());
         space.write("x/old/file", TIME);
         detector.names_left = 0;
@@ -322,37 +322,37 @@ mod tests {
             None,
             "the siblings of x use up the first budget"
         );
-        assert_eq!(space.find(&mut detector, "x/new/file", TIME), Some(Found::Perhaps));
+        assert_eq!(space.find(&mut detector, "x/new/file", TIME), Some(Candidate::Unconfirmed));
         assert!(detector.waiting.len() > 40, "{} directories are left", detector.waiting.len());
         // A file that was written after the scan is found through the detected rename.
         space.write("x/old/deep/file", TIME);
-        assert_eq!(space.find(&mut detector, "x/new/deep/file", TIME), Some(Found::Perhaps));
+        assert_eq!(space.find(&mut detector, "x/new/deep/file", TIME), Some(Candidate::Unconfirmed));
     }
 
     /// As after `mv x/old x/new`, if `x` has many siblings.
     #[test]
     fn subdirectories_of_a_renamed_directory_are_scanned_first() {
-        let (space, mut detector) = (Space::new(), Elsewhere::new(true));
+        let (space, mut detector) = (Space::new(), RenameDetector::new(true));
         (0..60).for_each(|number| fs::create_dir(space.directory.path().join(number.to_string())).unwrap());
         space.write("x/old/a/b/file", TIME);
         detector.names_left = 60;
-        assert_eq!(space.find(&mut detector, "x/new/a/b/file", TIME), Some(Found::Perhaps));
+        assert_eq!(space.find(&mut detector, "x/new/a/b/file", TIME), Some(Candidate::Unconfirmed));
     }
 
     #[test]
     fn search_stops_after_1000_misses_and_resumes_after_a_match() {
-        let (mut space, mut detector) = (Space::new(), Elsewhere::new(true));
+        let (mut space, mut detector) = (Space::new(), RenameDetector::new(true));
         space.write("old", TIME);
         for _ in 0..1000 {
-            assert!(detector.goes_on());
+            assert!(detector.has_budget());
             assert_eq!(space.find(&mut detector, "other", Duration::ZERO), None);
         }
-        assert!(!detector.goes_on());
+        assert!(!detector.has_budget());
         // The second offer of a candidate, which has the digest.
         let digest = *blake3::hash(&[7; SIZE]).as_bytes();
         assert!(space.extra.push(&Extra::Digest(ContentDigest { digest })));
-        assert_eq!(space.find(&mut detector, "new", TIME), Some(Found::Content(vec![7; SIZE])));
-        assert!(detector.goes_on());
+        assert_eq!(space.find(&mut detector, "new", TIME), Some(Candidate::Content(vec![7; SIZE])));
+        assert!(detector.has_budget());
     }
 
     #[test]
@@ -361,7 +361,7 @@ mod tests {
         space.write("old/file", TIME);
         space.write("old/even", second);
         for may_read in [false, true] {
-            let find = |name, time| space.find(&mut Elsewhere::new(may_read), name, time).is_some();
+            let find = |name, time| space.find(&mut RenameDetector::new(may_read), name, time).is_some();
             assert!(find("new/other", TIME), "matches under another name");
             assert_eq!(find("new/file", TIME + second), may_read);
             assert_eq!(find("new/other", second), may_read);

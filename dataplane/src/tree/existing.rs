@@ -19,7 +19,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Finds a regular file that matches the entry by size and mtime or by content, as the options demand. The caller must
 /// claim it with [`SharedInodes::claim`] before it keeps the file.
-pub(super) fn is_there(
+pub(super) fn find_unchanged(
     options: &Options,
     inodes: &mut SharedInodes,
     parent: &Directory,
@@ -59,7 +59,7 @@ pub(super) struct Same {
 
 impl Same {
     /// Whether the file got its name so recently that a power loss could still undo the rename.
-    pub(super) fn is_young(&self) -> bool {
+    pub(super) fn is_recent(&self) -> bool {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs() as i64);
         // A ctime in the future counts as young, because the clock may have been set back.
         now - self.stat.st_ctime < COMMITTED_AFTER_S
@@ -128,15 +128,11 @@ pub(super) fn needs_metadata(
 /// none, except that readers may also execute.
 fn limited_mode(parent: impl AsFd, leaf: &[u8], now: u32, wanted: u32) -> u32 {
     let readers = now & 0o044;
-    if now != wanted && may_have_lists(parent, leaf) {
-        wanted & (now | 0o700 | (readers >> 2))
-    } else {
-        wanted
-    }
+    if now != wanted && may_have_acl(parent, leaf) { wanted & (now | 0o700 | (readers >> 2)) } else { wanted }
 }
 
 /// Whether an ACL may control access to a file: its own ACL, or its directory's default ACL.
-fn may_have_lists(parent: impl AsFd, leaf: &[u8]) -> bool {
+fn may_have_acl(parent: impl AsFd, leaf: &[u8]) -> bool {
     let has = |name: &[u8], list| {
         // The buffer is too small for any ACL, so an existing ACL also causes an error.
         let found = open(&parent, name).and_then(|file| attributes::value(file, list, &mut [0]).map(drop));

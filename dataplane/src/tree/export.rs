@@ -1,13 +1,13 @@
 //! Resolves the source or destination path of a job. In a peer's path, a symlink is followed only if it stays inside
 //! the export.
 //!
-//! The kernel never follows a symlink or `..` for a peer. Each component is opened with `O_NOFOLLOW`; a link's target is
-//! read and resolved here; `..` removes the last name, and the remaining names are opened again from the export's
+//! The kernel never follows a symlink or `..` for a peer. Each component is opened with `O_NOFOLLOW`; a link's target
+//! is read and resolved here; `..` removes the last name, and the remaining names are opened again from the export's
 //! directory. A concurrent rename can therefore make the resolution fail, but cannot lead it out of the export.
 //!
 //! The part of a target that lies outside the export (an absolute path, or a leading `..`) is only compared as text
-//! with the export's own path. Nothing outside is looked up, so the result tells a peer nothing about what exists there.
-//! `openat2` with `RESOLVE_BENEATH` is no alternative, because it rejects all absolute symlinks.
+//! with the export's own path. Nothing outside is looked up, so the result tells a peer nothing about what exists
+//! there. `openat2` with `RESOLVE_BENEATH` is no alternative, because it rejects all absolute symlinks.
 use super::beneath::{self, Links};
 use super::links::is_same;
 use nix::errno::Errno;

@@ -1,5 +1,5 @@
 //! Finds the data extents of a sparse source file, and keeps the destination file equally sparse.
-use super::room::ASKED_BYTES_MIN;
+use super::room::CHECKED_BYTES_MIN;
 use dwcp_abi::wire::{Extra, extras};
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
@@ -37,7 +37,7 @@ fn is_dense_in_memory(file: &OwnedFd, size: u64) -> bool {
 pub(super) fn allocated(file: &OwnedFd, stat: &FileStat) -> Option<u64> {
     let (size, allocated) = (stat.st_size.unsigned_abs(), stat.st_blocks.unsigned_abs() * 512);
     // Preallocated, unwritten space, as in a disk image, reads as a hole and needs no space at the destination.
-    let is_sparse = allocated < size || size >= ASKED_BYTES_MIN && !is_dense_in_memory(file, size);
+    let is_sparse = allocated < size || size >= CHECKED_BYTES_MIN && !is_dense_in_memory(file, size);
     // A compressed file also has fewer allocated bytes than its size, and a device has none.
     let has_holes = is_sparse && seek(file, 0, Whence::SeekHole).is_ok_and(|hole| hole < size);
     has_holes.then_some(allocated)
@@ -190,7 +190,7 @@ mod tests {
     #[test]
     fn preallocated_file_reports_allocation_but_is_not_sparse() {
         let file = OwnedFd::from(tempfile::tempfile().unwrap());
-        let size = ASKED_BYTES_MIN;
+        let size = CHECKED_BYTES_MIN;
         if let Err(errno) = fallocate(&file, FallocateFlags::empty(), 0, size as i64) {
             return println!("skipped: no room can be kept here ({errno})");
         }

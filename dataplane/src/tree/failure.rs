@@ -108,7 +108,7 @@ impl TreeError {
 
 /// The error of one step, not yet attributed to an entry.
 #[derive(Debug, Clone)]
-pub(super) struct Problem {
+pub(super) struct EntryError {
     pub(super) code: Code,
     pub(super) text: String,
     /// Every further entry would fail too.
@@ -117,7 +117,7 @@ pub(super) struct Problem {
     pub(super) left_out: bool,
 }
 
-impl Problem {
+impl EntryError {
     /// An error that does not come from a system call.
     pub(super) fn new(code: Code, path: &[u8], text: &str) -> Self {
         Self { code, text: format!("{}: {text}", shortened(path)), stops_job: false, left_out: false }
@@ -130,7 +130,7 @@ impl Problem {
         Self { code: code(errno), text, stops_job: false, left_out: false }
     }
 
-    /// As [`Problem::system`], for a source or destination path. `EXDEV` means that a symlink leaves the export.
+    /// As [`EntryError::system`], for a source or destination path. `EXDEV` means that a symlink leaves the export.
     pub(super) fn resolving(errno: Errno, action: &str, path: &[u8]) -> Self {
         let (code, cause) = match errno {
             Errno::EXDEV => (Code::Forbidden, LEAVES_EXPORT),
@@ -143,8 +143,8 @@ impl Problem {
         Self::new(code, path, &format!("cannot {action}: {cause}"))
     }
 
-    /// As [`Problem::system`], for a call on `volume`. If the destination's own file system is full or read-only, the
-    /// next entry would fail too, so the job stops.
+    /// As [`EntryError::system`], for a call on `volume`. If the destination's own file system is full or read-only,
+    /// the next entry would fail too, so the job stops.
     pub(super) fn storage(errno: Errno, action: &str, path: &[u8], volume: VolumeIndex) -> Self {
         let stops_job = volume.is_root() && matches!(errno, Errno::ENOSPC | Errno::EDQUOT | Errno::EROFS);
         Self { stops_job, ..Self::system(errno, action, path) }
@@ -158,7 +158,7 @@ impl Problem {
 
 /// The code and message for a peer whose request failed in a system call that tried to `action` the path.
 pub(crate) fn refusal(errno: Errno, action: &str, path: &[u8]) -> (Code, String) {
-    let Problem { code, text, .. } = Problem::system(errno, action, path);
+    let EntryError { code, text, .. } = EntryError::system(errno, action, path);
     (code, text)
 }
 
@@ -232,19 +232,19 @@ mod tests {
 
     #[test]
     fn a_line_marks_the_path_that_it_begins_with() {
-        let problem = Problem { left_out: true, ..Problem::new(Code::Io, b"a: b\n", "a pipe") };
+        let problem = EntryError { left_out: true, ..EntryError::new(Code::Io, b"a: b\n", "a pipe") };
         let line = problem.of(b"a: b\n", None).line();
         let entry = FailedEntry { path: r"a: b\n", is_left_out: true, why: "a pipe" };
         assert_eq!(FailedEntry::parse(&line), Some(entry));
         // The message has the source path, which differs from the entry's path.
-        let problem = Problem::new(Code::Io, b"/srv/a", "a pipe");
+        let problem = EntryError::new(Code::Io, b"/srv/a", "a pipe");
         assert_eq!(problem.of(b"a", None).line(), "/srv/a: a pipe");
     }
 
     #[test]
     fn long_path_is_elided_so_the_cause_fits() {
         let path = ["é".repeat(100), "d/".repeat(435), "leaf".to_owned()].concat();
-        let problem = Problem::system(Errno::ENOSPC, "write it", path.as_bytes());
+        let problem = EntryError::system(Errno::ENOSPC, "write it", path.as_bytes());
         let text = &problem.text;
         assert!(text.len() < 1024 && text.contains("/leaf: cannot write it: "), "{text}");
         // The machine-readable line has the full path.
@@ -255,20 +255,20 @@ mod tests {
     #[test]
     fn common_errors_have_a_hint() {
         for errno in [Errno::ENOENT, Errno::EIO, Errno::ENOMEM, Errno::EACCES, Errno::ENOSPC] {
-            let text = Problem::system(errno, "read it", b"/srv/a").text;
+            let text = EntryError::system(errno, "read it", b"/srv/a").text;
             assert!(text.contains(&format!("{}; ", errno.desc())), "{text}");
         }
     }
 
     #[test]
     fn eperm_hint_mentions_immutable_files() {
-        let text = |errno| Problem::system(errno, "put it in place", b"in/a").text;
+        let text = |errno| EntryError::system(errno, "put it in place", b"in/a").text;
         assert!(text(Errno::EPERM).contains("lsattr") && !text(Errno::EACCES).contains("lsattr"));
     }
 
     #[test]
     fn hint_explains_paths_hidden_by_systemd() {
-        let text = |errno, path: &[u8]| Problem::system(errno, "read it", path).text;
+        let text = |errno, path: &[u8]| EntryError::system(errno, "read it", path).text;
         assert!(text(Errno::ENOENT, b"/tmp/a").contains("a private /tmp"));
         assert!(text(Errno::EACCES, b"/home/ada/a").contains("no access to home directories"));
         assert!(!text(Errno::ENOENT, b"/srv/a").contains("service"));

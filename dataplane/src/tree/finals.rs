@@ -7,31 +7,31 @@ use dwcp_abi::wire::{EntryHeader, EntryKind};
 /// One stack of records per depth. A record has the offset of the previous record of its depth, a 31-byte header, the
 /// path and the optional records: typically about 100 bytes.
 #[derive(Debug)]
-pub(super) struct Finals {
+pub(super) struct DirMetadata {
     pub(super) records: Spill,
     /// The offset of the newest record of each depth.
-    youngest: Vec<u64>,
-    /// The record that [`Finals::last`] has returned.
-    shown: Vec<u8>,
+    newest: Vec<u64>,
+    /// The record that [`DirMetadata::last`] has returned.
+    current: Vec<u8>,
     /// The number of stored directories.
     count: u64,
     /// The number of directories that could not be stored.
     pub(super) dropped: u64,
 }
 
-/// A point in the traversal of [`Finals`].
+/// A point in the traversal of [`DirMetadata`].
 #[derive(Debug)]
 pub(super) struct Position {
-    youngest: Vec<u64>,
+    newest: Vec<u64>,
     count: u64,
     dropped: u64,
 }
 
-impl Finals {
+impl DirMetadata {
     /// Holds at most so many bytes of records in memory.
     pub(super) fn new(memory_max: u32) -> Self {
-        let (youngest, shown) = (Vec::new(), Vec::new());
-        Self { records: Spill::new(memory_max as usize), youngest, shown, count: 0, dropped: 0 }
+        let (newest, current) = (Vec::new(), Vec::new());
+        Self { records: Spill::new(memory_max as usize), newest, current, count: 0, dropped: 0 }
     }
 
     /// Stores a directory's metadata, or counts it in `dropped` if there is no space.
@@ -40,13 +40,13 @@ impl Finals {
         let lengths = (path.len() as u16, extra.len() as u32);
         let written = write_head(header, lengths, &mut Writer::new(&mut head));
         let depth = path.split(|byte| *byte == b'/').filter(|component| !component.is_empty()).count();
-        if self.youngest.len() <= depth {
-            self.youngest.resize(depth + 1, NONE);
+        if self.newest.len() <= depth {
+            self.newest.resize(depth + 1, NONE);
         }
-        let previous = self.youngest[depth].to_le_bytes();
+        let previous = self.newest[depth].to_le_bytes();
         match written.and_then(|()| self.records.push(&[&previous[..], &head[..], path, extra])) {
             Some(start) => {
-                self.youngest[depth] = start;
+                self.newest[depth] = start;
                 self.count += 1;
             }
             None => self.dropped += 1,
@@ -56,34 +56,34 @@ impl Finals {
     /// The newest record of the greatest depth, so that children precede their parents. If it cannot be read back, all
     /// remaining records count as dropped.
     pub(super) fn last(&mut self) -> Option<(EntryHeader, &[u8], &[u8])> {
-        while self.youngest.last() == Some(&NONE) {
-            self.youngest.pop();
+        while self.newest.last() == Some(&NONE) {
+            self.newest.pop();
         }
-        if let Err(error) = self.records.read(*self.youngest.last()?, &mut self.shown) {
+        if let Err(error) = self.records.read(*self.newest.last()?, &mut self.current) {
             tracing::warn!(%error, "cannot read spilled directory metadata");
-            self.youngest.clear();
+            self.newest.clear();
             self.dropped += std::mem::take(&mut self.count);
             return None;
         }
-        read_record(self.shown.get(FORMER_BYTES..)?)
+        read_record(self.current.get(PREVIOUS_BYTES..)?)
     }
 
-    /// The records that are left, for [`Finals::rewind`].
+    /// The records that are left, for [`DirMetadata::rewind`].
     pub(super) fn position(&self) -> Position {
-        Position { youngest: self.youngest.clone(), count: self.count, dropped: self.dropped }
+        Position { newest: self.newest.clone(), count: self.count, dropped: self.dropped }
     }
 
     /// Brings back the records that were popped since `position`, unless some could not be read back.
     pub(super) fn rewind(&mut self, position: Position) {
         if self.dropped == position.dropped {
-            (self.youngest, self.count) = (position.youngest, position.count);
+            (self.newest, self.count) = (position.newest, position.count);
         }
     }
 
-    /// Removes the record that [`Finals::last`] has returned.
+    /// Removes the record that [`DirMetadata::last`] has returned.
     pub(super) fn pop(&mut self) {
-        if let (Some(youngest), Some(previous)) = (self.youngest.last_mut(), self.shown.first_chunk()) {
-            *youngest = u64::from_le_bytes(*previous);
+        if let (Some(newest), Some(previous)) = (self.newest.last_mut(), self.current.first_chunk()) {
+            *newest = u64::from_le_bytes(*previous);
             self.count -= 1;
         }
     }
@@ -122,7 +122,7 @@ fn read_record(bytes: &[u8]) -> Option<(EntryHeader, &[u8], &[u8])> {
 
 const HEAD_BYTES: usize = 31;
 /// The size of the previous record's offset, which precedes the header.
-const FORMER_BYTES: usize = size_of::<u64>();
+const PREVIOUS_BYTES: usize = size_of::<u64>();
 /// The offset that means "no record".
 const NONE: u64 = u64::MAX;
 
@@ -139,7 +139,7 @@ mod tests {
     #[test]
     fn deepest_come_first_and_the_bound_holds() {
         // Space for four records with six bytes of paths and three bytes of optional records.
-        let mut finals = Finals::new(4 * (4 + FORMER_BYTES + HEAD_BYTES) as u32 + 9);
+        let mut finals = DirMetadata::new(4 * (4 + PREVIOUS_BYTES + HEAD_BYTES) as u32 + 9);
         for (mode, path) in [(1, &b"a"[..]), (2, b"b/c"), (0, b""), (3, b"bb"), (4, b"x")] {
             finals.push(&header(mode), path, &path[..path.len().min(1)]);
         }

@@ -1,21 +1,21 @@
 //! The end of a receiver's job: the steps that must wait until everything else is in place.
-use super::directories::{Directories, Directory, Making};
-use super::failure::{Failures, Problem, TreeError};
+use super::directories::{Directories, Directory, MkdirPolicy};
+use super::failure::{EntryError, Failures, TreeError};
 use super::metadata::{Policy, may_finish};
 use super::receiver::{Receiver, Totals, error, stop};
 use dwcp_abi::wire::{Code, EntryHeader};
 use nix::sys::stat::fstat;
 
 impl Receiver {
-    /// Deletes if the job asks for it, gives directories their final metadata, and makes everything durable. Objects that
-    /// were not committed are removed.
+    /// Deletes if the job asks for it, gives directories their final metadata, and makes everything durable. Objects
+    /// that were not committed are removed.
     ///
     /// # Errors
-    /// [`TreeError::Destination`] if the flush fails, because the state on disk is then unknown. Also if an entry found no
-    /// free space while others have arrived, so that another attempt can keep those.
+    /// [`TreeError::Destination`] if the flush fails, because the state on disk is then unknown. Also if an entry found
+    /// no free space while others have arrived, so that another attempt can keep those.
     pub fn finish(mut self) -> Result<Totals, TreeError> {
         let has_received = self.totals.bytes > 0 || self.options.placed_since.is_some();
-        if let Some(lack) = self.lack.take_if(|_| has_received) {
+        if let Some(lack) = self.no_space.take_if(|_| has_received) {
             return Err(TreeError::Destination(lack));
         }
         self.errors += self.objects.count() as u64;
@@ -31,15 +31,15 @@ impl Receiver {
         self.make_links(&mut failures);
         let counted = failures.count;
         self.count_last_changes();
-        self.close_destination();
+        self.queue_root_metadata();
         let is_tried = self.check_deletion(&mut failures)?;
         self.place_waiting(&mut failures);
-        self.objects.remove_leftovers();
+        self.objects.remove_orphans();
         self.count_deferred();
         self.delete_extraneous(&mut failures);
         self.finish_directories(if is_tried { Pass::AfterTrial } else { Pass::Only }, &mut failures);
         if !is_tried {
-            self.attributes.tell(&mut failures);
+            self.attributes.report_failures(&mut failures);
         }
         self.totals.failed += failures.count - counted;
         self.attributes.note_refusals(&mut self.totals.changes.notes);
@@ -49,7 +49,7 @@ impl Receiver {
                 "{dropped} directories keep a provisional mode: their metadata exceeds the limit of 1 GiB, or the free \
                  space, in the receiver's state directory"
             );
-            failures.push(Problem::new(Code::Busy, b"tree", &text).of(b"", None));
+            failures.push(EntryError::new(Code::Busy, b"tree", &text).of(b"", None));
             self.totals.failed += self.finals.dropped;
         }
         self.note_refused_metadata();
@@ -61,8 +61,9 @@ impl Receiver {
     /// Makes everything durable that has been written so far.
     pub(super) fn flush(&mut self) -> Result<(), TreeError> {
         let flushed = self.directories.volumes.flush();
-        flushed
-            .map_err(|errno| error(stop(Problem::system(errno, "flush to disk", b"destination")), b"", None))
+        flushed.map_err(|errno| {
+            error(stop(EntryError::system(errno, "flush to disk", b"destination")), b"", None)
+        })
     }
 
     /// Replaces non-empty directories with the deferred entries that need their names.
@@ -77,12 +78,12 @@ impl Receiver {
 
     /// Applies the metadata of all directories, deepest first.
     pub(super) fn finish_directories(&mut self, pass: Pass, failures: &mut Failures) {
-        let is_made = self.place.is_made();
-        let Self { place, directories, options, policy, attributes, finals, totals, .. } = self;
+        let is_made = self.destination.is_created();
+        let Self { destination: place, directories, options, policy, attributes, finals, totals, .. } = self;
         let Some(root) = place.opened() else { return };
         let start = finals.position();
         while let Some((header, path, extra)) = finals.last() {
-            let finished = directories.open(root, path, Making::Refuse).and_then(|directory| {
+            let finished = directories.open(root, path, MkdirPolicy::Refuse).and_then(|directory| {
                 if options.dry_run {
                     return Ok(());
                 }
@@ -131,8 +132,8 @@ fn finish_directory(
     path: &[u8],
     policy: Policy,
     pass: Pass,
-) -> Result<(), Problem> {
-    let failed = |errno| Problem::system(errno, "set the directory's mode and time", path);
+) -> Result<(), EntryError> {
+    let failed = |errno| EntryError::system(errno, "set the directory's mode and time", path);
     let now = fstat(&directory.descriptor).map_err(failed)?;
     directories.volumes.mark(directory);
     if pass == Pass::Trial {

@@ -1,12 +1,12 @@
-//! Compares an entry with the destination before the receiver touches it. Dry runs and real runs share this code, so they
-//! classify every entry in the same way. It changes nothing on disk.
-use super::directories::{Directory, Making};
+//! Compares an entry with the destination before the receiver touches it. Dry runs and real runs share this code, so
+//! they classify every entry in the same way. It changes nothing on disk.
+use super::directories::{Directory, MkdirPolicy};
 use super::existing::{is_regular, needs_metadata};
-use super::failure::{Problem, TreeError};
+use super::failure::{EntryError, TreeError};
 use super::links::is_same;
 use super::metadata::kind_of;
 use super::name::split;
-use super::place::Sole;
+use super::place::IsOnlyEntry;
 use super::receiver::Receiver;
 use super::sent::SentAs;
 use super::special;
@@ -59,8 +59,8 @@ enum Lookup {
     Found(Box<Existing>),
 }
 
-/// The state of each directory before the job wrote into it, by a hash of its path. Writing changes a directory's mtime,
-/// and a child can arrive before its directory's entry, so the state is recorded when the path is first seen.
+/// The state of each directory before the job wrote into it, by a hash of its path. Writing changes a directory's
+/// mtime, and a child can arrive before its directory's entry, so the state is recorded when the path is first seen.
 #[derive(Debug, Default)]
 pub(super) struct DirectoriesBefore {
     states: HashMap<u64, DirectoryBefore>,
@@ -85,8 +85,8 @@ impl Receiver {
     pub(super) fn forecast(
         &mut self,
         entry: &Entry<'_>,
-        sole: Sole,
-    ) -> Result<Result<Forecast, Problem>, TreeError> {
+        sole: IsOnlyEntry,
+    ) -> Result<Result<Forecast, EntryError>, TreeError> {
         let kind = entry.header.kind;
         if self.options.write_only {
             // The result must not reveal anything about the destination.
@@ -100,7 +100,7 @@ impl Receiver {
             let differs = self.directory_differs(entry.name, &entry.header, entry.extra);
             return Ok(Ok(Forecast::certain(differs.then_some(Change::Metadata))));
         }
-        let is_parent_new = sole == Sole::No
+        let is_parent_new = sole == IsOnlyEntry::No
             && matches!(self.directory_before(split(entry.name).0), DirectoryBefore::Absent(_));
         let lookup = if is_parent_new { Ok(Lookup::Missing) } else { self.look_up(entry.name, sole)? };
         Ok(lookup.map(|lookup| match lookup {
@@ -129,7 +129,7 @@ impl Receiver {
                 readlinkat(parent, leaf).is_ok_and(|to| to.as_bytes() == entry.content),
             )),
             EntryKind::Special => Forecast::certain(node(
-                special::node(entry.extra).is_some_and(|new| special::is_there(stat, new)),
+                special::node(entry.extra).is_some_and(|new| special::matches_node(stat, new)),
             )),
             EntryKind::InlineFile | EntryKind::Patched | EntryKind::Object | EntryKind::Offered => {
                 let differs = is_regular(stat)
@@ -153,7 +153,7 @@ impl Receiver {
         if self.options.write_only {
             return Forecast::certain(Some(Change::Created));
         }
-        let existing = match self.look_up(name, Sole::No) {
+        let existing = match self.look_up(name, IsOnlyEntry::No) {
             Ok(Ok(Lookup::Found(existing))) => *existing,
             Ok(Ok(Lookup::Missing)) => return Forecast::certain(Some(Change::Created)),
             Ok(Ok(Lookup::Denied) | Err(_)) | Err(_) => return Forecast::certain(Some(Change::Replaced)),
@@ -168,8 +168,8 @@ impl Receiver {
         let DirectoryBefore::Present { mode, mtime_s, mtime_ns } = self.directory_before(path) else {
             return false;
         };
-        let Some(root) = self.place.opened() else { return false };
-        let Ok(directory) = self.directories.open(root, path, Making::Refuse) else { return false };
+        let Some(root) = self.destination.opened() else { return false };
+        let Ok(directory) = self.directories.open(root, path, MkdirPolicy::Refuse) else { return false };
         let Ok(mut before) = fstat(&*directory) else { return false };
         (before.st_mode, before.st_mtime, before.st_mtime_nsec) = (mode.into(), mtime_s, mtime_ns.into());
         let header = EntryHeader { kind: EntryKind::DirectoryFinal, ..*header };
@@ -179,7 +179,7 @@ impl Receiver {
 
     /// The status of a path below the destination.
     pub(super) fn stat_of(&mut self, path: &[u8]) -> Option<FileStat> {
-        match self.look_up(path, Sole::No) {
+        match self.look_up(path, IsOnlyEntry::No) {
             Ok(Ok(Lookup::Found(existing))) => Some(existing.stat),
             Ok(Ok(Lookup::Missing | Lookup::Denied) | Err(_)) | Err(_) => None,
         }
@@ -201,12 +201,12 @@ impl Receiver {
         }
         let missing = DirectoryBefore::Absent(Some(Change::Created));
         let state = if path.is_empty() {
-            let root = self.place.opened().map(|root| fstat(&**root));
+            let root = self.destination.opened().map(|root| fstat(&**root));
             root.map_or(missing, |stat| stat.map_or(DirectoryBefore::Unknown, |stat| self.state_of(&stat)))
         } else if matches!(self.directory_before(split(path).0), DirectoryBefore::Absent(_)) {
             missing
         } else {
-            match self.look_up(path, Sole::No) {
+            match self.look_up(path, IsOnlyEntry::No) {
                 Ok(Ok(Lookup::Missing)) => missing,
                 Ok(Ok(Lookup::Found(existing))) => self.state_of(&existing.stat),
                 Ok(Ok(Lookup::Denied) | Err(_)) | Err(_) => DirectoryBefore::Unknown,
@@ -230,15 +230,15 @@ impl Receiver {
         }
     }
 
-    fn look_up(&mut self, name: &[u8], sole: Sole) -> Result<Result<Lookup, Problem>, TreeError> {
+    fn look_up(&mut self, name: &[u8], sole: IsOnlyEntry) -> Result<Result<Lookup, EntryError>, TreeError> {
         // A real run flushes through the first descriptor of a file system, and `look` can return an O_PATH one.
-        let target = match sole == Sole::Yes && !self.options.dry_run {
-            true => Some(self.place.target(&mut self.directories, name, sole)?),
-            false => self.place.look(&mut self.directories, name, sole)?,
+        let target = match sole == IsOnlyEntry::Yes && !self.options.dry_run {
+            true => Some(self.destination.target(&mut self.directories, name, sole)?),
+            false => self.destination.existing_target(&mut self.directories, name, sole)?,
         };
         let Some(target) = target else { return Ok(Ok(Lookup::Missing)) };
         let (parent, leaf) = split(target.path);
-        let parent = match self.directories.open(&target.root, parent, Making::Refuse) {
+        let parent = match self.directories.open(&target.root, parent, MkdirPolicy::Refuse) {
             Ok(parent) => parent,
             Err(problem) if problem.code == Code::NotFound => return Ok(Ok(Lookup::Missing)),
             Err(problem) if problem.code == Code::Forbidden => return Ok(Ok(Lookup::Denied)),
@@ -248,7 +248,7 @@ impl Receiver {
             Ok(stat) => Ok(Lookup::Found(Box::new(Existing { parent, path: target.path.to_vec(), stat }))),
             Err(Errno::ENOENT) => Ok(Lookup::Missing),
             Err(Errno::EACCES) => Ok(Lookup::Denied),
-            Err(errno) => Err(Problem::system(errno, "inspect the existing entry", name)),
+            Err(errno) => Err(EntryError::system(errno, "inspect the existing entry", name)),
         })
     }
 }

@@ -31,7 +31,7 @@ fn search(directory: BorrowedFd<'_>, names: &TemporaryNames, depth: usize, left:
         let name = entry.file_name().to_bytes();
         // Some file systems report no entry type. Opening the entry as a directory then decides.
         let may_be_directory = entry.file_type().is_none_or(|kind| kind == Type::Directory);
-        if names.may_be_left(name) {
+        if names.is_own(name) {
             own.push(name.to_vec());
         } else if depth > 0 && may_be_directory && !matches!(name, b"." | b"..") {
             below.push(name.to_vec());
@@ -59,7 +59,7 @@ mod tests {
     use std::fs::{self, File};
     use std::os::unix::ffi::OsStrExt as _;
 
-    use super::super::name::NameSpace;
+    use super::super::name::NameBuffer;
     use super::*;
 
     #[test]
@@ -70,7 +70,7 @@ mod tests {
         fs::create_dir(space.path().join("outside")).unwrap();
         std::os::unix::fs::symlink(space.path().join("outside"), root.join("link")).unwrap();
         let (names, others) = (TemporaryNames::new([1; 8]), TemporaryNames::new([2; 8]));
-        let mut name = NameSpace::new();
+        let mut name = NameBuffer::new();
         let own = OsStr::from_bytes(names.keyed(7, &mut name)).to_owned();
         let other = OsStr::from_bytes(others.keyed(7, &mut name)).to_owned();
         let made = ["root", "root/a/b", "outside"].map(|at| space.path().join(at));

@@ -1,6 +1,6 @@
 //! Regular source files. They are opened without blocking or following symlinks, and then either read into a pack or
 //! handed out as objects.
-use super::answers::Former;
+use super::answers::OldVersion;
 use super::consistency::{Timestamps, needs_second_read, starts_with};
 use super::metadata::{self, kind_of};
 use dwcp_abi::wire::{EntryHeader, EntryKind, Held, PackWriter};
@@ -33,7 +33,7 @@ impl Fingerprint {
     /// # Errors
     /// `fstat` fails, or the size of a block device cannot be read.
     pub fn of_file(file: impl AsFd) -> std::io::Result<Self> {
-        Ok(Self::of(&look_at(file)?))
+        Ok(Self::of(&stat_file(file)?))
     }
 
     pub(super) fn of(stat: &FileStat) -> Self {
@@ -67,11 +67,11 @@ pub struct FoundObject {
 /// Whether a file is unchanged since the scanner found it. A file whose status cannot be read counts as changed.
 #[must_use]
 pub fn verify_unchanged(file: &OwnedFd, fingerprint: &Fingerprint) -> bool {
-    look_at(file).is_ok_and(|stat| Fingerprint::of(&stat) == *fingerprint)
+    stat_file(file).is_ok_and(|stat| Fingerprint::of(&stat) == *fingerprint)
 }
 
 /// As fstat(2), but also fills in the size of a block device. Moves a device's offset.
-pub(super) fn look_at(file: impl AsFd) -> Result<FileStat, Errno> {
+pub(super) fn stat_file(file: impl AsFd) -> Result<FileStat, Errno> {
     let mut stat = fstat(&file)?;
     if kind_of(&stat) == Some(Type::BlockDevice) {
         stat.st_size = lseek(file, 0, Whence::SeekEnd)?;
@@ -86,12 +86,12 @@ pub(super) fn open_device(parent: impl AsFd, name: &[u8]) -> Result<OwnedFd, Err
 
 /// Opens a file for reading without following a symlink or blocking on a FIFO. Uses `O_NOATIME` while `no_atime` allows
 /// it.
-pub(super) fn open(parent: impl AsFd, name: &[u8], quiet: &mut Quiet) -> Result<OwnedFd, Errno> {
-    if *quiet == Quiet::Allowed {
+pub(super) fn open(parent: impl AsFd, name: &[u8], no_atime: &mut NoAtime) -> Result<OwnedFd, Errno> {
+    if *no_atime == NoAtime::Allowed {
         match openat(&parent, name, FLAGS.union(OFlag::O_NOATIME), Mode::empty()) {
             // Only the owner may use `O_NOATIME` (open(2)). After one refusal, further attempts are not worth the extra
             // call.
-            Err(Errno::EPERM) => *quiet = Quiet::Refused,
+            Err(Errno::EPERM) => *no_atime = NoAtime::Refused,
             other => return other,
         }
     }
@@ -100,7 +100,7 @@ pub(super) fn open(parent: impl AsFd, name: &[u8], quiet: &mut Quiet) -> Result<
 
 /// Whether `O_NOATIME` is worth trying.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Quiet {
+pub(super) enum NoAtime {
     Allowed,
     Refused,
 }
@@ -110,7 +110,7 @@ pub(super) enum Read {
     /// It was packed, and has this many bytes.
     Packed(u64),
     /// It does not fit into the rest of the pack.
-    NoRoom,
+    PackFull,
     /// It is too large for any pack.
     Large,
     /// It was modified during both reads, and not only appended to.
@@ -129,7 +129,7 @@ pub(super) fn read_whole(
     pack: &mut PackWriter<'_>,
     file: &OwnedFd,
     before: &mut FileStat,
-    ((name, extra, flags), former): (Named<'_>, Option<&Former>),
+    ((name, extra, flags), old_version): (Named<'_>, Option<&OldVersion>),
     (bytes_max, settle): (u64, &dyn Fn()),
 ) -> Result<Read, Errno> {
     let (mut is_unsized, mut inconclusive) = (true, 0);
@@ -141,18 +141,18 @@ pub(super) fn read_whole(
         // A pack with one entry counts as empty, because every pack may start with the source directory's entry.
         let empty = pack.entries() <= 1;
         // Reading one extra byte reveals whether the file has grown.
-        let room = pack.content_room(name, extra).and_then(|room| room.get_mut(..size as usize + 1));
-        let Some(room) = room else {
-            return Ok(if empty { Read::Large } else { Read::NoRoom });
+        let buffer = pack.content_room(name, extra).and_then(|buffer| buffer.get_mut(..size as usize + 1));
+        let Some(buffer) = buffer else {
+            return Ok(if empty { Read::Large } else { Read::PackFull });
         };
         let found = Fingerprint::of(before);
         let is_doubtful = needs_second_read(file, &found);
         settle();
-        let length = read_from_start(file, room, size as usize)?;
+        let length = read_from_start(file, buffer, size as usize)?;
         let after = fstat(file)?;
         let timestamps = Timestamps::between(&found, &Fingerprint::of(&after));
         inconclusive += usize::from(timestamps == Timestamps::Inconclusive);
-        let is_confirmed = || starts_with(file, &room[..size as usize]);
+        let is_confirmed = || starts_with(file, &buffer[..size as usize]);
         let is_consistent = match timestamps {
             Timestamps::Same => length as u64 == size && (!is_doubtful || is_confirmed()),
             Timestamps::Inconclusive => inconclusive == ATTEMPTS && length as u64 >= size && is_confirmed(),
@@ -160,7 +160,7 @@ pub(super) fn read_whole(
         };
         if is_consistent {
             let length = size as usize;
-            let patch = former.and_then(|former| former.patch(&room[..length]));
+            let patch = old_version.and_then(|old| old.patch(&buffer[..length]));
             let kind = if patch.is_some() { EntryKind::Patched } else { EntryKind::InlineFile };
             let header = EntryHeader { flags, ..metadata::header(kind, before) };
             let appended = match patch {
@@ -177,10 +177,10 @@ pub(super) fn read_whole(
 
 /// Reads until it has `wanted` bytes or the file ends. A file of that size takes one call. May return up to
 /// `buffer.len()`.
-pub(super) fn read_from_start(file: &OwnedFd, room: &mut [u8], wanted: usize) -> Result<usize, Errno> {
+pub(super) fn read_from_start(file: &OwnedFd, buffer: &mut [u8], wanted: usize) -> Result<usize, Errno> {
     let mut length = 0;
     loop {
-        match pread(file, &mut room[length..], length as i64) {
+        match pread(file, &mut buffer[length..], length as i64) {
             Ok(0) => return Ok(length),
             Ok(more) => length += more,
             Err(Errno::EINTR) => {}
@@ -193,8 +193,8 @@ pub(super) fn read_from_start(file: &OwnedFd, room: &mut [u8], wanted: usize) ->
 }
 
 /// The message for [`Read::Unsized`].
-pub(super) const SIZELESS: &str = "its reported size does not match its content, as with files in /proc; send it as a stream: \
-    `dwcp send - PEER:PATH < FILE`";
+pub(super) const SIZELESS: &str = "its reported size does not match its content, as with files in /proc; send it as \
+    a stream: `dwcp send - PEER:PATH < FILE`";
 const ATTEMPTS: usize = 2;
 const FLAGS: OFlag =
     OFlag::O_RDONLY.union(OFlag::O_NOFOLLOW).union(OFlag::O_NONBLOCK).union(OFlag::O_CLOEXEC);

@@ -2,16 +2,16 @@
 //! interrupted attempt leaves the file for the next one; the sender knows from the acknowledgements which parts it
 //! contains. If the stream is aborted, the file is removed.
 use super::assembly::{SpoolDirectory, Upload};
-use super::directories::{Directories, Directory, Making};
+use super::directories::{Directories, Directory, MkdirPolicy};
 use super::durable::sync_shared;
 use super::existing::{is_regular, open_regular};
-use super::failure::{Problem, TreeError};
-use super::leftovers::{Leftovers, hold, let_go};
+use super::failure::{EntryError, TreeError};
+use super::leftovers::{Orphans, lock, unlock};
 use super::metadata::{Policy, is_unchanged, mode};
-use super::name::{NameSpace, TemporaryNames, split};
+use super::name::{NameBuffer, TemporaryNames, split};
 use super::notes::Notes;
 use super::objects::{Access, create_exclusive, regular_file};
-use super::place::{Place, Root, Sole};
+use super::place::{Destination, IsOnlyEntry, Root};
 use super::receiver::{error, stop};
 use super::staged::remove;
 use dwcp_abi::wire::{Code, EntryHeader, EntryKind};
@@ -50,7 +50,7 @@ pub struct Joined {
     /// Holds `file` if `directory` accepts only sequential writes.
     spool: Option<Arc<Directory>>,
     /// Restores the mode of a read-only `directory` when it is dropped.
-    _place: Box<Place>,
+    _place: Box<Destination>,
     names: TemporaryNames,
     leaf: Vec<u8>,
     destination: Vec<u8>,
@@ -70,37 +70,38 @@ impl Joined {
     pub fn open(root: Root, destination: &[u8], options: StreamOptions<'_>) -> Result<Self, TreeError> {
         let StreamOptions { tag, attempt, is_privileged, write_only, abandoned_before, state } = options;
         let mut directories = Box::new(Directories::new(1));
-        let mut place = Box::new(Place::find(root, &mut directories)?);
+        let mut place = Box::new(Destination::find(root, &mut directories)?);
         if !write_only {
             place.inspect_outside_link();
         }
         let refuse = |problem| error(stop(problem), destination, None);
         if place.is_directory() {
-            let text = "is a directory: add a file name for the stream";
-            return Err(refuse(Problem::new(Code::Forbidden, destination, text)));
+            let text = "is a directory: add the name of the file to write the stream to";
+            return Err(refuse(EntryError::new(Code::Forbidden, destination, text)));
         }
-        place.admit(EntryKind::InlineFile, Sole::Yes)?;
-        let target = place.target(&mut directories, b"stream", Sole::Yes)?;
+        place.admit(EntryKind::InlineFile, IsOnlyEntry::Yes)?;
+        let target = place.target(&mut directories, b"stream", IsOnlyEntry::Yes)?;
         let (parent, leaf) = split(target.path);
         let leaf = leaf.to_vec();
         let directory =
-            directories.open(&target.root, parent, Making::Create(mode(0o700))).map_err(refuse)?;
+            directories.open(&target.root, parent, MkdirPolicy::Create(mode(0o700))).map_err(refuse)?;
         let names = TemporaryNames::new(tag);
-        let mut space = NameSpace::new();
+        let mut space = NameBuffer::new();
         let (name, private) = (names.object(0, &mut space), Mode::S_IRUSR | Mode::S_IWUSR);
         let spool = SpoolDirectory::below(state).for_destination(&directory, &mut directories.volumes);
-        let spool =
-            spool.map_err(|errno| refuse(Problem::system(errno, "open the spool directory", destination)))?;
+        let spool = spool
+            .map_err(|errno| refuse(EntryError::system(errno, "open the spool directory", destination)))?;
         let holder = spool.as_ref().unwrap_or(&directory);
         let left = if attempt > 1 { find(holder, name) } else { None };
         let (is_left, volume) = (left.is_some(), directory.volume);
         let file = left.map_or_else(|| create_exclusive(holder, name, private, Access::ReadWrite), Ok);
-        let file = file.map_err(|errno| refuse(Problem::storage(errno, "create it", destination, volume)))?;
-        // Lock the file first: it may be old enough to be taken for a leftover.
-        hold(&file);
-        let mut leftovers = Leftovers::new(abandoned_before);
-        leftovers.visit(&directory, &names);
-        leftovers.visit(holder, &names);
+        let file =
+            file.map_err(|errno| refuse(EntryError::storage(errno, "create it", destination, volume)))?;
+        // Lock the file first: it may be old enough to be taken for an orphan.
+        lock(&file);
+        let mut orphans = Orphans::new(abandoned_before);
+        orphans.visit(&directory, &names);
+        orphans.visit(holder, &names);
         Ok(Self {
             file: Arc::new(file),
             directories,
@@ -142,7 +143,7 @@ impl Joined {
 
     /// Leaves the file for the next attempt after an interruption.
     pub fn leave(mut self) {
-        let_go(&self.file);
+        unlock(&self.file);
         // An empty file is not worth keeping.
         self.stays = fstat(&self.file).is_ok_and(|stat| stat.st_size > 0);
     }
@@ -157,7 +158,7 @@ impl Joined {
     /// metadata except its mtime. If this process could have written to the old file, owner and mode stay as if it had.
     /// Otherwise the peer must not be able to supply content in that owner's name, even if the process has `CAP_CHOWN`
     /// for other exports.
-    fn take_over(&self, file: &OwnedFd) -> Option<u32> {
+    fn inherit_ownership(&self, file: &OwnedFd) -> Option<u32> {
         let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
         let old = openat(&*self.directory, self.leaf.as_slice(), flags, Mode::empty()).ok()?;
         let stat = fstat(&old).ok().filter(is_regular)?;
@@ -167,11 +168,11 @@ impl Joined {
             || owner == geteuid()
             || faccessat(&old, c"", AccessFlags::W_OK, flags).is_ok();
         let kept = if may_keep && fchown(file, Some(owner), group).is_ok() {
-            Kept::All
+            Preserved::All
         } else if may_keep && fchown(file, None, group).is_ok() {
-            Kept::Group
+            Preserved::Group
         } else {
-            Kept::Nothing
+            Preserved::Nothing
         };
         Some(kept.mode(stat.st_mode))
     }
@@ -185,7 +186,7 @@ impl Joined {
         if let Err(errno) = self.put_in_place(end) {
             self.stays |= matches!(errno, Errno::ENOSPC | Errno::EDQUOT);
             let problem =
-                Problem::storage(errno, "put it in place", &self.destination, self.directory.volume);
+                EntryError::storage(errno, "put it in place", &self.destination, self.directory.volume);
             return Err(error(stop(problem), &self.destination, None));
         }
         let mut notes = Notes::default();
@@ -196,10 +197,10 @@ impl Joined {
 
     fn put_in_place(&mut self, end: &EntryHeader) -> Result<(), Errno> {
         ftruncate(&self.file, i64::try_from(end.size).map_err(|_| Errno::EFBIG)?)?;
-        let mut space = NameSpace::new();
+        let mut space = NameBuffer::new();
         let (directory, temporary) = (&*self.directory, self.names.object(0, &mut space));
         let set_metadata = |file: &OwnedFd| {
-            let header = EntryHeader { mode: self.take_over(file).unwrap_or(end.mode), ..*end };
+            let header = EntryHeader { mode: self.inherit_ownership(file).unwrap_or(end.mode), ..*end };
             Policy::new(false, false, false).finish_private(file, &header)
         };
         let rename = || renameat(directory, temporary, directory, self.leaf.as_slice());
@@ -211,10 +212,10 @@ impl Joined {
             unset
         } else {
             let unset = set_metadata(&self.file)?;
-            if self.directories.volumes.keeps(directory.volume) {
+            if self.directories.volumes.is_persistent(directory.volume) {
                 sync_shared(&self.file)?;
             }
-            let_go(&self.file);
+            unlock(&self.file);
             rename()?;
             unset
         };
@@ -239,13 +240,13 @@ fn find(directory: &Directory, name: &[u8]) -> Option<OwnedFd> {
 
 /// How much of the replaced file's ownership was preserved.
 #[derive(Debug, Clone, Copy)]
-enum Kept {
+enum Preserved {
     All,
     Group,
     Nothing,
 }
 
-impl Kept {
+impl Preserved {
     /// A mode under which no user but this process's gains access, even though the old owner now falls under group or
     /// others.
     fn mode(self, before: u32) -> u32 {
@@ -262,7 +263,7 @@ impl Drop for Joined {
     fn drop(&mut self) {
         if !self.stays {
             let holder = self.spool.as_ref().unwrap_or(&self.directory);
-            remove(holder, self.names.object(0, &mut NameSpace::new()));
+            remove(holder, self.names.object(0, &mut NameBuffer::new()));
         }
     }
 }
@@ -287,7 +288,7 @@ mod tests {
         let root = Root::Local { destination: destination.clone() };
         let joined = Joined::open(root, &destination, options(1)).unwrap();
         let file = Arc::clone(joined.file());
-        Leftovers::half_a_day_later().visit(&joined.directory, &TemporaryNames::new([2; 8]));
+        Orphans::half_a_day_later().visit(&joined.directory, &TemporaryNames::new([2; 8]));
         joined.finish(&EntryHeader { mode: 0o644, ..EntryHeader::bare(EntryKind::StreamEnd) }).unwrap();
         File::open(&path).unwrap().try_lock().expect("the lock is released although the file is still open");
         drop(file);
@@ -346,11 +347,11 @@ mod tests {
         for (before, group, nothing) in
             [(0o644, 0o644, 0o644), (0o4755, 0o755, 0o755), (0o640, 0o640, 0o600), (0o604, 0o604, 0o600)]
         {
-            assert_eq!(Kept::All.mode(before), before & 0o777);
-            assert_eq!(Kept::Group.mode(before), group, "{before:o}");
-            assert_eq!(Kept::Nothing.mode(before), nothing, "{before:o}");
+            assert_eq!(Preserved::All.mode(before), before & 0o777);
+            assert_eq!(Preserved::Group.mode(before), group, "{before:o}");
+            assert_eq!(Preserved::Nothing.mode(before), nothing, "{before:o}");
         }
-        assert_eq!(Kept::Group.mode(0o066), 0o600, "the old owner had no access");
+        assert_eq!(Preserved::Group.mode(0o066), 0o600, "the old owner had no access");
     }
 
     #[test]

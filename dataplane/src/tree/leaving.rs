@@ -1,7 +1,7 @@
 //! Cleanup when a receiver stops before its job is complete: which files stay for the next attempt, and which are
 //! removed.
 use super::former;
-use super::place::Sole;
+use super::place::IsOnlyEntry;
 use super::receiver::Receiver;
 
 impl Receiver {
@@ -17,8 +17,10 @@ impl Receiver {
         if let Ok(spool) = self.objects.spool.open(&mut self.directories.volumes) {
             former::remove(&spool, &self.names, false);
         }
-        let is_destination = self.place.opened().is_some();
-        if let Ok(Some(target)) = self.place.look(&mut self.directories, b"", Sole::Yes) {
+        let is_destination = self.destination.opened().is_some();
+        if let Ok(Some(target)) =
+            self.destination.existing_target(&mut self.directories, b"", IsOnlyEntry::Yes)
+        {
             former::remove(&target.root, &self.names, is_destination);
         }
     }
@@ -26,8 +28,8 @@ impl Receiver {
     fn discard_all(&mut self) {
         self.staged.discard(&self.names);
         self.objects.discard_all(&self.names);
-        self.objects.remove_leftovers();
-        self.waiting.discard(self.place.opened(), &mut self.directories, |_| true);
+        self.objects.remove_orphans();
+        self.waiting.discard(self.destination.opened(), &mut self.directories, |_| true);
     }
 }
 
@@ -39,6 +41,6 @@ impl Drop for Receiver {
         // The next attempt reuses complete objects. All other waiting entries are sent again.
         let names = &self.names;
         let is_useless = |temporary: &[u8]| names.is_waiting(temporary);
-        self.waiting.discard(self.place.opened(), &mut self.directories, is_useless);
+        self.waiting.discard(self.destination.opened(), &mut self.directories, is_useless);
     }
 }

@@ -24,24 +24,24 @@ const SEEN_MAX: usize = 4096;
 const OWN_MAX: usize = 256;
 /// How long a stream's file, or a file that no other attempt can find, may stay unchanged. The sender may return after
 /// an outage of hours, but a nightly job should find the previous night's space free again.
-const BROKEN_OFF_MAX: Duration = Duration::from_secs(12 * 3600);
+const UNRESUMABLE_AGE_MAX: Duration = Duration::from_secs(12 * 3600);
 
 /// The orphaned files that one receiver has found.
 #[derive(Debug, Default)]
-pub(super) struct Leftovers {
+pub(super) struct Orphans {
     seen: HashSet<(u64, u64)>,
     last: Option<Arc<Directory>>,
     own: Vec<(Arc<Directory>, Vec<u8>)>,
     abandoned_before: Option<SystemTime>,
     /// The expiry time for files that no other attempt can find.
-    broken_off_before: Option<SystemTime>,
+    unresumable_before: Option<SystemTime>,
 }
 
-impl Leftovers {
+impl Orphans {
     /// Files of other jobs are removed if their ctime is before `abandoned_before`.
     pub(super) fn new(abandoned_before: Option<SystemTime>) -> Self {
-        let broken_off_before = SystemTime::now().checked_sub(BROKEN_OFF_MAX);
-        Self { abandoned_before, broken_off_before, ..Self::default() }
+        let unresumable_before = SystemTime::now().checked_sub(UNRESUMABLE_AGE_MAX);
+        Self { abandoned_before, unresumable_before, ..Self::default() }
     }
 
     /// Scans a directory, if that has not been done, before an object is created in it.
@@ -55,11 +55,11 @@ impl Leftovers {
             self.seen.clear();
         }
         if self.seen.insert((stat.st_dev, stat.st_ino)) {
-            self.look_through(directory, names);
+            self.scan(directory, names);
         }
     }
 
-    fn look_through(&mut self, directory: &Arc<Directory>, names: &TemporaryNames) {
+    fn scan(&mut self, directory: &Arc<Directory>, names: &TemporaryNames) {
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
         // A directory that is writable but not readable cannot be cleaned.
         let Ok(mut listing) = Dir::openat(directory.as_fd(), c".", flags, Mode::empty()) else { return };
@@ -85,8 +85,8 @@ impl Leftovers {
         if !is_numbered(name) {
             return is_older(self.abandoned_before);
         }
-        is_older(self.broken_off_before)
-            && is_held(directory, name).map_or_else(|| is_older(self.abandoned_before), |held| !held)
+        is_older(self.unresumable_before)
+            && is_locked(directory, name).map_or_else(|| is_older(self.abandoned_before), |held| !held)
     }
 
     /// Removes this job's remaining orphans when it ends. Resumed files have been renamed or removed by then.
@@ -98,8 +98,8 @@ impl Leftovers {
 }
 
 /// Locks a file that no other attempt can find, to show that a running job writes to it. The lock lasts until the last
-/// descriptor is closed or [`let_go`] is called.
-pub(super) fn hold(file: &OwnedFd) {
+/// descriptor is closed or [`unlock`] is called.
+pub(super) fn lock(file: &OwnedFd) {
     let held = file.try_clone().map(|file| File::from(file).try_lock());
     if !matches!(held, Ok(Ok(()))) {
         tracing::debug!(
@@ -110,7 +110,7 @@ pub(super) fn hold(file: &OwnedFd) {
 }
 
 /// Unlocks a complete file, so that applications can lock it.
-pub(super) fn let_go(file: &OwnedFd) {
+pub(super) fn unlock(file: &OwnedFd) {
     let free = file.try_clone().and_then(|file| File::from(file).unlock());
     if let Err(error) = free {
         tracing::debug!(%error, "a file stays locked until it is closed");
@@ -118,7 +118,7 @@ pub(super) fn let_go(file: &OwnedFd) {
 }
 
 /// Whether a running job in any process has locked the file. `None` if that cannot be determined.
-fn is_held(directory: &impl AsFd, name: &[u8]) -> Option<bool> {
+fn is_locked(directory: &impl AsFd, name: &[u8]) -> Option<bool> {
     // On NFS, an exclusive lock needs a descriptor that is open for writing (flock(2)).
     let flags = OFlag::O_RDWR | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
     let file = openat(directory, name, flags, Mode::empty()).ok()?;
@@ -140,17 +140,17 @@ fn is_older(directory: &impl AsFd, name: &[u8], time: SystemTime) -> bool {
 }
 
 #[cfg(test)]
-impl Leftovers {
+impl Orphans {
     /// Behaves as if all existing files had been unchanged for half a day.
     pub(super) fn half_a_day_later() -> Self {
-        let broken_off_before = Some(SystemTime::now() + BROKEN_OFF_MAX);
-        Self { broken_off_before, ..Self::default() }
+        let unresumable_before = Some(SystemTime::now() + UNRESUMABLE_AGE_MAX);
+        Self { unresumable_before, ..Self::default() }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::name::NameSpace;
+    use super::super::name::NameBuffer;
     use super::super::volumes::Volumes;
     use super::*;
     use std::ffi::OsStr;
@@ -178,17 +178,17 @@ mod tests {
     fn unresumable_file_expires_after_half_a_day_unless_locked() {
         let space = tempfile::tempdir().unwrap();
         let names = TemporaryNames::new([1; 8]);
-        let mut name = NameSpace::new();
+        let mut name = NameBuffer::new();
         let part = space.path().join(OsStr::from_bytes(TemporaryNames::new([2; 8]).object(0, &mut name)));
         let file = OwnedFd::from(File::create(&part).unwrap());
-        hold(&file);
+        lock(&file);
         let directory = open(space.path());
-        Leftovers::half_a_day_later().visit(&directory, &names);
+        Orphans::half_a_day_later().visit(&directory, &names);
         assert!(part.exists(), "it is locked");
         drop(file);
-        Leftovers::new(None).visit(&directory, &names);
+        Orphans::new(None).visit(&directory, &names);
         assert!(part.exists(), "it has not expired");
-        Leftovers::half_a_day_later().visit(&directory, &names);
+        Orphans::half_a_day_later().visit(&directory, &names);
         assert!(!part.exists());
     }
 
@@ -196,14 +196,14 @@ mod tests {
     fn other_jobs_files_stay_until_they_are_known_to_be_old() {
         let space = tempfile::tempdir().unwrap();
         let names = TemporaryNames::new([1; 8]);
-        let mut name = NameSpace::new();
+        let mut name = NameBuffer::new();
         let part = space.path().join(OsStr::from_bytes(TemporaryNames::new([2; 8]).keyed(7, &mut name)));
         File::create(&part).unwrap();
         let directory = open(space.path());
         for (abandoned_before, stays) in
             [(None, true), (Some(SystemTime::now() - HOUR), true), (Some(SystemTime::now() + HOUR), false)]
         {
-            Leftovers::new(abandoned_before).visit(&directory, &names);
+            Orphans::new(abandoned_before).visit(&directory, &names);
             assert_eq!(part.exists(), stays, "{abandoned_before:?}");
         }
     }

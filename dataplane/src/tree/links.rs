@@ -4,11 +4,11 @@
 //!
 //! All names get the content that was sent, even if the source is modified meanwhile. If a file is offered and then
 //! sent with a different mtime than its links carry, a link from the first name to itself announces the new mtime.
-use super::directories::{Directory, Making};
-use super::existing::is_there;
-use super::failure::{Failures, Problem};
-use super::name::{NameSpace, TemporaryNames, split};
-use super::place::Sole;
+use super::directories::{Directory, MkdirPolicy};
+use super::existing::find_unchanged;
+use super::failure::{EntryError, Failures};
+use super::name::{NameBuffer, TemporaryNames, split};
+use super::place::IsOnlyEntry;
 use super::receiver::Receiver;
 use super::replacing::Replacing;
 use super::spill::Spill;
@@ -33,7 +33,7 @@ pub(super) struct SeenFiles {
     memory_max: usize,
     pub(super) names: Spill,
     /// The number of records in `names` that are no longer needed.
-    past: usize,
+    obsolete: usize,
 }
 
 /// The identity and mtime of a multiply linked file at the time it was offered.
@@ -60,7 +60,7 @@ impl SeenFiles {
     /// sent as separate files.
     pub(super) fn new(files_max: usize, memory_max: usize) -> Self {
         let (known, names) = (HashMap::new(), Spill::new(memory_max));
-        Self { known, files_max, memory_max, names, past: 0 }
+        Self { known, files_max, memory_max, names, obsolete: 0 }
     }
 
     /// If this file was sent before: its mtime at that point, in seconds, and its first name.
@@ -78,19 +78,19 @@ impl SeenFiles {
         *left -= 1;
         if *left == 0 {
             self.known.remove(&number(stat));
-            self.past += 1;
-            self.make_room();
+            self.obsolete += 1;
+            self.compact();
         }
     }
 
     /// Compacts the names once most are obsolete and half of the memory is used. Waiting until none is needed would not
     /// do: a file with a name outside the sources is tracked to the end.
-    fn make_room(&mut self) {
+    fn compact(&mut self) {
         if self.known.is_empty() {
-            self.past = 0;
+            self.obsolete = 0;
             return self.names.clear();
         }
-        if self.past <= self.known.len() || self.names.length() <= self.memory_max as u64 / 2 {
+        if self.obsolete <= self.known.len() || self.names.length() <= self.memory_max as u64 / 2 {
             return;
         }
         let (mut names, mut record) = (self.names.another(), Vec::new());
@@ -100,7 +100,7 @@ impl SeenFiles {
             *start = moved.unwrap_or_default();
             moved.is_some()
         });
-        (self.names, self.past) = (names, 0);
+        (self.names, self.obsolete) = (names, 0);
     }
 
     /// Remembers a file that was just sent.
@@ -110,7 +110,7 @@ impl SeenFiles {
             && let Some(start) = self.names.push(&[&stat.st_mtime.to_le_bytes()[..], path])
         {
             let previous = self.known.insert(number(stat), (start, stat.st_nlink - 1));
-            self.past += usize::from(previous.is_some());
+            self.obsolete += usize::from(previous.is_some());
         }
     }
 }
@@ -154,7 +154,7 @@ impl Links {
         if name == target && self.renewed.len() < RENEWED_MAX {
             self.renewed.insert((self.hasher.hash_one(target), mtime_s));
         }
-        if self.by_target.len() < FOUND_MAX {
+        if self.by_target.len() < INDEXED_MAX {
             self.by_target.insert((self.hasher.hash_one(target), start));
         }
         true
@@ -185,7 +185,7 @@ fn read(record: &[u8]) -> Option<(&[u8], &[u8], i64)> {
 }
 
 /// The number of links that are indexed by target, in about 30 MB.
-const FOUND_MAX: usize = 1 << 20;
+const INDEXED_MAX: usize = 1 << 20;
 /// The number of files that may be modified between offer and send. Links to further ones fail.
 const RENEWED_MAX: usize = 1 << 16;
 /// The number of a file's other names that are tried before its content is sent.
@@ -193,12 +193,12 @@ const NAMES_MAX: usize = 64;
 
 impl Receiver {
     /// Stores a hard link entry until the job ends.
-    pub(super) fn defer_link(&mut self, entry: &Entry<'_>, sole: Sole) -> Result<Done, Problem> {
-        if !self.options.hard_links || sole == Sole::Yes {
-            return Err(Problem::new(Code::Protocol, entry.name, "unexpected hard link entry"));
+    pub(super) fn defer_link(&mut self, entry: &Entry<'_>, sole: IsOnlyEntry) -> Result<Done, EntryError> {
+        if !self.options.hard_links || sole == IsOnlyEntry::Yes {
+            return Err(EntryError::new(Code::Protocol, entry.name, "unexpected hard link entry"));
         }
         if !self.links.push(entry.name, entry.content, entry.header.mtime_s) {
-            return Err(Problem::new(Code::Busy, entry.name, TOO_MANY_LINKS));
+            return Err(EntryError::new(Code::Busy, entry.name, TOO_MANY_LINKS));
         }
         Ok(Done::Stored(0))
     }
@@ -213,7 +213,7 @@ impl Receiver {
                 Ok(end) => next = end,
                 Err(error) => {
                     let text = format!("hard links are missing: their names cannot be read back: {error}");
-                    failures.push(Problem::new(Code::Io, b"tree", &text).of(b"", None));
+                    failures.push(EntryError::new(Code::Io, b"tree", &text).of(b"", None));
                     break;
                 }
             }
@@ -221,7 +221,7 @@ impl Receiver {
             let is_counted = self.counts_changes() && name != target;
             let forecast = if is_counted { self.link_change(name, target) } else { Default::default() };
             let made = match self.options.dry_run {
-                true => self.rehearse_link(name, target, &forecast),
+                true => self.dry_run_link(name, target, &forecast),
                 false => {
                     self.link(&mut names, name, target, |found_s| links.is_meant(target, sent_s, found_s))
                 }
@@ -245,13 +245,13 @@ impl Receiver {
             // Only small files are offered, and this one may have to be read under many names.
             return false;
         }
-        let Self { place, directories, options, shared_inodes, .. } = self;
+        let Self { destination: place, directories, options, shared_inodes, .. } = self;
         let (links, policy, attributes) = (&self.links, self.policy, &self.attributes);
         let Some(to) = place.opened() else { return false };
         let is_it = |name: &&[u8]| {
             let (parent, leaf) = split(name);
-            let Ok(parent) = directories.open(to, parent, Making::Refuse) else { return false };
-            is_there(options, shared_inodes, &parent, leaf, entry).is_some_and(|same| {
+            let Ok(parent) = directories.open(to, parent, MkdirPolicy::Refuse) else { return false };
+            find_unchanged(options, shared_inodes, &parent, leaf, entry).is_some_and(|same| {
                 shared_inodes.claim(&same.stat, entry, policy, attributes)
                     && same.finish((policy, attributes), (&*parent, leaf), entry).is_some()
             })
@@ -267,9 +267,9 @@ impl Receiver {
         name: &[u8],
         target: &[u8],
         is_meant: impl Fn(i64) -> bool,
-    ) -> Result<(), Problem> {
-        let Some(root) = self.place.opened().cloned() else {
-            return Err(Problem::new(Code::Changed, name, NOT_AS_IT_WAS));
+    ) -> Result<(), EntryError> {
+        let Some(root) = self.destination.opened().cloned() else {
+            return Err(EntryError::new(Code::Changed, name, TARGET_CHANGED));
         };
         Linking { root: &root, names, replacing: self.replacing() }.make(name, target, is_meant)
     }
@@ -277,13 +277,13 @@ impl Receiver {
 
 impl Linking<'_> {
     /// Creates a link if `is_meant` accepts the mtime of the file at `target`.
-    fn make(&mut self, name: &[u8], target: &[u8], is_meant: impl Fn(i64) -> bool) -> Result<(), Problem> {
+    fn make(&mut self, name: &[u8], target: &[u8], is_meant: impl Fn(i64) -> bool) -> Result<(), EntryError> {
         let failed = |errno| link_problem(errno, name);
         let ((to, to_leaf), (at, leaf)) = (split(target), split(name));
-        let to = self.replacing.directories.open(self.root, to, Making::Refuse)?;
-        let at = self.replacing.directories.open(self.root, at, Making::Refuse)?;
+        let to = self.replacing.directories.open(self.root, to, MkdirPolicy::Refuse)?;
+        let at = self.replacing.directories.open(self.root, at, MkdirPolicy::Refuse)?;
         let to_leaf = self.replacing.waiting.name_of(target).unwrap_or(to_leaf);
-        let found = look(&to, to_leaf).map_err(failed)?;
+        let found = stat_entry(&to, to_leaf).map_err(failed)?;
         if found.st_mode & SFlag::S_IFMT.bits() != SFlag::S_IFREG.bits() {
             return Err(failed(Errno::EINVAL));
         }
@@ -292,12 +292,12 @@ impl Linking<'_> {
         }
         // The target may be an old version, or another file that took its name at the sender.
         if !is_meant(found.st_mtime) {
-            return Err(Problem::new(Code::Changed, name, NOT_AS_IT_WAS));
+            return Err(EntryError::new(Code::Changed, name, TARGET_CHANGED));
         }
-        if look(&at, leaf).is_ok_and(|there| is_same(&there, &found)) {
+        if stat_entry(&at, leaf).is_ok_and(|there| is_same(&there, &found)) {
             return Ok(());
         }
-        let mut space = NameSpace::new();
+        let mut space = NameBuffer::new();
         let number = self.names.take_number();
         let temporary = self.names.inline(number, &mut space);
         let link = || linkat(&*to, to_leaf, &*at, temporary, AtFlags::empty());
@@ -317,19 +317,19 @@ impl Linking<'_> {
 }
 
 /// The failure of a system call that creates the link `name`.
-pub(super) fn link_problem(errno: Errno, name: &[u8]) -> Problem {
-    Problem::system(errno, "create the hard link", name)
+pub(super) fn link_problem(errno: Errno, name: &[u8]) -> EntryError {
+    EntryError::system(errno, "create the hard link", name)
 }
 
 const TOO_MANY_LINKS: &str = "cannot record the hard link: free some space in the receiver's state directory";
-const NOT_AS_IT_WAS: &str = "the target of this hard link is missing or has changed; send it again";
+const TARGET_CHANGED: &str = "the target of this hard link is missing or has changed; send it again";
 
 /// Whether two names are those of one file.
 pub(super) fn is_same(one: &FileStat, other: &FileStat) -> bool {
     number(one) == number(other)
 }
 
-fn look(directory: &Directory, leaf: &[u8]) -> Result<FileStat, Errno> {
+fn stat_entry(directory: &Directory, leaf: &[u8]) -> Result<FileStat, Errno> {
     fstatat(directory, leaf, AtFlags::AT_SYMLINK_NOFOLLOW)
 }
 

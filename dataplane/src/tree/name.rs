@@ -28,7 +28,7 @@ impl TemporaryNames {
 
     /// Whether `name` is a temporary name of any attempt of this job. Once the job has renamed or abandoned its files,
     /// such a file is an orphan.
-    pub(super) fn may_be_left(&self, name: &[u8]) -> bool {
+    pub(super) fn is_own(&self, name: &[u8]) -> bool {
         self.letter(name).is_some()
     }
 
@@ -44,12 +44,12 @@ impl TemporaryNames {
     }
 
     /// Writes the name of the inline file or link with this number into `space`.
-    pub(super) fn inline<'a>(&self, number: u64, space: &'a mut NameSpace) -> &'a [u8] {
+    pub(super) fn inline<'a>(&self, number: u64, space: &'a mut NameBuffer) -> &'a [u8] {
         space.put(&self.prefix, "", number)
     }
 
     /// Writes the name of the object with this key into `space`. It is the same in every attempt of the job.
-    pub(super) fn keyed<'a>(&self, key: u128, space: &'a mut NameSpace) -> &'a [u8] {
+    pub(super) fn keyed<'a>(&self, key: u128, space: &'a mut NameBuffer) -> &'a [u8] {
         let mut digits = [0; 32];
         for (index, digit) in digits.iter_mut().enumerate() {
             *digit = b"0123456789abcdef"[(key >> (124 - 4 * index) & 15) as usize];
@@ -59,23 +59,23 @@ impl TemporaryNames {
 
     /// Writes into `space` the name of a complete file, other than an object, whose rename is deferred to the end of
     /// the job.
-    pub(super) fn waiting<'a>(&self, number: u64, space: &'a mut NameSpace) -> &'a [u8] {
+    pub(super) fn waiting<'a>(&self, number: u64, space: &'a mut NameBuffer) -> &'a [u8] {
         space.put(&self.prefix, "w", number)
     }
 
     /// Writes the name of the object with this number into `space`.
-    pub(super) fn object<'a>(&self, number: u64, space: &'a mut NameSpace) -> &'a [u8] {
+    pub(super) fn object<'a>(&self, number: u64, space: &'a mut NameBuffer) -> &'a [u8] {
         space.put(&self.prefix, "o", number)
     }
 }
 
 /// A buffer for one temporary name, which avoids an allocation.
 #[derive(Debug)]
-pub(super) struct NameSpace {
+pub(super) struct NameBuffer {
     bytes: [u8; 64],
 }
 
-impl NameSpace {
+impl NameBuffer {
     /// An empty buffer.
     pub(super) const fn new() -> Self {
         Self { bytes: [0; 64] }
@@ -167,7 +167,7 @@ mod tests {
     #[test]
     fn temporary_names_carry_job_and_number() {
         let names = TemporaryNames::new([0, 1, 2, 3, 4, 5, 6, 0xff]);
-        let mut space = NameSpace::new();
+        let mut space = NameBuffer::new();
         assert_eq!(names.inline(0, &mut space), b".dwcp.00010203040506ff.0.part");
         assert_eq!(names.object(120, &mut space), b".dwcp.00010203040506ff.o120.part");
         assert_eq!(
@@ -177,9 +177,9 @@ mod tests {
         assert!(!is_numbered(names.inline(0, &mut space)) && is_numbered(names.object(120, &mut space)));
         assert!(!is_numbered(names.keyed(0, &mut space)) && !is_numbered(b".dwcp.x.part"));
         assert_eq!(names.waiting(7, &mut space), b".dwcp.00010203040506ff.w7.part");
-        assert!(names.may_be_left(names.waiting(7, &mut space)) && !names.is_object(b".dwcp.x.part"));
-        assert!(names.may_be_left(names.inline(7, &mut space)));
-        assert!(!TemporaryNames::new([1; 8]).may_be_left(names.inline(7, &mut space)));
+        assert!(names.is_own(names.waiting(7, &mut space)) && !names.is_object(b".dwcp.x.part"));
+        assert!(names.is_own(names.inline(7, &mut space)));
+        assert!(!TemporaryNames::new([1; 8]).is_own(names.inline(7, &mut space)));
         assert!(is_temporary(names.keyed(u128::MAX, &mut space)));
     }
 

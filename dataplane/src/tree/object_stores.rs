@@ -1,6 +1,7 @@
-//! Recognises FUSE mounts of object stores by their entry in `/proc/self/mountinfo` (proc_pid_mountinfo(5)). Some of them
-//! accept random writes into a local cache, but upload the whole file at every `fsync`. A partial file is synced about
-//! once a second, so on these mounts it must be assembled in the spool, as if they accepted only sequential writes.
+//! Recognises FUSE mounts of object stores by their entry in `/proc/self/mountinfo` (proc_pid_mountinfo(5)). Some of
+//! them accept random writes into a local cache, but upload the whole file at every `fsync`. A partial file is synced
+//! about once a second, so on these mounts it must be assembled in the spool, as if they accepted only sequential
+//! writes.
 use nix::sys::stat::{major, minor};
 
 /// Whether the file system with this device number is a known object-store mount.

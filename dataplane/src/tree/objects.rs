@@ -5,13 +5,13 @@ use super::directories::Directory;
 use super::durable::sync_shared;
 use super::existing::open_regular;
 use super::extents::{Zeros, clear_outside};
-use super::failure::Problem;
-use super::leftovers::{Leftovers, hold, let_go};
+use super::failure::EntryError;
+use super::leftovers::{Orphans, lock, unlock};
 use super::metadata::Policy;
-use super::name::{NameSpace, Shown, TemporaryNames};
-use super::partial::{self, Found, Partial, Useless};
+use super::name::{NameBuffer, Shown, TemporaryNames};
+use super::partial::{self, Partial, ResumeRejected, Resumed};
 use super::replacing::Replacing;
-use super::room::Room;
+use super::room::FreeSpaceCheck;
 use super::staged::remove;
 use crate::baselines::Coming;
 use dwcp_abi::wire::{Code, Entry, EntryHeader};
@@ -69,9 +69,9 @@ pub(super) struct Objects {
     open: HashMap<u64, OpenObject>,
     /// Keys of temporary names that are in use: two objects of a job may have the same path.
     keys: HashSet<u128>,
-    leftovers: Leftovers,
+    orphans: Orphans,
     settled: Settled,
-    pub(super) room: Room,
+    pub(super) free_space: FreeSpaceCheck,
     pub(super) spool: SpoolDirectory,
     /// The number of partial files that could not be resumed because their source has changed.
     pub(super) changed: u64,
@@ -89,7 +89,7 @@ pub(super) struct Announced<'a> {
     /// The mode with which the temporary file in `directory` is created.
     pub(super) mode: Mode,
     /// The partial file's file system survives a loss of power.
-    pub(super) keeps: bool,
+    pub(super) is_persistent: bool,
     /// The file that the object replaces should be opened as a baseline.
     pub(super) wants_baseline: bool,
 }
@@ -100,7 +100,7 @@ pub(super) struct OpenObject {
     directory: Arc<Directory>,
     spool: Option<Arc<Directory>>,
     mode: Mode,
-    partly: Partly,
+    open_partial: Partly,
     temporary: Temporary,
     header: EntryHeader,
     pub(super) path: Vec<u8>,
@@ -118,7 +118,7 @@ enum Temporary {
 }
 
 impl Temporary {
-    fn name<'a>(self, names: &TemporaryNames, space: &'a mut NameSpace) -> &'a [u8] {
+    fn name<'a>(self, names: &TemporaryNames, space: &'a mut NameBuffer) -> &'a [u8] {
         match self {
             Self::Keyed(key) => names.keyed(key, space),
             Self::Numbered(number) => names.object(number, space),
@@ -129,7 +129,7 @@ impl Temporary {
 impl Objects {
     /// Partial files of other jobs are removed if their ctime is before `abandoned_before`.
     pub(super) fn new(abandoned_before: Option<SystemTime>) -> Self {
-        Self { leftovers: Leftovers::new(abandoned_before), ..Self::default() }
+        Self { orphans: Orphans::new(abandoned_before), ..Self::default() }
     }
 
     /// Number of open objects.
@@ -138,16 +138,16 @@ impl Objects {
     }
 
     /// The state of an object, if it was announced before.
-    pub(super) fn known(&self, header: &EntryHeader, path: &[u8]) -> Result<Option<Opening>, Problem> {
+    pub(super) fn known(&self, header: &EntryHeader, path: &[u8]) -> Result<Option<Opening>, EntryError> {
         if self.settled.contains(header.object) {
             return Ok(Some(Opening::Committed));
         }
         let Some(open) = self.open.get(&header.object) else { return Ok(None) };
         if open.path != path || open.header.size != header.size {
-            return Err(Problem::new(Code::Protocol, path, "another file has the same object number"));
+            return Err(EntryError::new(Code::Protocol, path, "another file has the same object number"));
         }
         // `held` is not updated: the workers know what they have written since.
-        Ok(Some(Opening::Write(open.partly.clone())))
+        Ok(Some(Opening::Write(open.open_partial.clone())))
     }
 
     /// Creates the partial file of an object, or opens the one that an earlier attempt left.
@@ -156,24 +156,25 @@ impl Objects {
         names: &TemporaryNames,
         announced: Announced<'_>,
     ) -> Result<Opening, Errno> {
-        let Announced { entry, directory, leaf, spool, mode, keeps, wants_baseline } = announced;
+        let Announced { entry, directory, leaf, spool, mode, is_persistent: keeps, wants_baseline } =
+            announced;
         let Entry { header, name: path, extra, .. } = *entry;
-        self.leftovers.visit(&directory, names);
+        self.orphans.visit(&directory, names);
         let holder = spool.as_ref().unwrap_or(&directory);
-        self.leftovers.visit(holder, names);
+        self.orphans.visit(holder, names);
         let hash = *blake3::Hasher::new().update(path).update(b"\0").update(leaf).finalize().as_bytes();
         let key = hash.first_chunk().map_or(0, |key| u128::from_be_bytes(*key));
         let keyed = !self.keys.contains(&key);
         let temporary = if keyed { Temporary::Keyed(key) } else { Temporary::Numbered(header.object) };
-        let mut space = NameSpace::new();
+        let mut space = NameBuffer::new();
         let name = temporary.name(names, &mut space);
         let resumed =
             if keyed { find(holder, name, &header, (path, hash), &mut self.changed)? } else { None };
         // If the old file holds no chunks, a new one costs nothing and has no stale data.
         let resumed = resumed.filter(|found| !found.held.is_empty());
         let zeros = Zeros::of(header.size, extra);
-        let mut partly = match resumed {
-            Some(Found { partial, held }) => {
+        let mut open_partial = match resumed {
+            Some(Resumed { partial, held }) => {
                 let file = Arc::clone(partial.file());
                 // Data that was written but not recorded in the map would show through skipped pages of zeros.
                 let is_clear = clear_outside(&file, &held, header.size).is_ok();
@@ -182,16 +183,17 @@ impl Objects {
             }
             None => Partly { zeros, ..make(holder, name, mode, &header, hash)? },
         };
-        partly.keeps = keeps;
-        partly.former = if wants_baseline { regular_file(&*directory, leaf).map(Arc::new) } else { None };
+        open_partial.keeps = keeps;
+        open_partial.former =
+            if wants_baseline { regular_file(&*directory, leaf).map(Arc::new) } else { None };
         if keyed {
             self.keys.insert(key);
         } else {
-            hold(&partly.file);
+            lock(&open_partial.file);
         }
-        let opening = Opening::Write(partly.clone());
+        let opening = Opening::Write(open_partial.clone());
         let (path, leaf, extra) = (path.to_vec(), leaf.to_vec(), extra.to_vec());
-        let open = OpenObject { directory, spool, mode, partly, temporary, header, path, leaf, extra };
+        let open = OpenObject { directory, spool, mode, open_partial, temporary, header, path, leaf, extra };
         self.open.insert(open.header.object, open);
         Ok(opening)
     }
@@ -202,7 +204,7 @@ impl Objects {
     }
 
     /// Describes an open object for the baseline search.
-    pub(super) fn coming(&self, object: u64) -> Option<Coming<'_>> {
+    pub(super) fn incoming(&self, object: u64) -> Option<Coming<'_>> {
         let OpenObject { header, leaf, extra, .. } = self.open.get(&object)?;
         let modified = (header.mtime_s, i64::from(header.mtime_ns));
         Some(Coming { name: leaf, size: header.size, modified, extra })
@@ -237,8 +239,8 @@ impl Objects {
 
     /// Removes partial files of earlier attempts that this one has not resumed. All resumed files must have been
     /// renamed by now.
-    pub(super) fn remove_leftovers(&mut self) {
-        self.leftovers.remove_own();
+    pub(super) fn remove_orphans(&mut self) {
+        self.orphans.remove_own();
     }
 
     /// Closes all open objects, and keeps the files that the next attempt can resume.
@@ -258,30 +260,33 @@ fn find(
     header: &EntryHeader,
     (path, hash): (&[u8], [u8; 32]),
     changed: &mut u64,
-) -> Result<Option<Found>, Errno> {
+) -> Result<Option<Resumed>, Errno> {
     // `O_NONBLOCK`, in case the name is a FIFO.
     let flags = OFlag::O_RDWR | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
     let Ok(file) = openat(directory, name, flags, Mode::empty()) else { return Ok(None) };
     // Another user could change a file of its own after it has been verified.
     let is_own = fstat(&file).is_ok_and(|stat| directory.is_own(&stat));
-    let found =
-        if is_own { Partial::find(file, header, hash, partial::boot()) } else { Err(Useless::Unreadable) };
+    let found = if is_own {
+        Partial::find(file, header, hash, partial::boot())
+    } else {
+        Err(ResumeRejected::Unreadable)
+    };
     match found {
         Ok(found) => {
             let held: u64 = found.held.iter().map(|(start, end)| end - start).sum();
             tracing::info!(path = %Shown(path), held, size = header.size, "resuming a partial file");
             Ok(Some(found))
         }
-        Err(Useless::Changed) => {
+        Err(ResumeRejected::Changed) => {
             tracing::info!(path = %Shown(path), "the source has changed since an earlier attempt; restarting the file");
             *changed += 1;
             Ok(None)
         }
-        Err(Useless::Unreadable) => {
+        Err(ResumeRejected::Unreadable) => {
             tracing::warn!(path = %Shown(path), "cannot resume the partial file; restarting it");
             Ok(None)
         }
-        Err(Useless::NoSpace(errno)) => Err(errno),
+        Err(ResumeRejected::NoSpace(errno)) => Err(errno),
     }
 }
 
@@ -321,12 +326,13 @@ impl OpenObject {
         &self,
         (policy, attributes): (Policy, &Attributes),
         replacing: &mut Replacing<'_>,
-    ) -> Result<u64, Problem> {
-        let mut space = NameSpace::new();
+    ) -> Result<u64, EntryError> {
+        let mut space = NameBuffer::new();
         let temporary = self.temporary.name(replacing.names, &mut space);
-        let (file, size, volume) = (&self.partly.file, self.header.size, self.directory.volume);
-        let failed = |action: &'static str| move |errno| Problem::storage(errno, action, &self.path, volume);
-        if let Some(partial) = &self.partly.partial {
+        let (file, size, volume) = (&self.open_partial.file, self.header.size, self.directory.volume);
+        let failed =
+            |action: &'static str| move |errno| EntryError::storage(errno, action, &self.path, volume);
+        if let Some(partial) = &self.open_partial.partial {
             partial.cut(size).map_err(failed("complete it"))?;
         }
         let set_metadata = |file: &OwnedFd| {
@@ -340,13 +346,13 @@ impl OpenObject {
             upload.run(file, set_metadata).map_err(failed("copy it from the spool"))?
         } else {
             let unset = set_metadata(file).map_err(failed("set its mode and time"))?;
-            if replacing.directories.volumes.keeps(volume) {
+            if replacing.directories.volumes.is_persistent(volume) {
                 // The page cache may still serve data that failed to be written, so no later attempt may find the file.
                 let synced = sync_shared(file).inspect_err(|_| self.discard(replacing.names));
                 synced.map_err(failed("flush it to disk"))?;
             }
             if let Temporary::Numbered(_) = self.temporary {
-                let_go(file);
+                unlock(file);
             }
             unset
         };
@@ -364,7 +370,7 @@ impl OpenObject {
 
     /// Stops using the partial file. If the next attempt can resume it, it is kept once all writes have finished.
     pub(super) fn leave(&self, names: &TemporaryNames) {
-        match &self.partly.partial {
+        match &self.open_partial.partial {
             Some(partial) if matches!(self.temporary, Temporary::Keyed(_)) && partial.leave() => {}
             Some(_) | None => self.discard(names),
         }
@@ -373,8 +379,8 @@ impl OpenObject {
     /// Keeps a complete file that could not be renamed for lack of space. After a failed flush, its map decides which
     /// chunks are valid.
     pub(super) fn leave_whole(&self, names: &TemporaryNames) {
-        if self.partly.partial.as_ref().is_some_and(|partial| !partial.has_lost()) {
-            partial::tell_whole(&self.partly.file, &self.header);
+        if self.open_partial.partial.as_ref().is_some_and(|partial| !partial.has_failed_flush()) {
+            partial::mark_complete(&self.open_partial.file, &self.header);
         }
         self.leave(names);
     }
@@ -382,7 +388,7 @@ impl OpenObject {
     /// Removes the temporary file.
     pub(super) fn discard(&self, names: &TemporaryNames) {
         let holder = self.spool.as_ref().unwrap_or(&self.directory);
-        remove(holder, self.temporary.name(names, &mut NameSpace::new()));
+        remove(holder, self.temporary.name(names, &mut NameBuffer::new()));
     }
 }
 

@@ -5,7 +5,7 @@
 //! If the reply has the signature of a file's old version, the file is sent as a delta. A file is offered a second time
 //! - with its digest, if its signature did not fit into the reply or the receiver may have it under another name;
 //! - after the walk, if it is missing and has hard links, because the receiver may have one of the other names.
-use super::answers::{Former, TOLD_BYTES_ENOUGH, formers};
+use super::answers::{OldVersion, SIGNATURE_BYTES_NEARLY_FULL, parse_signatures};
 use super::beneath::{self, Links};
 use super::links::Linked;
 use super::name::split;
@@ -41,14 +41,14 @@ pub(super) struct Offering {
     late: VecDeque<Offer>,
     /// Set if the current file comes from `again` or `late`: its root, the root's path length, and whether it is from
     /// `again`.
-    asking: Option<(Arc<OwnedFd>, usize, bool)>,
+    reoffering: Option<(Arc<OwnedFd>, usize, bool)>,
     /// The receiver's old version of the current file.
-    pub(super) former: Option<Former>,
+    pub(super) old_version: Option<OldVersion>,
     /// The expected size of the signatures for this pack's repeated offers, assuming that the old versions have the
     /// same sizes.
-    told_bytes: usize,
+    signature_bytes: usize,
     /// Counts that have not been reported to the engine yet.
-    told: Offers,
+    counts: Offers,
 }
 
 /// A file that was offered.
@@ -59,7 +59,7 @@ pub(super) struct Offer {
     /// Relative to the destination.
     pub(super) path: Vec<u8>,
     size: u64,
-    former: Option<Former>,
+    old_version: Option<OldVersion>,
     /// Set if the file has other names, which are sent as links to this one.
     pub(super) linked: Option<Linked>,
     is_again: bool,
@@ -68,9 +68,9 @@ pub(super) struct Offer {
 /// Sending a smaller file costs about as much as offering it.
 const BYTES_MIN: u64 = 256;
 /// The limit on offers in flight. The paths of their files stay in memory.
-const QUESTIONS_MAX: usize = 8;
+const IN_FLIGHT_MAX: usize = 8;
 /// The same limit while files are offered again, because such packs hold few files.
-const QUESTIONS_AGAIN_MAX: usize = 16;
+const REOFFERS_IN_FLIGHT_MAX: usize = 16;
 /// The limit on files that wait for the end of the walk (about 3 MB). Further ones are sent immediately.
 const LATE_MAX: usize = 1 << 14;
 
@@ -84,13 +84,13 @@ impl Offering {
     }
 
     /// Whether the current file is to be offered again.
-    pub(super) const fn is_asking(&self) -> bool {
-        self.asking.is_some()
+    pub(super) const fn is_reoffering(&self) -> bool {
+        self.reoffering.is_some()
     }
 
     /// Whether the current file's offer needs a digest, because the receiver may have its content.
-    pub(super) fn is_doubted(&self) -> bool {
-        matches!(self.asking, Some((.., true)))
+    pub(super) fn needs_digest(&self) -> bool {
+        matches!(self.reoffering, Some((.., true)))
     }
 
     /// Records a source's top directory, from which offered files are reopened.
@@ -106,49 +106,49 @@ impl Offering {
 
     /// Records a file that was added to the pack as an offer.
     pub(super) fn note(&mut self, path: &[u8], size: u64, linked: Option<Linked>) {
-        let asking = self.asking.take();
-        let is_again = asking.is_some();
-        if let Some((.., true)) = asking {
-            self.told_bytes += FORMER_FILE_BYTES + block_sums_bytes(size as usize);
+        let reoffering = self.reoffering.take();
+        let is_again = reoffering.is_some();
+        if let Some((.., true)) = reoffering {
+            self.signature_bytes += FORMER_FILE_BYTES + block_sums_bytes(size as usize);
         }
-        let found = asking.map(|(root, root_length, _)| (root, root_length));
+        let found = reoffering.map(|(root, root_length, _)| (root, root_length));
         let Some((root, root_length)) = found.or_else(|| self.root.clone()) else { return };
-        self.told.offered.add(size);
-        let (path, former) = (path.to_vec(), None);
-        self.filling.push(Offer { root, root_length, path, size, former, linked, is_again });
+        self.counts.offered.add(size);
+        let (path, old_version) = (path.to_vec(), None);
+        self.filling.push(Offer { root, root_length, path, size, old_version, linked, is_again });
     }
 
     /// Whether this pack offers `bytes_max` bytes, or as many files as a reply has signature space for.
     pub(super) fn is_full(&self, bytes_max: u64) -> bool {
-        self.told.offered.bytes >= bytes_max || self.told_bytes >= TOLD_BYTES_ENOUGH
+        self.counts.offered.bytes >= bytes_max || self.signature_bytes >= SIGNATURE_BYTES_NEARLY_FULL
     }
 
     /// Ends the current pack and returns its counts for the engine.
     pub(super) fn close(&mut self) -> Offers {
         if !self.filling.is_empty() {
             self.question += 1;
-            self.told.question = self.question;
+            self.counts.question = self.question;
             self.open.insert(self.question, std::mem::take(&mut self.filling));
         }
-        self.told_bytes = 0;
-        std::mem::take(&mut self.told)
+        self.signature_bytes = 0;
+        std::mem::take(&mut self.counts)
     }
 
     /// Handles a reply: one bit per offered file, set if it is wanted, followed by the signatures of old versions.
-    pub(super) fn hear(&mut self, question: u64, missing: &[u8]) {
+    pub(super) fn on_reply(&mut self, question: u64, missing: &[u8]) {
         let offers = self.open.remove(&question).unwrap_or_default();
         let signatures =
             missing.get(offers.len().div_ceil(8)..).filter(|_| !self.is_fast).unwrap_or_default();
-        let mut old_versions = formers(signatures, offers.len());
+        let mut old_versions = parse_signatures(signatures, offers.len());
         for (index, mut offer) in offers.into_iter().enumerate() {
             let bits = missing.get(index / 8).copied().unwrap_or(0);
             if bits >> (index % 8) & 1 == 0 {
-                self.told.held.add(offer.size);
+                self.counts.held.add(offer.size);
                 continue;
             }
-            offer.former = old_versions.remove(&index);
-            match offer.former {
-                Some(Former::Untold) if !offer.is_again => self.again.push_back(offer),
+            offer.old_version = old_versions.remove(&index);
+            match offer.old_version {
+                Some(OldVersion::Unknown) if !offer.is_again => self.again.push_back(offer),
                 None if offer.linked.is_some() && !offer.is_again && self.late.len() < LATE_MAX => {
                     self.late.push_back(offer);
                 }
@@ -159,17 +159,17 @@ impl Offering {
 
     /// The next file to send or to offer again.
     pub(super) fn next(&mut self) -> Option<Offer> {
-        (self.former, self.asking) = (None, None);
+        (self.old_version, self.reoffering) = (None, None);
         let mut offer = match self.wanted.pop_front() {
             Some(offer) => offer,
             None => {
                 let offer = self.again.pop_front()?;
-                self.asking = Some((Arc::clone(&offer.root), offer.root_length, true));
+                self.reoffering = Some((Arc::clone(&offer.root), offer.root_length, true));
                 offer
             }
         };
-        self.former = offer.former.take();
-        self.told.wanted.add(offer.size);
+        self.old_version = offer.old_version.take();
+        self.counts.wanted.add(offer.size);
         Some(offer)
     }
 
@@ -177,8 +177,8 @@ impl Offering {
     /// receiver knows the file's other names by then.
     pub(super) fn next_late(&mut self) -> Option<Offer> {
         let offer = self.late.pop_front()?;
-        self.asking = Some((Arc::clone(&offer.root), offer.root_length, false));
-        self.told.wanted.add(offer.size);
+        self.reoffering = Some((Arc::clone(&offer.root), offer.root_length, false));
+        self.counts.wanted.add(offer.size);
         Some(offer)
     }
 
@@ -192,8 +192,8 @@ impl Offering {
     pub(super) fn must_wait(&self, is_walked: bool) -> bool {
         let has_more = !self.again.is_empty() || is_walked && !self.late.is_empty();
         let enough = match (has_more, is_walked) {
-            (true, _) => QUESTIONS_AGAIN_MAX,
-            (false, false) => QUESTIONS_MAX,
+            (true, _) => REOFFERS_IN_FLIGHT_MAX,
+            (false, false) => IN_FLIGHT_MAX,
             (false, true) => 1,
         };
         self.wanted.is_empty() && self.open.len() >= enough

@@ -42,7 +42,7 @@ pub struct Options {
     /// Preserve the group if that is permitted.
     pub group: bool,
     /// Give an existing destination the metadata of the directory whose contents are sent.
-    pub follows_folder: bool,
+    pub preserves_root_metadata: bool,
     /// Preserve hard links.
     pub hard_links: bool,
     /// Preserve `user.*` extended attributes.
@@ -83,7 +83,7 @@ impl Default for Options {
             special_bits: false,
             owner: false,
             group: false,
-            follows_folder: false,
+            preserves_root_metadata: false,
             hard_links: false,
             xattrs: false,
             acls: false,
@@ -114,7 +114,7 @@ impl Options {
             owner: tree.has(TreeOptions::OWNER),
             group: tree.has(TreeOptions::GROUP),
             // Owner and group together (`--archive`) ask for an exact copy of the tree, including its top directory.
-            follows_folder: tree.has(TreeOptions::OWNER.with(TreeOptions::GROUP, true)),
+            preserves_root_metadata: tree.has(TreeOptions::OWNER.with(TreeOptions::GROUP, true)),
             hard_links: tree.has(TreeOptions::HARD_LINKS),
             xattrs: tree.has(TreeOptions::XATTRS),
             acls: tree.has(TreeOptions::ACLS),
@@ -133,7 +133,7 @@ impl Options {
 
     /// Removes the options that would reveal the destination to a write-only peer: which files it need not send, their
     /// content, and what a dry run would delete.
-    pub(super) fn unseeing(self) -> Self {
+    pub(super) fn for_write_only(self) -> Self {
         let delete = self.delete && !self.dry_run;
         Self { skip_unchanged: false, checksum: false, patches: false, delete, ..self }
     }

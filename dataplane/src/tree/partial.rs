@@ -51,14 +51,14 @@ struct Flushing {
 }
 
 /// A resumable partial file and the byte ranges that it holds.
-pub(super) struct Found {
+pub(super) struct Resumed {
     pub(super) partial: Partial,
     pub(super) held: Vec<(u64, u64)>,
 }
 
 /// Why a partial file cannot be resumed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Useless {
+pub(super) enum ResumeRejected {
     /// The source's size or mtime has changed.
     Changed,
     /// The file is not ours, is damaged, or was written by an incompatible version.
@@ -104,18 +104,18 @@ impl Partial {
         header: &EntryHeader,
         path: [u8; 32],
         boot: [u8; 16],
-    ) -> Result<Found, Useless> {
-        let layout = PartialLayout::of(header.size).ok_or(Useless::Unreadable)?;
-        let stat = fstat(&file).map_err(|_| Useless::Unreadable)?;
+    ) -> Result<Resumed, ResumeRejected> {
+        let layout = PartialLayout::of(header.size).ok_or(ResumeRejected::Unreadable)?;
+        let stat = fstat(&file).map_err(|_| ResumeRejected::Unreadable)?;
         let is_file = stat.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFREG.bits();
         if !is_file || stat.st_nlink != 1 {
-            return Err(Useless::Unreadable);
+            return Err(ResumeRejected::Unreadable);
         }
         // Data that failed to be written can still be read from the page cache, and the kernel reports the error only
         // once, possibly to a process that has exited. Drop the cache, so that the verification before the rename reads
         // the disk.
         posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)
-            .map_err(|_| Useless::Unreadable)?;
+            .map_err(|_| ResumeRejected::Unreadable)?;
         let expected = expected(header, path, boot);
         let is_whole = metadata::is_unchanged(&stat, header);
         let map = if is_whole {
@@ -124,21 +124,21 @@ impl Partial {
         } else if u64::try_from(stat.st_size) == Ok(layout.end) {
             known_chunks(&file, &layout, &expected)?
         } else {
-            return Err(Useless::Unreadable);
+            return Err(ResumeRejected::Unreadable);
         };
         renew(&file, &layout, &expected, &map).map_err(|errno| match errno {
             Errno::ENOSPC | Errno::EDQUOT => {
                 if is_whole {
-                    tell_whole(&file, header);
+                    mark_complete(&file, header);
                 }
-                Useless::NoSpace(errno)
+                ResumeRejected::NoSpace(errno)
             }
-            _ => Useless::Unreadable,
+            _ => ResumeRejected::Unreadable,
         })?;
         let held =
             written_runs(&map).map(|(first, end)| (first * CHUNK, (end * CHUNK).min(header.size))).collect();
         let partial = Self { used: AtomicBool::new(true), ..Self::new(Arc::new(file), layout, header.size) };
-        Ok(Found { partial, held })
+        Ok(Resumed { partial, held })
     }
 
     fn new(file: Arc<OwnedFd>, layout: PartialLayout, size: u64) -> Self {
@@ -164,16 +164,18 @@ impl Partial {
 
     /// Closes the map for this attempt. Returns whether the file has anything that another attempt can use.
     pub(super) fn leave(&self) -> bool {
-        self.used.load(Ordering::Relaxed) && self.close() && (!self.has_lost() || self.take_back().is_ok())
+        self.used.load(Ordering::Relaxed)
+            && self.close()
+            && (!self.has_failed_flush() || self.revert_to_synced().is_ok())
     }
 
     /// Whether a flush has failed, so that readable data may be missing on disk.
-    pub(super) fn has_lost(&self) -> bool {
+    pub(super) fn has_failed_flush(&self) -> bool {
         self.failure.load(Ordering::Relaxed) != 0
     }
 
     /// Resets the map to the chunks that were durable before the failure.
-    fn take_back(&self) -> Result<(), Errno> {
+    fn revert_to_synced(&self) -> Result<(), Errno> {
         let mut map = vec![0; self.layout.chunks as usize];
         read_all(&self.file, &mut map, self.layout.synced_at)?;
         write_all(&self.file, &map, self.layout.written_at)
@@ -309,20 +311,20 @@ fn known_chunks(
     file: &OwnedFd,
     layout: &PartialLayout,
     expected: &PartialHeader,
-) -> Result<Vec<u8>, Useless> {
+) -> Result<Vec<u8>, ResumeRejected> {
     let mut bytes = [0; PARTIAL_HEADER_BYTES];
-    read_all(file, &mut bytes, layout.header_at).map_err(|_| Useless::Unreadable)?;
-    let found = PartialHeader::from_bytes(&bytes).map_err(|_| Useless::Unreadable)?;
+    read_all(file, &mut bytes, layout.header_at).map_err(|_| ResumeRejected::Unreadable)?;
+    let found = PartialHeader::from_bytes(&bytes).map_err(|_| ResumeRejected::Unreadable)?;
     if found.path != expected.path {
-        return Err(Useless::Unreadable);
+        return Err(ResumeRejected::Unreadable);
     }
     if (PartialHeader { boot: expected.boot, ..found }) != *expected {
-        return Err(Useless::Changed);
+        return Err(ResumeRejected::Changed);
     }
     let same_boot = found.boot == expected.boot && found.boot != [0; 16];
     let at = if same_boot { layout.written_at } else { layout.synced_at };
     let mut map = vec![0; layout.chunks as usize];
-    read_all(file, &mut map, at).map_err(|_| Useless::Unreadable)?;
+    read_all(file, &mut map, at).map_err(|_| ResumeRejected::Unreadable)?;
     Ok(map)
 }
 
@@ -335,7 +337,7 @@ fn renew(file: &OwnedFd, layout: &PartialLayout, header: &PartialHeader, map: &[
 }
 
 /// Marks a complete file as ready to be renamed: it gets the size and mtime of its source and has no map.
-pub(super) fn tell_whole(file: &OwnedFd, header: &EntryHeader) {
+pub(super) fn mark_complete(file: &OwnedFd, header: &EntryHeader) {
     let size = i64::try_from(header.size).map_err(|_| Errno::EFBIG);
     let result = size.and_then(|size| ftruncate(file, size));
     let result = result.and_then(|()| futimens(file, &TimeSpec::UTIME_OMIT, &metadata::mtime(header)));
@@ -455,8 +457,8 @@ mod tests {
         let find = |mtime, path| {
             Partial::find(file.reopen().unwrap().into(), &entry(mtime), [path; 32], [1; 16]).map(|_| ()).err()
         };
-        assert_eq!(find(8, 1), Some(Useless::Changed));
-        assert_eq!(find(7, 2), Some(Useless::Unreadable));
+        assert_eq!(find(8, 1), Some(ResumeRejected::Changed));
+        assert_eq!(find(7, 2), Some(ResumeRejected::Unreadable));
         assert_eq!(find(7, 1), None);
     }
 

@@ -2,7 +2,7 @@
 use super::beneath::{self, Links};
 use super::directories::{Directories, Directory};
 use super::export::{Cursor, ExportDirectory};
-use super::failure::{Problem, TreeError, shortened};
+use super::failure::{EntryError, TreeError, shortened};
 use super::metadata::{change_mode, kind_of, mode, open_up};
 use super::name::is_temporary;
 use dwcp_abi::wire::{Code, EntryKind};
@@ -46,15 +46,15 @@ impl Root {
 /// A job's destination. If it is a directory or is written like one, all entries go inside it. Otherwise it becomes a
 /// directory with the first entry that is not the job's only one.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct Destination {
     /// None for a path of the local operator.
     export: Option<ExportDirectory>,
     destination: Vec<u8>,
     is_directory: bool,
-    standing: Standing,
+    occupant: Occupant,
     inside: Option<Arc<Directory>>,
     /// This job has created the directory.
-    is_made: bool,
+    is_created: bool,
     /// It is a symlink that a job consisting of one symlink replaces instead of following it.
     is_replaceable_link: bool,
     /// The original mode of an existing directory without full owner permissions. The job may add them temporarily.
@@ -72,22 +72,22 @@ pub(super) struct Target<'a> {
     pub(super) path: &'a [u8],
 }
 
-impl Place {
+impl Destination {
     /// Inspects the destination without creating anything.
     pub(super) fn find(root: Root, directories: &mut Directories) -> Result<Self, TreeError> {
         let (export, destination) = match root {
             Root::Export { directory, destination } => (Some(directory), destination),
             Root::Local { destination } => (None, destination),
         };
-        let refuse = |errno| unusable(Problem::resolving(errno, "use it as destination", &destination));
+        let refuse = |errno| unusable(EntryError::resolving(errno, "use it as destination", &destination));
         let links = if export.is_some() { Links::Refuse } else { Links::Follow };
         let Some(components) = beneath::components(&destination, links) else {
             let text = "a destination below an export may not contain `..`";
-            return Err(unusable(Problem::new(Code::Forbidden, &destination, text)));
+            return Err(unusable(EntryError::new(Code::Forbidden, &destination, text)));
         };
         if components.iter().any(|component| is_temporary(component)) {
             let text = "this name is reserved for incomplete files";
-            return Err(unusable(Problem::new(Code::Forbidden, &destination, text)));
+            return Err(unusable(EntryError::new(Code::Forbidden, &destination, text)));
         }
         let names_directory = components.is_empty() || beneath::names_directory(&destination);
         let cursor = || Cursor::new(export.as_ref());
@@ -95,7 +95,7 @@ impl Place {
             let (leaf, parents) = components.split_last().ok_or(Errno::ENOTDIR)?;
             Ok((cursor()?.walk(parents)?, *leaf))
         };
-        let (mut inside, mut standing) = (None, Standing::Nothing);
+        let (mut inside, mut occupant) = (None, Occupant::Nothing);
         match cursor().and_then(|cursor| cursor.walk(&components)).and_then(|found| open_for_job(&found)) {
             Ok(descriptor) => inside = Some(directories.adopt(descriptor).map_err(refuse)?),
             Err(Errno::ENOENT) => {}
@@ -103,7 +103,7 @@ impl Place {
             Err(errno @ (Errno::ENOTDIR | Errno::ELOOP | Errno::EXDEV)) if !names_directory => {
                 let (parent, leaf) = last().map_err(refuse)?;
                 let is_outside = errno == Errno::EXDEV;
-                standing = if is_outside { Standing::LinkOutOfExport } else { Standing::of(&parent, leaf) };
+                occupant = if is_outside { Occupant::LinkOutOfExport } else { Occupant::of(&parent, leaf) };
             }
             Err(errno) => return Err(refuse(errno)),
         }
@@ -114,10 +114,10 @@ impl Place {
             export,
             destination,
             is_directory: names_directory || inside.is_some(),
-            standing,
+            occupant,
             mode_before: inside.as_deref().and_then(closed_mode),
             inside,
-            is_made: false,
+            is_created: false,
             is_replaceable_link,
             parent: None,
             parent_mode_before: None,
@@ -127,35 +127,39 @@ impl Place {
     /// Lets a file replace a symlink that leads out of the export, unless the link's target is a directory or a special
     /// file. The outcome reveals the type of that target, so this must not be called for a write-only peer.
     pub(super) fn inspect_outside_link(&mut self) {
-        if self.standing == Standing::LinkOutOfExport
+        if self.occupant == Occupant::LinkOutOfExport
             && let Ok((parent, leaf)) = self.last_component()
         {
-            self.standing = Standing::of(&parent, leaf);
+            self.occupant = Occupant::of(&parent, leaf);
         }
     }
 
     /// Refuses an entry that would replace something that the user meant to write to: a pipe, a socket, a device, or
     /// a symlink to one of these or to a directory. A symlink may replace such a symlink, so that it can be sent twice.
-    pub(super) fn admit(&mut self, kind: EntryKind, sole: Sole) -> Result<(), TreeError> {
-        let is_link = sole == Sole::Yes && kind == EntryKind::Symlink;
-        let is_file = sole == Sole::Yes && !matches!(kind, EntryKind::Symlink | EntryKind::Special);
+    pub(super) fn admit(&mut self, kind: EntryKind, sole: IsOnlyEntry) -> Result<(), TreeError> {
+        let is_link = sole == IsOnlyEntry::Yes && kind == EntryKind::Symlink;
+        let is_file = sole == IsOnlyEntry::Yes && !matches!(kind, EntryKind::Symlink | EntryKind::Special);
         if is_link && self.is_replaceable_link {
             (self.inside, self.is_directory) = (None, false);
         }
-        let is_refused = match self.standing {
-            Standing::Nothing => false,
-            Standing::Node => is_file || is_link,
-            Standing::LinkToNode => is_file,
-            Standing::LinkOutOfExport if is_link => false,
-            Standing::LinkOutOfExport => {
-                return Err(unusable(Problem::new(Code::Forbidden, &self.destination, LINK_OUT_OF_EXPORT)));
+        let is_refused = match self.occupant {
+            Occupant::Nothing => false,
+            Occupant::Node => is_file || is_link,
+            Occupant::LinkToNode => is_file,
+            Occupant::LinkOutOfExport if is_link => false,
+            Occupant::LinkOutOfExport => {
+                return Err(unusable(EntryError::new(
+                    Code::Forbidden,
+                    &self.destination,
+                    LINK_OUT_OF_EXPORT,
+                )));
             }
         };
         if !is_refused {
             return Ok(());
         }
         let text = if self.export.is_some() { NODE_AT_PEER } else { NODE_HERE };
-        Err(unusable(Problem::new(Code::Forbidden, &self.destination, text)))
+        Err(unusable(EntryError::new(Code::Forbidden, &self.destination, text)))
     }
 
     /// The target of an entry with this name. Creates the destination if necessary.
@@ -163,9 +167,9 @@ impl Place {
         &'a mut self,
         directories: &mut Directories,
         name: &'a [u8],
-        sole: Sole,
+        sole: IsOnlyEntry,
     ) -> Result<Target<'a>, TreeError> {
-        if sole == Sole::No || self.is_directory || self.inside.is_some() {
+        if sole == IsOnlyEntry::No || self.is_directory || self.inside.is_some() {
             let root = Arc::clone(self.inside(directories, mode(0o777))?);
             return Ok(Target { root, path: name });
         }
@@ -184,38 +188,38 @@ impl Place {
     }
 
     /// Prefixes the error of a job's only entry with the destination, which may give the entry another name.
-    pub(super) fn named(&self, problem: Problem, sole: Sole) -> Problem {
-        if sole == Sole::No || self.destination.is_empty() {
+    pub(super) fn named(&self, problem: EntryError, sole: IsOnlyEntry) -> EntryError {
+        if sole == IsOnlyEntry::No || self.destination.is_empty() {
             return problem;
         }
-        Problem { text: format!("{}: {}", shortened(&self.destination), problem.text), ..problem }
+        EntryError { text: format!("{}: {}", shortened(&self.destination), problem.text), ..problem }
     }
 
-    /// As [`Place::target`], but creates nothing. Returns `None` if the destination does not exist.
-    pub(super) fn look<'a>(
+    /// As [`Destination::target`], but creates nothing. Returns `None` if the destination does not exist.
+    pub(super) fn existing_target<'a>(
         &'a self,
         directories: &mut Directories,
         name: &'a [u8],
-        sole: Sole,
+        sole: IsOnlyEntry,
     ) -> Result<Option<Target<'a>>, TreeError> {
         if let Some(inside) = &self.inside {
             return Ok(Some(Target { root: Arc::clone(inside), path: name }));
         }
-        if sole == Sole::No || self.is_directory {
+        if sole == IsOnlyEntry::No || self.is_directory {
             return Ok(None);
         }
         match self.last_component().and_then(|(parent, leaf)| Ok((directories.adopt(parent)?, leaf))) {
             Ok((root, path)) => Ok(Some(Target { root, path })),
             Err(Errno::ENOENT) => Ok(None),
             Err(errno) => {
-                Err(unusable(Problem::resolving(errno, "use it as destination", &self.destination)))
+                Err(unusable(EntryError::resolving(errno, "use it as destination", &self.destination)))
             }
         }
     }
 
     /// Checks whether the destination was removed. If so, closes it and the directories below it, so that it is created
     /// again, and returns true.
-    pub(super) fn look_again(&mut self, directories: &mut Directories) -> bool {
+    pub(super) fn reset_if_removed(&mut self, directories: &mut Directories) -> bool {
         let is_gone = self.inside.as_deref().is_some_and(is_removed);
         if is_gone {
             self.inside = None;
@@ -234,7 +238,7 @@ impl Place {
         };
         let born = found.created().ok().and_then(|born| born.duration_since(SystemTime::UNIX_EPOCH).ok());
         let born = born.map(|born| (born.as_secs() as i64, i64::from(born.subsec_nanos())));
-        self.is_made =
+        self.is_created =
             born.is_some_and(|born| born >= since) && fstat(&**inside).is_ok_and(|stat| inside.is_own(&stat));
     }
 
@@ -256,8 +260,8 @@ impl Place {
         let inside = match self.inside.take() {
             Some(inside) => inside,
             None => {
-                let (inside, is_made) = self.make(directories, &self.components(), made_with)?;
-                self.is_made = is_made;
+                let (inside, is_created) = self.make(directories, &self.components(), made_with)?;
+                self.is_created = is_created;
                 inside
             }
         };
@@ -282,8 +286,8 @@ impl Place {
     }
 
     /// Whether this job has created the destination as a directory.
-    pub(super) fn is_made(&self) -> bool {
-        self.is_made
+    pub(super) fn is_created(&self) -> bool {
+        self.is_created
     }
 
     /// Whether the destination is something other than the export's own directory, whose metadata belongs to the
@@ -320,13 +324,15 @@ impl Place {
     ) -> Result<(Arc<Directory>, bool), TreeError> {
         Cursor::new(self.export.as_ref())
             .and_then(|cursor| make_all(cursor, directories, components, made_with))
-            .map_err(|errno| unusable(Problem::resolving(errno, "create the destination", &self.destination)))
+            .map_err(|errno| {
+                unusable(EntryError::resolving(errno, "create the destination", &self.destination))
+            })
     }
 }
 
 /// The special entry that has the destination's name, if the destination is not an open directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Standing {
+enum Occupant {
     Nothing,
     /// A pipe, a socket or a device.
     Node,
@@ -336,7 +342,7 @@ enum Standing {
     LinkOutOfExport,
 }
 
-impl Standing {
+impl Occupant {
     fn of(parent: &OwnedFd, leaf: &[u8]) -> Self {
         let target = readlinkat(parent, leaf);
         match fstatat(parent, leaf, AtFlags::empty()).ok().as_ref().and_then(kind_of) {
@@ -353,7 +359,7 @@ impl Standing {
 
 /// Whether an entry is the only one of its job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Sole {
+pub(super) enum IsOnlyEntry {
     Yes,
     No,
 }
@@ -374,21 +380,21 @@ fn make_all(
     components: &[&[u8]],
     last: Mode,
 ) -> Result<(Arc<Directory>, bool), Errno> {
-    let mut is_made = false;
+    let mut is_created = false;
     for (index, component) in components.iter().enumerate() {
-        is_made = false;
+        is_created = false;
         match cursor.enter(component) {
             Err(Errno::ENOENT) => {
                 let parent = directories.adopt(open_for_job(cursor.directory())?)?;
                 let made_with = if index + 1 == components.len() { last } else { mode(0o777) };
-                is_made = make_directory(&parent, component, made_with)?;
+                is_created = make_directory(&parent, component, made_with)?;
                 directories.volumes.mark(&parent);
                 cursor.enter(component)?;
             }
             other => other?,
         }
     }
-    Ok((directories.adopt(open_for_job(cursor.directory())?)?, is_made))
+    Ok((directories.adopt(open_for_job(cursor.directory())?)?, is_created))
 }
 
 /// Creates a directory, also in a read-only directory of this user. Returns false if the name exists already.
@@ -411,7 +417,7 @@ fn is_removed(directory: &Directory) -> bool {
     fstat(directory).is_ok_and(|stat| stat.st_nlink == 0)
 }
 
-impl Drop for Place {
+impl Drop for Destination {
     fn drop(&mut self) {
         for (directory, before) in [(&self.inside, self.mode_before), (&self.parent, self.parent_mode_before)]
         {
@@ -438,7 +444,7 @@ fn closed_mode(directory: &Directory) -> Option<u32> {
     (mode & 0o700 != 0o700).then_some(mode)
 }
 
-fn unusable(problem: Problem) -> TreeError {
+fn unusable(problem: EntryError) -> TreeError {
     TreeError::Destination(problem.of(b"", None))
 }
 

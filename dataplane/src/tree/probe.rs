@@ -3,7 +3,7 @@
 //! temporary file. A probe runs only when its result is needed, and its result is cached for one attempt of a job.
 use super::directories::Directory;
 use super::metadata::{is_refusal, mode};
-use super::name::{NameSpace, TemporaryNames};
+use super::name::{NameBuffer, TemporaryNames};
 use super::object_stores::is_object_store;
 use super::objects::{Access, create_exclusive};
 use super::staged::remove;
@@ -115,7 +115,7 @@ impl Directory {
         if self.capabilities.is_dry_run {
             return Err(Errno::EROFS);
         }
-        let mut space = NameSpace::new();
+        let mut space = NameBuffer::new();
         let name = TemporaryNames::new(RandomState::new().hash_one(()).to_be_bytes()).inline(0, &mut space);
         let result = probe(create_exclusive(self, name, mode(0o600), Access::ReadWrite)?, name);
         remove(self, name);

@@ -9,10 +9,10 @@ use super::attributes::Attributes;
 use super::backups::Backups;
 use super::changes::Changes;
 use super::directories::Directories;
-use super::elsewhere::Elsewhere;
-use super::failure::{Failure, Problem, TreeError};
+use super::elsewhere::RenameDetector;
+use super::failure::{EntryError, Failure, TreeError};
 use super::filters::Filters;
-use super::finals::Finals;
+use super::finals::DirMetadata;
 use super::forecast::DirectoriesBefore;
 use super::links::Links;
 use super::metadata::{Policy, may_chown};
@@ -20,11 +20,11 @@ use super::name::TemporaryNames;
 use super::objects::{Objects, OpenedObject};
 use super::options::Options;
 use super::owners::OwnerIds;
-use super::place::{Place, Root};
+use super::place::{Destination, Root};
 use super::replacing::Replacing;
 use super::sent::Sent;
 use super::shared_inodes::SharedInodes;
-use super::spellings::Spellings;
+use super::spellings::CaseCollisions;
 use super::staged::Staged;
 use super::tally::Tally;
 use super::waiting::Waiting;
@@ -82,33 +82,33 @@ pub struct Totals {
 /// attempt can resume. [`Receiver::abandon`] removes those too.
 #[derive(Debug)]
 pub struct Receiver {
-    pub(super) place: Place,
+    pub(super) destination: Destination,
     pub(super) names: TemporaryNames,
     pub(super) options: Options,
     pub(super) policy: Policy,
     pub(super) directories: Directories,
     pub(super) staged: Staged,
     pub(super) objects: Objects,
-    pub(super) finals: Finals,
+    pub(super) finals: DirMetadata,
     /// Entries that replace non-empty directories when the job ends.
     pub(super) waiting: Waiting,
     pub(super) backups: Backups,
     /// Mount points below the destination whose file system an earlier attempt saw and this one does not.
     missing_mounts: Vec<Vec<u8>>,
     /// The header and records of the source directory, if its contents are sent.
-    pub(super) folder: Option<(EntryHeader, Vec<u8>)>,
-    spellings: Spellings,
+    pub(super) root_entry: Option<(EntryHeader, Vec<u8>)>,
+    case_collisions: CaseCollisions,
     /// Finds missing files under other names.
-    elsewhere: Elsewhere,
+    renames: RenameDetector,
     /// The names that the peer may send.
-    asked: AskedNames,
+    scope: AskedNames,
     /// The job's filters. Excluded names are not deleted.
     pub(super) filters: Filters,
     pub(super) sent: Sent,
     /// The number of failures that forbid deletion, because the source may have entries that did not arrive.
     pub(super) errors: u64,
     /// The first entry that failed for lack of space.
-    pub(super) lack: Option<Failure>,
+    pub(super) no_space: Option<Failure>,
     /// Hard links that are created when the job ends.
     pub(super) links: Links,
     pub(super) attributes: Attributes,
@@ -129,16 +129,17 @@ impl Receiver {
         let mut directories = Directories::new(options.directories_max);
         directories.volumes.is_dry_run = options.dry_run;
         let is_blind = options.dry_run && options.write_only;
-        let elsewhere = Elsewhere::new(!options.write_only && matches!(root, Root::Export { .. }));
-        let mut place = Place::find(if is_blind { root.whole() } else { root }, &mut directories)?;
+        let renames = RenameDetector::new(!options.write_only && matches!(root, Root::Export { .. }));
+        let mut destination =
+            Destination::find(if is_blind { root.whole() } else { root }, &mut directories)?;
         if !options.write_only {
-            place.inspect_outside_link();
+            destination.inspect_outside_link();
         }
         if let Some(since) = options.placed_since.filter(|_| !options.dry_run) {
-            place.claim_since(since);
+            destination.claim_since(since);
         }
         let mut totals = Totals::default();
-        let mut options = if options.write_only { options.unseeing() } else { options };
+        let mut options = if options.write_only { options.for_write_only() } else { options };
         totals.changes.hides_names = options.write_only;
         if is_blind {
             totals.changes.notes.add(UNSEEN);
@@ -149,26 +150,26 @@ impl Receiver {
         }
         let marks_replacements = options.hard_links && (options.dry_run || options.delete);
         Ok(Self {
-            place,
+            destination,
             names: TemporaryNames::new(tag),
             options,
             policy: Policy::new(options.special_bits, options.owner, options.group),
             directories,
             staged: Staged::default(),
             objects: Objects::new(options.abandoned_before),
-            finals: Finals::new(options.finals_memory_max),
+            finals: DirMetadata::new(options.finals_memory_max),
             waiting: Waiting::default(),
             backups: Backups::default(),
             missing_mounts: Vec::new(),
-            folder: None,
-            spellings: Spellings::default(),
-            elsewhere,
-            asked: AskedNames::default(),
+            root_entry: None,
+            case_collisions: CaseCollisions::default(),
+            renames,
+            scope: AskedNames::default(),
             filters: Filters::default(),
             // Counting hard links takes a second record for each file that is written.
             sent: Sent::new(options.names_max << u32::from(marks_replacements)),
             errors: 0,
-            lack: None,
+            no_space: None,
             links: Links::new(LINKS_MEMORY_MAX),
             attributes: Attributes::new(&options),
             owner_ids: OwnerIds::default(),
@@ -191,8 +192,8 @@ impl Receiver {
 
     /// Rejects entries outside the requested names.
     #[must_use]
-    pub fn taking(mut self, asked: AskedNames) -> Self {
-        self.asked = asked;
+    pub fn taking(mut self, scope: AskedNames) -> Self {
+        self.scope = scope;
         self
     }
 
@@ -214,8 +215,8 @@ impl Receiver {
     /// destination that accepts only sequential writes.
     #[must_use]
     pub fn spilling_to(mut self, streams: &Arc<Streams>) -> Self {
-        self.finals.records.go_on_in(streams);
-        self.links.records.go_on_in(streams);
+        self.finals.records.spill_to(streams);
+        self.links.records.spill_to(streams);
         self.objects.spool = SpoolDirectory::below(streams.state());
         self
     }
@@ -245,14 +246,14 @@ impl Receiver {
             return Err(TreeError::Damaged);
         }
         let mut unpacked = Unpacked::default();
-        let is_gone = self.place.look_again(&mut self.directories);
+        let is_gone = self.destination.reset_if_removed(&mut self.directories);
         if is_gone && self.totals.entries + self.totals.objects + self.totals.skipped > 0 {
-            unpacked.failures.push(Problem::new(Code::Changed, b"destination", GONE).of(b"", None));
+            unpacked.failures.push(EntryError::new(Code::Changed, b"destination", GONE).of(b"", None));
         }
         let result = self.stage_entries(entries, &mut unpacked);
         self.totals.failed += unpacked.failures.len() as u64;
         self.errors += unpacked.failures.len() as u64 - unpacked.left_out;
-        self.note_lack(&unpacked.failures);
+        self.note_no_space(&unpacked.failures);
         if result.as_ref().is_err_and(|error| error.code() != Code::NoSpace) {
             self.staged.discard(&self.names);
             self.tally.discard_staged();
@@ -273,7 +274,7 @@ impl Receiver {
         let published = self.publish_staged(0, &mut failures);
         self.totals.failed += failures.len() as u64;
         self.errors += failures.len() as u64;
-        self.note_lack(&failures);
+        self.note_no_space(&failures);
         published.map(|()| failures)
     }
 
@@ -294,9 +295,19 @@ impl Receiver {
         };
         let pending = self.tally.take_object(object);
         let Self {
-            place, directories, sent, filters, names, options, errors, totals, waiting, backups, ..
+            destination,
+            directories,
+            sent,
+            filters,
+            names,
+            options,
+            errors,
+            totals,
+            waiting,
+            backups,
+            ..
         } = self;
-        let (root, errors, changes) = (place.opened(), *errors, &mut totals.changes);
+        let (root, errors, changes) = (destination.opened(), *errors, &mut totals.changes);
         let mut replacing =
             Replacing { root, directories, sent, filters, names, options, errors, changes, waiting, backups };
         match open.commit((self.policy, &self.attributes), &mut replacing) {
@@ -329,7 +340,7 @@ impl Receiver {
 
     /// Describes an open object for the baseline search, if the job uses baselines.
     pub fn coming(&self, object: u64) -> Option<Coming<'_>> {
-        if self.options.baselines { self.objects.coming(object) } else { None }
+        if self.options.baselines { self.objects.incoming(object) } else { None }
     }
 
     /// Removes the partial file of an object that has failed, and returns its path if it had one. The job then deletes
@@ -357,24 +368,44 @@ impl Receiver {
     /// Borrows the parts that give a file its final name.
     pub(super) fn replacing(&mut self) -> Replacing<'_> {
         let Self {
-            place, directories, sent, filters, names, options, errors, totals, waiting, backups, ..
+            destination,
+            directories,
+            sent,
+            filters,
+            names,
+            options,
+            errors,
+            totals,
+            waiting,
+            backups,
+            ..
         } = self;
-        let (root, errors, changes) = (place.opened(), *errors, &mut totals.changes);
+        let (root, errors, changes) = (destination.opened(), *errors, &mut totals.changes);
         Replacing { root, directories, sent, filters, names, options, errors, changes, waiting, backups }
     }
 
-    fn note_lack(&mut self, failures: &[Failure]) {
-        if self.lack.is_none() {
-            self.lack = failures.iter().find(|failure| failure.code == Code::NoSpace).cloned();
+    fn note_no_space(&mut self, failures: &[Failure]) {
+        if self.no_space.is_none() {
+            self.no_space = failures.iter().find(|failure| failure.code == Code::NoSpace).cloned();
         }
     }
 
     /// `before` is the number of failures that are not yet in `errors`.
     fn publish_staged(&mut self, before: u64, failures: &mut Vec<Failure>) -> Result<(), TreeError> {
         let Self {
-            place, directories, sent, filters, names, options, errors, totals, waiting, backups, ..
+            destination,
+            directories,
+            sent,
+            filters,
+            names,
+            options,
+            errors,
+            totals,
+            waiting,
+            backups,
+            ..
         } = self;
-        let (root, errors, changes) = (place.opened(), *errors + before, &mut totals.changes);
+        let (root, errors, changes) = (destination.opened(), *errors + before, &mut totals.changes);
         let mut replacing =
             Replacing { root, directories, sent, filters, names, options, errors, changes, waiting, backups };
         let flushed = self.staged.publish(&mut replacing, failures);
@@ -386,16 +417,16 @@ impl Receiver {
             // The kernel reports the error only once. A later flush would succeed and publish files that are not on
             // disk.
             self.staged.discard(&self.names);
-            error(stop(Problem::system(errno, "flush to disk", b"destination")), b"", None)
+            error(stop(EntryError::system(errno, "flush to disk", b"destination")), b"", None)
         })
     }
 }
 
-pub(super) fn stop(problem: Problem) -> Problem {
-    Problem { stops_job: true, ..problem }
+pub(super) fn stop(problem: EntryError) -> EntryError {
+    EntryError { stops_job: true, ..problem }
 }
 
-pub(super) fn error(problem: Problem, path: &[u8], object: Option<u64>) -> TreeError {
+pub(super) fn error(problem: EntryError, path: &[u8], object: Option<u64>) -> TreeError {
     if problem.stops_job {
         TreeError::Destination(problem.of(path, object))
     } else {
@@ -409,8 +440,8 @@ const GONE: &str =
     "the destination was removed while the job ran, with the files received until then; send them again";
 const UNSEEN: &str =
     "the export is write-only, so every entry is counted as new and deletions are not listed";
-const NO_OWNERS: &str = "owners are not kept: dwcp-dataplane may not change file owners; give its service CAP_CHOWN, CAP_FOWNER \
-    and CAP_FSETID, as the example owners.conf in dwcp's documentation does, or omit --owner";
+const NO_OWNERS: &str = "owners are not kept: dwcp-dataplane may not change file owners; give its service \
+    CAP_CHOWN, CAP_FOWNER and CAP_FSETID, as the example owners.conf in dwcp's documentation does, or omit --owner";
 
 #[cfg(test)]
 mod tests {

@@ -1,11 +1,11 @@
-//! The dry run of one entry: decides whether a real run would write it, keep the existing file or fail, without changing
-//! anything. [`super::forecast`] classifies the change and [`super::tally`] counts it, as in a real run.
-use super::existing::{is_regular, is_there};
-use super::failure::Problem;
+//! The dry run of one entry: decides whether a real run would write it, keep the existing file or fail, without
+//! changing anything. [`super::forecast`] classifies the change and [`super::tally`] counts it, as in a real run.
+use super::existing::{find_unchanged, is_regular};
+use super::failure::EntryError;
 use super::forecast::{Existing, Forecast};
 use super::links::link_problem;
 use super::metadata::kind_of;
-use super::place::Sole;
+use super::place::IsOnlyEntry;
 use super::receiver::Receiver;
 use super::sent::SentAs;
 use super::special;
@@ -16,12 +16,12 @@ use nix::errno::Errno;
 
 impl Receiver {
     /// Returns `Stored` for an entry that would be created or replaced and `Skipped` for one that would stay.
-    pub(super) fn rehearse(
+    pub(super) fn dry_run_entry(
         &mut self,
         entry: &Entry<'_>,
-        sole: Sole,
+        sole: IsOnlyEntry,
         forecast: &Forecast,
-    ) -> Result<Done, Problem> {
+    ) -> Result<Done, EntryError> {
         let mut is_kept = !matches!(forecast.if_written, Some(Change::Created | Change::Replaced));
         match entry.header.kind {
             EntryKind::DirectoryFinal => {
@@ -30,7 +30,7 @@ impl Receiver {
             }
             EntryKind::HardLink => return self.defer_link(entry, sole),
             EntryKind::Directory if entry.name.is_empty() => {
-                self.folder = Some((entry.header, entry.extra.to_vec()));
+                self.root_entry = Some((entry.header, entry.extra.to_vec()));
             }
             EntryKind::Special => drop(special::admit(&self.options, entry)?),
             EntryKind::InlineFile | EntryKind::Patched | EntryKind::Object | EntryKind::Offered => {
@@ -38,31 +38,31 @@ impl Receiver {
             }
             EntryKind::Directory | EntryKind::Symlink | EntryKind::Failed | EntryKind::StreamEnd => {}
         }
-        self.rehearse_replacement(forecast)?;
+        self.dry_run_replacement(forecast)?;
         Ok(if is_kept { Done::Skipped } else { Done::Stored(0) })
     }
 
     /// Fails as a real run would if a directory keeps the name of the link's target.
-    pub(super) fn rehearse_link(
+    pub(super) fn dry_run_link(
         &mut self,
         name: &[u8],
         target: &[u8],
         forecast: &Forecast,
-    ) -> Result<(), Problem> {
+    ) -> Result<(), EntryError> {
         let is_blocked = !self.options.write_only
             && !self.sent.may_have(target, SentAs::Replacement)
             && self.stat_of(target).is_some_and(|stat| !is_regular(&stat));
         if is_blocked {
             return Err(link_problem(Errno::EINVAL, name));
         }
-        self.rehearse_replacement(forecast)
+        self.dry_run_replacement(forecast)
     }
 
     /// If a directory has the entry's name, counts what would be deleted with it, or fails as a real run would.
-    fn rehearse_replacement(&mut self, forecast: &Forecast) -> Result<(), Problem> {
+    fn dry_run_replacement(&mut self, forecast: &Forecast) -> Result<(), EntryError> {
         match &forecast.existing {
             Some(existing) if kind_of(&existing.stat) == Some(Type::Directory) => {
-                self.replacing().rehearse(&existing.parent, existing.leaf(), &existing.path)
+                self.replacing().dry_run(&existing.parent, existing.leaf(), &existing.path)
             }
             Some(_) | None => Ok(()),
         }
@@ -70,7 +70,7 @@ impl Receiver {
 
     fn would_keep(&mut self, existing: &Existing, entry: &Entry<'_>) -> bool {
         let inodes = &mut self.shared_inodes;
-        is_there(&self.options, inodes, &existing.parent, existing.leaf(), entry)
+        find_unchanged(&self.options, inodes, &existing.parent, existing.leaf(), entry)
             .is_some_and(|same| inodes.claim(&same.stat, entry, self.policy, &self.attributes))
     }
 }

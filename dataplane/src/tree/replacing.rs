@@ -5,17 +5,17 @@
 //! or a mount point. An entry of this job is never replaced by one of another type.
 use super::backups::{Backups, Existing};
 use super::changes::Changes;
-use super::directories::{Directories, Directory, Making};
-use super::failure::{Failures, Problem};
+use super::directories::{Directories, Directory, MkdirPolicy};
+use super::failure::{EntryError, Failures};
 use super::filters::Filters;
-use super::leftovers::Leftovers;
+use super::leftovers::Orphans;
 use super::links::is_same;
 use super::metadata::{kind_of, open_up};
 use super::name::{TemporaryNames, split};
 use super::options::Options;
 use super::sent::{Sent, SentAs};
 use super::staged::remove;
-use super::sweep::{Sweep, Sweeping};
+use super::sweep::{DeleteMode, Deleter};
 use super::waiting::Waiting;
 use dwcp_abi::wire::Code;
 use nix::dir::Type;
@@ -43,20 +43,20 @@ pub(super) struct Replacing<'a> {
 }
 
 impl Replacing<'_> {
-    /// Backs up what has the final name, and renames a complete file, link or special file to it. `path` is its name below
-    /// the destination. If a directory that is not empty must give way, the rename waits for the end of the job.
+    /// Backs up what has the final name, and renames a complete file, link or special file to it. `path` is its name
+    /// below the destination. If a directory that is not empty must give way, the rename waits for the end of the job.
     pub(super) fn rename(
         &mut self,
         directory: &Directory,
         (temporary, leaf): (&[u8], &[u8]),
         path: &[u8],
-    ) -> Result<(), Problem> {
+    ) -> Result<(), EntryError> {
         self.backups
             .before_replace(Existing { directory: directory.as_fd(), leaf, path }, Some(temporary))?;
         self.backups.commit(path)?;
         let renamed = match rename(directory, temporary, leaf) {
             Err(Errno::EISDIR) => {
-                if !self.remove(directory, leaf, path, (Sweeping::Delete, Removable::Empty))? {
+                if !self.remove(directory, leaf, path, (DeleteMode::Delete, Removable::Empty))? {
                     if !self.may_delete(path) {
                         return Err(self.in_the_way(path));
                     }
@@ -66,27 +66,27 @@ impl Replacing<'_> {
             }
             other => other,
         };
-        renamed.map_err(|errno| Problem::storage(errno, "put it in place", path, directory.volume))
+        renamed.map_err(|errno| EntryError::storage(errno, "put it in place", path, directory.volume))
     }
 
     /// For a dry run: checks whether the directory that has an entry's name would be removed.
-    pub(super) fn rehearse(&mut self, parent: &Directory, leaf: &[u8], path: &[u8]) -> Result<(), Problem> {
+    pub(super) fn dry_run(&mut self, parent: &Directory, leaf: &[u8], path: &[u8]) -> Result<(), EntryError> {
         let removable = if self.may_delete(path) { Removable::Any } else { Removable::Empty };
-        if self.remove(parent, leaf, path, (Sweeping::Rehearse, removable))? {
+        if self.remove(parent, leaf, path, (DeleteMode::DryRun, removable))? {
             return Ok(());
         }
         Err(self.in_the_way(path))
     }
 
-    /// Checks that every directory can go that a waiting file is to replace; a file whose directory cannot is a failure.
-    /// Returns the number of entries in the others.
-    pub(super) fn look_at_waiting(&mut self, failures: &mut Failures) -> u64 {
+    /// Checks that each directory that a deferred entry replaces can be deleted, and fails the entry if not.
+    /// Returns the number of entries in the deletable directories.
+    pub(super) fn check_waiting(&mut self, failures: &mut Failures) -> u64 {
         let Some(root) = self.root else { return 0 };
         let mut count = 0;
         for (path, temporary) in self.waiting.take() {
             let (parent, leaf) = split(&path);
-            let checked = self.directories.open(root, parent, Making::Refuse).and_then(|directory| {
-                let checked = self.look(&directory, (&temporary, leaf), &path);
+            let checked = self.directories.open(root, parent, MkdirPolicy::Refuse).and_then(|directory| {
+                let checked = self.count_deletions(&directory, (&temporary, leaf), &path);
                 checked.inspect_err(|_| remove(&directory, &temporary))
             });
             match checked {
@@ -101,20 +101,20 @@ impl Replacing<'_> {
     }
 
     /// The number of entries that would be deleted so that a waiting file can get its name.
-    fn look(
+    fn count_deletions(
         &mut self,
         directory: &Directory,
         (temporary, leaf): (&[u8], &[u8]),
         path: &[u8],
-    ) -> Result<u64, Problem> {
+    ) -> Result<u64, EntryError> {
         let stat = |name| fstatat(directory, name, AtFlags::AT_SYMLINK_NOFOLLOW);
         stat(temporary)
-            .map_err(|errno| Problem::storage(errno, "put it in place", path, directory.volume))?;
+            .map_err(|errno| EntryError::storage(errno, "put it in place", path, directory.volume))?;
         if !stat(leaf).is_ok_and(|existing| kind_of(&existing) == Some(Type::Directory)) {
             return Ok(0);
         }
         let before = self.changes.clone();
-        let is_removable = self.remove(directory, leaf, path, (Sweeping::Look, Removable::Any));
+        let is_removable = self.remove(directory, leaf, path, (DeleteMode::Check, Removable::Any));
         let count = std::mem::replace(self.changes, before).deleted - self.changes.deleted;
         if is_removable? { Ok(count) } else { Err(self.in_the_way(path)) }
     }
@@ -129,9 +129,9 @@ impl Replacing<'_> {
         }
     }
 
-    fn place(&mut self, root: &Arc<Directory>, temporary: &[u8], path: &[u8]) -> Result<(), Problem> {
+    fn place(&mut self, root: &Arc<Directory>, temporary: &[u8], path: &[u8]) -> Result<(), EntryError> {
         let (parent, leaf) = split(path);
-        let directory = self.directories.open(root, parent, Making::Refuse)?;
+        let directory = self.directories.open(root, parent, MkdirPolicy::Refuse)?;
         let placed = self.replace(&directory, (temporary, leaf), path);
         if placed.is_err() {
             remove(&directory, temporary);
@@ -145,15 +145,15 @@ impl Replacing<'_> {
         directory: &Directory,
         (temporary, leaf): (&[u8], &[u8]),
         path: &[u8],
-    ) -> Result<(), Problem> {
-        let failed = |errno| Problem::storage(errno, "put it in place", path, directory.volume);
+    ) -> Result<(), EntryError> {
+        let failed = |errno| EntryError::storage(errno, "put it in place", path, directory.volume);
         match rename(directory, temporary, leaf) {
             Err(Errno::EISDIR) => {}
             // This includes a missing temporary file, for which nothing must be deleted.
             other => return other.map_err(failed),
         }
         let is_gone = self.may_delete(path)
-            && self.remove(directory, leaf, path, (Sweeping::Delete, Removable::Any))?;
+            && self.remove(directory, leaf, path, (DeleteMode::Delete, Removable::Any))?;
         if !is_gone {
             return Err(self.in_the_way(path));
         }
@@ -164,8 +164,8 @@ impl Replacing<'_> {
         self.options.delete && self.errors == 0 && !self.filters.exclude(path, || true)
     }
 
-    fn in_the_way(&self, path: &[u8]) -> Problem {
-        Problem::new(Code::Io, path, if self.options.delete { HELD } else { FULL })
+    fn in_the_way(&self, path: &[u8]) -> EntryError {
+        EntryError::new(Code::Io, path, if self.options.delete { HELD } else { FULL })
     }
 
     /// Removes the directory `leaf`, or simulates that. Returns whether it is or would be gone.
@@ -174,9 +174,9 @@ impl Replacing<'_> {
         parent: &Directory,
         leaf: &[u8],
         path: &[u8],
-        (sweeping, removable): (Sweeping, Removable),
-    ) -> Result<bool, Problem> {
-        let failed = |errno| Problem::system(errno, "put it in place", path);
+        (delete_mode, removable): (DeleteMode, Removable),
+    ) -> Result<bool, EntryError> {
+        let failed = |errno| EntryError::system(errno, "put it in place", path);
         let existing = fstatat(parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).map_err(failed)?;
         let is_inside =
             self.root.is_some_and(|root| fstat(root).is_ok_and(|root| !is_same(&root, &existing)));
@@ -185,26 +185,26 @@ impl Replacing<'_> {
         }
         let device = fstat(parent).map_err(failed)?.st_dev;
         let mut failures = Failures::default();
-        let mut sweep = Sweep {
+        let mut deleter = Deleter {
             sent: self.sent,
             filters: self.filters,
             names: self.names,
-            leftovers: &Leftovers::new(self.options.abandoned_before),
-            sweeping,
+            orphans: &Orphans::new(self.options.abandoned_before),
+            delete_mode,
             only_empty: removable == Removable::Empty,
             max_delete: self.options.max_delete,
             backups: self.backups,
             changes: self.changes,
             failures: &mut failures,
         };
-        let is_gone = sweep.remove_directory(parent, leaf, &existing, device, &mut path.to_vec(), 0)?;
-        if is_gone && sweeping == Sweeping::Delete {
+        let is_gone = deleter.remove_directory(parent, leaf, &existing, device, &mut path.to_vec(), 0)?;
+        if is_gone && delete_mode == DeleteMode::Delete {
             self.directories.forget(path);
         }
         match failures.kept.first() {
             Some(failure) if !is_gone => {
                 let text = format!("a directory is in the way: {}", failure.text);
-                Err(Problem::new(failure.code, path, &text))
+                Err(EntryError::new(failure.code, path, &text))
             }
             Some(_) | None => Ok(is_gone),
         }
@@ -229,5 +229,5 @@ enum Removable {
 
 const FULL: &str = "a directory that is not empty is in the way: send with --delete, remove it or choose another \
     destination";
-const HELD: &str = "a directory is in the way and was not deleted, because it contains excluded or incomplete files, or because of \
- an earlier failure: see the other failures, remove it or choose another destination";
+const HELD: &str = "a directory is in the way and was not deleted, because it contains excluded or incomplete \
+    files, or because of an earlier failure: see the other failures, remove it or choose another destination";

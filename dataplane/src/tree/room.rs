@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 /// Smaller files are not checked, because writing them fails soon enough.
-pub(super) const ASKED_BYTES_MIN: u64 = 64 << 20;
+pub(super) const CHECKED_BYTES_MIN: u64 = 64 << 20;
 /// Space of recently deleted files may become free with a delay; XFS releases it in the background. A job pauses for
 /// that at most this many times in total.
 const PAUSES_MAX: u32 = 5;
@@ -17,28 +17,28 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// The free-space check of one job.
 #[derive(Debug)]
-pub(super) struct Room {
+pub(super) struct FreeSpaceCheck {
     pauses_left: u32,
 }
 
-impl Default for Room {
+impl Default for FreeSpaceCheck {
     fn default() -> Self {
         Self { pauses_left: PAUSES_MAX }
     }
 }
 
-impl Room {
+impl FreeSpaceCheck {
     /// Returns an error message if a file that holds `held` bytes cannot grow to `size`, given its records `extra`. The
     /// check is skipped if it needs fewer than `checked_min` bytes.
     pub(super) fn lacking(
         &mut self,
         file: &OwnedFd,
-        (size, held, asked_min): (u64, u64, u64),
+        (size, held, checked_min): (u64, u64, u64),
         extra: &[u8],
     ) -> Option<String> {
         // `held` includes holes, which take no space, so this is a lower bound.
         let needed = needed(size, extra)?.saturating_sub(held);
-        if needed < asked_min {
+        if needed < checked_min {
             return None;
         }
         loop {

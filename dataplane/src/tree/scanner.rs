@@ -12,10 +12,10 @@
 use super::attributes::AttributeReader;
 use super::digest::Proof;
 use super::extra::ExtraList;
-use super::failure::{Failure, Problem};
+use super::failure::{EntryError, Failure};
 use super::filters::Filters;
-use super::finals::Finals;
-use super::found::{FoundObject, Quiet};
+use super::finals::DirMetadata;
+use super::found::{FoundObject, NoAtime};
 use super::links::SeenFiles;
 use super::metadata::header;
 use super::name::split;
@@ -89,26 +89,26 @@ pub struct Scanner {
     pub(super) tree: TreeOptions,
     /// The current item, if it did not fit into the last pack.
     held: Option<Item>,
-    pub(super) quiet: Quiet,
+    pub(super) no_atime: NoAtime,
     pub(super) objects: u64,
     /// Sent files that have further names.
     pub(super) seen: SeenFiles,
     pub(super) owners: OwnerNames,
     pub(super) attributes: AttributeReader,
     /// An error to report for the current item, although the item is sent.
-    pub(super) complaint: Option<Problem>,
+    pub(super) pending_error: Option<EntryError>,
     /// The current file's new header, if links to it were sent with another mtime.
     pub(super) renewed: Option<EntryHeader>,
     pub(super) offering: Offering,
     /// The header of the source directory whose contents are sent, once it has been packed.
-    pub(super) folder: Option<EntryHeader>,
+    pub(super) root_header: Option<EntryHeader>,
     /// The files sent to this receiver before, for finding similar ones.
     pub(super) sent: Option<SentTo>,
     /// The walk is complete.
     is_walked: bool,
     /// The file system of the source that is being walked.
     device: u64,
-    finals: Finals,
+    finals: DirMetadata,
     #[cfg(test)]
     settle: Option<Settle>,
 }
@@ -141,18 +141,18 @@ impl Scanner {
             limits,
             tree: TreeOptions::NONE,
             held: None,
-            quiet: Quiet::Allowed,
+            no_atime: NoAtime::Allowed,
             objects: 0,
             seen: SeenFiles::new(SEEN_FILES_MAX, SEEN_MEMORY_MAX),
             owners: OwnerNames::default(),
-            complaint: None,
+            pending_error: None,
             renewed: None,
             offering: Offering::default(),
-            folder: None,
+            root_header: None,
             sent: None,
             is_walked: false,
             device: 0,
-            finals: Finals::new(limits.finals_memory_max),
+            finals: DirMetadata::new(limits.finals_memory_max),
             #[cfg(test)]
             settle: None,
         }
@@ -186,8 +186,8 @@ impl Scanner {
     /// Lets records that exceed their memory limit spill to a file in the state directory.
     #[must_use]
     pub fn spilling_to(mut self, streams: &Arc<Streams>) -> Self {
-        self.finals.records.go_on_in(streams);
-        self.seen.names.go_on_in(streams);
+        self.finals.records.spill_to(streams);
+        self.seen.names.spill_to(streams);
         self
     }
 
@@ -214,7 +214,7 @@ impl Scanner {
 
     /// Handles the receiver's reply to an offer, in the format of [`dwcp_abi::wire::Wanted`].
     pub fn hear(&mut self, question: u64, missing: &[u8]) {
-        self.offering.hear(question, missing);
+        self.offering.on_reply(question, missing);
     }
 
     /// Whether [`Scanner::fill`] has nothing to do until the next reply arrives.
@@ -248,13 +248,13 @@ impl Scanner {
                 Ok(Visited::Packed(bytes)) => filled.bytes += bytes,
                 Ok(Visited::Object(object)) => filled.objects.push(object),
                 Ok(Visited::Directory(directory, stat, extra)) => self.enter(directory, &stat, &extra),
-                Ok(Visited::NoRoom) | Err(_) => {
+                Ok(Visited::PackFull) | Err(_) => {
                     self.held = Some(item);
-                    self.complaint = None;
+                    self.pending_error = None;
                     break;
                 }
             }
-            if let Some(problem) = self.complaint.take() {
+            if let Some(problem) = self.pending_error.take() {
                 self.held.get_or_insert(Item::Broken(problem));
             }
             if let Some(header) = self.renewed.take() {
@@ -281,7 +281,7 @@ impl Scanner {
         let (mut pack, repeated) = self.begin(out);
         filled.end = loop {
             let Some((header, path, extra)) = self.finals.last() else {
-                break self.tell_dropped(&mut pack, &mut filled) && self.tell_notes(&mut pack);
+                break self.report_dropped(&mut pack, &mut filled) && self.append_notes(&mut pack);
             };
             if pack.append_with(header, (path, extra), &[]).is_err() {
                 break false;
@@ -294,7 +294,7 @@ impl Scanner {
     }
 
     /// Reports the directories whose metadata could not be stored. Returns false if the pack is full.
-    fn tell_dropped(&mut self, pack: &mut PackWriter<'_>, filled: &mut Filled) -> bool {
+    fn report_dropped(&mut self, pack: &mut PackWriter<'_>, filled: &mut Filled) -> bool {
         let dropped = self.finals.dropped;
         if dropped == 0 {
             return true;
@@ -302,8 +302,8 @@ impl Scanner {
         let text =
             format!("mode and time of {dropped} directories are not kept: the state directory is full");
         self.walk.path.clear();
-        let visited = self.fail(&Problem::new(Code::Busy, b"tree", &text), pack, filled);
-        let is_reported = !matches!(visited, Ok(Visited::NoRoom));
+        let visited = self.fail(&EntryError::new(Code::Busy, b"tree", &text), pack, filled);
+        let is_reported = !matches!(visited, Ok(Visited::PackFull));
         if is_reported {
             self.finals.dropped = 0;
         }
@@ -312,7 +312,7 @@ impl Scanner {
 
     /// Appends the notes about what the scan left out. False if the pack is full; the next pack then repeats all of
     /// them, and the receiver drops the duplicates.
-    fn tell_notes(&self, pack: &mut PackWriter<'_>) -> bool {
+    fn append_notes(&self, pack: &mut PackWriter<'_>) -> bool {
         let count = self.walk.incomplete;
         let incomplete = format!("incomplete files of transfers (.dwcp.*.part) were left out: {count}");
         let mut append = |note: Option<&str>, mode| {
@@ -329,9 +329,9 @@ impl Scanner {
     /// creates nothing and omits the entry.
     fn begin<'a>(&self, out: &'a mut [u8]) -> (PackWriter<'a>, u32) {
         let mut pack = PackWriter::new(out);
-        if let Some(folder) = self.folder.filter(|_| !self.tree.has(TreeOptions::DRY_RUN)) {
+        if let Some(root_header) = self.root_header.filter(|_| !self.tree.has(TreeOptions::DRY_RUN)) {
             // The pack is empty, so this cannot fail.
-            let _appended = pack.append(folder, b"", &[]);
+            let _appended = pack.append(root_header, b"", &[]);
         }
         let repeated = pack.entries();
         (pack, repeated)
@@ -341,10 +341,10 @@ impl Scanner {
     /// walk.
     fn next_item(&mut self) -> Option<Item> {
         if let Some(offer) = self.offering.next() {
-            return Some(self.walk.turn_to(offer));
+            return Some(self.walk.revisit(offer));
         }
         let walked = self.walk.next();
-        walked.or_else(|| self.offering.next_late().map(|offer| self.walk.turn_to(offer)))
+        walked.or_else(|| self.offering.next_late().map(|offer| self.walk.revisit(offer)))
     }
 
     /// Descends into an announced directory, unless it is a mount point and the job stays on one file system.
@@ -371,10 +371,10 @@ impl Scanner {
     /// ancestor is used.
     fn fail(
         &self,
-        problem: &Problem,
+        problem: &EntryError,
         pack: &mut PackWriter<'_>,
         filled: &mut Filled,
-    ) -> Result<Visited, Problem> {
+    ) -> Result<Visited, EntryError> {
         let mut name = self.walk.path.as_slice();
         while check_name(name).is_err() {
             name = split(&name[..name.len().min(NAME_BYTES_MAX)]).0;
@@ -386,7 +386,7 @@ impl Scanner {
         let text = &text[..text.len().min(TEXT_BYTES_MAX)];
         let flags = if problem.left_out { FLAG_LEFT_OUT } else { 0 };
         if pack.append(EntryHeader { flags, ..EntryHeader::bare(EntryKind::Failed) }, name, text).is_err() {
-            return Ok(Visited::NoRoom);
+            return Ok(Visited::PackFull);
         }
         filled.failures.push(problem.clone().of(name, None));
         Ok(Visited::Packed(0))

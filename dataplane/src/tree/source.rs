@@ -1,8 +1,8 @@
 //! The sources of a scan: the paths that the operator or a peer specified.
 use super::beneath::{self, Links};
 use super::export::{Cursor, ExportDirectory};
-use super::failure::Problem;
-use super::found::{self, Fingerprint, Quiet, SIZELESS};
+use super::failure::EntryError;
+use super::found::{self, Fingerprint, NoAtime, SIZELESS};
 use super::metadata::{header, kind_of};
 use super::name::{Shown, split};
 use super::objects::regular_file;
@@ -53,7 +53,7 @@ impl Source {
     }
 
     /// Opens the source's parent directory, or the source itself if its contents are meant.
-    pub(super) fn open(&self) -> Result<OpenedSource, Problem> {
+    pub(super) fn open(&self) -> Result<OpenedSource, EntryError> {
         let (from, links) = match &self.base {
             Base::Local => (Cursor::new(None), Links::Follow),
             Base::Export(export) | Base::PrivilegedExport(export) => {
@@ -62,7 +62,7 @@ impl Source {
         };
         let from = from.map_err(|errno| self.problem(errno))?;
         let Some(components) = beneath::components(&self.path, links) else {
-            return Err(Problem::new(
+            return Err(EntryError::new(
                 Code::Forbidden,
                 self.shown(),
                 "a path below an export may not contain `..`",
@@ -87,17 +87,17 @@ impl Source {
     /// # Errors
     /// The code and message for the requester.
     pub fn open_file(&self) -> Result<(OwnedFd, EntryHeader, Fingerprint), (Code, String)> {
-        let refuse = |problem: Problem| (problem.code, problem.text);
+        let refuse = |problem: EntryError| (problem.code, problem.text);
         let not_a_file = || {
             let text = "is not a regular file: only one file at a time can be written to a stream";
-            refuse(Problem::new(Code::Forbidden, self.shown(), text))
+            refuse(EntryError::new(Code::Forbidden, self.shown(), text))
         };
         let (parent, name) = match self.open().map_err(refuse)? {
             OpenedSource::Entry(parent, name) => (parent, name),
             OpenedSource::Contents(_) => return Err(not_a_file()),
         };
         let failed = |errno| refuse(self.problem(errno));
-        let file = found::open(&parent, &name, &mut Quiet::Allowed).map_err(|errno| match errno {
+        let file = found::open(&parent, &name, &mut NoAtime::Allowed).map_err(|errno| match errno {
             Errno::ELOOP | Errno::ENXIO => not_a_file(),
             errno => failed(errno),
         })?;
@@ -108,7 +108,7 @@ impl Source {
         // Read the last byte, or verify that an empty file has none, because the size determines the parts of a stream.
         let last = pread(&file, &mut [0], (stat.st_size - 1).max(0)).map_err(failed)?;
         if (last > 0) != (stat.st_size > 0) {
-            return Err(refuse(Problem::new(Code::Io, self.shown(), SIZELESS)));
+            return Err(refuse(EntryError::new(Code::Io, self.shown(), SIZELESS)));
         }
         let size = u64::try_from(stat.st_size).unwrap_or(0);
         let header = EntryHeader { size, ..header(EntryKind::StreamEnd, &stat) };
@@ -134,14 +134,14 @@ impl Source {
         }
     }
 
-    fn problem(&self, errno: Errno) -> Problem {
+    fn problem(&self, errno: Errno) -> EntryError {
         tracing::debug!(path = %Shown(&self.path), %errno, "source cannot be opened");
         self.refused(errno, "open it to read")
     }
 
     /// The error of a system call that tried to `action` the source.
-    pub(super) fn refused(&self, errno: Errno, action: &str) -> Problem {
-        let mut problem = Problem::resolving(errno, action, self.shown());
+    pub(super) fn refused(&self, errno: Errno, action: &str) -> EntryError {
+        let mut problem = EntryError::resolving(errno, action, self.shown());
         if errno == Errno::ENOENT && self.path.iter().any(|byte| b"*?[".contains(byte)) {
             problem.text.push_str(NO_PATTERN);
         }

@@ -1,6 +1,6 @@
 //! Creates named pipes, sockets and device nodes at the receiver. They are never opened.
 use super::directories::Directory;
-use super::failure::Problem;
+use super::failure::EntryError;
 use super::metadata::{self, Policy};
 use super::options::Options;
 use super::refused::Unset;
@@ -23,16 +23,16 @@ pub(super) fn node(extra: &[u8]) -> Option<Node> {
 }
 
 /// Returns the node of an entry if the job may create it.
-pub(super) fn admit(options: &Options, entry: &Entry<'_>) -> Result<Node, Problem> {
+pub(super) fn admit(options: &Options, entry: &Entry<'_>) -> Result<Node, EntryError> {
     let Some(node) = node(entry.extra) else {
-        return Err(Problem::new(
+        return Err(EntryError::new(
             Code::Protocol,
             entry.name,
             "the entry does not specify the type of the special file",
         ));
     };
     let is_allowed = if is_device(node) { options.devices } else { options.specials };
-    if is_allowed { Ok(node) } else { Err(Problem::new(Code::Forbidden, entry.name, NOT_MADE)) }
+    if is_allowed { Ok(node) } else { Err(EntryError::new(Code::Forbidden, entry.name, NOT_MADE)) }
 }
 
 fn is_device(node: Node) -> bool {
@@ -43,7 +43,7 @@ fn is_device(node: Node) -> bool {
 }
 
 /// Whether an existing file has the node's type and device number.
-pub(super) fn is_there(stat: &FileStat, node: Node) -> bool {
+pub(super) fn matches_node(stat: &FileStat, node: Node) -> bool {
     stat.st_mode & SFlag::S_IFMT.bits() == kind(node).bits()
         && (!is_device(node) || stat.st_rdev == number(node))
 }
@@ -80,5 +80,5 @@ fn number(node: Node) -> u64 {
     if is_device(node) { makedev(node.major.into(), node.minor.into()) } else { 0 }
 }
 
-const NOT_MADE: &str = "special files of this kind are not created: the job needs --specials or --devices, and devices from a peer also \
- need `privileged` in `exports`";
+const NOT_MADE: &str = "special files of this kind are not created: the job needs --specials or --devices, and \
+    devices from a peer also need `privileged` in `exports`";

@@ -2,23 +2,23 @@
 //! first. The receiver uses this only for such file systems.
 use std::collections::HashMap;
 
-use super::failure::Problem;
+use super::failure::EntryError;
 use super::name::Shown;
 use dwcp_abi::wire::Code;
 
 /// The received paths, keyed by their case-folded form.
 #[derive(Debug, Default)]
-pub(super) struct Spellings {
+pub(super) struct CaseCollisions {
     known: HashMap<Vec<u8>, Vec<u8>>,
     bytes: usize,
 }
 
-impl Spellings {
+impl CaseCollisions {
     /// Records a path, which may be a duplicate.
     ///
     /// # Errors
     /// A different path with the same folded form was received. The message names both.
-    pub(super) fn take(&mut self, path: &[u8]) -> Result<(), Problem> {
+    pub(super) fn take(&mut self, path: &[u8]) -> Result<(), EntryError> {
         let folded = path.split(|byte| *byte == b'/').map(fold).collect::<Vec<_>>().join(&b'/');
         match self.known.get(&folded) {
             Some(first) if first == path => Ok(()),
@@ -27,7 +27,7 @@ impl Spellings {
                     "on this file system it is the same name as {}, which stays: rename one of them at the source",
                     Shown(first)
                 );
-                Err(Problem::new(Code::Io, path, &text))
+                Err(EntryError::new(Code::Io, path, &text))
             }
             None => {
                 self.bytes += folded.len() + path.len();
@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn the_second_spelling_is_refused_and_both_are_named() {
-        let mut spellings = Spellings::default();
+        let mut spellings = CaseCollisions::default();
         for path in ["src/Makefile", "src/Makefile", "Makefile", "src/makefiles", "src/\u{c4}rger"] {
             spellings.take(path.as_bytes()).unwrap();
         }

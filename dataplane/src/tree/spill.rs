@@ -35,7 +35,7 @@ impl Spill {
     }
 
     /// Enables spilling to a file in the state directory.
-    pub(super) fn go_on_in(&mut self, streams: &Arc<Streams>) {
+    pub(super) fn spill_to(&mut self, streams: &Arc<Streams>) {
         self.streams = Some(Arc::clone(streams));
     }
 
@@ -123,7 +123,7 @@ mod tests {
         let state = tempfile::tempdir().unwrap();
         let mut spill = Spill::new(20);
         assert_eq!([spill.push(&[b"one", b"!"]), spill.push(&[&[7; 100]])], [Some(0), None]);
-        spill.go_on_in(&Arc::new(Streams::new(state.path())));
+        spill.spill_to(&Arc::new(Streams::new(state.path())));
         assert_eq!(
             [spill.push(&[&[7; 100]]), spill.push(&[b""]), spill.push(&[b"x"])],
             [8, 112, 116].map(Some)

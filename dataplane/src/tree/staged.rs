@@ -2,8 +2,8 @@
 use super::backups::Existing;
 use super::directories::Directory;
 use super::durable::{concurrently, sync_and_close};
-use super::failure::{Failure, Problem};
-use super::name::{NameSpace, TemporaryNames};
+use super::failure::{EntryError, Failure};
+use super::name::{NameBuffer, TemporaryNames};
 use super::replacing::Replacing;
 use super::volumes::Volumes;
 use nix::errno::Errno;
@@ -98,7 +98,7 @@ impl Staged {
             return Ok(());
         }
         self.flush(&mut replacing.directories.volumes)?;
-        let mut space = NameSpace::new();
+        let mut space = NameBuffer::new();
         if replacing.options.backs_up {
             // One flush then covers all backups of the batch. The rename below repeats and reports a failed one.
             for file in self.files.iter().filter(|file| file.error.is_none()) {
@@ -117,7 +117,7 @@ impl Staged {
             let placed = match file.error {
                 None => replacing.rename(&file.directory, (temporary, leaf), path),
                 Some(errno) => {
-                    let problem = Problem::storage(errno, "flush it to disk", path, file.directory.volume);
+                    let problem = EntryError::storage(errno, "flush it to disk", path, file.directory.volume);
                     if problem.stops_job {
                         result = Err(errno);
                     }
@@ -136,7 +136,7 @@ impl Staged {
 
     /// Removes every file.
     pub(super) fn discard(&mut self, names: &TemporaryNames) {
-        let mut space = NameSpace::new();
+        let mut space = NameBuffer::new();
         for file in &mut self.files {
             // Some file systems refuse to remove an open file, or keep it under another name.
             file.file = None;
@@ -151,7 +151,7 @@ impl Staged {
         let (mut one_by_one, mut needs_syncfs) = (Vec::new(), false);
         for (index, staged) in self.files.iter_mut().enumerate() {
             let volume = staged.directory.volume;
-            let (keeps, per_file) = (volumes.keeps(volume), volumes.syncs_per_file(volume));
+            let (keeps, per_file) = (volumes.is_persistent(volume), volumes.syncs_per_file(volume));
             match staged.file.take() {
                 Some(file) if per_file || few && keeps => one_by_one.push((index, file)),
                 file => {

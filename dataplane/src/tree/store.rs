@@ -2,16 +2,16 @@
 use super::assembly::{SPOOL_FULL, spool_has_room};
 use super::attributes::Attributes;
 use super::directories::Directory;
-use super::elsewhere::{Elsewhere, Found};
-use super::existing::{SmallFile, digest, is_there};
+use super::elsewhere::{Candidate, RenameDetector};
+use super::existing::{SmallFile, digest, find_unchanged};
 use super::extents::Zeros;
-use super::failure::{Failure, Problem};
+use super::failure::{EntryError, Failure};
 use super::metadata::{self, Policy};
-use super::name::{NameSpace, TemporaryNames};
+use super::name::{NameBuffer, TemporaryNames};
 use super::objects::{Access, Announced, Objects, OpenedObject, Opening, create_exclusive};
 use super::options::Options;
 use super::refused::Unset;
-use super::room::{self, ASKED_BYTES_MIN};
+use super::room::{self, CHECKED_BYTES_MIN};
 use super::shared_inodes::SharedInodes;
 use super::special;
 use super::staged::{Staged, Written, remove};
@@ -37,17 +37,17 @@ pub(super) enum Done {
     /// The offered file is missing or differs. Holds its old version if the sender should get a signature.
     Wanted(Option<SmallFile>),
     /// The offered file may exist under another name, so the sender must offer it again with its digest.
-    Doubted,
+    NeedsDigest,
     /// Another pack has already delivered the entry.
-    Again,
-    Told(Failure),
+    Duplicate,
+    SenderFailure(Failure),
 }
 
 /// The parts of a receiver that storing one file needs.
 pub(super) struct Store<'a> {
     /// The directory that entry paths are relative to.
     pub(super) root: &'a Directory,
-    pub(super) elsewhere: &'a mut Elsewhere,
+    pub(super) renames: &'a mut RenameDetector,
     pub(super) names: &'a mut TemporaryNames,
     pub(super) options: &'a Options,
     pub(super) policy: Policy,
@@ -65,12 +65,12 @@ impl Store<'_> {
         parent: Arc<Directory>,
         leaf: &[u8],
         entry: &Entry<'_>,
-    ) -> Result<Done, Problem> {
+    ) -> Result<Done, EntryError> {
         match entry.header.kind {
-            EntryKind::InlineFile if self.is_there(&parent, leaf, entry) => Ok(Done::Skipped),
+            EntryKind::InlineFile if self.keep_existing(&parent, leaf, entry) => Ok(Done::Skipped),
             EntryKind::InlineFile => self.inline(parent, leaf, entry),
             EntryKind::Patched => self.patched(parent, leaf, entry),
-            EntryKind::Offered if self.is_there(&parent, leaf, entry) => Ok(Done::Skipped),
+            EntryKind::Offered if self.keep_existing(&parent, leaf, entry) => Ok(Done::Skipped),
             EntryKind::Offered => self.offered(parent, leaf, entry),
             EntryKind::Symlink => self.link(parent, leaf, entry),
             EntryKind::Object => self.object(parent, leaf, entry),
@@ -83,12 +83,12 @@ impl Store<'_> {
         }
     }
 
-    fn inline(&mut self, parent: Arc<Directory>, leaf: &[u8], entry: &Entry<'_>) -> Result<Done, Problem> {
+    fn inline(&mut self, parent: Arc<Directory>, leaf: &[u8], entry: &Entry<'_>) -> Result<Done, EntryError> {
         let number = self.names.take_number();
-        let mut space = NameSpace::new();
+        let mut space = NameBuffer::new();
         let temporary = self.names.inline(number, &mut space);
         let volume = parent.volume;
-        let failed = |errno| Problem::storage(errno, "write it", entry.name, volume);
+        let failed = |errno| EntryError::storage(errno, "write it", entry.name, volume);
         let mut file = None;
         if self.options.backs_up {
             // The backup journal must see every final name, and an unnamed file gets its name without a rename.
@@ -118,39 +118,44 @@ impl Store<'_> {
     }
 
     /// Handles an offered file that is missing or differs: copies it from another name, or requests it.
-    fn offered(&mut self, parent: Arc<Directory>, leaf: &[u8], entry: &Entry<'_>) -> Result<Done, Problem> {
-        match self.look_elsewhere(&parent, leaf, entry) {
-            Some(Found::Content(content)) => {
+    fn offered(
+        &mut self,
+        parent: Arc<Directory>,
+        leaf: &[u8],
+        entry: &Entry<'_>,
+    ) -> Result<Done, EntryError> {
+        match self.find_renamed(&parent, leaf, entry) {
+            Some(Candidate::Content(content)) => {
                 let header = EntryHeader { kind: EntryKind::InlineFile, ..entry.header };
                 let whole = Entry { header, name: entry.name, extra: entry.extra, content: &content };
                 self.inline(parent, leaf, &whole).map(|_| Done::Copied)
             }
-            Some(Found::Perhaps) => Ok(Done::Doubted),
-            None => Ok(Done::Wanted(self.former(&parent, leaf, entry))),
+            Some(Candidate::Unconfirmed) => Ok(Done::NeedsDigest),
+            None => Ok(Done::Wanted(self.old_version(&parent, leaf, entry))),
         }
     }
 
     /// Looks for a file under other names, but only if the job uses deltas. With hard links it may be a name of another
     /// file, which is known only at the end, so there is no search. A repeated offer is checked even if the budget is
     /// used up.
-    fn look_elsewhere(&mut self, parent: &Directory, leaf: &[u8], entry: &Entry<'_>) -> Option<Found> {
+    fn find_renamed(&mut self, parent: &Directory, leaf: &[u8], entry: &Entry<'_>) -> Option<Candidate> {
         let is_searched = self.options.takes_patches()
             && !self.options.hard_links
             && entry.header.flags & FLAG_SOLE == 0
-            && (self.elsewhere.goes_on() || !self.options.checksum && digest(entry).is_some());
+            && (self.renames.has_budget() || !self.options.checksum && digest(entry).is_some());
         if !is_searched {
             return None;
         }
         match fstatat(parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW) {
-            Ok(_) => self.elsewhere.find_moved(self.root, entry),
-            Err(Errno::ENOENT) => self.elsewhere.find(self.root, entry),
+            Ok(_) => self.renames.find_moved(self.root, entry),
+            Err(Errno::ENOENT) => self.renames.find(self.root, entry),
             Err(_) => None,
         }
     }
 
     /// The old version to send a signature of. A file that has changed since the job began may keep changing, as a log
     /// does, so later attempts request it whole.
-    fn former(&self, parent: &Directory, leaf: &[u8], entry: &Entry<'_>) -> Option<SmallFile> {
+    fn old_version(&self, parent: &Directory, leaf: &[u8], entry: &Entry<'_>) -> Option<SmallFile> {
         if !self.options.takes_patches() || entry.header.size < PATCHED_BYTES_MIN as u64 {
             return None;
         }
@@ -162,15 +167,20 @@ impl Store<'_> {
 
     /// Applies a delta to the existing file. If that file has changed since its signature was sent, the job must be
     /// retried.
-    fn patched(&mut self, parent: Arc<Directory>, leaf: &[u8], entry: &Entry<'_>) -> Result<Done, Problem> {
+    fn patched(
+        &mut self,
+        parent: Arc<Directory>,
+        leaf: &[u8],
+        entry: &Entry<'_>,
+    ) -> Result<Done, EntryError> {
         if !self.options.takes_patches() {
-            return Err(Problem::new(Code::Protocol, entry.name, "unexpected delta entry"));
+            return Err(EntryError::new(Code::Protocol, entry.name, "unexpected delta entry"));
         }
         let old = SmallFile::open(&*parent, leaf).and_then(|old| old.read()).unwrap_or_default();
         let made = apply_patch(entry.content, &old);
-        let made = made.map_err(|error| Problem::new(Code::Protocol, entry.name, &error.to_string()))?;
+        let made = made.map_err(|error| EntryError::new(Code::Protocol, entry.name, &error.to_string()))?;
         let Some(content) = made else {
-            return Err(Problem { stops_job: true, ..Problem::new(Code::Again, entry.name, CHANGED) });
+            return Err(EntryError { stops_job: true, ..EntryError::new(Code::Again, entry.name, CHANGED) });
         };
         let header = EntryHeader { kind: EntryKind::InlineFile, size: content.len() as u64, ..entry.header };
         let whole = Entry { header, name: entry.name, extra: entry.extra, content: &content };
@@ -227,11 +237,11 @@ impl Store<'_> {
         Ok(())
     }
 
-    fn link(&mut self, parent: Arc<Directory>, leaf: &[u8], entry: &Entry<'_>) -> Result<Done, Problem> {
+    fn link(&mut self, parent: Arc<Directory>, leaf: &[u8], entry: &Entry<'_>) -> Result<Done, EntryError> {
         let number = self.names.take_number();
-        let mut space = NameSpace::new();
+        let mut space = NameBuffer::new();
         let temporary = self.names.inline(number, &mut space);
-        let failed = |errno| Problem::storage(errno, "create the link", entry.name, parent.volume);
+        let failed = |errno| EntryError::storage(errno, "create the link", entry.name, parent.volume);
         let make = || symlinkat(entry.content, &*parent, temporary);
         match make() {
             Err(Errno::EEXIST) => {
@@ -255,38 +265,44 @@ impl Store<'_> {
         Done::Stored(0)
     }
 
-    fn special(&mut self, parent: Arc<Directory>, leaf: &[u8], entry: &Entry<'_>) -> Result<Done, Problem> {
+    fn special(
+        &mut self,
+        parent: Arc<Directory>,
+        leaf: &[u8],
+        entry: &Entry<'_>,
+    ) -> Result<Done, EntryError> {
         let node = special::admit(self.options, entry)?;
         let number = self.names.take_number();
-        let mut space = NameSpace::new();
+        let mut space = NameBuffer::new();
         let temporary = self.names.inline(number, &mut space);
         let made = special::make(&parent, temporary, node, (self.policy, &entry.header));
         let unset = made.map_err(|errno| {
             remove(&parent, temporary);
-            Problem::storage(errno, "create the special file", entry.name, parent.volume)
+            EntryError::storage(errno, "create the special file", entry.name, parent.volume)
         })?;
         let written = Written { directory: parent, number, bytes: 0, path: entry.name, leaf, file: None };
         Ok(self.stage_node(written, unset))
     }
 
-    fn object(&mut self, parent: Arc<Directory>, leaf: &[u8], entry: &Entry<'_>) -> Result<Done, Problem> {
+    fn object(&mut self, parent: Arc<Directory>, leaf: &[u8], entry: &Entry<'_>) -> Result<Done, EntryError> {
         let (object, size) = (entry.header.object, entry.header.size);
         let opened = |opening| Ok(Done::Opened(OpenedObject { object, size, opening }));
         if let Some(opening) = self.objects.known(&entry.header, entry.name)? {
             return opened(opening);
         }
-        if self.is_there(&parent, leaf, entry) {
+        if self.keep_existing(&parent, leaf, entry) {
             self.objects.settle(object);
             return opened(Opening::Unchanged);
         }
         if self.objects.count() >= self.options.objects_max {
             let text =
                 format!("the limit of {} open large files per transfer is reached", self.options.objects_max);
-            return Err(Problem::new(Code::Busy, entry.name, &text));
+            return Err(EntryError::new(Code::Busy, entry.name, &text));
         }
         let volume = parent.volume;
         let spool = self.objects.spool.for_destination(&parent, self.volumes);
-        let spool = spool.map_err(|errno| Problem::system(errno, "open the spool directory", entry.name))?;
+        let spool =
+            spool.map_err(|errno| EntryError::system(errno, "open the spool directory", entry.name))?;
         let is_spooled = spool.is_some();
         // Without chmod, the file keeps the mode that it is created with.
         let final_mode =
@@ -294,47 +310,47 @@ impl Store<'_> {
         let announced = Announced {
             entry,
             leaf,
-            keeps: self.volumes.keeps(spool.as_ref().unwrap_or(&parent).volume),
+            is_persistent: self.volumes.is_persistent(spool.as_ref().unwrap_or(&parent).volume),
             directory: parent,
             spool,
             mode: final_mode | Mode::S_IRUSR | Mode::S_IWUSR,
             wants_baseline: self.options.baselines,
         };
         let created = self.objects.create(self.names, announced);
-        let opening = created.map_err(|errno| Problem::storage(errno, "create it", entry.name, volume))?;
+        let opening = created.map_err(|errno| EntryError::storage(errno, "create it", entry.name, volume))?;
         if let Opening::Write(open_partial) = &opening {
             let held: u64 = open_partial.held.iter().map(|(start, end)| end - start).sum();
             // A write that runs out of space ends the whole attempt, so files for another disk are checked at any size.
-            let checked_min = if volume.is_root() { ASKED_BYTES_MIN } else { 1 };
+            let checked_min = if volume.is_root() { CHECKED_BYTES_MIN } else { 1 };
             let needs = (size, held, checked_min);
             let lack = if is_spooled {
                 let missing = room::needed(size, entry.extra).unwrap_or(size).saturating_sub(held);
                 (!spool_has_room(&open_partial.file, missing)).then(|| SPOOL_FULL.to_owned())
             } else {
-                self.objects.room.lacking(&open_partial.file, needs, entry.extra)
+                self.objects.free_space.lacking(&open_partial.file, needs, entry.extra)
             };
             if let Some(lack) = lack {
                 if let Some(open) = self.objects.take(object) {
                     open.leave(self.names);
                 }
-                let problem = Problem::new(Code::NoSpace, entry.name, &lack);
+                let problem = EntryError::new(Code::NoSpace, entry.name, &lack);
                 // A resumed file stops the job, or new files would use up the space that is freed for it. A file on
                 // another disk does not compete with them.
-                return Err(Problem { stops_job: held > 0 && volume.is_root(), ..problem });
+                return Err(EntryError { stops_job: held > 0 && volume.is_root(), ..problem });
             }
         }
         opened(opening)
     }
 
     /// Keeps the existing file if it matches the entry, and updates its metadata. Returns whether it was kept.
-    fn is_there(&mut self, parent: &Directory, leaf: &[u8], entry: &Entry<'_>) -> bool {
-        let Some(same) = is_there(self.options, self.shared_inodes, parent, leaf, entry) else {
+    fn keep_existing(&mut self, parent: &Directory, leaf: &[u8], entry: &Entry<'_>) -> bool {
+        let Some(same) = find_unchanged(self.options, self.shared_inodes, parent, leaf, entry) else {
             return false;
         };
         if !self.shared_inodes.claim(&same.stat, entry, self.policy, self.attributes) {
             return false;
         }
-        if same.is_young() {
+        if same.is_recent() {
             // The process that renamed it may have been killed before the rename was durable.
             self.volumes.mark(parent);
         }

@@ -7,9 +7,9 @@ use super::backups::{Backups, Existing};
 use super::beneath::{Links, open_directory};
 use super::changes::Changes;
 use super::directories::Directory;
-use super::failure::{Failures, Problem};
+use super::failure::{EntryError, Failures};
 use super::filters::Filters;
-use super::leftovers::Leftovers;
+use super::leftovers::Orphans;
 use super::metadata::{mode, open_up};
 use super::name::{TemporaryNames, is_temporary};
 use super::sent::Sent;
@@ -24,24 +24,24 @@ use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
 
 /// Whether entries are deleted or only counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Sweeping {
+pub(super) enum DeleteMode {
     Delete,
     /// A check before a deletion that must not stop halfway. An entry that cannot be deleted is a failure. The check
     /// adds the permissions that the deletion needs.
-    Look,
+    Check,
     /// Changes nothing. An entry that cannot be inspected without changing permissions counts as deleted.
-    Rehearse,
+    DryRun,
 }
 
 /// The parts of a receiver that deletion needs.
-pub(super) struct Sweep<'a> {
+pub(super) struct Deleter<'a> {
     pub(super) sent: &'a Sent,
     pub(super) filters: &'a Filters,
     /// The job's temporary names. Files of earlier attempts with these names may be removed.
     pub(super) names: &'a TemporaryNames,
     /// Decides which temporary files of other jobs have expired.
-    pub(super) leftovers: &'a Leftovers,
-    pub(super) sweeping: Sweeping,
+    pub(super) orphans: &'a Orphans,
+    pub(super) delete_mode: DeleteMode,
     /// Remove only orphaned temporary files, and directories that contain nothing else.
     pub(super) only_empty: bool,
     /// A backstop for entries that appeared after the count, or that the count could not see.
@@ -51,7 +51,7 @@ pub(super) struct Sweep<'a> {
     pub(super) failures: &'a mut Failures,
 }
 
-impl Sweep<'_> {
+impl Deleter<'_> {
     /// Processes one directory that was sent. `path` is its path below the destination, empty for the destination
     /// itself.
     pub(super) fn directory(&mut self, directory: &Directory, path: &[u8]) {
@@ -59,7 +59,7 @@ impl Sweep<'_> {
             return;
         }
         let swept = fstat(directory).and_then(|stat| {
-            if self.sweeping == Sweeping::Delete && !path.is_empty() && stat.st_mode & 0o700 != 0o700 {
+            if self.delete_mode == DeleteMode::Delete && !path.is_empty() && stat.st_mode & 0o700 != 0o700 {
                 // The directory gets its final mode afterwards.
                 open_up(directory)?;
             }
@@ -70,7 +70,7 @@ impl Sweep<'_> {
         if let Err(errno) = swept
             && !self.only_empty
         {
-            self.fail(Problem::system(errno, "search it for entries to delete", shown(path)), path);
+            self.fail(EntryError::system(errno, "search it for entries to delete", shown(path)), path);
         }
     }
 
@@ -84,8 +84,9 @@ impl Sweep<'_> {
     ) -> Result<bool, Errno> {
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
         let mut listing = match Dir::openat(directory.as_fd(), c".", flags, Mode::empty()) {
-            // Opening `.` needs search permission, which only a real run grants itself. Reading is enough for a listing.
-            Err(Errno::EACCES) if self.sweeping == Sweeping::Rehearse => {
+            // Opening `.` needs search permission, which only a real run grants itself. Reading is enough for a
+            // listing.
+            Err(Errno::EACCES) if self.delete_mode == DeleteMode::DryRun => {
                 let link = format!("/proc/self/fd/{}", directory.as_fd().as_raw_fd());
                 Dir::open(link.as_str(), flags, Mode::empty())?
             }
@@ -109,8 +110,8 @@ impl Sweep<'_> {
                 }
                 path.extend_from_slice(name);
                 let is_temporary = is_temporary(name);
-                let is_orphan = self.names.may_be_left(name)
-                    || is_temporary && self.leftovers.is_abandoned(&directory, name);
+                let is_orphan =
+                    self.names.is_own(name) || is_temporary && self.orphans.is_abandoned(&directory, name);
                 is_empty &= if is_orphan {
                     self.unlink(&directory, name, path, UnlinkatFlags::NoRemoveDir).is_ok()
                 } else {
@@ -140,7 +141,7 @@ impl Sweep<'_> {
             // Another process has already removed it.
             Err(Errno::ENOENT) => return true,
             // A dry run does not add directory permissions. A real run does, and deletes the entries.
-            Err(Errno::EACCES) if self.sweeping == Sweeping::Rehearse => {
+            Err(Errno::EACCES) if self.delete_mode == DeleteMode::DryRun => {
                 let is_deleted = !self.filters.exclude(path, || false);
                 if is_deleted {
                     self.changes.note(Change::Deleted, path, 0);
@@ -148,7 +149,7 @@ impl Sweep<'_> {
                 return is_deleted;
             }
             Err(errno) => {
-                self.fail(Problem::system(errno, "delete it", path), path);
+                self.fail(EntryError::system(errno, "delete it", path), path);
                 return false;
             }
         };
@@ -158,7 +159,7 @@ impl Sweep<'_> {
         }
         let removed = match is_directory {
             true => self.remove_directory(&parent, name, &stat, device, path, depth),
-            false if has_case_alias(&parent, name, &stat) => Err(Problem::new(Code::Io, path, FOLDED)),
+            false if has_case_alias(&parent, name, &stat) => Err(EntryError::new(Code::Io, path, FOLDED)),
             false => self
                 .before_delete(Existing { directory: parent.as_fd(), leaf: name, path }, &stat)
                 .and_then(|()| self.unlink(&parent, name, path, UnlinkatFlags::NoRemoveDir))
@@ -179,13 +180,13 @@ impl Sweep<'_> {
     }
 
     /// Enforces the limit on a file, and makes the backup of a file or directory.
-    fn before_delete(&mut self, old: Existing<'_>, stat: &FileStat) -> Result<(), Problem> {
-        if self.sweeping != Sweeping::Delete || self.only_empty {
+    fn before_delete(&mut self, old: Existing<'_>, stat: &FileStat) -> Result<(), EntryError> {
+        if self.delete_mode != DeleteMode::Delete || self.only_empty {
             return Ok(());
         }
         let is_directory = stat.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFDIR.bits();
         if let Some(limit) = self.max_delete.filter(|limit| !is_directory && self.changes.deleted >= *limit) {
-            return Err(Problem::new(
+            return Err(EntryError::new(
                 Code::Forbidden,
                 old.path,
                 &format!("not deleted: --max-delete={limit} is reached"),
@@ -204,12 +205,12 @@ impl Sweep<'_> {
         device: u64,
         path: &mut Vec<u8>,
         depth: usize,
-    ) -> Result<bool, Problem> {
+    ) -> Result<bool, EntryError> {
         if stat.st_dev != device {
-            return Err(Problem::new(Code::Io, path, MOUNTED));
+            return Err(EntryError::new(Code::Io, path, MOUNTED));
         }
         if depth >= COMPONENTS_MAX {
-            return Err(Problem::new(
+            return Err(EntryError::new(
                 Code::Io,
                 path,
                 &format!(
@@ -218,19 +219,19 @@ impl Sweep<'_> {
             ));
         }
         if has_case_alias(&parent, name, stat) {
-            return Err(Problem::new(Code::Io, path, FOLDED));
+            return Err(EntryError::new(Code::Io, path, FOLDED));
         }
-        let failed = |errno, path: &[u8]| Problem::system(errno, "delete it", path);
+        let failed = |errno, path: &[u8]| EntryError::system(errno, "delete it", path);
         if self.backups.protects(path) {
             return Ok(false);
         }
         self.before_delete(Existing { directory: parent.as_fd(), leaf: name, path }, stat)?;
-        if self.sweeping == Sweeping::Delete {
+        if self.delete_mode == DeleteMode::Delete {
             // A bind mount can have the same device as its parent. rmdir(2) reports it with EBUSY before it checks for
             // entries.
             match unlinkat(&parent, name, UnlinkatFlags::RemoveDir) {
                 Ok(()) => return Ok(true),
-                Err(Errno::EBUSY) => return Err(Problem::new(Code::Io, path, MOUNTED)),
+                Err(Errno::EBUSY) => return Err(EntryError::new(Code::Io, path, MOUNTED)),
                 Err(_) => {}
             }
         }
@@ -238,7 +239,7 @@ impl Sweep<'_> {
             // It is not empty, or rmdir would have succeeded. A dry run assumes that an unreadable directory is
             // deleted.
             Err(Errno::EACCES) if self.only_empty => return Ok(false),
-            Err(Errno::EACCES) if self.sweeping == Sweeping::Rehearse => return Ok(true),
+            Err(Errno::EACCES) if self.delete_mode == DeleteMode::DryRun => return Ok(true),
             opened => opened.map_err(|errno| failed(errno, path))?,
         };
         let is_empty = self.inside(&directory, device, path, depth + 1);
@@ -250,7 +251,7 @@ impl Sweep<'_> {
 
     /// Opens a directory that is to be emptied, first giving its owner full permissions if necessary.
     fn open(&self, parent: impl AsFd, name: &[u8], stat: &FileStat) -> Result<OwnedFd, Errno> {
-        if self.sweeping != Sweeping::Rehearse && !self.only_empty && stat.st_mode & 0o700 != 0o700 {
+        if self.delete_mode != DeleteMode::DryRun && !self.only_empty && stat.st_mode & 0o700 != 0o700 {
             let wanted = mode(stat.st_mode & 0o7777 | 0o700);
             if let Err(errno) = fchmodat(&parent, name, wanted, FchmodatFlags::NoFollowSymlink) {
                 // Another user's directory may still be accessible.
@@ -266,21 +267,21 @@ impl Sweep<'_> {
         name: &[u8],
         path: &[u8],
         flags: UnlinkatFlags,
-    ) -> Result<(), Problem> {
-        let unlinked = match self.sweeping {
-            Sweeping::Delete => unlink(parent, name, flags),
-            Sweeping::Look => {
+    ) -> Result<(), EntryError> {
+        let unlinked = match self.delete_mode {
+            DeleteMode::Delete => unlink(parent, name, flags),
+            DeleteMode::Check => {
                 faccessat(parent, c".", AccessFlags::W_OK | AccessFlags::X_OK, AtFlags::AT_EACCESS)
             }
-            Sweeping::Rehearse => Ok(()),
+            DeleteMode::DryRun => Ok(()),
         };
-        unlinked.map_err(|errno| Problem::system(errno, "delete it", path))
+        unlinked.map_err(|errno| EntryError::system(errno, "delete it", path))
     }
 
-    fn fail(&mut self, problem: Problem, path: &[u8]) {
+    fn fail(&mut self, problem: EntryError, path: &[u8]) {
         // The name may belong to another peer's file.
         let problem = match self.changes.hides_names {
-            true => Problem::new(problem.code, b"destination", UNNAMED),
+            true => EntryError::new(problem.code, b"destination", UNNAMED),
             false => problem,
         };
         self.failures.push(problem.of(path, None));
@@ -322,6 +323,7 @@ fn shown(path: &[u8]) -> &[u8] {
 const FOLDED: &str =
     "not deleted: this file system is case-insensitive, and the name may have been sent in another spelling";
 const MOUNTED: &str = "another file system is mounted here: it is not deleted";
-const UNNAMED: &str = "an entry that the source does not have cannot be deleted; its name is hidden because the export is write-only";
+const UNNAMED: &str = "an entry that the source does not have cannot be deleted; its name is hidden because the \
+    export is write-only";
 /// The number of names that are read before any of them is removed.
 const BATCH: usize = 1024;

@@ -74,8 +74,8 @@ impl Receiver {
         self.options.dry_run || self.tally.is_enabled
     }
 
-    /// Makes a real run count created, replaced and updated entries, as a dry run always does. It starts from the counts
-    /// that the previous attempt saved in `file`, and saves the new counts there when it is dropped.
+    /// Makes a real run count created, replaced and updated entries, as a dry run always does. It starts from the
+    /// counts that the previous attempt saved in `file`, and saves the new counts there when it is dropped.
     pub fn count_changes(&mut self, file: Option<PathBuf>) {
         if self.options.dry_run {
             return;
@@ -122,7 +122,7 @@ impl Receiver {
                 Opening::Unchanged => forecast.if_kept,
                 Opening::Committed => None,
             },
-            Done::Wanted(_) | Done::Doubted | Done::Again | Done::Told(_) => None,
+            Done::Wanted(_) | Done::NeedsDigest | Done::Duplicate | Done::SenderFailure(_) => None,
         };
         let Some(change) = change else { return };
         let is_file = matches!(
@@ -183,10 +183,10 @@ impl Receiver {
             return;
         }
         self.totals.changes.add(&std::mem::take(&mut self.tally.directory_metadata));
-        if self.follows_folder()
+        if self.applies_root_metadata()
             && !self.options.write_only
             && self.may_change_root()
-            && let Some((header, extra)) = self.folder.clone()
+            && let Some((header, extra)) = self.root_entry.clone()
             && self.directory_differs(b"", &header, &extra)
         {
             self.totals.changes.note(Change::Metadata, b".", 0);
@@ -203,7 +203,7 @@ impl Receiver {
     }
 
     fn may_change_root(&self) -> bool {
-        let root = self.place.opened().and_then(|root| fstat(&**root).ok());
+        let root = self.destination.opened().and_then(|root| fstat(&**root).ok());
         root.is_some_and(|root| root.st_uid == geteuid().as_raw()) || Capability::Fowner.is_held()
     }
 }

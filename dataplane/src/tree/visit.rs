@@ -3,7 +3,7 @@ use super::consistency::{Timestamps, compare};
 use super::digest::Proof;
 use super::extents::allocated;
 use super::extra::ExtraList;
-use super::failure::Problem;
+use super::failure::EntryError;
 use super::found::{self, Fingerprint, FoundObject, Read, SIZELESS};
 use super::links::Linked;
 use super::metadata::{header, kind_of};
@@ -28,12 +28,12 @@ pub(super) enum Visited {
     Object(FoundObject),
     /// The directory, its status, and the records for its closing entry.
     Directory(OwnedFd, FileStat, ExtraList),
-    NoRoom,
+    PackFull,
 }
 
 impl Scanner {
     /// Appends the current item to the pack.
-    pub(super) fn visit(&mut self, item: &Item, pack: &mut PackWriter<'_>) -> Result<Visited, Problem> {
+    pub(super) fn visit(&mut self, item: &Item, pack: &mut PackWriter<'_>) -> Result<Visited, EntryError> {
         let kind = match item {
             Item::Name(kind) => *kind,
             Item::Contents(directory) => {
@@ -45,7 +45,7 @@ impl Scanner {
             }
             Item::Renewed(header) => {
                 let appended = pack.append(*header, &self.walk.path, &self.walk.path);
-                return Ok(appended.map_or(Visited::NoRoom, |()| Visited::Packed(0)));
+                return Ok(appended.map_or(Visited::PackFull, |()| Visited::Packed(0)));
             }
         };
         if check_name(&self.walk.path).is_err() {
@@ -53,11 +53,11 @@ impl Scanner {
                 "the path exceeds a limit: {COMPONENTS_MAX} directory levels, {NAME_BYTES_MAX} bytes, or \
                  {COMPONENT_BYTES_MAX} bytes per name"
             );
-            return Err(Problem::new(Code::Io, &self.walk.path, &text));
+            return Err(EntryError::new(Code::Io, &self.walk.path, &text));
         }
         let kind = match kind {
             Some(kind) => Some(kind),
-            None => self.walk.look()?,
+            None => self.walk.file_type()?,
         };
         if matches!(kind, Some(Type::Symlink | Type::BlockDevice)) && self.is_device_to_read() {
             return self.visit_device(pack);
@@ -71,8 +71,8 @@ impl Scanner {
         }
     }
 
-    fn visit_opened(&mut self, pack: &mut PackWriter<'_>) -> Result<Visited, Problem> {
-        let file = match found::open(self.walk.parent(), self.walk.leaf(), &mut self.quiet) {
+    fn visit_opened(&mut self, pack: &mut PackWriter<'_>) -> Result<Visited, EntryError> {
+        let file = match found::open(self.walk.parent(), self.walk.leaf(), &mut self.no_atime) {
             Ok(file) => file,
             Err(Errno::ELOOP) => return self.visit_link(pack),
             Err(Errno::ENXIO) => return Err(self.special()),
@@ -92,7 +92,7 @@ impl Scanner {
         file: OwnedFd,
         mut stat: FileStat,
         pack: &mut PackWriter<'_>,
-    ) -> Result<Visited, Problem> {
+    ) -> Result<Visited, EntryError> {
         // An offered file has already been recorded under this name.
         let has_names =
             stat.st_nlink > 1 && self.tree.has(TreeOptions::HARD_LINKS) && !self.walk.was_offered();
@@ -100,7 +100,7 @@ impl Scanner {
             return Ok(visited);
         }
         let visited = self.visit_first_name(file, &mut stat, pack)?;
-        if matches!(visited, Visited::NoRoom) {
+        if matches!(visited, Visited::PackFull) {
             return Ok(visited);
         }
         if has_names {
@@ -121,7 +121,7 @@ impl Scanner {
         }
         let header = EntryHeader { mtime_s, ..header(EntryKind::HardLink, stat) };
         if pack.append(header, &self.walk.path, &first).is_err() {
-            return Some(Visited::NoRoom);
+            return Some(Visited::PackFull);
         }
         self.seen.pass(stat);
         Some(Visited::Packed(0))
@@ -132,13 +132,13 @@ impl Scanner {
         file: OwnedFd,
         stat: &mut FileStat,
         pack: &mut PackWriter<'_>,
-    ) -> Result<Visited, Problem> {
+    ) -> Result<Visited, EntryError> {
         let mut extra = self.extra(&file, stat);
         if self.tree.has(TreeOptions::DRY_RUN) {
             return self.announce(file, stat, extra, pack);
         }
         let is_new = !self.walk.was_offered() && self.walk.depth() > 0;
-        if (is_new || self.offering.is_asking()) && self.offering.takes(stat.st_size) {
+        if (is_new || self.offering.is_reoffering()) && self.offering.takes(stat.st_size) {
             let size = stat.st_size.unsigned_abs();
             if size <= self.limits.inline_bytes_max
                 && let Some(visited) = self.offer((&file, &*stat), size, &mut extra, pack)
@@ -151,14 +151,14 @@ impl Scanner {
         let named = (self.walk.path.as_slice(), extra.as_bytes(), self.walk.sole_flag());
         let settle = || self.settle();
         let limit = self.limits.inline_bytes_max;
-        let former = self.offering.former.as_ref();
-        match found::read_whole(pack, &file, stat, (named, former), (limit, &settle))
+        let old_version = self.offering.old_version.as_ref();
+        match found::read_whole(pack, &file, stat, (named, old_version), (limit, &settle))
             .map_err(|errno| self.walk.problem(errno))?
         {
             Read::Packed(bytes) => Ok(Visited::Packed(bytes)),
-            Read::NoRoom => Ok(Visited::NoRoom),
+            Read::PackFull => Ok(Visited::PackFull),
             Read::Changed => Err(self.changed()),
-            Read::Unsized => Err(Problem::new(Code::Io, &self.walk.path, SIZELESS)),
+            Read::Unsized => Err(EntryError::new(Code::Io, &self.walk.path, SIZELESS)),
             Read::Large => {
                 extra.truncate(base_length);
                 self.announce(file, stat, extra, pack)
@@ -175,9 +175,9 @@ impl Scanner {
         extra: &mut ExtraList,
         pack: &mut PackWriter<'_>,
     ) -> Option<Visited> {
-        if self.tree.has(TreeOptions::CHECKSUM) || self.offering.is_doubted() {
-            if !self.has_room(extra, pack) {
-                return Some(Visited::NoRoom);
+        if self.tree.has(TreeOptions::CHECKSUM) || self.offering.needs_digest() {
+            if !self.fits(extra, pack) {
+                return Some(Visited::PackFull);
             }
             let digest = self.digest(file, stat).ok()?;
             // If the digest does not fit next to the other records, the receiver requests the file.
@@ -187,7 +187,7 @@ impl Scanner {
         let object = self.offering.question();
         let header = EntryHeader { size, object, ..header(EntryKind::Offered, stat) };
         if pack.append_with(header, (&self.walk.path, extra.as_bytes()), &[]).is_err() {
-            return Some(Visited::NoRoom);
+            return Some(Visited::PackFull);
         }
         let is_linked = stat.st_nlink > 1 && self.tree.has(TreeOptions::HARD_LINKS);
         self.offering.note(&self.walk.path, size, is_linked.then(|| Linked::of(stat)));
@@ -195,9 +195,9 @@ impl Scanner {
     }
 
     /// Whether the current item fits with the largest possible content records. Checking first avoids a wasted read.
-    fn has_room(&self, extra: &ExtraList, pack: &mut PackWriter<'_>) -> bool {
-        let room = [extra.as_bytes(), &[0; RECORDS_ROOM]].concat();
-        pack.content_room(&self.walk.path, &room).is_some()
+    fn fits(&self, extra: &ExtraList, pack: &mut PackWriter<'_>) -> bool {
+        let records = [extra.as_bytes(), &[0; CONTENT_RECORDS_BYTES_MAX]].concat();
+        pack.content_room(&self.walk.path, &records).is_some()
     }
 
     /// Announces a file whose content is sent separately, or not at all in a dry run.
@@ -207,9 +207,9 @@ impl Scanner {
         stat: &FileStat,
         mut extra: ExtraList,
         pack: &mut PackWriter<'_>,
-    ) -> Result<Visited, Problem> {
-        if !self.has_room(&extra, pack) {
-            return Ok(Visited::NoRoom);
+    ) -> Result<Visited, EntryError> {
+        if !self.fits(&extra, pack) {
+            return Ok(Visited::PackFull);
         }
         if self.tree.has(TreeOptions::CHECKSUM) {
             let digest = self.digest(&file, stat)?;
@@ -229,7 +229,7 @@ impl Scanner {
         let flags = self.walk.sole_flag();
         let header = EntryHeader { flags, size, object, ..header(EntryKind::Object, stat) };
         if pack.append_with(header, (&self.walk.path, extra.as_bytes()), &[]).is_err() {
-            return Ok(Visited::NoRoom);
+            return Ok(Visited::PackFull);
         }
         self.objects = object;
         if self.tree.has(TreeOptions::DRY_RUN) {
@@ -240,7 +240,7 @@ impl Scanner {
     }
 
     /// The digest of a file's content, for a receiver that compares content before it requests the file.
-    fn digest(&self, file: &OwnedFd, stat: &FileStat) -> Result<[u8; 32], Problem> {
+    fn digest(&self, file: &OwnedFd, stat: &FileStat) -> Result<[u8; 32], EntryError> {
         let size = u64::try_from(stat.st_size).unwrap_or(0);
         self.settle();
         let read = || Proof::Blake3.of_file(file, size);
@@ -253,40 +253,44 @@ impl Scanner {
         digest.filter(|_| is_consistent).ok_or_else(|| self.changed())
     }
 
-    fn changed(&self) -> Problem {
+    fn changed(&self) -> EntryError {
         let text = "changed while it was read; send it again when nothing writes to it";
-        Problem::new(Code::Changed, &self.walk.path, text)
+        EntryError::new(Code::Changed, &self.walk.path, text)
     }
 
-    fn visit_link(&mut self, pack: &mut PackWriter<'_>) -> Result<Visited, Problem> {
+    fn visit_link(&mut self, pack: &mut PackWriter<'_>) -> Result<Visited, EntryError> {
         let stat = self.walk.stat()?;
         let target =
             readlinkat(self.walk.parent(), self.walk.leaf()).map_err(|errno| self.walk.problem(errno))?;
         if target.len() > TEXT_BYTES_MAX {
             let text = format!("the symbolic link's target exceeds the limit of {TEXT_BYTES_MAX} bytes");
-            return Err(Problem::new(Code::Io, &self.walk.path, &text));
+            return Err(EntryError::new(Code::Io, &self.walk.path, &text));
         }
         let header = EntryHeader { flags: self.walk.sole_flag(), ..header(EntryKind::Symlink, &stat) };
         let mut extra = ExtraList::default();
         self.owners.push(&stat, self.tree, &mut extra);
         match pack.append_with(header, (&self.walk.path, extra.as_bytes()), target.as_bytes()) {
             Ok(()) => Ok(Visited::Packed(0)),
-            Err(_) => Ok(Visited::NoRoom),
+            Err(_) => Ok(Visited::PackFull),
         }
     }
 
-    fn visit_directory(&mut self, directory: OwnedFd, pack: &mut PackWriter<'_>) -> Result<Visited, Problem> {
+    fn visit_directory(
+        &mut self,
+        directory: OwnedFd,
+        pack: &mut PackWriter<'_>,
+    ) -> Result<Visited, EntryError> {
         if self.walk.depth() >= self.limits.depth_max {
             let text =
                 format!("directories are nested deeper than the limit of {} levels", self.limits.depth_max);
-            return Err(Problem::new(Code::Io, &self.walk.path, &text));
+            return Err(EntryError::new(Code::Io, &self.walk.path, &text));
         }
         let stat = fstat(&directory).map_err(|errno| self.walk.problem(errno))?;
         if self.walk.path.is_empty() {
-            return Ok(self.visit_folder(directory, stat, pack));
+            return Ok(self.visit_root(directory, stat, pack));
         }
         if pack.append(header(EntryKind::Directory, &stat), &self.walk.path, &[]).is_err() {
-            return Ok(Visited::NoRoom);
+            return Ok(Visited::PackFull);
         }
         let extra = self.extra(&directory, &stat);
         Ok(Visited::Directory(directory, stat, extra))
@@ -294,14 +298,14 @@ impl Scanner {
 
     /// Packs the entry and records of the first directory whose contents are sent. It has no closing entry, because an
     /// existing destination may keep its own metadata.
-    fn visit_folder(&mut self, directory: OwnedFd, stat: FileStat, pack: &mut PackWriter<'_>) -> Visited {
-        if self.folder.is_none() {
+    fn visit_root(&mut self, directory: OwnedFd, stat: FileStat, pack: &mut PackWriter<'_>) -> Visited {
+        if self.root_header.is_none() {
             let extra = self.extra(&directory, &stat);
             let header = header(EntryKind::Directory, &stat);
             if pack.append_with(header, (b"", extra.as_bytes()), &[]).is_err() {
-                return Visited::NoRoom;
+                return Visited::PackFull;
             }
-            self.folder = Some(header);
+            self.root_header = Some(header);
         }
         Visited::Directory(directory, stat, ExtraList::default())
     }
@@ -316,26 +320,26 @@ impl Scanner {
     }
 
     /// Sends the content of a block device as a regular file.
-    fn visit_device(&mut self, pack: &mut PackWriter<'_>) -> Result<Visited, Problem> {
+    fn visit_device(&mut self, pack: &mut PackWriter<'_>) -> Result<Visited, EntryError> {
         if self.tree.has(TreeOptions::SKIP_UNCHANGED) && !self.tree.has(TreeOptions::CHECKSUM) {
-            let text = "the modification time of a device does not show whether its content has changed: use --checksum instead of \
-                --skip-unchanged";
-            return Err(Problem::new(Code::Io, &self.walk.path, text));
+            let text = "the modification time of a device does not show whether its content has changed: use \
+                --checksum instead of --skip-unchanged";
+            return Err(EntryError::new(Code::Io, &self.walk.path, text));
         }
         let file = found::open_device(self.walk.parent(), self.walk.leaf())
             .map_err(|errno| self.walk.problem(errno))?;
-        let stat = found::look_at(&file).map_err(|errno| self.walk.problem(errno))?;
+        let stat = found::stat_file(&file).map_err(|errno| self.walk.problem(errno))?;
         if kind_of(&stat) != Some(Type::BlockDevice) {
             return Err(self.changed());
         }
         if stat.st_size == 0 {
-            return Err(Problem::new(Code::Io, &self.walk.path, "the device is empty, or has no medium"));
+            return Err(EntryError::new(Code::Io, &self.walk.path, "the device is empty, or has no medium"));
         }
         self.announce(file, &stat, ExtraList::default(), pack)
     }
 
     /// Packs a pipe, socket or device node without opening it.
-    fn visit_special(&mut self, pack: &mut PackWriter<'_>) -> Result<Visited, Problem> {
+    fn visit_special(&mut self, pack: &mut PackWriter<'_>) -> Result<Visited, EntryError> {
         let stat = self.walk.stat()?;
         let kind = match kind_of(&stat) {
             Some(Type::Fifo) => NodeKind::Fifo,
@@ -360,7 +364,7 @@ impl Scanner {
         let header = EntryHeader { flags: self.walk.sole_flag(), ..header(EntryKind::Special, &stat) };
         match pack.append_with(header, (&self.walk.path, extra.as_bytes()), &[]) {
             Ok(()) => Ok(Visited::Packed(0)),
-            Err(_) => Ok(Visited::NoRoom),
+            Err(_) => Ok(Visited::PackFull),
         }
     }
 
@@ -370,13 +374,14 @@ impl Scanner {
         self.owners.push(stat, self.tree, &mut extra);
         let read = self.attributes.read(file, &self.walk.path, &mut extra);
         // The file itself is still sent.
-        self.complaint = read.err().filter(|_| !self.walk.was_offered());
+        self.pending_error = read.err().filter(|_| !self.walk.was_offered());
         extra
     }
 
-    fn special(&self) -> Problem {
-        let text = "not a regular file, directory or symbolic link; it is left out unless --specials or --devices is given";
-        Problem { left_out: true, ..Problem::new(Code::Io, &self.walk.path, text) }
+    fn special(&self) -> EntryError {
+        let text = "not a regular file, directory or symbolic link; it is left out unless --specials or --devices \
+            is given";
+        EntryError { left_out: true, ..EntryError::new(Code::Io, &self.walk.path, text) }
     }
 }
 
@@ -388,4 +393,4 @@ fn push_allocated(file: &OwnedFd, stat: &FileStat, extra: &mut ExtraList) {
 }
 
 /// Space for a digest record, the content ID records and an allocated-size record.
-const RECORDS_ROOM: usize = 1 + 32 + (LIKE_MAX + PARTS_MAX) * (1 + CONTENT_ID_BYTES) + 1 + 8;
+const CONTENT_RECORDS_BYTES_MAX: usize = 1 + 32 + (LIKE_MAX + PARTS_MAX) * (1 + CONTENT_ID_BYTES) + 1 + 8;

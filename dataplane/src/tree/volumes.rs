@@ -132,7 +132,7 @@ impl Volumes {
     }
 
     /// Whether the file system survives a power loss. tmpfs does not, and needs no flushing.
-    pub(super) fn keeps(&self, index: VolumeIndex) -> bool {
+    pub(super) fn is_persistent(&self, index: VolumeIndex) -> bool {
         self.get(index).is_none_or(|volume| volume.durability != Durability::Volatile)
     }
 

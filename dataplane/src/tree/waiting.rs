@@ -1,8 +1,8 @@
 //! Complete files, links and special files whose names are taken by non-empty directories. They keep temporary names
 //! until the job ends, so that nothing in those directories is deleted before everything else has arrived.
-use super::directories::{Directories, Directory, Making};
-use super::failure::Problem;
-use super::name::{NameSpace, TemporaryNames, split};
+use super::directories::{Directories, Directory, MkdirPolicy};
+use super::failure::EntryError;
+use super::name::{NameBuffer, TemporaryNames, split};
 use super::staged::remove;
 use dwcp_abi::wire::Code;
 use nix::fcntl::renameat;
@@ -27,12 +27,12 @@ impl Waiting {
         directory: &Directory,
         temporary: &[u8],
         path: &[u8],
-    ) -> Result<(), Problem> {
+    ) -> Result<(), EntryError> {
         let cost = path.len() + FILE_BYTES;
         if self.bytes + cost > BYTES_MAX {
-            return Err(Problem::new(Code::Busy, path, TOO_MANY));
+            return Err(EntryError::new(Code::Busy, path, TOO_MANY));
         }
-        let mut space = NameSpace::new();
+        let mut space = NameBuffer::new();
         let mut kept = temporary;
         // An object keeps its name, so that the next attempt finds it. Other files get a name that the next attempt
         // will not use.
@@ -40,7 +40,7 @@ impl Waiting {
             self.renamed += 1;
             kept = names.waiting(self.renamed, &mut space);
             renameat(directory, temporary, directory, kept)
-                .map_err(|errno| Problem::storage(errno, "defer its rename", path, directory.volume))?;
+                .map_err(|errno| EntryError::storage(errno, "defer its rename", path, directory.volume))?;
         }
         self.bytes += cost;
         if let Some(previous) = self.files.insert(path.to_vec(), kept.to_vec())
@@ -76,7 +76,7 @@ impl Waiting {
         for (path, temporary) in self.take() {
             if should_remove(&temporary)
                 && let Some(root) = root
-                && let Ok(directory) = directories.open(root, split(&path).0, Making::Refuse)
+                && let Ok(directory) = directories.open(root, split(&path).0, MkdirPolicy::Refuse)
             {
                 remove(&directory, &temporary);
             }

@@ -1,7 +1,7 @@
 //! Walks a job's sources in directory order and yields each name with its location, for the scanner to pack. Excluded
 //! names are skipped.
 use super::earlier::Sources;
-use super::failure::Problem;
+use super::failure::EntryError;
 use super::filters::Filters;
 use super::links::{Linked, is_same};
 use super::metadata::kind_of;
@@ -61,7 +61,7 @@ pub(super) enum Item {
     /// A directory whose contents go directly into the destination.
     Contents(OwnedFd),
     /// An entry that cannot be read.
-    Broken(Problem),
+    Broken(EntryError),
     /// The header with which the current file was sent, if links to it carry another mtime.
     Renewed(EntryHeader),
 }
@@ -90,13 +90,13 @@ impl Walk {
     }
 
     /// Makes an offered file the current item. The walk is suspended until [`Walk::next`].
-    pub(super) fn turn_to(&mut self, offer: Offer) -> Item {
+    pub(super) fn revisit(&mut self, offer: Offer) -> Item {
         let parent = offer.parent();
         let before = std::mem::replace(&mut self.path, offer.path);
         let walked = self.again.take().map_or(before, |again| again.walked);
         let item = match &parent {
             Ok(_) => Item::Name(Some(Type::File)),
-            Err(errno) => Item::Broken(Problem::system(*errno, "read it", &self.path)),
+            Err(errno) => Item::Broken(EntryError::system(*errno, "read it", &self.path)),
         };
         self.again = Some(Again { parent: parent.ok(), linked: offer.linked, walked });
         item
@@ -136,8 +136,9 @@ impl Walk {
         }
         // The visit reports a name that cannot be inspected.
         let Ok(stat) = self.stat() else { return Some(item) };
-        let left_out =
-            |text| Some(Item::Broken(Problem { left_out: true, ..Problem::new(Code::Io, &self.path, text) }));
+        let left_out = |text| {
+            Some(Item::Broken(EntryError { left_out: true, ..EntryError::new(Code::Io, &self.path, text) }))
+        };
         let directory = rivals.iter().find(|rival| is_directory(&rival.stat));
         if !is_directory(&stat) && directory.is_some() {
             return left_out(TYPE_CONFLICT);
@@ -150,7 +151,7 @@ impl Walk {
             return None;
         }
         if !is_directory(&stat) {
-            return left_out(BROUGHT_BEFORE);
+            return left_out(DUPLICATE_NAME);
         }
         self.is_merged = true;
         Some(item)
@@ -160,7 +161,7 @@ impl Walk {
         match item {
             Item::Name(kind) => self.filters.exclude(&self.path, || {
                 // An entry that cannot be inspected counts as a non-directory here. Its visit reports the error.
-                kind.or_else(|| self.look().ok().flatten()) == Some(Type::Directory)
+                kind.or_else(|| self.file_type().ok().flatten()) == Some(Type::Directory)
             }),
             Item::Contents(_) | Item::Broken(_) | Item::Renewed(_) => false,
         }
@@ -187,7 +188,7 @@ impl Walk {
                 }
                 Some(Err(errno)) => {
                     self.stack.pop();
-                    return Some(Item::Broken(Problem::system(errno, "read the directory", &self.path)));
+                    return Some(Item::Broken(EntryError::system(errno, "read the directory", &self.path)));
                 }
             }
         }
@@ -214,7 +215,7 @@ impl Walk {
     }
 
     /// Descends into the current directory.
-    pub(super) fn enter(&mut self, directory: OwnedFd) -> Result<(), Problem> {
+    pub(super) fn enter(&mut self, directory: OwnedFd) -> Result<(), EntryError> {
         let directory = Dir::from_fd(directory).map_err(|errno| self.problem(errno))?;
         self.stack.push(Frame { directory, path_length: self.path.len() });
         Ok(())
@@ -266,27 +267,27 @@ impl Walk {
         if self.one_name && self.stack.is_empty() && self.again.is_none() { FLAG_SOLE } else { 0 }
     }
 
-    pub(super) fn stat(&self) -> Result<FileStat, Problem> {
+    pub(super) fn stat(&self) -> Result<FileStat, EntryError> {
         fstatat(self.parent(), self.leaf(), AtFlags::AT_SYMLINK_NOFOLLOW).map_err(|errno| self.problem(errno))
     }
 
     /// The type of the current name, for directory entries that have none.
-    pub(super) fn look(&self) -> Result<Option<Type>, Problem> {
+    pub(super) fn file_type(&self) -> Result<Option<Type>, EntryError> {
         self.stat().map(|stat| kind_of(&stat))
     }
 
-    pub(super) fn problem(&self, errno: Errno) -> Problem {
+    pub(super) fn problem(&self, errno: Errno) -> EntryError {
         let is_source = self.stack.is_empty() && self.again.is_none();
         if errno == Errno::ENOENT && !is_source {
             // The source no longer has the entry, so the receiver lacks nothing. The name is not deleted there in this
             // job.
-            let problem = Problem::new(Code::Changed, &self.path, "vanished while its directory was read");
-            return Problem { left_out: true, ..problem };
+            let problem = EntryError::new(Code::Changed, &self.path, "vanished while its directory was read");
+            return EntryError { left_out: true, ..problem };
         }
         // For a source, report the full path as it was specified.
         match self.sources.current().filter(|_| is_source) {
             Some(source) => source.refused(errno, "read it"),
-            None => Problem::system(errno, "read it", &self.path),
+            None => EntryError::system(errno, "read it", &self.path),
         }
     }
 }
@@ -299,7 +300,7 @@ fn next_name(directory: &mut Dir) -> Option<Result<nix::dir::Entry, Errno>> {
     next
 }
 
-const BROUGHT_BEFORE: &str =
+const DUPLICATE_NAME: &str =
     "left out, because an earlier source has the same name; send it to another directory";
 const TYPE_CONFLICT: &str =
     "left out, because another source has a directory of the same name; send it to another directory";

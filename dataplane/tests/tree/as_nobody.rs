@@ -2,7 +2,8 @@
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
-/// If this process is root, runs the named test in a child process as `nobody`, asserts that it passes and returns true.
+/// If this process is root, runs the named test in a child process as `nobody`, asserts that it passes and returns
+/// true.
 #[track_caller]
 pub(crate) fn ran_as_nobody(test: &str) -> bool {
     const NOBODY: u32 = 65534;

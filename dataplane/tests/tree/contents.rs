@@ -1,5 +1,5 @@
 //! `--checksum` keeps files with equal content regardless of their mtimes. Kept files still get the new mode.
-use crate::support::{access_list, state, treated};
+use crate::support::{access_list, send_with, state};
 use dwcp_abi::wire::TreeOptions;
 use dwcp_sys::attributes;
 use std::fs::{self, File, Permissions};
@@ -37,7 +37,7 @@ fn file_with_equal_content_is_kept_and_gets_mtime_and_mode() {
     fill(&to, 2_000);
     fs::set_permissions(from.join("5000"), Permissions::from_mode(0o640)).unwrap();
     let before = inodes(&to);
-    let report = treated(CHECKSUM, b"", from.join(""), &to);
+    let report = send_with(CHECKSUM, b"", from.join(""), &to);
     assert!(report.failures.is_empty());
     assert_eq!(inodes(&to), before);
     assert_eq!(state(&from), state(&to));
@@ -49,9 +49,9 @@ fn file_with_equal_content_is_kept_and_gets_mtime_and_mode() {
         fs::write(to.join(name), bytes).unwrap();
         date(&to.join(name), 1_000);
     }
-    let changes = treated(both.with(TreeOptions::DRY_RUN, true), b"", from.join(""), &to).totals.changes;
+    let changes = send_with(both.with(TreeOptions::DRY_RUN, true), b"", from.join(""), &to).totals.changes;
     assert_eq!((changes.replaced, changes.bytes), (3, 1 + 5_000 + (1 << 20)));
-    treated(both, b"", from.join(""), &to);
+    send_with(both, b"", from.join(""), &to);
     assert_eq!(state(&from), state(&to));
     let replaced = before.iter().zip(inodes(&to)).filter(|(before, after)| **before != *after).count();
     assert_eq!(replaced, 3);
@@ -62,12 +62,12 @@ fn unchanged_file_gets_the_new_mode() {
     let space = tempfile::tempdir().unwrap();
     let (from, to) = (space.path().join("from"), space.path().join("to"));
     fill(&from, 1_000);
-    treated(TreeOptions::SKIP_UNCHANGED, b"", from.join(""), &to);
+    send_with(TreeOptions::SKIP_UNCHANGED, b"", from.join(""), &to);
     let before = inodes(&to);
     for size in SIZES {
         fs::set_permissions(from.join(size.to_string()), Permissions::from_mode(0o600)).unwrap();
     }
-    let report = treated(TreeOptions::SKIP_UNCHANGED, b"", from.join(""), &to);
+    let report = send_with(TreeOptions::SKIP_UNCHANGED, b"", from.join(""), &to);
     assert!(report.failures.is_empty(), "{:?}", report.failures);
     assert_eq!((inodes(&to), state(&to)), (before, state(&from)));
 }
@@ -81,7 +81,7 @@ fn kept_file_gains_permissions_unless_there_are_acls() {
     fill(&to, 1_000);
     fs::set_permissions(to.join("1"), Permissions::from_mode(0o600)).unwrap();
     fs::set_permissions(from.join("1"), Permissions::from_mode(0o644)).unwrap();
-    treated(TreeOptions::SKIP_UNCHANGED, b"", from.join(""), &to);
+    send_with(TreeOptions::SKIP_UNCHANGED, b"", from.join(""), &to);
     assert_eq!(fs::metadata(to.join("1")).unwrap().mode() & 0o7777, 0o644);
     if attributes::set(File::open(&to).unwrap(), c"system.posix_acl_default", &access_list()).is_err() {
         println!("skipped: this file system has no access lists");
@@ -90,7 +90,7 @@ fn kept_file_gains_permissions_unless_there_are_acls() {
     for (before, wanted, after) in [(0o600, 0o644, 0o600), (0o644, 0o755, 0o755), (0o640, 0o775, 0o750)] {
         fs::set_permissions(to.join("5000"), Permissions::from_mode(before)).unwrap();
         fs::set_permissions(from.join("5000"), Permissions::from_mode(wanted)).unwrap();
-        treated(TreeOptions::SKIP_UNCHANGED, b"", from.join(""), &to);
+        send_with(TreeOptions::SKIP_UNCHANGED, b"", from.join(""), &to);
         assert_eq!(fs::metadata(to.join("5000")).unwrap().mode() & 0o7777, after, "{wanted:o}");
     }
 }

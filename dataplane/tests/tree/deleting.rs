@@ -1,7 +1,7 @@
 //! Which entries `--delete` removes, and which it keeps.
 use crate::filtering::list;
 use crate::support::{
-    TAG, deliver, header, inline, is_root, names, pack, receiver_with, source, state, treated,
+    TAG, deliver, header, inline, is_root, names, pack, receiver_with, send_with, source, state,
 };
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
@@ -42,7 +42,7 @@ fn extraneous_entries_are_deleted_in_sent_directories() {
     fill(&to, &["a", "old", "sub/old", "sub/deep/old", "gone/x/y", "gone/z"]);
     symlink("/", to.join("link")).unwrap();
     symlink("a", to.join("sub/deep/link")).unwrap();
-    let report = treated(DELETE, b"", from.join(""), &to);
+    let report = send_with(DELETE, b"", from.join(""), &to);
     assert!(report.failures.is_empty() && report.totals.failures.is_empty(), "{:?}", report.totals);
     assert_eq!(state(&from), state(&to));
     let gone =
@@ -52,7 +52,7 @@ fn extraneous_entries_are_deleted_in_sent_directories() {
         (9, gone.map(String::from).to_vec())
     );
     // A second run changes nothing.
-    assert_eq!(treated(DELETE, b"", from.join(""), &to).totals.changes, Changes::default());
+    assert_eq!(send_with(DELETE, b"", from.join(""), &to).totals.changes, Changes::default());
 }
 
 /// The contents of the mount were not sent, so they say nothing about the destination.
@@ -80,10 +80,10 @@ fn nothing_is_deleted_outside_sent_directories() {
     let (from, to) = (space.path().join("from"), space.path().join("to"));
     fill(&from, &["a", "sub/b"]);
     fill(&to, &["beside", "from/old", "other/x"]);
-    assert_eq!(treated(DELETE, b"", &from, &to).totals.changes.deleted, 1);
+    assert_eq!(send_with(DELETE, b"", &from, &to).totals.changes.deleted, 1);
     assert_eq!(names(&to), ["beside", "from", "from/a", "from/sub", "from/sub/b", "other", "other/x"]);
-    assert_eq!(treated(DELETE, b"", from.join("a"), to.join("new")).totals.changes.deleted, 0);
-    assert_eq!(treated(DELETE, b"", from.join("a"), to.join("other")).totals.changes.deleted, 0);
+    assert_eq!(send_with(DELETE, b"", from.join("a"), to.join("new")).totals.changes.deleted, 0);
+    assert_eq!(send_with(DELETE, b"", from.join("a"), to.join("other")).totals.changes.deleted, 0);
     assert!(to.join("beside").exists() && to.join("other/x").exists());
 }
 
@@ -109,7 +109,7 @@ fn excluded_and_incomplete_files_are_kept() {
     fill(&from, &["a", "skip.o"]);
     let partial = ".dwcp.0000000000000007.k00.part";
     fill(&to, &["old.o", "gone/deep/keep.o", "gone/deep/x", "cache/x", partial, &format!("half/{partial}")]);
-    let report = treated(DELETE, &list(&["- *.o", "- /cache/"]), from.join(""), &to);
+    let report = send_with(DELETE, &list(&["- *.o", "- /cache/"]), from.join(""), &to);
     assert!(report.totals.failures.is_empty(), "{:?}", report.totals);
     let left = [
         partial,
@@ -227,7 +227,7 @@ fn directory_without_permissions_is_deleted() {
     fill(&from, &["a"]);
     fill(&to, &["closed/x"]);
     fs::set_permissions(to.join("closed"), Permissions::from_mode(0o000)).unwrap();
-    let report = treated(DELETE, b"", from.join(""), &to);
+    let report = send_with(DELETE, b"", from.join(""), &to);
     assert_eq!((report.totals.failures.len(), names(&to)), (0, vec!["a".to_owned()]), "{}", is_root());
 }
 
@@ -244,7 +244,7 @@ fn directories_that_their_owner_may_not_enter_are_emptied() {
         fs::set_permissions(to.join(name), Permissions::from_mode(0o644)).unwrap();
     }
     for tree in [DELETE.with(TreeOptions::DRY_RUN, true), DELETE] {
-        let report = treated(tree, b"", from.join(""), &to);
+        let report = send_with(tree, b"", from.join(""), &to);
         assert!(report.failures.is_empty() && report.totals.failures.is_empty(), "{:?}", report.totals);
         assert_eq!(report.totals.changes.deleted, 4);
     }
@@ -269,7 +269,7 @@ fn obstructing_directory_is_deleted_entirely_or_not_at_all() {
     // `setfsuid` drops root's file privileges for this thread only.
     let sending = thread::spawn(move || {
         nix::unistd::setfsuid(nix::unistd::Uid::from_raw(1));
-        treated(DELETE, b"", source, destination)
+        send_with(DELETE, b"", source, destination)
     });
     let totals = sending.join().unwrap().totals;
     assert!(totals.failures[0].text.contains("in the way"), "{:?}", totals.failures);
@@ -284,7 +284,7 @@ fn case_aliases_of_one_file_are_kept() {
     fill(&from, &["a"]);
     fill(&to, &["Read.Me", "OTHER"]);
     fs::hard_link(to.join("Read.Me"), to.join("rEAD.mE")).unwrap();
-    let report = treated(DELETE, b"", from.join(""), &to);
+    let report = send_with(DELETE, b"", from.join(""), &to);
     assert_eq!(report.totals.failures.len(), 2, "{:?}", report.totals.failures);
     assert!(report.totals.failures[0].text.contains("case-insensitive"));
     assert_eq!((names(&to).len(), report.totals.changes.deleted), (3, 1));
@@ -297,6 +297,6 @@ fn deep_trees_are_deleted() {
     let (from, to) = (space.path().join("from"), space.path().join("to"));
     fill(&from, &["a"]);
     fill(&to, &[&format!("{}x", "d/".repeat(300))]);
-    assert_eq!(treated(DELETE, b"", from.join(""), &to).totals.changes.deleted, 301);
+    assert_eq!(send_with(DELETE, b"", from.join(""), &to).totals.changes.deleted, 301);
     assert_eq!(names(&to), ["a"]);
 }

@@ -1,7 +1,7 @@
 //! A destination that the job creates gets the source directory's metadata. An existing one keeps its own, except with
 //! `--archive`.
 use crate::support::{
-    TAG, exported, inline, is_root, names, pack, receiver, receiver_with, scan, source, transfer, treated,
+    TAG, exported, inline, is_root, names, pack, receiver, receiver_with, scan, send_with, source, transfer,
 };
 use dwcp_abi::wire::{Code, EntryHeader, FLAG_SOLE, TreeOptions};
 use dwcp_dataplane::tree::{Limits, Options, Receiver, Root};
@@ -75,7 +75,7 @@ fn archive_gives_an_existing_destination_the_source_metadata() {
         fs::create_dir(&to).unwrap();
         fs::write(to.join("other"), "old").unwrap();
         fs::set_permissions(&to, Permissions::from_mode(before)).unwrap();
-        let report = treated(ARCHIVE.with(TreeOptions::DELETE, true), b"", from.join(""), &to);
+        let report = send_with(ARCHIVE.with(TreeOptions::DELETE, true), b"", from.join(""), &to);
         assert!(report.failures.is_empty(), "{:?}", report.failures);
         assert_eq!((mode(&to), fs::metadata(&to).unwrap().modified().unwrap()), (0o710, time));
         assert_eq!((names(&to), report.totals.changes.deleted), (vec!["key".to_owned()], 1));
@@ -101,7 +101,7 @@ fn archive_leaves_another_users_destination_unchanged() {
     // `setfsuid` drops root's file privileges for this thread only.
     let sending = thread::spawn(move || {
         nix::unistd::setfsuid(nix::unistd::Uid::from_raw(1));
-        treated(ARCHIVE, b"", from.join(""), destination)
+        send_with(ARCHIVE, b"", from.join(""), destination)
     });
     let totals = sending.join().unwrap().totals;
     assert_eq!(totals.failed, 0, "{:?}", totals.failures);

@@ -3,7 +3,7 @@ mod privileged;
 mod relinking;
 
 use crate::support::{
-    TAG, access_list, handle, header, is_root, names, pack, receiver_with, source, treated,
+    TAG, access_list, handle, header, is_root, names, pack, receiver_with, send_with, source,
 };
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
@@ -63,7 +63,7 @@ fn hard_links_are_preserved() {
     fs::create_dir_all(to.join("sub")).unwrap();
     fs::write(to.join("sub/large"), "in the way").unwrap();
     for _ in 0..2 {
-        let report = treated(tree, b"", from.join(""), &to);
+        let report = send_with(tree, b"", from.join(""), &to);
         assert!(
             report.failures.is_empty() && report.totals.failures.is_empty(),
             "{:?}",
@@ -78,11 +78,11 @@ fn hard_links_are_preserved() {
         assert_eq!(fs::read(to.join("sub/large")).unwrap(), vec![1; 1 << 20]);
     }
     let dry_run = tree.with(TreeOptions::DRY_RUN, true).with(TreeOptions::CHECKSUM, true);
-    assert_eq!(treated(dry_run, b"", from.join(""), &to).totals.changes.replaced, 0);
+    assert_eq!(send_with(dry_run, b"", from.join(""), &to).totals.changes.replaced, 0);
     fs::remove_file(to.join("third")).unwrap();
-    assert_eq!(treated(dry_run, b"", from.join(""), &to).totals.changes.created, 1);
+    assert_eq!(send_with(dry_run, b"", from.join(""), &to).totals.changes.created, 1);
     // Without the option they become separate files.
-    treated(TreeOptions::NONE, b"", from.join(""), to.join("again"));
+    send_with(TreeOptions::NONE, b"", from.join(""), to.join("again"));
     assert_ne!(inode(to.join("again/small")), inode(to.join("again/third")));
 }
 
@@ -170,7 +170,7 @@ fn xattrs_and_acls_are_preserved_on_request() {
     }
     let lists = set(&from.join("small"), c"system.posix_acl_access", &access_list()).is_ok();
     let tree = TreeOptions::XATTRS.with(TreeOptions::ACLS, true);
-    treated(tree, b"", from.join(""), &to);
+    send_with(tree, b"", from.join(""), &to);
     for name in ["small", "sub", "sub/large"] {
         assert_eq!(
             value(&to.join(name), c"user.comment"),
@@ -192,14 +192,14 @@ fn xattrs_and_acls_are_preserved_on_request() {
     set(&to.join("sub"), c"user.other", b"x").unwrap();
     set(&from.join("small"), c"user.comment", b"new").unwrap();
     let before = inode(to.join("small"));
-    treated(tree.with(TreeOptions::CHECKSUM, true), b"", from.join(""), &to);
+    send_with(tree.with(TreeOptions::CHECKSUM, true), b"", from.join(""), &to);
     assert_eq!(value(&to.join("sub"), c"user.other"), None);
     assert_eq!(
         (value(&to.join("small"), c"user.comment").unwrap(), inode(to.join("small"))),
         (b"new".to_vec(), before)
     );
 
-    treated(TreeOptions::NONE, b"", from.join(""), to.join("without"));
+    send_with(TreeOptions::NONE, b"", from.join(""), to.join("without"));
     assert_eq!(value(&to.join("without/small"), c"user.comment"), None);
     assert_eq!(value(&to.join("without/small"), c"system.posix_acl_access"), None);
 }
@@ -223,7 +223,7 @@ fn existing_destination_gets_attributes_before_its_mode() {
     let sending = std::thread::spawn(move || {
         nix::unistd::setfsuid(nix::unistd::Uid::from_raw(1));
         let tree = TreeOptions::OWNER.with(TreeOptions::GROUP, true).with(TreeOptions::XATTRS, true);
-        treated(tree, b"", source, destination)
+        send_with(tree, b"", source, destination)
     });
     let totals = sending.join().unwrap().totals;
     assert_eq!(totals.failed, 0, "{:?}", totals.failures);
@@ -238,7 +238,7 @@ fn attributes_are_bounded_and_never_trusted() {
     fs::write(from.join("file"), "x").unwrap();
     // ext4 cannot store such a large attribute, so this part is skipped there.
     if set(&from.join("file"), c"user.large", &vec![1; 20 << 10]).is_ok() {
-        let report = treated(TreeOptions::XATTRS, b"", from.join(""), &to);
+        let report = send_with(TreeOptions::XATTRS, b"", from.join(""), &to);
         assert!(report.failures[0].text.contains("16 KiB"), "{:?}", report.failures);
         assert_eq!(fs::read(to.join("file")).unwrap(), b"x");
     }
@@ -275,11 +275,11 @@ fn special_files_are_created_on_request() {
     drop(std::os::unix::net::UnixListener::bind(from.join("socket")).unwrap());
     let device = makedev(1, 3);
     let has_device = mknod(&from.join("null"), SFlag::S_IFCHR, Mode::S_IRUSR, device).is_ok();
-    let report = treated(TreeOptions::NONE, b"", from.join(""), &to);
+    let report = send_with(TreeOptions::NONE, b"", from.join(""), &to);
     assert_eq!(report.failures.len(), 2 + usize::from(has_device));
     let tree = TreeOptions::SPECIALS.with(TreeOptions::DEVICES, true);
     for _ in 0..2 {
-        let report = treated(tree.with(TreeOptions::DELETE, true), b"", from.join(""), &to);
+        let report = send_with(tree.with(TreeOptions::DELETE, true), b"", from.join(""), &to);
         assert!(report.failures.is_empty() && report.totals.failures.is_empty(), "{:?}", report.failures);
     }
     let kind = |name| fs::symlink_metadata(to.join(name)).unwrap();
@@ -291,7 +291,7 @@ fn special_files_are_created_on_request() {
     if has_device {
         assert!(kind("null").file_type().is_char_device() && kind("null").rdev() == device);
     }
-    let dry_run = treated(tree.with(TreeOptions::DRY_RUN, true), b"", from.join(""), &to).totals.changes;
+    let dry_run = send_with(tree.with(TreeOptions::DRY_RUN, true), b"", from.join(""), &to).totals.changes;
     assert_eq!((dry_run.created, dry_run.replaced), (0, 0));
 }
 
@@ -342,14 +342,14 @@ fn owners_are_mapped_by_name_or_number() {
     fs::set_permissions(from.join("file"), Permissions::from_mode(0o4755)).unwrap();
     std::os::unix::fs::lchown(from.join("link"), Some(7), Some(8)).unwrap();
     let both = TreeOptions::OWNER.with(TreeOptions::GROUP, true);
-    treated(both.with(TreeOptions::NUMERIC_IDS, true), b"", from.join(""), &to);
+    send_with(both.with(TreeOptions::NUMERIC_IDS, true), b"", from.join(""), &to);
     let owners = |name| {
         let found = fs::symlink_metadata(to.join(name)).unwrap();
         (found.uid(), found.gid())
     };
     assert_eq!((owners("file"), owners("link")), ((1234, 4321), (7, 8)));
     assert_eq!(fs::metadata(to.join("file")).unwrap().mode() & 0o7777, 0o4755);
-    treated(TreeOptions::GROUP, b"", from.join(""), to.join("group"));
+    send_with(TreeOptions::GROUP, b"", from.join(""), to.join("group"));
     let found = fs::metadata(to.join("group/file")).unwrap();
     assert_eq!((found.uid(), found.gid(), found.mode() & 0o7777), (0, 4321, 0o755));
 
@@ -357,7 +357,7 @@ fn owners_are_mapped_by_name_or_number() {
     chown(&from.join("file"), Some(77.into()), None).unwrap();
     let skipping = both.with(TreeOptions::SKIP_UNCHANGED, true).with(TreeOptions::NUMERIC_IDS, true);
     let before = inode(to.join("file"));
-    treated(skipping, b"", from.join(""), &to);
+    send_with(skipping, b"", from.join(""), &to);
     assert_eq!((owners("file"), inode(to.join("file"))), ((77, 4321), before));
 
     // A known name takes precedence over the numeric ID. With an unknown name, the ID is used.
@@ -383,12 +383,12 @@ fn directory_set_group_id_bit_follows_the_source() {
     let found = || fs::metadata(to.join("d")).unwrap().mode() & 0o7777;
     for bits in [0o2755, 0o755] {
         set(from.join("d"), bits);
-        treated(TreeOptions::OWNER, b"", from.join(""), &to);
+        send_with(TreeOptions::OWNER, b"", from.join(""), &to);
         assert_eq!(found(), bits);
     }
     // If the sender's special bits are not preserved, the receiver's bit stays.
     set(to.join("d"), 0o2755);
-    treated(TreeOptions::NONE, b"", from.join(""), &to);
+    send_with(TreeOptions::NONE, b"", from.join(""), &to);
     assert_eq!(found(), 0o2755);
 }
 

@@ -1,6 +1,6 @@
 //! Entries whose type has changed since the last run: which existing entries are replaced, and which are kept.
 use crate::filtering::list;
-use crate::support::{header, inline, names, object, pack, receiver, receiver_with, state, treated};
+use crate::support::{header, inline, names, object, pack, receiver, receiver_with, send_with, state};
 use dwcp_abi::wire::{EntryKind, TreeOptions};
 use dwcp_dataplane::tree::{Opening, Options};
 use nix::sys::stat::Mode;
@@ -54,10 +54,10 @@ fn directory_replaces_a_file_link_or_pipe() {
     fs::write(to.join("file"), "old").unwrap();
     symlink(&canary, to.join("link")).unwrap();
     mkfifo(&to.join("pipe"), Mode::S_IRWXU).unwrap();
-    let dry_run = treated(TreeOptions::DRY_RUN, b"", from.join(""), &to).totals.changes;
+    let dry_run = send_with(TreeOptions::DRY_RUN, b"", from.join(""), &to).totals.changes;
     assert_eq!((dry_run.replaced, dry_run.created, dry_run.deleted), (3, 3, 0));
     assert!(fs::symlink_metadata(to.join("link")).unwrap().is_symlink(), "a dry run changes nothing");
-    let report = treated(TreeOptions::NONE, b"", from.join(""), &to);
+    let report = send_with(TreeOptions::NONE, b"", from.join(""), &to);
     assert!(report.failures.is_empty() && report.totals.failures.is_empty(), "{:?}", report.failures);
     assert_eq!(state(&from), state(&to));
     assert_eq!(fs::read(canary.join("bird")).unwrap(), b"sings", "the link was not followed");
@@ -82,11 +82,11 @@ fn any_entry_replaces_an_empty_directory() {
         fs::create_dir(to.join(name)).unwrap();
     }
     let tree = TreeOptions::HARD_LINKS;
-    let dry_run = treated(tree.with(TreeOptions::DRY_RUN, true), b"", from.join(""), &to);
+    let dry_run = send_with(tree.with(TreeOptions::DRY_RUN, true), b"", from.join(""), &to);
     assert!(dry_run.failures.is_empty(), "{:?}", dry_run.failures);
     assert_eq!((dry_run.totals.changes.replaced, dry_run.totals.changes.created), (4, 0));
     assert!(to.join("small").is_dir());
-    let report = treated(tree, b"", from.join(""), &to);
+    let report = send_with(tree, b"", from.join(""), &to);
     assert!(report.failures.is_empty() && report.totals.failures.is_empty(), "{:?}", report.failures);
     assert_eq!(state(&from), state(&to));
 }
@@ -96,16 +96,16 @@ fn non_empty_directory_is_replaced_only_with_delete() {
     let (_space, from, to) = file_and_non_empty_directory();
     let before = state(&to);
     for tree in [TreeOptions::NONE, TreeOptions::DRY_RUN] {
-        let report = treated(tree, b"", from.join(""), &to);
+        let report = send_with(tree, b"", from.join(""), &to);
         let [failure] = &report.failures[..] else { panic!("{:?}", report.failures) };
         assert!(failure.text.starts_with("d: ") && failure.text.contains("--delete"), "{}", failure.text);
         assert_eq!(state(&to), before);
     }
-    let dry_run = treated(DELETE.with(TreeOptions::DRY_RUN, true), b"", from.join(""), &to);
+    let dry_run = send_with(DELETE.with(TreeOptions::DRY_RUN, true), b"", from.join(""), &to);
     let changes = dry_run.totals.changes;
     assert_eq!((changes.replaced, changes.created, changes.deleted), (1, 0, 3));
     assert_eq!(state(&to), before);
-    let report = treated(DELETE, b"", from.join(""), &to);
+    let report = send_with(DELETE, b"", from.join(""), &to);
     assert!(report.failures.is_empty() && report.totals.failures.is_empty(), "{:?}", report.failures);
     assert_eq!((state(&to), report.totals.changes.deleted), (state(&from), 3));
 }
@@ -115,7 +115,7 @@ fn directory_with_excluded_entries_stays_intact() {
     for rule in ["- *.o", "- d/"] {
         let (_space, from, to) = file_and_non_empty_directory();
         let before = state(&to);
-        let report = treated(DELETE, &list(&[rule]), from.join(""), &to);
+        let report = send_with(DELETE, &list(&[rule]), from.join(""), &to);
         let failure = report.failures.iter().chain(&report.totals.failures).next().unwrap();
         let text = &failure.text;
         assert!(text.starts_with("d: ") && text.contains("excluded or incomplete"), "{text}");
@@ -156,7 +156,7 @@ fn any_entry_replaces_a_non_empty_directory_with_delete() {
     for name in NON_DIRECTORIES {
         fs::create_dir_all(to.join(name).join("old/deep")).unwrap();
     }
-    let report = treated(DELETE.with(TreeOptions::HARD_LINKS, true), b"", from.join(""), &to);
+    let report = send_with(DELETE.with(TreeOptions::HARD_LINKS, true), b"", from.join(""), &to);
     assert!(report.failures.is_empty() && report.totals.failures.is_empty(), "{:?}", report.totals);
     assert_eq!((state(&to), report.totals.changes.deleted), (state(&from), 8));
     let inode = |name| fs::metadata(to.join(name)).unwrap().ino();

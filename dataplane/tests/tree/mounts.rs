@@ -1,9 +1,9 @@
-//! Destinations on mounts that report write errors late, refuse metadata, decide the owner, store coarse times or accept
-//! only sequential writes. All tests need root.
+//! Destinations on mounts that report write errors late, refuse metadata, decide the owner, store coarse times or
+//! accept only sequential writes. All tests need root.
 use crate::fuse_support::{Mock, Quirks};
 use crate::support::{
-    TAG, handle, header, inline, is_root, names, object, pack, receiver, receiver_with, source, transfer,
-    treated,
+    TAG, handle, header, inline, is_root, names, object, pack, receiver, receiver_with, send_with, source,
+    transfer,
 };
 use dwcp_abi::wire::{CHUNK_BYTES, Code, EntryHeader, EntryKind, TreeOptions};
 use dwcp_dataplane::streams::Streams;
@@ -189,7 +189,7 @@ fn refused_metadata_is_a_note_and_the_content_arrives() {
         let quirks = Quirks { metadata_error: Some(errno), owner: 1234, ..Quirks::default() };
         let Some(_mock) = Mock::mount(&site.to, quirks) else { return };
         site.fill();
-        let totals = treated(TreeOptions::OWNER, b"", site.from.join(""), &site.to).totals;
+        let totals = send_with(TreeOptions::OWNER, b"", site.from.join(""), &site.to).totals;
         assert_eq!(totals.failed, 0, "{errno}: {totals:?}");
         site.assert_delivered(&site.to);
         let notes = totals.changes.notes.as_str();
@@ -206,7 +206,7 @@ fn a_file_that_stays_is_not_written_again_for_metadata_that_the_mount_refuses() 
     let quirks = Quirks { metadata_error: Some(Errno::EPERM), owner: 1234, ..Quirks::default() };
     let Some(_mock) = Mock::mount(&site.to, quirks) else { return };
     site.fill();
-    let send = || treated(TreeOptions::CHECKSUM, b"", site.from.join(""), &site.to).totals;
+    let send = || send_with(TreeOptions::CHECKSUM, b"", site.from.join(""), &site.to).totals;
     send();
     let totals = send();
     assert_eq!((totals.failed, totals.bytes), (0, 0));
@@ -317,9 +317,9 @@ fn resent_bytes(site: &Site, to: &Path) -> u64 {
     let modified = || fs::metadata(to).ok().map(|found| found.modified().unwrap());
     let before = modified();
     let predicted =
-        treated(tree.with(TreeOptions::DRY_RUN, true), b"", site.from.join(""), to).totals.changes;
+        send_with(tree.with(TreeOptions::DRY_RUN, true), b"", site.from.join(""), to).totals.changes;
     assert_eq!(modified(), before, "a dry run changes nothing");
-    let totals = treated(tree, b"", site.from.join(""), to).totals;
+    let totals = send_with(tree, b"", site.from.join(""), to).totals;
     assert_eq!((totals.failed, totals.bytes, predicted.metadata), (0, predicted.bytes, 0));
     site.assert_delivered(to);
     totals.bytes
@@ -404,7 +404,7 @@ fn a_large_file_is_created_with_its_mode_on_bindfs_without_chmod() {
     site.fill();
     fs::set_permissions(site.from.join("sub/large"), Permissions::from_mode(0o700)).unwrap();
     fs::set_permissions(site.from.join("sub"), Permissions::from_mode(0o555)).unwrap();
-    let totals = treated(TreeOptions::default(), b"", site.from.join(""), &site.to).totals;
+    let totals = send_with(TreeOptions::default(), b"", site.from.join(""), &site.to).totals;
     assert_eq!(totals.failed, 0, "{totals:?}");
     assert!(totals.changes.notes.as_str().starts_with("could not set the mode of"), "{totals:?}");
     site.assert_delivered(&backing);

@@ -1,5 +1,5 @@
 //! Small files that the receiver may have are offered before they are sent.
-use crate::support::{asking, entries, names, receiver_with, state};
+use crate::support::{entries, names, offering_scanner, receiver_with, state};
 use dwcp_abi::wire::{Code, EntryKind, TreeOptions};
 use dwcp_dataplane::tree::{Limits, Options, Receiver};
 use std::fs::{self, File};
@@ -15,7 +15,7 @@ fn send(from: &Path, to: &Path, is_answered: bool) -> Vec<EntryKind> {
 }
 
 fn treated(tree: TreeOptions, from: &Path, to: &Path, is_answered: bool) -> Vec<EntryKind> {
-    let mut scanner = asking(from, tree, Limits::default());
+    let mut scanner = offering_scanner(from, tree, Limits::default());
     scanner.may_offer(is_answered);
     let mut receiver: Receiver = receiver_with(to, Options::of(tree)).unwrap();
     let (mut kinds, mut space, mut end) = (Vec::new(), vec![0; 512 << 10], false);
@@ -113,7 +113,7 @@ fn a_linked_file_that_is_written_to_before_it_is_sent_keeps_its_names() {
     [&from, &to].into_iter().for_each(|root| fs::create_dir(root).unwrap());
     write(&from.join("one"), 2);
     fs::hard_link(from.join("one"), from.join("other")).unwrap();
-    let (mut scanner, mut bytes) = (asking(&from, TREE, Limits::default()), vec![0; 512 << 10]);
+    let (mut scanner, mut bytes) = (offering_scanner(&from, TREE, Limits::default()), vec![0; 512 << 10]);
     let mut receiver: Receiver = receiver_with(&to, Options::of(TREE)).unwrap();
     for seconds in 3.. {
         let filled = scanner.fill(&mut bytes);
@@ -142,7 +142,7 @@ fn a_linked_file_that_is_replaced_or_gone_before_it_is_sent_is_a_failure() {
         ["one", "other"].into_iter().for_each(|name| write(&arrived.join(name), 1));
         write(&from.join("one"), 2);
         fs::hard_link(from.join("one"), from.join("other")).unwrap();
-        let (mut scanner, mut bytes) = (asking(&from, TREE, Limits::default()), vec![0; 512 << 10]);
+        let (mut scanner, mut bytes) = (offering_scanner(&from, TREE, Limits::default()), vec![0; 512 << 10]);
         let mut receiver: Receiver = receiver_with(&to, Options::of(TREE)).unwrap();
         for round in 0.. {
             let filled = scanner.fill(&mut bytes);
@@ -180,7 +180,7 @@ fn repeated_offers_are_pipelined() {
         fs::write(from.join(name), [1; 1000]).unwrap();
         fs::hard_link(from.join(name), space.path().join(name)).unwrap();
     }
-    let mut scanner = asking(&from, TREE, Limits { offered_bytes_max: 1000, ..Limits::default() });
+    let mut scanner = offering_scanner(&from, TREE, Limits { offered_bytes_max: 1000, ..Limits::default() });
     let (mut bytes, mut questions) = (vec![0; 512 << 10], Vec::new());
     while !scanner.must_wait() {
         questions.push(scanner.fill(&mut bytes).offers.question);

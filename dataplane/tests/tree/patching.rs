@@ -1,5 +1,5 @@
 //! Small files are sent as deltas if the receiver has an old version.
-use crate::support::{asking, entries, header, pack, receiver, receiver_with};
+use crate::support::{entries, header, offering_scanner, pack, receiver, receiver_with};
 use dwcp_abi::wire::{Code, EntryHeader, EntryKind, TreeOptions};
 use dwcp_dataplane::tree::{Limits, Options, Scanner, TreeError};
 use std::fs::{self, File};
@@ -38,7 +38,7 @@ fn send(from: &Path, to: &Path, options: Options, act: impl Fn()) -> Result<[usi
 }
 
 fn scanner(from: &Path) -> Scanner {
-    asking(from, TREE, Limits::default())
+    offering_scanner(from, TREE, Limits::default())
 }
 
 fn deliver(

@@ -2,7 +2,7 @@
 mod counting;
 
 use crate::filtering::list;
-use crate::support::{deliver, is_root, names, receiver_with, source, state, treated};
+use crate::support::{deliver, is_root, names, receiver_with, send_with, source, state};
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{Change, JobChanges, TreeOptions, changed_names};
 use dwcp_dataplane::tree::{Changes, Filters, Limits, Options, Scanner};
@@ -48,7 +48,7 @@ fn creations_replacements_and_deletions_are_reported() {
     trees(&from, &to);
     let before = state(&to);
     let tree = DRY.with(TreeOptions::DELETE, true).with(TreeOptions::SKIP_UNCHANGED, true);
-    let report = treated(tree, &list(&["- *.o"]), from.join(""), &to);
+    let report = send_with(tree, &list(&["- *.o"]), from.join(""), &to);
     assert!(report.failures.is_empty() && report.totals.failures.is_empty(), "{:?}", report.totals);
     let changes = &report.totals.changes;
     let expected = [
@@ -64,14 +64,14 @@ fn creations_replacements_and_deletions_are_reported() {
     assert_eq!(state(&to), before);
 
     // The real run does what the dry run predicted.
-    let report = treated(
+    let report = send_with(
         TreeOptions::DELETE.with(TreeOptions::SKIP_UNCHANGED, true),
         &list(&["- *.o"]),
         from.join(""),
         &to,
     );
     assert_eq!(report.totals.changes.deleted, 1);
-    assert_eq!(treated(tree, &list(&["- *.o"]), from.join(""), &to).totals.changes, Changes::default());
+    assert_eq!(send_with(tree, &list(&["- *.o"]), from.join(""), &to).totals.changes, Changes::default());
 }
 
 #[test]
@@ -80,8 +80,8 @@ fn mode_and_mtime_changes_are_reported() {
     let (from, to) = (space.path().join("from"), space.path().join("to"));
     trees(&from, &space.path().join("unused"));
     let tree = TreeOptions::CHECKSUM;
-    let dry_run = || treated(DRY.with(tree, true), b"", from.join(""), &to).totals.changes;
-    treated(tree, b"", from.join(""), &to);
+    let dry_run = || send_with(DRY.with(tree, true), b"", from.join(""), &to).totals.changes;
+    send_with(tree, b"", from.join(""), &to);
     assert_eq!(dry_run(), Changes::default());
     for (name, mode) in [("same", 0o604), ("empty", 0o705)] {
         fs::set_permissions(from.join(name), Permissions::from_mode(mode)).unwrap();
@@ -96,7 +96,7 @@ fn mode_and_mtime_changes_are_reported() {
     assert_eq!((changes.created, changes.replaced, changes.bytes), (0, 0, 0));
     assert_eq!(state(&to), before);
 
-    treated(tree, b"", from.join(""), &to);
+    send_with(tree, b"", from.join(""), &to);
     assert_eq!(dry_run(), Changes::default());
 }
 
@@ -112,11 +112,11 @@ fn owner_and_destination_metadata_changes_are_reported() {
     let kept =
         [TreeOptions::SKIP_UNCHANGED, TreeOptions::OWNER, TreeOptions::GROUP, TreeOptions::NUMERIC_IDS];
     let tree = kept.into_iter().fold(TreeOptions::NONE, |all, option| all.with(option, true));
-    treated(tree, b"", from.join(""), &to);
+    send_with(tree, b"", from.join(""), &to);
     chown(from.join("same"), Some(1234), None).unwrap();
     chown(from.join("empty"), None, Some(1234)).unwrap();
     fs::set_permissions(&from, Permissions::from_mode(0o701)).unwrap();
-    let changes = treated(DRY.with(tree, true), b"", from.join(""), &to).totals.changes;
+    let changes = send_with(DRY.with(tree, true), b"", from.join(""), &to).totals.changes;
     let expected = [".", "empty", "same"].map(|name| (Change::Metadata, name.to_owned()));
     assert_eq!(listed(&changes), expected);
 }
@@ -127,12 +127,12 @@ fn missing_destination_is_not_created() {
     let (from, to) = (space.path().join("from"), space.path().join("to"));
     trees(&from, &space.path().join("unused"));
     for destination in [to.clone(), to.join("deep/below/")] {
-        let changes = treated(DRY.with(TreeOptions::DELETE, true), b"", &from, &destination).totals.changes;
+        let changes = send_with(DRY.with(TreeOptions::DELETE, true), b"", &from, &destination).totals.changes;
         assert_eq!((changes.created, changes.replaced, changes.deleted), (8, 0, 0));
     }
-    let changes = treated(DRY, b"", from.join("same"), &to).totals.changes;
+    let changes = send_with(DRY, b"", from.join("same"), &to).totals.changes;
     assert_eq!((changes.created, changes.bytes), (1, 5));
-    let changes = treated(DRY, b"", from.join("same"), from.join("other")).totals.changes;
+    let changes = send_with(DRY, b"", from.join("same"), from.join("other")).totals.changes;
     assert_eq!((changes.replaced, changes.bytes), (1, 5));
     assert_eq!(names(space.path()).iter().filter(|name| name.starts_with("to")).count(), 0);
 }
@@ -146,11 +146,12 @@ fn all_names_of_a_changed_file_count() {
     fs::hard_link(from.join("a"), from.join("b")).unwrap();
     let tree = TreeOptions::HARD_LINKS.with(TreeOptions::SKIP_UNCHANGED, true);
     for (content, replaced) in [("short", 0), ("longer", 2)] {
-        treated(tree, b"", from.join(""), &to);
+        send_with(tree, b"", from.join(""), &to);
         if replaced > 0 {
             fs::write(from.join("a"), content).unwrap();
         }
-        let changes = treated(tree.with(TreeOptions::DRY_RUN, true), b"", from.join(""), &to).totals.changes;
+        let changes =
+            send_with(tree.with(TreeOptions::DRY_RUN, true), b"", from.join(""), &to).totals.changes;
         assert_eq!((changes.created, changes.replaced), (0, replaced));
     }
 }
@@ -185,7 +186,7 @@ fn obstructing_directory_is_reported() {
     fs::write(from.join("c"), "file").unwrap();
     fs::write(to.join("a"), "file").unwrap();
     fs::create_dir_all(to.join("c/full")).unwrap();
-    let report = treated(DRY, b"", from.join(""), &to);
+    let report = send_with(DRY, b"", from.join(""), &to);
     let [failure] = &report.failures[..] else { panic!("{:?}", report.failures) };
     assert!(failure.text.starts_with("c: ") && failure.text.contains("in the way"), "{}", failure.text);
 }

@@ -19,7 +19,7 @@ pub(crate) fn source(path: impl AsRef<Path>) -> Vec<Source> {
 }
 
 /// A scanner that offers files, as for a receiver that replies to offers.
-pub(crate) fn asking(from: &Path, tree: TreeOptions, limits: Limits) -> Scanner {
+pub(crate) fn offering_scanner(from: &Path, tree: TreeOptions, limits: Limits) -> Scanner {
     let mut scanner = Scanner::new(source(from), Filters::default(), limits).treating(tree).at_attempt(1);
     scanner.may_offer(true);
     scanner
@@ -84,7 +84,7 @@ pub(crate) fn transfer(sources: Vec<Source>, limits: Limits, receiver: Receiver)
 }
 
 /// Sends a source to a local path with these options and filter rules.
-pub(crate) fn treated(
+pub(crate) fn send_with(
     tree: TreeOptions,
     rules: &[u8],
     from: impl AsRef<Path>,
@@ -119,7 +119,7 @@ pub(crate) fn deliver(scanner: Scanner, mut receiver: Receiver) -> Report {
 }
 
 /// As [`deliver`], but pack by pack, so that the scanner gets the answers to its offers. A failed commit is reported.
-pub(crate) fn answered(mut scanner: Scanner, mut receiver: Receiver) -> Report {
+pub(crate) fn deliver_with_replies(mut scanner: Scanner, mut receiver: Receiver) -> Report {
     let (mut space, mut failures, mut end) = (vec![0; 512 << 10], Vec::new(), false);
     while !end {
         let filled = scanner.fill(&mut space);

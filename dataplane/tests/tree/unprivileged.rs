@@ -1,6 +1,6 @@
 //! A receiver that is not root, in shared, drop-box and read-only directories. The tests need root to create files of
 //! other users; the transfer runs on a thread that has given up root's file permissions.
-use crate::support::{deliver, is_root, names, receiver_with, source, state, treated};
+use crate::support::{deliver, is_root, names, receiver_with, send_with, source, state};
 use dwcp_abi::wire::TreeOptions;
 use dwcp_dataplane::tree::{Filters, Limits, Options, Scanner, Totals};
 use nix::unistd::{Gid, Uid, setfsgid, setfsuid};
@@ -51,7 +51,7 @@ fn as_receiver<T: Send>(work: impl FnOnce() -> T + Send) -> T {
 }
 
 fn send(tree: TreeOptions, from: &Path, to: &Path) -> Totals {
-    let report = as_receiver(|| treated(tree, b"", from, to));
+    let report = as_receiver(|| send_with(tree, b"", from, to));
     assert_eq!(report.totals.failed, 0, "{:?} {:?}", report.failures, report.totals.failures);
     report.totals
 }

@@ -1,5 +1,5 @@
 //! A write-only peer learns nothing about the existing files at the destination.
-use crate::support::{Report, TAG, deliver, receiver_with, source, treated};
+use crate::support::{Report, TAG, deliver, receiver_with, send_with, source};
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{JobChanges, TreeOptions, changed_names};
 use dwcp_dataplane::tree::{Filters, Limits, Options, Receiver, Root, Scanner};
@@ -74,7 +74,7 @@ fn undeletable_entries_are_counted_but_not_named() {
     let report = sent(TreeOptions::DELETE, &from, &to);
     assert_eq!((report.totals.failed_at_end, names_it(&report)), (2, false), "{:?}", report.totals);
     assert!(
-        names_it(&treated(TreeOptions::DELETE, b"", from.join(""), &to)),
+        names_it(&send_with(TreeOptions::DELETE, b"", from.join(""), &to)),
         "a peer that may read gets the name"
     );
 }

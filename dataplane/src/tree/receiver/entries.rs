@@ -4,12 +4,12 @@ use dwcp_abi::wire::{
 };
 
 use super::{Receiver, Unpacked, error};
-use crate::tree::directories::{Directory, Making};
-use crate::tree::failure::{Failure, Problem, TreeError};
+use crate::tree::directories::{Directory, MkdirPolicy};
+use crate::tree::failure::{EntryError, Failure, TreeError};
 use crate::tree::forecast::Forecast;
 use crate::tree::metadata::mode;
 use crate::tree::name::{Shown, has_temporary, split};
-use crate::tree::place::Sole;
+use crate::tree::place::IsOnlyEntry;
 use crate::tree::sent::SentAs;
 use crate::tree::store::{Done, Store};
 use crate::tree::volumes::Volumes;
@@ -26,7 +26,7 @@ impl Receiver {
             }
             match result {
                 // The entry is counted when its content arrives, or was counted before.
-                Ok(Done::Wanted(_) | Done::Doubted | Done::Again) => {}
+                Ok(Done::Wanted(_) | Done::NeedsDigest | Done::Duplicate) => {}
                 Ok(Done::Stored(bytes)) => {
                     // A directory's closing entry does not count as another entry.
                     unpacked.entries += u64::from(entry.header.kind != EntryKind::DirectoryFinal);
@@ -44,7 +44,7 @@ impl Receiver {
                     unpacked.entries += 1;
                     unpacked.opened.push(opened);
                 }
-                Ok(Done::Told(failure)) => {
+                Ok(Done::SenderFailure(failure)) => {
                     unpacked.lost += 1;
                     unpacked.left_out += u64::from(failure.left_out);
                     unpacked.failures.push(failure);
@@ -83,18 +83,18 @@ impl Receiver {
     }
 
     /// Processes one entry. The outer error stops the job; the inner one fails only this entry.
-    fn entry(&mut self, entry: &Entry<'_>) -> Result<Result<Done, Problem>, TreeError> {
+    fn entry(&mut self, entry: &Entry<'_>) -> Result<Result<Done, EntryError>, TreeError> {
         if entry.header.kind == EntryKind::Failed && entry.name == NOTE_NAME {
             if entry.header.mode != Attribute::IGNORED_NOTE_MODE {
                 self.note(&Shown(entry.content).to_string());
             }
-            return Ok(Ok(Done::Again));
+            return Ok(Ok(Done::Duplicate));
         }
         let is_link = entry.header.kind == EntryKind::HardLink;
-        let is_requested = self.asked.covers(entry.name) && (!is_link || self.asked.covers(entry.content));
+        let is_requested = self.scope.covers(entry.name) && (!is_link || self.scope.covers(entry.content));
         if entry.header.kind != EntryKind::Failed && !is_requested {
             let text = "the peer sent a name that was not requested";
-            return Ok(Err(Problem::new(Code::Forbidden, entry.name, text)));
+            return Ok(Err(EntryError::new(Code::Forbidden, entry.name, text)));
         }
         self.refuse_missing_mount(entry.name)?;
         self.sent.insert(entry.name, SentAs::of(entry.header.kind));
@@ -102,14 +102,20 @@ impl Receiver {
         if entry.header.kind == EntryKind::Failed {
             let text = format!("{} (at the sender)", Shown(entry.content));
             let (path, left_out) = (entry.name.to_vec(), entry.header.flags & FLAG_LEFT_OUT != 0);
-            return Ok(Ok(Done::Told(Failure { path, object: None, code: Code::Io, text, left_out })));
+            return Ok(Ok(Done::SenderFailure(Failure {
+                path,
+                object: None,
+                code: Code::Io,
+                text,
+                left_out,
+            })));
         }
         if has_temporary(entry.name) || is_link && has_temporary(entry.content) {
             let text = "this name is reserved for incomplete files";
-            return Ok(Err(Problem::new(Code::Forbidden, entry.name, text)));
+            return Ok(Err(EntryError::new(Code::Forbidden, entry.name, text)));
         }
-        let sole = if entry.header.flags & FLAG_SOLE == 0 { Sole::No } else { Sole::Yes };
-        self.place.admit(entry.header.kind, sole)?;
+        let sole = if entry.header.flags & FLAG_SOLE == 0 { IsOnlyEntry::No } else { IsOnlyEntry::Yes };
+        self.destination.admit(entry.header.kind, sole)?;
         let entry = &if self.policy.owns() {
             Entry { header: self.owner_ids.header(entry), ..*entry }
         } else {
@@ -127,7 +133,7 @@ impl Receiver {
             Ok(Err(_)) | Err(_) => Forecast::certain(Some(Change::Replaced)),
         };
         let result = if self.options.dry_run {
-            self.rehearse(entry, sole, &forecast)
+            self.dry_run_entry(entry, sole, &forecast)
         } else {
             self.apply(entry, sole)?
         };
@@ -135,25 +141,25 @@ impl Receiver {
     }
 
     /// Writes an entry that has passed all checks.
-    fn apply(&mut self, entry: &Entry<'_>, sole: Sole) -> Result<Result<Done, Problem>, TreeError> {
+    fn apply(&mut self, entry: &Entry<'_>, sole: IsOnlyEntry) -> Result<Result<Done, EntryError>, TreeError> {
         if entry.name.is_empty() {
-            return self.take_folder(entry).map(Ok);
+            return self.handle_root_entry(entry).map(Ok);
         }
-        let target = self.place.target(&mut self.directories, entry.name, sole)?;
-        let (directories, spellings) = (&mut self.directories, &mut self.spellings);
+        let target = self.destination.target(&mut self.directories, entry.name, sole)?;
+        let (directories, spellings) = (&mut self.directories, &mut self.case_collisions);
         let mut check_case_collision = |volumes: &Volumes, directory: &Directory| {
             if volumes.folds(directory.volume) { spellings.take(entry.name) } else { Ok(()) }
         };
         let (sent, backups) = (&mut self.sent, &mut self.backups);
         // An entry must not replace the destination itself.
         let may_remove = |path: &[u8]| {
-            sole == Sole::No
+            sole == IsOnlyEntry::No
                 && !sent.may_have(path, SentAs::Other)
                 && backups.before_directory(&target.root, path)
         };
         let result = match entry.header.kind {
             EntryKind::Directory => {
-                let made = Making::Create(self.policy.directory_mode(&entry.header));
+                let made = MkdirPolicy::Create(self.policy.directory_mode(&entry.header));
                 let opened = directories.open_replacing(&target.root, target.path, made, may_remove);
                 opened
                     .and_then(|directory| check_case_collision(&directories.volumes, &directory))
@@ -167,7 +173,7 @@ impl Receiver {
             }
             EntryKind::HardLink => self.defer_link(entry, sole),
             EntryKind::StreamEnd => {
-                Err(Problem::new(Code::Protocol, entry.name, "unexpected end-of-stream entry"))
+                Err(EntryError::new(Code::Protocol, entry.name, "unexpected end-of-stream entry"))
             }
             EntryKind::InlineFile
             | EntryKind::Patched
@@ -177,12 +183,12 @@ impl Receiver {
             | EntryKind::Special
             | EntryKind::Failed => {
                 let (parent, leaf) = split(target.path);
-                let made = Making::Create(mode(0o700));
+                let made = MkdirPolicy::Create(mode(0o700));
                 directories.open_replacing(&target.root, parent, made, may_remove).and_then(|parent| {
                     check_case_collision(&directories.volumes, &parent)?;
                     let mut store = Store {
                         root: &target.root,
-                        elsewhere: &mut self.elsewhere,
+                        renames: &mut self.renames,
                         names: &mut self.names,
                         options: &self.options,
                         policy: self.policy,
@@ -200,6 +206,6 @@ impl Receiver {
         if matches!(result, Ok(Done::Wanted(_))) && self.take_other_name(entry) {
             return Ok(Ok(Done::Copied));
         }
-        Ok(result.map_err(|problem| self.place.named(problem, sole)))
+        Ok(result.map_err(|problem| self.destination.named(problem, sole)))
     }
 }

@@ -1,5 +1,5 @@
 //! `security.capability` and `trusted.*` arrive if the receiver allows them; otherwise a note says that they did not.
-use crate::support::{answered, drain, entries, inline, is_root, pack, receiver_with, source};
+use crate::support::{deliver_with_replies, drain, entries, inline, is_root, pack, receiver_with, source};
 use dwcp_abi::wire::{Entry, NOTE_NAME, TreeOptions};
 use dwcp_dataplane::tree::{Base, Filters, Limits, Options, Receiver, Scanner, Source};
 use dwcp_sys::attributes;
@@ -66,7 +66,7 @@ fn set(path: &Path, name: &CStr, value: &[u8]) {
 
 /// The notes of a run without failures. Hosts with SELinux have a label on every file.
 fn notes(scanner: Scanner, receiver: Receiver) -> String {
-    let totals = answered(scanner, receiver).totals;
+    let totals = deliver_with_replies(scanner, receiver).totals;
     assert_eq!(totals.failed, 0, "{:?}", totals.failures);
     totals.changes.notes.as_str().lines().filter(|line| !line.contains("SELinux")).collect()
 }
@@ -118,7 +118,7 @@ fn an_unprivileged_export_does_not_reveal_trusted_attributes_and_none_are_remove
 fn older_peers_and_security_labels_get_a_note() {
     let Some(trees) = Trees::new() else { return };
     set(&trees.from.join("small"), c"security.label", b"x");
-    let notes = answered(trees.scanner(TREE), trees.privileged(TREE)).totals.changes.notes;
+    let notes = deliver_with_replies(trees.scanner(TREE), trees.privileged(TREE)).totals.changes.notes;
     assert!(notes.as_str().contains("SELinux") && notes.as_str().lines().count() == 1, "{notes:?}");
     // An older receiver shows every note that it gets.
     let finals = drain(trees.scanner(TREE)).1;

@@ -1,5 +1,5 @@
 //! Hard links that were split or joined at the source since the previous run.
-use crate::support::{answered, asking, receiver_with, state};
+use crate::support::{deliver_with_replies, offering_scanner, receiver_with, state};
 use dwcp_abi::wire::TreeOptions;
 use dwcp_dataplane::tree::{Limits, Options};
 use std::fs::{self, File, Permissions};
@@ -25,8 +25,8 @@ fn for_each_case(check: impl Fn(TreeOptions, &Path, &Path)) {
 }
 
 fn send(tree: TreeOptions, from: &Path, to: &Path) {
-    let scanner = asking(&from.join(""), tree, Limits::default());
-    let report = answered(scanner, receiver_with(to, Options::of(tree)).unwrap());
+    let scanner = offering_scanner(&from.join(""), tree, Limits::default());
+    let report = deliver_with_replies(scanner, receiver_with(to, Options::of(tree)).unwrap());
     assert_eq!((report.failures, report.totals.failures), (vec![], vec![]));
     assert_eq!(state(to), state(from));
 }

@@ -1,6 +1,6 @@
 //! A dry run reports what the real run reports, and both reports match the actual difference of the destination.
 use crate::support::{
-    Random, access_list, answered, drain, is_root, object, pack, receiver_with, source, treated,
+    Random, access_list, deliver_with_replies, drain, is_root, object, pack, receiver_with, send_with, source,
 };
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{Change, JobChanges, TreeOptions, changed_names};
@@ -29,7 +29,7 @@ fn dry_run_real_run_and_actual_difference_agree() {
         mutate(&from, 40, random);
         let all = [TreeOptions::HARD_LINKS, TreeOptions::XATTRS, TreeOptions::ACLS, TreeOptions::SPECIALS];
         if seed % 16 != 0 {
-            treated(
+            send_with(
                 all.into_iter().fold(owners(), |tree, option| tree.with(option, true)),
                 b"",
                 from.join(""),
@@ -115,7 +115,7 @@ fn a_sole_file_is_counted_under_any_destination_name() {
             let mut receiver = receiver_with(space.path().join("new/other"), Options::of(tree)).unwrap();
             receiver.count_changes(None);
             let scanner = Scanner::new(source(&from), Filters::default(), Limits::default()).treating(tree);
-            assert_eq!(counts(&answered(scanner, receiver).totals.changes), expected);
+            assert_eq!(counts(&deliver_with_replies(scanner, receiver).totals.changes), expected);
         }
     }
 }
@@ -167,7 +167,7 @@ fn counts_carry_over_to_the_next_attempt_or_a_note_says_that_they_do_not() {
             fs::remove_file(&saved).unwrap();
         }
         fs::write(from.join("later"), "1").unwrap();
-        let changes = answered(scanner(), attempt(Some((0, 0)))).totals.changes;
+        let changes = deliver_with_replies(scanner(), attempt(Some((0, 0)))).totals.changes;
         assert_eq!(counts(&changes), if is_killed { [1, 0, 0, 0, 1] } else { [3, 1, 0, 0, 11] });
         assert_eq!(changes.notes.as_str().contains("omit an earlier attempt"), is_killed);
     }
@@ -175,11 +175,11 @@ fn counts_carry_over_to_the_next_attempt_or_a_note_says_that_they_do_not() {
 
 /// The changes, and the names that failed.
 fn run(from: &Path, to: &Path, tree: TreeOptions) -> (Changes, BTreeSet<Vec<u8>>) {
-    let scanner = crate::support::asking(&from.join(""), tree, Limits::default());
+    let scanner = crate::support::offering_scanner(&from.join(""), tree, Limits::default());
     let mut receiver = receiver_with(to, Options { patches: true, ..Options::of(tree) }).unwrap();
     receiver.allow_privileged_attributes();
     receiver.count_changes(None);
-    let report = answered(scanner, receiver);
+    let report = deliver_with_replies(scanner, receiver);
     let failures = report.failures.into_iter().chain(report.totals.failures);
     (report.totals.changes, failures.map(|failure| failure.path).collect())
 }
