@@ -1,9 +1,9 @@
-//! BLAKE3 of an object from the digests of its pieces, in whatever order they come.
+//! Computes the BLAKE3 digest of an object from the digests of its pieces, which may arrive in any order.
 //!
-//! A piece of [`PIECE_BYTES`], or of a power of two times as much up to [`CHUNK_BYTES`], is a whole subtree of BLAKE3's
-//! tree (BLAKE3 specification, section 2.1), so its chaining value can be made where the piece is hot, and only 32 bytes
-//! travel to the object's home. Neighbours are merged as soon as both are there: memory follows the number of gaps, not
-//! the size of the object.
+//! A piece of [`PIECE_BYTES`], or a power-of-two multiple of that up to [`CHUNK_BYTES`], is a complete subtree of the
+//! BLAKE3 tree (BLAKE3 specification, section 2.1). Its chaining value can therefore be computed while the piece is in
+//! the CPU cache, and only 32 bytes go to the object's home worker. Siblings are merged as soon as both are known, so
+//! memory use depends on the number of gaps, not on the size of the object.
 use alloc::collections::BTreeMap;
 
 use blake3::hazmat::{Mode, merge_subtrees_non_root, merge_subtrees_root};
@@ -11,7 +11,7 @@ use dwcp_abi::wire::{CHUNK_BYTES, PIECE_BYTES};
 
 use crate::io::Hash;
 
-/// The bytes of a chunk that lies in a hole.
+/// The content of a chunk in a hole of a sparse file.
 pub static ZERO_CHUNK: [u8; CHUNK_BYTES as usize] = [0; CHUNK_BYTES as usize];
 
 /// Chaining values of an object's pieces, merged as far as possible.
@@ -19,22 +19,23 @@ pub static ZERO_CHUNK: [u8; CHUNK_BYTES as usize] = [0; CHUNK_BYTES as usize];
 pub struct SubtreeDigests {
     size: u64,
     leaves: u64,
-    /// By level and position. Level 0 is the least pieces.
+    /// Keyed by level and index. Level 0 holds the smallest pieces.
     nodes: BTreeMap<(u8, u64), Hash>,
     root: Option<Hash>,
 }
 
 impl SubtreeDigests {
-    /// For an object of `size` bytes; an empty object's digest is known at once.
+    /// Starts the digest of an object of `size` bytes. The digest of an empty object is known immediately.
     #[must_use]
     pub fn new(size: u64) -> Self {
         let root = (size == 0).then(|| *blake3::hash(b"").as_bytes());
         Self { size, leaves: size.div_ceil(u64::from(PIECE_BYTES)), nodes: BTreeMap::new(), root }
     }
 
-    /// The digest of one piece as [`SubtreeDigests::insert`] wants it.
+    /// Hashes one piece for [`SubtreeDigests::insert`].
     ///
-    /// `offset` is a multiple of the piece's full length, `size` the object's, `bytes` not empty.
+    /// `offset` must be a multiple of the piece's full length, and `bytes` must not be empty. `size` is the object's
+    /// size.
     #[must_use]
     pub fn leaf(bytes: &[u8], offset: u64, size: u64) -> Hash {
         use blake3::hazmat::HasherExt;
@@ -44,8 +45,8 @@ impl SubtreeDigests {
         blake3::Hasher::new().set_input_offset(offset).update(bytes).finalize_non_root()
     }
 
-    /// The same of an object that is compared by checksums ([`TreeOptions::CRC32C`]): where a chunk belongs is still told by
-    /// the tree above it.
+    /// Builds the leaf for an object that is verified by checksums ([`TreeOptions::CRC32C`]). The tree above the leaves
+    /// still binds each chunk to its position.
     ///
     /// [`TreeOptions::CRC32C`]: dwcp_abi::wire::TreeOptions::CRC32C
     #[must_use]
@@ -55,7 +56,7 @@ impl SubtreeDigests {
         leaf
     }
 
-    /// Adds the digest of the `length` bytes at `offset`: a piece as [`is_piece`] knows them. No byte may come twice.
+    /// Adds the digest of the `length` bytes at `offset`, which must satisfy [`is_piece`]. Pieces must not overlap.
     pub fn insert(&mut self, offset: u64, length: u64, digest: Hash) {
         if !is_piece(offset, length, self.size) || self.root.is_some() {
             return;
@@ -68,7 +69,7 @@ impl SubtreeDigests {
         self.place(level, (offset / u64::from(PIECE_BYTES)) >> level, digest);
     }
 
-    /// The object's digest, once every chunk is there.
+    /// The object's digest, once every chunk has been inserted.
     #[must_use]
     pub fn root(&self) -> Option<Hash> {
         self.root
@@ -79,7 +80,7 @@ impl SubtreeDigests {
         loop {
             let sibling = index ^ 1;
             if index & 1 == 0 && sibling << level >= self.leaves {
-                // Nothing lies to the right: the node stands for its parent too.
+                // The node has no right sibling, so it is also its own parent.
                 level += 1;
                 index >>= 1;
                 continue;
@@ -99,8 +100,9 @@ impl SubtreeDigests {
     }
 }
 
-/// Whether these bytes of an object of `size` bytes are a whole subtree of at most [`CHUNK_BYTES`]: a power of two times
-/// [`PIECE_BYTES`] at a multiple of itself, or what the object's end leaves of one.
+/// Whether this range of an object of `size` bytes is a complete subtree of at most [`CHUNK_BYTES`]. Its length must be
+/// a power-of-two multiple of [`PIECE_BYTES`] and its offset aligned to that length. The last piece of the object may
+/// be shorter.
 #[must_use]
 pub fn is_piece(offset: u64, length: u64, size: u64) -> bool {
     let is_inside = size.checked_sub(length).is_some_and(|last| offset <= last);
@@ -117,13 +119,13 @@ mod tests {
 
     use super::*;
 
-    /// In pieces of `piece` bytes.
+    /// Hashes `data` in pieces of `piece` bytes, in the given order.
     fn digest_in_order(data: &[u8], piece: usize, order: impl Fn(usize) -> usize) -> Hash {
         let size = data.len() as u64;
         let mut digests = SubtreeDigests::new(size);
         let pieces: Vec<&[u8]> = data.chunks(piece).collect();
-        for turn in 0..pieces.len() {
-            let index = order(turn);
+        for step in 0..pieces.len() {
+            let index = order(step);
             let (offset, bytes) = ((index * piece) as u64, pieces[index]);
             digests.insert(offset, bytes.len() as u64, SubtreeDigests::leaf(bytes, offset, size));
         }
@@ -146,15 +148,15 @@ mod tests {
             let expected = *blake3::hash(data).as_bytes();
             for piece in [chunk, chunk / 4, PIECE_BYTES as usize] {
                 let pieces = length.div_ceil(piece);
-                assert_eq!(digest_in_order(data, piece, |turn| turn), expected, "{length} forwards");
+                assert_eq!(digest_in_order(data, piece, |step| step), expected, "{length} forwards");
                 assert_eq!(
-                    digest_in_order(data, piece, |turn| pieces - 1 - turn),
+                    digest_in_order(data, piece, |step| pieces - 1 - step),
                     expected,
                     "{length} backwards"
                 );
                 if pieces == 7 || pieces == 10 {
                     assert_eq!(
-                        digest_in_order(data, piece, |turn| turn * 3 % pieces),
+                        digest_in_order(data, piece, |step| step * 3 % pieces),
                         expected,
                         "{length} scattered"
                     );
@@ -180,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_subtree_is_no_piece() {
+    fn ranges_that_are_not_subtrees_are_not_pieces() {
         let (least, chunk) = (u64::from(PIECE_BYTES), u64::from(CHUNK_BYTES));
         let size = 4 * chunk + 5;
         for (offset, length) in

@@ -1,8 +1,9 @@
-//! The core of AMST, the Adaptive Multi-Stream Transport: decides which bytes travel on which lane, and when a
-//! job is done. One [`Engine`] per worker; the workers of a node help each other by [`Tell`] messages.
+//! The core of AMST, the Adaptive Multi-Stream Transport. It decides which bytes travel on which lane, and when a job
+//! is done. Each worker has one [`Engine`], and the workers of a node cooperate through [`Tell`] messages.
 //!
-//! Sans-io: no clock, socket, file, thread or random source. The driver (the dataplane, or the simulator) feeds
-//! [`Input`]s and carries out [`Output`]s. Payload never passes through here: buffers are named by [`BufferId`].
+//! The crate is sans-io: it uses no clock, socket, file, thread or random source. The driver (the dataplane or the
+//! simulator) feeds [`Input`]s and executes [`Output`]s. The engine never touches payload, and refers to buffers by
+//! [`BufferId`].
 #![no_std]
 
 extern crate alloc;

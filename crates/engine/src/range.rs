@@ -1,4 +1,4 @@
-//! Sets of byte ranges: which parts of an object are written.
+//! Sets of byte ranges, used to track the written parts of an object.
 use alloc::vec::Vec;
 
 /// Disjoint, sorted, non-adjacent half-open ranges.
@@ -15,7 +15,7 @@ impl RangeSet {
         Self { ranges: Vec::new(), covered: 0 }
     }
 
-    /// Adds `start..end` and says how many values of it were new.
+    /// Adds `start..end` and returns how many of its values were new.
     pub fn insert(&mut self, start: u64, end: u64) -> u64 {
         if start >= end {
             return 0;
@@ -63,7 +63,7 @@ impl RangeSet {
         self.covered
     }
 
-    /// Number of separate ranges: what the set costs in memory.
+    /// Number of separate ranges, which determines the set's memory use.
     #[must_use]
     pub fn fragments(&self) -> usize {
         self.ranges.len()

@@ -1,19 +1,19 @@
-//! What had to be done again, or was refused.
+//! Counters of retransmissions and integrity failures.
 
-/// Totals since the engine was made, of this worker's part.
+/// This worker's totals since the engine was created.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Troubles {
-    /// Chunks and packs that were sent on a lane which died before they were acknowledged: they go once more.
+    /// Chunks and packs that were retransmitted because their lane failed before they were acknowledged.
     pub tasks_resent: u64,
-    /// Their bytes, frames included.
+    /// Their bytes, including framing.
     pub bytes_resent: u64,
-    /// Objects and packs that arrived with another digest than their sender's.
+    /// Objects and packs whose digest did not match the sender's.
     pub refused: u64,
 }
 
 impl Troubles {
     pub(crate) fn resent(&mut self, bytes: u64) {
-        // What never left is sent for the first time.
+        // A task that was never sent is not a retransmission.
         if bytes > 0 {
             self.tasks_resent += 1;
             self.bytes_resent = self.bytes_resent.saturating_add(bytes);

@@ -1,5 +1,5 @@
-//! What jobs get of the lanes that they share, on virtual time: lanes that carry a chunk a millisecond, or what a slow
-//! link gives each of them, a peer that acknowledges at once, one worker or two.
+//! Tests how jobs share lanes, in virtual time, on one or two workers. Each lane carries one chunk per millisecond, or
+//! its share of a slow link, and the peer acknowledges immediately.
 use std::collections::{BTreeMap, BTreeSet};
 
 use dwcp_abi::codec::Encoded;
@@ -17,23 +17,23 @@ const CHUNK: u64 = CHUNK_BYTES as u64;
 const MS: u64 = 1_000_000;
 /// More than any test sends.
 const CHUNKS: u64 = 100_000;
-/// What a lane's socket takes before it is sent.
+/// The size of a lane's socket buffer.
 const SOCKET: u64 = 128 << 10;
 
 struct World {
     engines: Vec<Engine>,
     now: u64,
-    /// What lanes have begun to send, in order.
+    /// Tasks that lanes have started to send, in order.
     sending: Vec<Sending>,
     /// Bytes by job and worker.
     sent: BTreeMap<(u64, usize), u64>,
-    /// Bytes a millisecond of all lanes together; none = as many as they have.
+    /// Total bytes per millisecond of all lanes, or `None` if unlimited.
     link: Option<u64>,
-    /// Bytes that it has carried.
+    /// Bytes that the link has carried.
     carried: u64,
-    /// Jobs of which something has arrived.
+    /// Jobs from which some data has arrived.
     arrived: BTreeSet<u64>,
-    /// Bytes of packs.
+    /// The size of each pack.
     packs: BTreeMap<PackId, u64>,
 }
 
@@ -44,7 +44,7 @@ struct Sending {
     sequence: u64,
     bytes: u64,
     left: u64,
-    /// The socket has all of it.
+    /// The socket has accepted all of the task.
     is_taken: bool,
 }
 
@@ -84,9 +84,9 @@ impl World {
         world
     }
 
-    /// Begins a job with one object that has no end.
+    /// Starts a job with one practically endless object.
     fn begin(&mut self, id: u64) -> JobKey {
-        let job = self.order(id);
+        let job = self.submit(id);
         let home = id as usize % self.engines.len();
         let size = CHUNKS * CHUNK;
         let extents = vec![(0, size)];
@@ -94,13 +94,13 @@ impl World {
         self.fill(job, 0, vec![found]);
         let opened =
             ObjectOpened { object: 1, held: false, chunks: ChunkRanges::NONE, baseline: Held::NOTHING };
-        self.say(home, (FrameKind::ObjectOpened, id), &opened);
+        self.inject(home, (FrameKind::ObjectOpened, id), &opened);
         self.settle();
         job
     }
 
-    /// A job that its receiver has accepted.
-    fn order(&mut self, id: u64) -> JobKey {
+    /// Starts a job and has the receiver accept it.
+    fn submit(&mut self, id: u64) -> JobKey {
         let job = JobKey { peer: PEER, owner: Owner::Local, id };
         let home = id as usize % self.engines.len();
         let (destination, filters, streams, options) = (&b"x"[..], &b""[..], 0, TreeOptions::NONE);
@@ -108,11 +108,11 @@ impl World {
         let engine = &mut self.engines[home];
         engine.handle(now, Input::Send { job, attempt: 1, destination, filters, streams, options });
         engine.handle(now, Input::ScannerOpened { job, result: Ok(()) });
-        self.say(home, (FrameKind::JobAccept, id), &JobAccept { question: false });
+        self.inject(home, (FrameKind::JobAccept, id), &JobAccept { question: false });
         job
     }
 
-    /// Its only pack is filled, with so many bytes of small files.
+    /// Fills the job's only pack with `bytes` of small files.
     fn fill(&mut self, job: JobKey, bytes: u64, objects: Vec<FoundObject>) {
         let home = job.id as usize % self.engines.len();
         let (pack, entries, failures, end) = (PackId(job.id), 1, 0, true);
@@ -122,7 +122,7 @@ impl World {
         self.settle();
     }
 
-    /// All lanes share a link of so many bytes a second from now on, and the engines know.
+    /// Limits the shared link to `bytes_per_s`, and notifies the engines.
     fn slow_down(&mut self, bytes_per_s: u64) {
         self.link = Some(bytes_per_s / 1000);
         for engine in &mut self.engines {
@@ -139,7 +139,7 @@ impl World {
         self.settle();
     }
 
-    fn say<'a>(&mut self, worker: usize, (kind, job): (FrameKind, u64), payload: &impl Encoded<'a>) {
+    fn inject<'a>(&mut self, worker: usize, (kind, job): (FrameKind, u64), payload: &impl Encoded<'a>) {
         let mut bytes = vec![0; 4096];
         let length = payload.encode(&mut bytes).expect("a payload fits");
         let (payload, sequence) = (&bytes[..length], u64::from(job > 0));
@@ -148,7 +148,7 @@ impl World {
         self.engines[worker].handle(self.now, Input::Frame { lane: LaneId(0), header, payload });
     }
 
-    /// Carries out all that costs no time.
+    /// Executes all outputs that take no time.
     fn settle(&mut self) {
         let mut is_quiet = false;
         while !is_quiet {
@@ -157,13 +157,13 @@ impl World {
                 self.engines[worker].flush();
                 while let Some(output) = self.engines[worker].poll_output() {
                     is_quiet = false;
-                    self.carry_out(worker, output);
+                    self.dispatch(worker, output);
                 }
             }
         }
     }
 
-    fn carry_out(&mut self, worker: usize, output: Output) {
+    fn dispatch(&mut self, worker: usize, output: Output) {
         let now = self.now;
         match output {
             Output::Read { task, .. } => {
@@ -192,7 +192,7 @@ impl World {
         self.sending.push(Sending { worker, lane, job, sequence, bytes, left: bytes, is_taken: false });
     }
 
-    /// A millisecond of all lanes; what is through after it.
+    /// Advances all lanes by one millisecond, and returns the completed tasks.
     fn carry(&mut self) -> Vec<Sending> {
         let lanes: BTreeSet<_> = self.sending.iter().map(|sending| (sending.worker, sending.lane)).collect();
         let each = self.link.map_or(u64::MAX, |link| link / lanes.len().max(1) as u64);
@@ -215,7 +215,6 @@ impl World {
         through
     }
 
-    /// So many milliseconds.
     fn run(&mut self, milliseconds: u64) {
         self.sent.clear();
         for _ in 0..milliseconds {
@@ -271,28 +270,28 @@ fn jobs_share_lanes_by_their_weights_on_every_worker() {
     }
 }
 
-/// At 2 Mbit/s a chunk takes two seconds. Each worker has a part of what waits on the lanes.
+/// At 2 Mbit/s a chunk takes two seconds. Each worker holds a part of the data in flight.
 #[test]
-fn what_is_worth_more_does_not_wait_for_what_lies_on_slow_lanes() {
+fn high_priority_job_does_not_wait_behind_data_on_slow_lanes() {
     for (workers, lanes, milliseconds) in [(1, 1, 2000), (1, 16, 2000), (2, 8, 3500)] {
         let mut world = World::new(workers, lanes);
         world.slow_down(250_000);
         world.begin(2);
         world.run(8000);
-        assert!(world.carried >= 1_950_000, "the link has rested: {}", world.carried);
+        assert!(world.carried >= 1_950_000, "the link was underused: {}", world.carried);
         for id in [4, 5] {
-            let urgent = world.order(id);
+            let urgent = world.submit(id);
             world.share(urgent, 16, 0);
             world.fill(urgent, 64 << 10, Vec::new());
             world.run(milliseconds);
-            assert!(world.arrived.contains(&id), "it waits: {:?}", (workers, lanes));
+            assert!(world.arrived.contains(&id), "the urgent job is still waiting: {:?}", (workers, lanes));
         }
     }
 }
 
-/// Of slow ones, and of one that is left alone.
+/// This covers slow paths, and one that is fast enough to have no in-flight limit.
 #[test]
-fn what_is_worth_less_keeps_its_part_of_a_slow_path() {
+fn low_priority_job_keeps_its_share_of_a_slow_path() {
     for bytes_per_s in [1_000_000, 2_000_000, 12_500_000] {
         let mut world = World::new(1, 16);
         world.slow_down(bytes_per_s);
@@ -330,7 +329,7 @@ fn a_job_keeps_to_its_rate_and_leaves_the_rest_to_others() {
         world.share(limited, 4, 1_000_000);
         world.run(10_000);
         assert_near(world.of(limited), 10_000_000);
-        assert!(!world.engines[0].waits_for_rates(PEER), "the other one does not");
+        assert!(!world.engines[0].waits_for_rates(PEER), "the other job is not rate-limited");
         world.share(limited, 4, 0);
         world.run(50);
         world.run(1000);

@@ -1,4 +1,4 @@
-//! What an engine is told: by control, by lanes, by the driver's work, by the other workers, by the clock.
+//! Inputs of an engine: commands from control, lane events, I/O completions, worker messages and timer ticks.
 use alloc::vec::Vec;
 
 use dwcp_abi::wire::{ChunkHead, Code, FrameHeader, FrameKind, JobShare, PackHead, TreeOptions};
@@ -8,10 +8,10 @@ use super::{
     PeerId, TaskId, Tell, Time,
 };
 
-/// One thing that happened.
+/// An event for the engine to handle.
 #[derive(Debug)]
 pub enum Input<'a> {
-    /// Control orders a send. The driver keeps the sources under the key.
+    /// Control starts a send. The driver stores the sources under the job key.
     Send {
         job: JobKey,
         attempt: u32,
@@ -20,7 +20,7 @@ pub enum Input<'a> {
         streams: u16,
         options: TreeOptions,
     },
-    /// Control orders a fetch. The driver keeps the destination under the key.
+    /// Control starts a fetch. The driver stores the destination under the job key.
     Fetch {
         job: JobKey,
         attempt: u32,
@@ -31,70 +31,70 @@ pub enum Input<'a> {
     },
     /// The priority of the job that the next `Send` or `Fetch` starts. An urgent job may use the reserved slots.
     Priority { job: JobKey, is_urgent: bool },
-    /// Control gives up a job.
+    /// Control cancels a job.
     Cancel { job: JobKey },
-    /// Control ends an attempt; what arrived is kept for the next one.
+    /// Control stops an attempt. Received data is kept for the next attempt.
     Pause { job: JobKey },
-    /// How much of the lanes a job gets beside others, and its own most. It may change at any time.
+    /// Sets a job's scheduling weight and rate limit. Both may change at any time.
     Share { job: JobKey, share: JobShare },
-    /// A plan is in force: lanes for a job that does not say, most lanes of a session, and how long a job waits for a
-    /// peer that is gone.
+    /// Applies the runtime configuration: the default lane count of a job, the lane limit of a session, and how long a
+    /// job waits for an unreachable peer.
     Settings { initial_streams: u16, max_streams: u16, patience: Time },
-    /// So many lanes are enough for the path to a peer, unless a job asks for a number of its own. A round trip carries so
-    /// many bytes, as far as is known.
+    /// The lane count that fills the path to a peer, unless a job requests its own, and the estimated bandwidth-delay
+    /// product.
     PathLanes { peer: PeerId, lanes: u16, window_bytes: u64 },
-    /// What all lanes to a peer carry together, where the path or the operator is known to allow no more.
+    /// The total rate of all lanes to a peer, if the path or a configured limit is known to cap it.
     PathRate { peer: PeerId, bytes_per_s: Option<u64>, round_trip: Time },
-    /// What each lane to a peer may send by itself, where the operator has set a ceiling.
+    /// The rate limit of each lane to a peer, if the operator has configured a limit.
     LaneRate { peer: PeerId, bytes_per_s: Option<u64> },
-    /// Bytes went to a peer or came from it since this was said last, though no task may have become whole: a chunk
-    /// takes a slow lane minutes.
+    /// Bytes were exchanged with a peer since the last `Alive`, even if no task completed. A chunk can take minutes on
+    /// a slow lane.
     Alive { peer: PeerId },
-    /// Whether differences to what a peer has are worth the time that finding them takes.
+    /// Whether computing deltas for this peer saves more time than it costs.
     Deltas { peer: PeerId, pay: bool },
-    /// A peer cannot be reached; lanes that are up go on.
+    /// Dialling a peer failed. Established lanes are not affected.
     DialFailed { peer: PeerId, text: &'a str },
 
     /// Whether a peer accepts [`dwcp_abi::wire::FLAG_URGENT`], according to the handshake. Precedes `LaneUp`.
     Greeted { peer: PeerId, accepts_urgent: bool },
-    /// A lane stands. `instance` says to which process of the peer: those that came later have greater numbers. The
-    /// end that accepted the lane is silent until it hears something.
+    /// A lane is established. `instance` identifies the peer's incarnation; later ones have higher numbers. The side
+    /// that accepted the lane sends nothing until it has received a frame.
     LaneUp { lane: LaneId, peer: PeerId, instance: u64, end: LaneEnd },
     /// The peer on this lane has `FEATURE_DEFERRAL`. It follows `LaneUp`.
     TakesDeferrals { lane: LaneId },
     /// The lane's key is nearly used up: drain the lane and have the peer close it.
     RetireLane { lane: LaneId },
-    /// The peer closed a lane, or its kernel did after its end. `LaneClosing` follows.
+    /// The peer closed a lane, or its kernel did after the process exited. `LaneClosing` follows.
     PeerLeft { lane: LaneId },
-    /// Nothing more will be sent or received on the lane; its operations end by `LaneDown`.
+    /// Nothing more will be sent or received on the lane. Its operations complete before `LaneDown`.
     LaneClosing { lane: LaneId },
-    /// The lane is gone and none of its operations is under way.
+    /// The lane is closed and has no operation in flight.
     LaneDown { lane: LaneId },
-    /// What was being sent on the lane is with the kernel.
+    /// The kernel has accepted the data that was being sent on the lane.
     Sent { lane: LaneId, bytes: u64 },
-    /// A small frame.
+    /// A small frame was received.
     Frame { lane: LaneId, header: FrameHeader, payload: &'a [u8] },
-    /// The driver has a small frame of its own for the peer. It leaves after what is being sent.
+    /// Queues a small frame from the driver. It is sent after the current transmission.
     Say { lane: LaneId, kind: FrameKind, payload: &'a [u8] },
-    /// The header of a task: its payload needs a buffer.
+    /// A task header was received, and its payload needs a buffer.
     TaskHeader { lane: LaneId, header: FrameHeader },
-    /// A chunk is in its buffer and its checksum fits.
+    /// A chunk is in its buffer and its checksum matches.
     Chunk { lane: LaneId, header: FrameHeader, head: ChunkHead, buffer: BufferId },
-    /// A chunk was received in vain: it is made of something that is not here.
+    /// A chunk was received but cannot be decoded, because data that it references is missing.
     Unmade { lane: LaneId, header: FrameHeader, head: ChunkHead, buffer: BufferId, lack: Lack },
-    /// A pack is in its buffer and its checksum fits.
+    /// A pack is in its buffer and its checksum matches.
     Pack { lane: LaneId, header: FrameHeader, head: PackHead, buffer: BufferId },
 
-    /// A chunk of a source is read and hashed.
+    /// A chunk of a source file was read and hashed.
     Read { task: TaskId, result: Result<Hash, Code> },
-    /// A chunk is written and hashed.
+    /// A chunk was written and hashed.
     Written { task: TaskId, result: Result<Hash, Code>, text: &'a str },
 
-    /// The scanner of a job is ready, or cannot be.
+    /// A job's scanner is ready, or failed to open.
     ScannerOpened { job: JobKey, result: Result<(), (Code, &'a str)> },
-    /// What the pack offers that is filled next. Said just before its `Filled`.
+    /// The offers of the next pack. Directly precedes that pack's `Filled`.
     Offers { job: JobKey, offers: Offers },
-    /// The next pack of a job is filled. It tells the receiver of the `failures`, too, and `entries` counts them.
+    /// A job's next pack is filled. The pack also reports the `failures` to the receiver, and `entries` includes them.
     Filled {
         job: JobKey,
         pack: PackId,
@@ -104,20 +104,20 @@ pub enum Input<'a> {
         failures: u64,
         end: bool,
     },
-    /// The next pack of closing entries is filled.
+    /// The next pack of final directory metadata is filled.
     FinalsFilled { job: JobKey, pack: PackId, entries: u64, end: bool },
-    /// What the receiver has of an object was looked for here. The driver knows what came of it; `whole` where so
-    /// little is left to send that it is not worth being spread over lanes in less than chunks.
+    /// The local lookup of the receiver's baseline for an object has finished; the driver holds the result. `whole` is
+    /// set if so little remains to be sent that splitting chunks across lanes is not worthwhile.
     Prepared { job: JobKey, object: u64, whole: bool },
-    /// It is not here: the receiver is to say what its parts are. They come as `HearSignature`; `Prepared` follows in
-    /// any case, though the object may not wait so long.
+    /// The baseline is not stored locally, so its signature must be requested from the receiver. The signature arrives
+    /// as `HearSignature`. `Prepared` always follows, but the object may stop waiting before that.
     AskSignature { job: JobKey, object: u64, seed: u64 },
-    /// An object's source was looked at once more.
+    /// The final check of an object's source file has finished.
     SourceChecked { job: JobKey, object: u64, check: FinalCheck },
 
-    /// The receiving tree of a job is ready, or cannot be.
+    /// A job's destination tree is ready, or failed to open.
     ReceiverOpened { job: JobKey, result: Result<(), (Code, &'a str)> },
-    /// A pack is unpacked and what it held is durable.
+    /// A pack is unpacked and its content is durable.
     Unpacked {
         task: TaskId,
         entries: u64,
@@ -126,18 +126,20 @@ pub enum Input<'a> {
         failures: u64,
         fatal: Option<(Code, &'a str)>,
     },
-    /// There is a place for an object of which `Unpacked` said nothing: what is there already had to be read first.
+    /// The target of an object that `Unpacked` omitted is open. It was delayed because existing data had to be read
+    /// first.
     Placed { job: JobKey, placed: OpenedObject },
-    /// Which of the files that a pack offers the receiving tree wants ([`dwcp_abi::wire::Wanted`]), and those that it
-    /// `held`.
+    /// The reply to a pack's offers: the files that the destination needs ([`dwcp_abi::wire::Wanted`]), and the totals
+    /// of those that it already `held`.
     Wanted { job: JobKey, question: u64, missing: Vec<u8>, held: Files },
-    /// An early pack has waited long enough for its job.
+    /// An early pack timed out while waiting for its job.
     Unclaimed { task: TaskId },
-    /// An object has its final name, or cannot have it.
+    /// An object has its final name, or the commit failed.
     Committed { job: JobKey, object: u64, result: Result<(), (Code, &'a str)> },
-    /// What there is under an object's name is signed; empty where it cannot be.
+    /// The signature of the existing file at an object's destination. It is empty if none could be computed.
     Signed { job: JobKey, object: u64, signature: Vec<u8> },
-    /// Everything of the job is durable, or cannot be. `changes` are [`dwcp_abi::wire::JobChanges`] or empty.
+    /// All of the job's data is durable, or finishing failed. `changes` is an encoded [`dwcp_abi::wire::JobChanges`],
+    /// or empty.
     Finished {
         job: JobKey,
         result: Result<(), (Code, &'a str)>,
@@ -146,21 +148,21 @@ pub enum Input<'a> {
         changes: &'a [u8],
     },
 
-    /// Another worker of this node says something.
+    /// A message from another worker of this node.
     Told { worker: u16, tell: Tell },
-    /// Time passed.
+    /// A timer tick.
     Tick,
 }
 
-/// What a chunk could not be made for.
+/// The missing input that prevented a chunk from being decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lack {
-    /// Its baseline is not here.
+    /// The baseline is not available locally.
     Baseline,
-    /// Its baseline has changed since this node has named it.
+    /// The baseline has changed since this node advertised it.
     Changed,
-    /// Parts of its own object, which it has waited for.
+    /// Other parts of the same object did not arrive in time.
     Parts,
-    /// The storage of its baseline is stalled. Only for a lane that takes deferrals.
+    /// The baseline's storage is stalled. Only reported for a lane that supports deferrals.
     Stalled,
 }

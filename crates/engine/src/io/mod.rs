@@ -1,6 +1,5 @@
-//! What goes into an engine and what comes out, and the words for it: one file for each of what it is fed, what it asks
-//! for, and what the engines of a node tell each other.
-#![expect(missing_docs, reason = "fields have the names of what the variant's sentence speaks of")]
+//! The engine's interface: inputs, outputs, messages between workers, and the types that they share.
+#![expect(missing_docs, reason = "each variant's documentation covers its fields")]
 mod input;
 mod output;
 mod tell;
@@ -28,21 +27,21 @@ macro_rules! ids {
 }
 
 ids! {
-    /// A peer, as the driver numbers it; stable while the process lives.
+    /// A peer ID, assigned by the driver. It is stable for the lifetime of the process.
     PeerId(u16);
-    /// A lane of this worker, as the driver numbers it. Used again only after `LaneDown`.
+    /// The ID of a lane of this worker, assigned by the driver. It is reused only after `LaneDown`.
     LaneId(u32);
     /// A large buffer of this worker.
     BufferId(u32);
-    /// An open file of the process, as the driver numbers it.
+    /// The ID of an open file, assigned by the driver and valid in the whole process.
     FileId(u64);
-    /// A filled pack, the same for all workers, that the driver keeps until any of them says `DropPack`.
+    /// The ID of a filled pack, valid on all workers. The driver holds the pack until any worker outputs `DropPack`.
     PackId(u64);
-    /// Something that this engine asked for and waits for.
+    /// The ID of an operation that this engine has requested and is waiting for.
     TaskId(u32);
 }
 
-/// Who numbered a job.
+/// The node that assigned a job's ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Owner {
     /// This node.
@@ -51,153 +50,153 @@ pub enum Owner {
     Remote,
 }
 
-/// A job, unique among all peers.
+/// Identifies a job uniquely across all peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct JobKey {
-    /// With whom.
+    /// The other node of the job.
     pub peer: PeerId,
-    /// Who numbered it.
+    /// The node that assigned `id`.
     pub owner: Owner,
-    /// The number.
+    /// The job ID.
     pub id: u64,
 }
 
 /// Which end of a lane this node is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LaneEnd {
-    /// It connected.
+    /// This node connected.
     Dialled,
-    /// The peer did.
+    /// The peer connected.
     Accepted,
 }
 
-/// Where a chunk's bytes are.
+/// The source of a chunk's bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source {
-    /// In the file.
+    /// The bytes are in the file.
     File,
-    /// Nowhere: the range is a hole.
+    /// The range is a hole, so the bytes are zeros.
     Hole,
 }
 
-/// Which digest the driver shall make of a chunk.
+/// Parameters for hashing a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Digest {
-    /// Size of the chunk's object: decides whether the chunk is all of it.
+    /// The object's size, which determines whether the chunk is the root of the hash tree.
     pub object_size: u64,
 }
 
 /// A large file that a scanner found and announced in a pack.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FoundObject {
-    /// Its number in the job.
+    /// The object number within the job.
     pub object: u64,
     /// The open file.
     pub file: FileId,
     /// Its size in bytes.
     pub size: u64,
-    /// Parts that are not holes, sorted, on chunk borders (the last may end at `size`).
+    /// The ranges that are not holes, sorted and aligned to chunks. The last one may end at `size`.
     pub extents: Vec<(u64, u64)>,
-    /// What the receiver most likely has under its name; the driver sends differences to that, and the whole where it is
-    /// nothing. So the first parts may leave before the receiver has answered. None where it is to be heard first.
+    /// The baseline that the receiver probably has, which lets the first parts be sent speculatively. The driver sends
+    /// a delta against it, or the full content if it is empty. `None` if the receiver's reply must be awaited.
     pub ahead: Option<Held>,
-    /// So little of it will be sent that it is not worth being spread over lanes in less than chunks.
+    /// So little will be sent that splitting chunks across lanes is not worthwhile.
     pub whole: bool,
 }
 
-/// A place that the receiver's tree made for a large file.
+/// The target that the receiver prepared for a large file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenedObject {
-    /// Its number in the job.
+    /// The object number within the job.
     pub object: u64,
-    /// What became of it.
+    /// The result of opening the target.
     pub place: Place,
     /// Its size in bytes.
     pub size: u64,
-    /// What the open file holds of a former attempt: ranges of whole chunks, in order.
+    /// Data from a previous attempt that the open file contains, as sorted ranges of whole chunks.
     pub held: Vec<(u64, u64)>,
-    /// What there is under its name, which differences may be sent to.
+    /// The existing content at the destination, which can serve as the baseline of a delta.
     pub baseline: Held,
 }
 
-/// What shall become of what is incomplete when a receiving tree is closed.
+/// What happens to partial files when a destination tree is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Leftovers {
-    /// It stays for the next attempt.
+    /// They are kept for the next attempt.
     Keep,
-    /// Nothing of it remains.
+    /// They are removed.
     Remove,
 }
 
-/// What the receiver's tree did about an announced object.
+/// The receiver's result for an announced object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Place {
     /// Its bytes go to this open partial file.
     Open(FileId),
-    /// The receiver holds it already, as it is to be.
+    /// The receiver already has an up-to-date file.
     Held,
     /// It cannot be stored.
     Refused(Code),
 }
 
-/// What the driver found when it looked at a source once more.
+/// The result of checking a source file again after it was read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FinalCheck {
-    /// It is what was read of it, or still begins with that.
+    /// The file still has the content that was read, or starts with it.
     Unchanged,
-    /// It is something else by now.
+    /// The file has changed.
     Changed,
-    /// Nothing has its name any more.
+    /// The file no longer exists.
     Removed,
 }
 
-/// Files, counted.
+/// A count of files and their bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Files {
-    /// How many.
+    /// Number of files.
     pub files: u64,
-    /// Bytes in them.
+    /// Their total size.
     pub bytes: u64,
 }
 
 impl Files {
-    /// Counts another one.
+    /// Adds one file of `bytes` bytes.
     pub fn add(&mut self, bytes: u64) {
         self.files += 1;
         self.bytes = self.bytes.saturating_add(bytes);
     }
 }
 
-/// What a pack asks the receiver about, and what came of the questions of former packs.
+/// The files that a pack offers to the receiver, and the results of earlier offers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Offers {
-    /// Number of the question; 0 = it asks nothing.
+    /// The offer's number, or 0 if the pack offers nothing.
     pub question: u64,
-    /// Files in it without their content.
+    /// Files that the pack offers without their content.
     pub offered: Files,
-    /// Files in it that were offered before.
+    /// Previously offered files whose content is in this pack.
     pub wanted: Files,
-    /// Files that were offered before, and that the receiver has.
+    /// Previously offered files that the receiver already has.
     pub held: Files,
-    /// Bytes of the pack itself, which has less than its files where it offers them or brings their differences; 0 = as
-    /// many as they.
+    /// The size of the pack itself, which is smaller than its files if it holds offers or deltas. 0 means the total
+    /// size of the files.
     pub pack_bytes: u64,
 }
 
-/// What a fetch wants of the peer, as it travels; the driver at the peer understands it.
+/// The parameters of a fetch, in wire format. The peer's driver decodes them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Asked {
-    /// Paths, each behind a `u16` length.
+    /// Paths, each prefixed with a `u16` length.
     pub sources: Vec<u8>,
-    /// What is left out, as in [`dwcp_abi::wire::filter_rules`].
+    /// Filter rules, as in [`dwcp_abi::wire::filter_rules`].
     pub filters: Vec<u8>,
 }
 
-/// What a send says of itself to the receiver, as it travels; the driver there understands it.
+/// The parameters of a send, in wire format. The receiver's driver decodes them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Offered {
-    /// Where it goes.
+    /// The destination path.
     pub destination: Vec<u8>,
-    /// What is left out, as in [`dwcp_abi::wire::filter_rules`].
+    /// Filter rules, as in [`dwcp_abi::wire::filter_rules`].
     pub filters: Vec<u8>,
 }

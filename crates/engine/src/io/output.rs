@@ -1,4 +1,4 @@
-//! What an engine asks for. The driver carries it out, and says what came of it as an [`super::Input`].
+//! Outputs of an engine. The driver executes each one and reports the result as an [`super::Input`].
 use alloc::{string::String, vec::Vec};
 
 use dwcp_abi::link::{Counts, JobState, Outcome};
@@ -9,14 +9,14 @@ use super::{
     TaskId, Tell,
 };
 
-/// One thing to do.
+/// An action for the driver to perform.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Have this many lanes with the peer, dialled and accepted together, over all workers.
+    /// Maintain this many lanes with the peer, counting dialled and accepted lanes on all workers.
     WantLanes { peer: PeerId, lanes: u16 },
-    /// Send the small frames that [`crate::Engine::outbox`] holds; ends in `Sent`.
+    /// Send the small frames in [`crate::Engine::outbox`]. Completes with `Sent`.
     SendOutbox { lane: LaneId },
-    /// Send a chunk of `file` out of its buffer; ends in `Sent`. The driver fills lengths and checksums in.
+    /// Send a chunk of `file` from its buffer. The driver fills in lengths and checksums. Completes with `Sent`.
     SendChunk {
         lane: LaneId,
         job: u64,
@@ -26,14 +26,14 @@ pub enum Output {
         file: FileId,
         head: ChunkHead,
     },
-    /// Send a pack; ends in `Sent`.
+    /// Send a pack. Completes with `Sent`.
     SendPack { lane: LaneId, job: u64, flags: u8, sequence: u64, pack: PackId, head: PackHead },
-    /// Receive the announced task into the buffer; ends in `Chunk`, `Pack` or `LaneClosing`.
+    /// Receive the announced task into the buffer. Completes with `Chunk`, `Pack` or `LaneClosing`.
     Receive { lane: LaneId, buffer: BufferId },
-    /// Close the lane; ends in `LaneDown`.
+    /// Close the lane. Completes with `LaneDown`.
     CloseLane { lane: LaneId, code: Code, text: &'static str },
 
-    /// Read and hash a chunk; ends in `Read`.
+    /// Read and hash a chunk. Completes with `Read`.
     Read {
         task: TaskId,
         file: FileId,
@@ -43,7 +43,7 @@ pub enum Output {
         buffer: BufferId,
         digest: Digest,
     },
-    /// Hash and write a chunk; ends in `Written`. The bytes start behind the chunk's head.
+    /// Hash and write a chunk, whose bytes start after the chunk head. Completes with `Written`.
     Write {
         task: TaskId,
         file: FileId,
@@ -54,33 +54,34 @@ pub enum Output {
         digest: Digest,
     },
 
-    /// Open the scanner of a job; ends in `ScannerOpened`. `asked` only for a peer's fetch.
+    /// Open a job's scanner. `asked` is set only for a peer's fetch. Completes with `ScannerOpened`.
     OpenScanner { job: JobKey, attempt: u32, asked: Option<Asked>, options: TreeOptions },
-    /// Fill the next pack; ends in `Filled`.
+    /// Fill the next pack. Completes with `Filled`.
     Fill { job: JobKey },
-    /// Fill the next pack of closing entries; ends in `FinalsFilled`.
+    /// Fill the next pack of final directory metadata. Completes with `FinalsFilled`.
     FillFinals { job: JobKey },
-    /// A pack is acknowledged or not wanted any more.
+    /// Free a pack that is acknowledged or no longer needed.
     DropPack { pack: PackId },
-    /// Look for what the receiver has under an object's name: its chunks may be sent as differences to that. Ends in
+    /// Look up the receiver's baseline for an object, so that its chunks can be sent as deltas. Completes with
     /// `Prepared`.
     Prepare { job: JobKey, object: u64, file: FileId, baseline: Held },
-    /// A part of the signature that was asked for ([`dwcp_abi::wire::Signature`]).
+    /// Process a part of a requested signature ([`dwcp_abi::wire::Signature`]).
     HearSignature { job: JobKey, object: u64, part: Vec<u8> },
-    /// The receiver wants these of the files that were offered under a question.
+    /// Process the receiver's reply to an offer, which lists the files that it needs.
     HearWanted { job: JobKey, question: u64, missing: Vec<u8> },
-    /// Send no more differences of this file: the receiver cannot use them.
+    /// Stop sending deltas for this file, because the receiver cannot decode them.
     SendPlain { file: FileId },
-    /// Look at an object's source once more, of which content with this digest was read; ends in `SourceChecked`.
+    /// Check an object's source file again. `digest` is that of the content that was read. Completes with
+    /// `SourceChecked`.
     CheckSource { job: JobKey, object: u64, file: FileId, digest: Hash },
-    /// An object's file is not needed any more. With `keep`, the receiver has just this content of it. That is said where
-    /// differences to it will be worth sending, and of streams.
+    /// Close an object's file. `keep` is the digest of the content that the receiver now has. It is set for streams,
+    /// and if future deltas against that content will be worthwhile.
     CloseFile { job: JobKey, object: u64, file: FileId, keep: Option<Hash> },
-    /// The scanner of a job is not needed any more: nothing of it is fed from now on.
+    /// Close a job's scanner. The driver must not feed any further input from it.
     CloseScanner { job: JobKey },
 
-    /// Make the receiving tree of a job; ends in `ReceiverOpened`. `offered` only when the peer started the job. With
-    /// `baselines`, the sender wants to know what there is already.
+    /// Open a job's destination tree. `offered` is set only if the peer started the job. `baselines` is set if the
+    /// sender wants to know about existing files. Completes with `ReceiverOpened`.
     OpenReceiver {
         job: JobKey,
         attempt: u32,
@@ -88,28 +89,28 @@ pub enum Output {
         options: TreeOptions,
         baselines: bool,
     },
-    /// Unpack the `length` bytes behind the pack's head; ends in `Unpacked`, with nothing in it where the tree is
-    /// gone or another attempt's. An `early` one may come before its job, and waits a while for the tree, or ends in
-    /// `Unclaimed`.
+    /// Unpack the `length` bytes after the pack head. Completes with `Unpacked`, which is empty if the tree is closed
+    /// or belongs to another attempt. An `early` pack may arrive before its job: it waits for the tree, and completes
+    /// with `Unclaimed` on timeout.
     Unpack { task: TaskId, job: JobKey, attempt: u32, early: bool, buffer: BufferId, length: u32 },
-    /// Sign what there is under an object's name already; ends in `Signed`.
+    /// Compute the signature of the existing file at an object's destination. Completes with `Signed`.
     Sign { job: JobKey, object: u64, seed: u64 },
-    /// Make an object durable under its final name; ends in `Committed`. With `verify`, only if the file has this
-    /// digest: a part of it may have been written twice, or is of a former attempt. Nothing of it remains otherwise.
+    /// Make an object durable under its final name. `verify` is set if a part may have been written twice or comes from
+    /// a previous attempt; the file is then removed unless it matches `digest`. Completes with `Committed`.
     Commit { job: JobKey, object: u64, digest: Hash, verify: bool },
-    /// Give up an object: nothing of it remains. The text says why, for a person. One that is left out is no failure:
-    /// its source does not have it any more.
+    /// Abandon an object and remove its data. `text` is the reason, for the user. `left_out` means that the source file
+    /// no longer exists, which is not a failure.
     Discard { job: JobKey, object: u64, text: String, left_out: bool },
-    /// Close the tree; ends in `Finished`.
+    /// Finalize and close the tree. Completes with `Finished`.
     Finish { job: JobKey },
-    /// Give up a job at the receiver: nothing of it is fed from now on but the ends of tasks. One that was refused has
-    /// no tree; what is early of it waits no longer for one, and ends in `Unpacked` with nothing in it.
+    /// Abandon a job at the receiver. After this, the driver feeds only task completions for it. A refused job has no
+    /// tree, so its early packs stop waiting and complete with an empty `Unpacked`.
     CloseReceiver { job: JobKey, leftovers: Leftovers },
 
     /// Progress of a job, whichever node started it.
     Progress { job: JobKey, attempt: u32, state: JobState, scanned: bool, lanes: u16, counts: Counts },
-    /// The end of a job, whichever node started it; `elapsed_ns` since its start. A peer's job that was refused before
-    /// `OpenScanner` or `OpenReceiver` has none.
+    /// A job has finished, whichever node started it. `elapsed_ns` is the time since its start. This is not output for
+    /// a peer's job that was refused before `OpenScanner` or `OpenReceiver`.
     Ended {
         job: JobKey,
         attempt: u32,
@@ -118,15 +119,15 @@ pub enum Output {
         counts: Counts,
         elapsed_ns: u64,
         text: String,
-        /// What the receiver said of them, or empty.
+        /// The change counts that the receiver reported, or empty.
         changes: Vec<u8>,
     },
-    /// Tell another worker of this node.
+    /// Send a message to another worker of this node.
     Tell { worker: u16, tell: Tell },
 }
 
 impl Output {
-    /// The lane that it is for.
+    /// The lane that this output applies to, if any.
     pub(crate) fn lane(&self) -> Option<LaneId> {
         match self {
             Self::SendOutbox { lane }

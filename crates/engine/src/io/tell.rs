@@ -1,37 +1,37 @@
-//! What the engines of one node tell each other.
+//! Messages between the engines of one node.
 use alloc::{string::String, vec::Vec};
 
 use dwcp_abi::wire::{Code, FrameHeader, JobShare, PackHead};
 
 use super::{FileId, Hash, JobKey, OpenedObject, PackId, PeerId, Source};
 
-/// What the workers of a node say to each other. A job lives at its home, the worker `id % workers`; the others
-/// carry chunks for it.
+/// A message between workers. A job's state lives on its home worker, `id % workers`. The other workers, called
+/// carriers, transfer chunks for it on their lanes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Tell {
     /// A frame of a job arrived on another worker's lane.
     Frame { job: JobKey, header: FrameHeader, payload: Vec<u8> },
     /// Send this whole frame on any lane to the peer.
     Send { peer: PeerId, frame: Vec<u8> },
-    /// So many lanes to this process of the peer are up here. A lane that died may have swallowed frames; the peer may
-    /// have closed the one that went last.
+    /// The sending worker's lane count for this incarnation of the peer. `lost` means that a lane failed and frames may
+    /// be lost. `has_left` means that the peer closed the most recently closed lane.
     Lanes { peer: PeerId, instance: u64, lanes: u16, lost: bool, has_left: bool },
     /// Repeats [`super::Input::Greeted`] to the other workers.
     Greeted { peer: PeerId, accepts_urgent: bool },
 
-    /// Home: there is something to carry, on so many lanes of all workers; 0 = as many as the path can use.
+    /// From the home: the job has work for `streams` lanes across all workers. 0 means as many as the path can use.
     Work { job: JobKey, attempt: u32, streams: u16 },
-    /// Home: what share of the lanes the job has.
+    /// From the home: the job's weight and rate limit.
     Share { job: JobKey, share: JobShare },
-    /// Carrier: idle lanes want some.
+    /// From a carrier: idle lanes request work.
     Want { job: JobKey, attempt: u32 },
-    /// Home: carry this part.
+    /// From the home: send this part.
     Part {
         job: JobKey,
         attempt: u32,
-        /// Nothing smaller than a chunk may be cut of it.
+        /// The part must not be split into pieces smaller than a chunk.
         whole: bool,
-        /// The receiver may have no place for it yet.
+        /// The part is speculative: the receiver may not have opened its target yet.
         ahead: bool,
         object: u64,
         file: FileId,
@@ -40,32 +40,32 @@ pub enum Tell {
         end: u64,
         source: Source,
     },
-    /// Home: carry this pack.
+    /// From the home: send this pack.
     Pack { job: JobKey, attempt: u32, pack: PackId, number: u64, entries: u64, bytes: u64, weight: u64 },
-    /// Home: nothing left; `Work` comes when there is again.
+    /// From the home: no work is left. `Work` follows when there is more.
     NoWork { job: JobKey, attempt: u32 },
-    /// Carrier: read and on its way.
+    /// From a carrier: the part was read and is being sent.
     PartRead { job: JobKey, attempt: u32, object: u64, part: (u64, u64), result: Result<Hash, Code> },
-    /// Carrier: acknowledged. `wire` bytes were spent.
+    /// From a carrier: the part was acknowledged. It took `wire` bytes on the wire.
     PartDone { job: JobKey, attempt: u32, object: u64, length: u64, wire: u64 },
-    /// Carrier: acknowledged. `wire` bytes were spent.
+    /// From a carrier: the pack was acknowledged. It took `wire` bytes on the wire.
     PackDone { job: JobKey, attempt: u32, entries: u64, bytes: u64, wire: u64 },
-    /// Carrier: `wire` bytes were spent in vain.
+    /// From a carrier: `wire` bytes were wasted and must be retransmitted.
     Resent { job: JobKey, attempt: u32, wire: u64 },
-    /// Carrier: its lanes died; carry it yourself.
+    /// From a carrier whose lanes failed: returns a part to the home.
     PartBack { job: JobKey, attempt: u32, object: u64, offset: u64, length: u64, source: Source },
-    /// Carrier: its lanes died; carry it yourself.
+    /// From a carrier whose lanes failed: returns a pack to the home.
     PackBack { job: JobKey, attempt: u32, pack: PackId, number: u64, entries: u64, bytes: u64, weight: u64 },
-    /// Home: the job is over.
+    /// From the home: the job has ended.
     JobGone { job: JobKey },
 
-    /// Receiving home: chunks of this object go to this file.
+    /// From the receiving home: write chunks of this object to this file.
     Object { job: JobKey, attempt: u32, object: u64, file: FileId, size: u64 },
-    /// Receiving home: no more chunks of this object are welcome.
+    /// From the receiving home: accept no more chunks of this object.
     ObjectGone { job: JobKey, attempt: u32, object: u64 },
-    /// No write of the object is under way any more.
+    /// The sending worker has no more writes of the object in flight.
     ObjectQuiet { job: JobKey, attempt: u32, object: u64 },
-    /// Receiver of a chunk: it is written, or cannot be. It came as `wire` bytes.
+    /// From the worker that received a chunk: the result of writing it. It took `wire` bytes on the wire.
     Wrote {
         job: JobKey,
         attempt: u32,
@@ -75,9 +75,9 @@ pub enum Tell {
         wire: u64,
         result: Result<Hash, (Code, String)>,
     },
-    /// Receiver of a chunk: it came in vain.
+    /// From the worker that received a chunk: it could not be decoded.
     Unmade { job: JobKey, attempt: u32, object: u64, offset: u64, length: u64 },
-    /// Receiver of a pack: it is unpacked. It came as `wire` bytes.
+    /// From the worker that received a pack: it is unpacked. It took `wire` bytes on the wire.
     Unpacked {
         job: JobKey,
         head: PackHead,
@@ -91,8 +91,8 @@ pub enum Tell {
 }
 
 impl Tell {
-    /// Of a peer's frame, whose it is, and the bytes that it takes while it waits for its worker. A peer says as many
-    /// as it likes; what the workers say by themselves is bounded by what they do.
+    /// For a forwarded frame, returns the peer and the memory that the message occupies while it is queued. A peer can
+    /// send any number of frames, whereas the workers' own messages are bounded by their work.
     #[must_use]
     pub fn frame_of(&self) -> Option<(PeerId, u64)> {
         let Self::Frame { job, payload, .. } = self else { return None };

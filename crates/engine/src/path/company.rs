@@ -1,52 +1,52 @@
-//! Somebody else who fills the same buffer until something gets lost, as a connection of CUBIC does (RFC 9438). Beside
-//! him `fair` takes half of what the path carries, and more only where no queue says that he wants it. Used by the path
-//! control.
+//! Detects loss-based cross traffic, such as CUBIC (RFC 9438), at the bottleneck. While it is present, `fair` mode
+//! drops to half the estimated capacity and raises its rate only while queueing delay is low.
 //!
-//! Otherwise his queue would be taken for noise, and what he leaves after each loss for room: on a short path, where he
-//! often loses something, we would soon have most of it.
+//! Without this, the controller would treat the other flow's queue as ambient delay, and take the bandwidth that the
+//! flow releases after each loss. On a short path, where losses are frequent, it would soon take most of the link.
 use dwcp_abi::link::Fairness;
 
 use super::fairness::Bounds;
 use super::probe::Probe;
 use super::steering::SEGMENT_BYTES;
-use super::window::Maximum;
+use super::window::MaxFilter;
 use super::{PathControl, Reason};
 use crate::io::Time;
 
-/// Whether he is there, and what says so.
+/// The cross traffic detector.
 #[derive(Debug, Default)]
-pub(super) struct Company {
-    /// The most that went through without a queue, in bytes per second, in the last minute or the one before he came.
-    most: Maximum,
-    /// What goes through, smoothed: where delays swing it comes in bunches.
+pub(super) struct CrossTraffic {
+    /// The highest delivery rate without a large queue, in bytes per second. It covers the last minute, or the minute
+    /// before cross traffic was detected.
+    capacity: MaxFilter,
+    /// EWMA of the delivery rate. Smoothing is needed because jitter makes deliveries bursty.
     carried: f64,
-    /// Segments that got lost lately while less went through than can.
-    signs: f64,
-    /// Queueing delay that stood while we had nearly all: it is not his.
-    noise_ns: Time,
-    beside: Option<Beside>,
+    /// A decaying count of segments lost while the delivery rate was below capacity.
+    evidence: f64,
+    /// Standing queueing delay measured while we had nearly all of the link, and thus not caused by cross traffic.
+    ambient_delay_ns: Time,
+    competing: Option<Competing>,
 }
 
-/// Since he came: spans in a row in which nothing got lost but by chance, and in which much did.
+/// State while cross traffic is present: counts of consecutive intervals with only random loss, and with heavy loss.
 #[derive(Debug, Default, Clone, Copy)]
-struct Beside {
+struct Competing {
     clean: u32,
     lossy: u32,
 }
 
-/// A span, as far as he matters. Rates are bytes per second.
+/// The measurements of one interval that the detector uses. Rates are in bytes per second.
 #[derive(Debug)]
-struct Span {
-    /// What was allowed.
+struct Interval {
+    /// The pacing rate.
     rate: f64,
-    /// What arrived, and the mean of that and what did before.
+    /// The delivery rate of this interval. `delivered` is its mean with that of the previous interval.
     arrived: f64,
     delivered: f64,
-    /// Share of bytes that was sent again.
+    /// Fraction of bytes that were retransmitted.
     loss: f64,
-    /// So many segments more than chance takes.
+    /// Segments lost in excess of random loss.
     lost: f64,
-    queue_ns: Time,
+    queue_delay_ns: Time,
     queue: Queue,
 }
 
@@ -58,204 +58,207 @@ enum Queue {
 }
 
 impl PathControl {
-    /// Chooses the rate beside somebody else. Whether he is there.
-    pub(super) fn share(&mut self, span_ns: Time, delivered: f64, queue_ns: Time, loss: f64) -> bool {
+    /// Sets the rate if cross traffic is present, and returns whether it is.
+    pub(super) fn share_with_cross_traffic(&mut self, span_ns: Time, delivered: f64, queue_delay_ns: Time, loss: f64) -> bool {
         if self.fairness != Fairness::Fair {
             return false;
         }
-        let span = self.span_beside(span_ns, delivered, queue_ns, loss);
-        self.company.remember(self.now, &span, self.jitter.most_sent());
-        let was_there = self.company.is_there();
-        let rate = if was_there {
-            self.company.stay(&span)
+        let interval = self.measure_interval(span_ns, delivered, queue_delay_ns, loss);
+        self.cross_traffic.record(self.now, &interval, self.jitter.most_sent());
+        let was_present = self.cross_traffic.is_present();
+        let rate = if was_present {
+            self.cross_traffic.competing_rate(&interval)
         } else if self.jitter.is_seen() {
-            // A link whose delay swings by itself may look as if somebody came.
+            // Jitter can look like cross traffic.
             None
         } else {
-            self.company.meet(&span)
+            self.cross_traffic.detect(&interval)
         };
         let Some(rate) = rate else {
-            if was_there {
-                // It was he who made the delay fall.
-                self.jitter.forget();
+            if was_present {
+                // The delay drops were caused by the cross traffic, not by jitter.
+                self.jitter.reset();
             }
             return false;
         };
-        (self.rate, self.ceiling, self.noise_ns) = (rate, rate, 0);
+        (self.rate, self.bottleneck_rate, self.ambient_delay_ns) = (rate, rate, 0);
         (self.drain, self.draining) = (None, false);
         (self.probe, self.streak) = (Probe::default(), 0);
         self.reason = Reason::Queue;
         true
     }
 
-    fn span_beside(&self, span_ns: Time, delivered: f64, queue_ns: Time, loss: f64) -> Span {
-        // What was learned to be noise since he came may be his queue.
-        let noise_ns = if self.company.is_there() { self.company.noise_ns } else { 0 };
-        let Bounds { low_ns, high_ns } = Bounds::new(self.fairness, self.rtt_min_ns, (noise_ns, 0));
-        let queue = if queue_ns > high_ns {
+    fn measure_interval(&self, span_ns: Time, delivered: f64, queue_delay_ns: Time, loss: f64) -> Interval {
+        // Ambient delay learned since the detection may be the other flow's queue, so use the earlier value.
+        let ambient_delay_ns = if self.cross_traffic.is_present() { self.cross_traffic.ambient_delay_ns } else { 0 };
+        let Bounds { low_ns, high_ns } = Bounds::new(self.fairness, self.rtt_min_ns, (ambient_delay_ns, 0));
+        let queue = if queue_delay_ns > high_ns {
             Queue::Large
-        } else if queue_ns < low_ns {
+        } else if queue_delay_ns < low_ns {
             Queue::None
         } else {
             Queue::Small
         };
         let segments = delivered * span_ns as f64 / 1e9 / SEGMENT_BYTES;
-        let lost = (loss - self.loss * CHANCE) * segments;
+        let lost = (loss - self.loss * RANDOM_LOSS_FACTOR) * segments;
         let arrived = 2.0 * delivered - self.latest;
-        Span { rate: self.rate, arrived, delivered, loss, lost, queue_ns, queue }
+        Interval { rate: self.rate, arrived, delivered, loss, lost, queue_delay_ns, queue }
     }
 }
 
-impl Company {
-    pub(super) const fn is_there(&self) -> bool {
-        self.beside.is_some()
+impl CrossTraffic {
+    pub(super) const fn is_present(&self) -> bool {
+        self.competing.is_some()
     }
 
-    /// Looks after him no longer.
-    pub(super) fn part(&mut self) {
-        (self.beside, self.signs) = (None, 0.0);
+    /// Returns to the state without cross traffic.
+    pub(super) fn reset(&mut self) {
+        (self.competing, self.evidence) = (None, 0.0);
     }
 
-    /// A span in which we had little to send, and he may have gone. What can go through, once that is certain: jobs
-    /// that are too short to find it would have half of it for ever.
-    pub(super) fn rest(&mut self) -> Option<f64> {
-        let beside = self.beside.as_mut()?;
-        beside.clean += 1;
-        if beside.clean < CLEAN_SPANS {
+    /// Records an app-limited interval, during which the cross traffic may have stopped. Returns the capacity after
+    /// enough such intervals. Otherwise jobs that are too short to probe for it would stay at half the capacity
+    /// forever.
+    pub(super) fn on_idle(&mut self) -> Option<f64> {
+        let competing = self.competing.as_mut()?;
+        competing.clean += 1;
+        if competing.clean < CLEAN_INTERVALS {
             return None;
         }
-        self.part();
-        Some(self.most.value())
+        self.reset();
+        Some(self.capacity.value())
     }
 
-    fn remember(&mut self, now: Time, span: &Span, most_sent: f64) {
+    fn record(&mut self, now: Time, interval: &Interval, most_sent: f64) {
         if self.carried == 0.0 {
-            self.carried = span.delivered;
+            self.carried = interval.delivered;
         }
-        self.carried += (span.delivered - self.carried) * SMOOTHING;
-        let carried = match span.queue {
-            _ if self.is_there() => self.most.value(),
+        self.carried += (interval.delivered - self.carried) * SMOOTHING;
+        let carried = match interval.queue {
+            _ if self.is_present() => self.capacity.value(),
             Queue::Large => 0.0,
             Queue::None | Queue::Small => self.carried.min(most_sent),
         };
-        self.most.add(now, carried, MEMORY_NS);
-        if !self.is_there() && !self.is_less(span) {
-            let more_ns = span.queue_ns.saturating_sub(self.noise_ns) / NOISE_SPANS;
-            self.noise_ns = span.queue_ns.min(self.noise_ns + more_ns);
+        self.capacity.add(now, carried, MEMORY_NS);
+        if !self.is_present() && !self.is_below_capacity(interval) {
+            let more_ns = interval.queue_delay_ns.saturating_sub(self.ambient_delay_ns) / AMBIENT_INTERVALS;
+            self.ambient_delay_ns = interval.queue_delay_ns.min(self.ambient_delay_ns + more_ns);
         }
-        self.signs *= FADING;
-        if self.is_sign(span) {
-            self.signs += span.lost.max(1.0);
+        self.evidence *= DECAY;
+        if self.is_evidence(interval) {
+            self.evidence += interval.lost.max(1.0);
         }
     }
 
-    /// Less goes through than can.
-    fn is_less(&self, span: &Span) -> bool {
-        span.delivered.max(span.arrived) < self.most.value() * TAKEN
+    /// Whether the delivery rate is below capacity.
+    fn is_below_capacity(&self, interval: &Interval) -> bool {
+        interval.delivered.max(interval.arrived) < self.capacity.value() * CONTENDED_FRACTION
     }
 
-    /// A queue stands all the same, and segments get lost.
-    fn is_sign(&self, span: &Span) -> bool {
-        span.queue == Queue::Large && span.lost > 0.0 && self.is_less(span)
+    /// Whether there is a large queue and loss, although the delivery rate is below capacity.
+    fn is_evidence(&self, interval: &Interval) -> bool {
+        interval.queue == Queue::Large && interval.lost > 0.0 && self.is_below_capacity(interval)
     }
 
-    /// Half of the path, if he has come. Where much less goes through, it is the link that has got slower; and what got
-    /// lost while it stood still says nothing once it goes on.
-    fn meet(&mut self, span: &Span) -> Option<f64> {
-        let most = self.most.value();
-        let is_slower = span.delivered.min(span.arrived) < most * SLOWER;
-        if self.signs < CERTAIN || is_slower || !self.is_sign(span) {
+    /// Returns half the capacity if cross traffic is detected. A much lower delivery rate means that the link itself
+    /// has slowed down. Losses during a link outage are not enough once the link has recovered.
+    fn detect(&mut self, interval: &Interval) -> Option<f64> {
+        let capacity = self.capacity.value();
+        let is_slower = interval.delivered.min(interval.arrived) < capacity * SLOWDOWN_FRACTION;
+        if self.evidence < EVIDENCE_THRESHOLD || is_slower || !self.is_evidence(interval) {
             return None;
         }
-        self.beside = Some(Beside::default());
-        Some(most / 2.0)
+        self.competing = Some(Competing::default());
+        Some(capacity / 2.0)
     }
 
-    /// The rate while he is there. None once he is gone or never was: we have nearly all, nothing gets lost for long,
-    /// or much does all the time.
-    fn stay(&mut self, span: &Span) -> Option<f64> {
-        let most = self.most.value();
-        let beside = self.beside.as_mut()?;
-        beside.clean = if span.lost > 0.0 { 0 } else { beside.clean + 1 };
-        beside.lossy = if span.loss > MUCH { beside.lossy + 1 } else { 0 };
-        if beside.clean >= CLEAN_SPANS || beside.lossy >= LOSSY_SPANS || span.rate > most * ALL {
-            self.part();
+    /// Returns the rate while cross traffic is present. Returns `None` if it has stopped or was misdetected: we have
+    /// nearly all of the link, there has been no loss for a long time, or loss is persistently heavy.
+    fn competing_rate(&mut self, interval: &Interval) -> Option<f64> {
+        let capacity = self.capacity.value();
+        let competing = self.competing.as_mut()?;
+        competing.clean = if interval.lost > 0.0 { 0 } else { competing.clean + 1 };
+        competing.lossy = if interval.loss > HEAVY_LOSS { competing.lossy + 1 } else { 0 };
+        if competing.clean >= CLEAN_INTERVALS || competing.lossy >= LOSSY_INTERVALS || interval.rate > capacity * UNCONTENDED_FRACTION {
+            self.reset();
             return None;
         }
-        Some(match span.queue {
-            Queue::None => span.rate * (1.0 + GAIN),
-            Queue::Small => span.rate * (1.0 + GAIN_DOUBTFUL),
-            Queue::Large => span.rate.min((span.arrived * YIELDING).max(most / 2.0)),
+        Some(match interval.queue {
+            Queue::None => interval.rate * (1.0 + GAIN),
+            Queue::Small => interval.rate * (1.0 + GAIN_SMALL_QUEUE),
+            Queue::Large => interval.rate.min((interval.arrived * YIELD_FACTOR).max(capacity / 2.0)),
         })
     }
 }
 
 const MEMORY_NS: Time = 60_000_000_000;
 const SMOOTHING: f64 = 0.1;
-/// More than so many times as much as usually gets lost is no chance: where one segment of a thousand does, a span of
-/// 100 Mbit/s has none or one, and now and then two.
-const CHANCE: f64 = 4.0;
-/// Spans in which a delay that stands is taken for noise; one that falls is at once.
-const NOISE_SPANS: Time = 32;
-/// Share of what can go through below which somebody has the rest, and below which he would have too much of it.
-const TAKEN: f64 = 0.93;
-const SLOWER: f64 = 0.4;
-/// So many lost segments are no accident; each span leaves that much of them.
-const CERTAIN: f64 = 2.0;
-const FADING: f64 = 0.98;
-/// Growth of each span without a queue. His window grows more slowly yet on a long path: what he leaves is used.
+/// Loss above this multiple of the usual rate is not random. At 0.1 % loss and 100 Mbit/s, an interval has zero or one
+/// lost segment, and occasionally two.
+const RANDOM_LOSS_FACTOR: f64 = 4.0;
+/// Time constant, in intervals, for accepting a standing delay as ambient. Decreases apply immediately.
+const AMBIENT_INTERVALS: Time = 32;
+/// Below this fraction of the capacity, another flow may be using the rest. Below `SLOWDOWN_FRACTION`, the link is
+/// assumed to have slowed down.
+const CONTENDED_FRACTION: f64 = 0.93;
+const SLOWDOWN_FRACTION: f64 = 0.4;
+/// This many lost segments confirm cross traffic. The count decays by `DECAY` per interval.
+const EVIDENCE_THRESHOLD: f64 = 2.0;
+const DECAY: f64 = 0.98;
+/// Rate increase per interval without a queue. On a long path CUBIC's window grows even more slowly, so this uses the
+/// bandwidth that it leaves.
 const GAIN: f64 = 0.02;
-/// Where a small queue stands, which may be none: we would have half of the path for as long as it does. Faster, and he
-/// would lose what a buffer of 5 ms gives him.
-const GAIN_DOUBTFUL: f64 = 0.004;
-/// Of what arrives while a queue stands: what we have beyond our half goes to him.
-const YIELDING: f64 = 0.95;
-/// Where a gigabit takes 30 ms his window grows for more than ten seconds between two losses.
-const CLEAN_SPANS: u32 = 512;
-/// He answers a loss within a round trip. Where it goes on, the link carries less than our half.
-const LOSSY_SPANS: u32 = 6;
-const MUCH: f64 = 0.01;
-const ALL: f64 = 0.95;
+/// Rate increase per interval with a small queue, which may be spurious and would otherwise hold us at half the
+/// capacity. A higher gain would starve the other flow if the buffer holds only 5 ms.
+const GAIN_SMALL_QUEUE: f64 = 0.004;
+/// Fraction of the delivery rate to send while the queue is large. This yields any share above one half.
+const YIELD_FACTOR: f64 = 0.95;
+/// At 1 Gbit/s and 30 ms, CUBIC's window grows for more than ten seconds between losses.
+const CLEAN_INTERVALS: u32 = 512;
+/// CUBIC reacts to loss within one RTT. If heavy loss lasts longer, the link carries less than our assumed half.
+const LOSSY_INTERVALS: u32 = 6;
+const HEAVY_LOSS: f64 = 0.01;
+const UNCONTENDED_FRACTION: f64 = 0.95;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// All of a path that carries a megabyte per second.
-    const ALL_OF_IT: Span = Span {
+    /// An interval in which we have all of a 1 MB/s path.
+    const UNCONTENDED: Interval = Interval {
         rate: 1e6,
         arrived: 1e6,
         delivered: 1e6,
         loss: 0.0,
         lost: 0.0,
-        queue_ns: 0,
+        queue_delay_ns: 0,
         queue: Queue::None,
     };
-    const LESS: Span =
-        Span { arrived: 7e5, delivered: 7e5, loss: 0.1, lost: 9.0, queue: Queue::Large, ..ALL_OF_IT };
+    const CONTENDED: Interval =
+        Interval { arrived: 7e5, delivered: 7e5, loss: 0.1, lost: 9.0, queue: Queue::Large, ..UNCONTENDED };
 
-    fn after(company: &mut Company, span: &Span) -> Option<f64> {
-        company.remember(1, span, 1e6);
-        company.meet(span)
+    fn after(cross_traffic: &mut CrossTraffic, interval: &Interval) -> Option<f64> {
+        cross_traffic.record(1, interval, 1e6);
+        cross_traffic.detect(interval)
     }
 
     #[test]
-    fn what_a_link_lost_while_it_stood_still_was_nobodys_doing() {
-        let mut company = Company::default();
-        let still = Span { arrived: 1e5, delivered: 1e5, ..LESS };
-        for span in [&ALL_OF_IT, &still, &ALL_OF_IT, &Span { lost: 0.0, ..LESS }] {
-            assert_eq!(after(&mut company, span), None, "{span:?}");
+    fn loss_during_an_outage_is_not_cross_traffic() {
+        let mut cross_traffic = CrossTraffic::default();
+        let still = Interval { arrived: 1e5, delivered: 1e5, ..CONTENDED };
+        for interval in [&UNCONTENDED, &still, &UNCONTENDED, &Interval { lost: 0.0, ..CONTENDED }] {
+            assert_eq!(after(&mut cross_traffic, interval), None, "{interval:?}");
         }
-        assert_eq!(after(&mut company, &LESS), Some(5e5));
+        assert_eq!(after(&mut cross_traffic, &CONTENDED), Some(5e5));
     }
 
     #[test]
-    fn short_jobs_have_all_again_once_he_must_have_gone() {
-        let mut company = Company::default();
-        after(&mut company, &ALL_OF_IT);
-        after(&mut company, &LESS);
-        assert!((1..CLEAN_SPANS).all(|_| company.rest().is_none()) && company.is_there());
-        assert_eq!(company.rest(), Some(1e6));
-        assert!(!company.is_there());
+    fn full_rate_returns_after_enough_idle_intervals() {
+        let mut cross_traffic = CrossTraffic::default();
+        after(&mut cross_traffic, &UNCONTENDED);
+        after(&mut cross_traffic, &CONTENDED);
+        assert!((1..CLEAN_INTERVALS).all(|_| cross_traffic.on_idle().is_none()) && cross_traffic.is_present());
+        assert_eq!(cross_traffic.on_idle(), Some(1e6));
+        assert!(!cross_traffic.is_present());
     }
 }

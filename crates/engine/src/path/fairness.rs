@@ -1,11 +1,11 @@
-//! How a path is to get on with others who use the same bottleneck. Used by the path control.
+//! Delay targets for each fairness policy, and the state of the `background` (scavenger) policy.
 use dwcp_abi::link::Fairness;
 
-use super::drain::EFFECT_SPANS;
-use super::window::Maximum;
+use super::drain::EFFECT_INTERVALS;
+use super::window::MaxFilter;
 use crate::io::Time;
 
-/// Queueing delays between which the rate stays: below there is room, above it is lowered.
+/// The target range of queueing delay. The rate rises below it and is cut above it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Bounds {
     pub(super) low_ns: Time,
@@ -13,62 +13,63 @@ pub(super) struct Bounds {
 }
 
 impl Bounds {
-    /// Those of a path of this length. `noise_ns` was found to be no queue of ours, `thin_ns` is how long
-    /// acknowledgements of our own lanes wait at a low rate.
-    pub(super) fn new(fairness: Fairness, rtt_min_ns: Time, (noise_ns, thin_ns): (Time, Time)) -> Self {
+    /// Computes the range for a path. `ambient_delay_ns` is delay that our queue does not cause. `ack_delay_ns` is the
+    /// delayed-ACK time of our own lanes at a low rate.
+    pub(super) fn new(fairness: Fairness, rtt_min_ns: Time, (ambient_delay_ns, ack_delay_ns): (Time, Time)) -> Self {
         let least = (rtt_min_ns / 16).max(QUEUE_NOISE_NS / 4);
         let width = (rtt_min_ns / 12).max(QUEUE_NOISE_NS);
         let low_ns = match fairness {
-            // Nobody's queue is noise.
-            Fairness::Background => least + thin_ns,
-            Fairness::Fair => least.max(noise_ns),
-            Fairness::Aggressive => least.max(noise_ns) + rtt_min_ns / 2,
+            // A scavenger yields to every queue, so no delay counts as ambient.
+            Fairness::Background => least + ack_delay_ns,
+            Fairness::Fair => least.max(ambient_delay_ns),
+            Fairness::Aggressive => least.max(ambient_delay_ns) + rtt_min_ns / 2,
         };
         Self { low_ns, high_ns: low_ns + width }
     }
 }
 
-/// What a path in the background knows of others.
+/// What a path in `background` mode knows about competing flows.
 #[derive(Debug, Default)]
-pub(super) struct Crowd {
-    /// The most that went through in the last minute, per second.
-    most: Maximum,
-    /// Spans since the last cut.
+pub(super) struct ScavengerState {
+    /// The highest delivery rate of the last minute, in bytes per second.
+    capacity: MaxFilter,
+    /// Intervals since the last cut.
     quiet: u32,
 }
 
-impl Crowd {
-    /// A span in which that much went through, in bytes per second.
-    pub(super) fn note(&mut self, now: Time, delivered: f64) {
-        self.most.add(now, delivered, MEMORY_NS);
+impl ScavengerState {
+    /// Records an interval's delivery rate, in bytes per second.
+    pub(super) fn record(&mut self, now: Time, delivered: f64) {
+        self.capacity.add(now, delivered, MEMORY_NS);
         self.quiet = self.quiet.saturating_add(1);
     }
 
-    /// A queue stands although much less goes through than could: the rest is somebody else's.
-    pub(super) fn is_there(&self, delivered: f64) -> bool {
-        delivered < self.most.value() * CROWDED
+    /// Whether the delivery rate is well below capacity. With a standing queue, this means that other flows use the
+    /// rest.
+    pub(super) fn is_present(&self, delivered: f64) -> bool {
+        delivered < self.capacity.value() * CONTENDED_FRACTION
     }
 
-    /// A rate that leaves them room; none while the last one has had no effect yet.
-    pub(super) fn make_room(&mut self, rate: f64) -> Option<f64> {
-        if self.quiet <= EFFECT_SPANS {
+    /// Returns a reduced rate, or `None` if the previous cut has not taken effect yet.
+    pub(super) fn back_off(&mut self, rate: f64) -> Option<f64> {
+        if self.quiet <= EFFECT_INTERVALS {
             return None;
         }
         self.quiet = 0;
         Some(rate / 2.0)
     }
 
-    /// Whether they may only be pausing: one goes up again more slowly than their windows do.
+    /// Whether the other flows may only be pausing. If so, the rate must grow more slowly than their windows.
     pub(super) fn may_return(&self) -> bool {
-        self.quiet < QUIET_SPANS
+        self.quiet < QUIET_INTERVALS
     }
 }
 
 const MEMORY_NS: Time = 60_000_000_000;
-const CROWDED: f64 = 0.9;
-const QUIET_SPANS: u32 = 64;
-/// Growth of each span while others may return.
+const CONTENDED_FRACTION: f64 = 0.9;
+const QUIET_INTERVALS: u32 = 64;
+/// Rate increase per interval while other flows may return.
 pub(super) const GAIN_MODEST: f64 = 0.005;
 
-/// Delays that schedulers and wireless links add without any queue of ours.
+/// Delay that schedulers and wireless links add even if we cause no queue.
 pub(super) const QUEUE_NOISE_NS: Time = 3_000_000;

@@ -1,76 +1,76 @@
-//! What goes into the control of a path, and what comes out.
+//! Inputs and outputs of the rate controller.
 use crate::io::Time;
 
-/// What the lanes to a peer did since the last sample.
+/// Measurements of all lanes to a peer since the previous sample.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PathSample {
-    /// How long that is, in nanoseconds.
+    /// Length of the sample interval, in nanoseconds.
     pub span_ns: Time,
     /// Bytes that the peer's kernel acknowledged.
     pub delivered_bytes: u64,
     /// Bytes that the kernel sent.
     pub sent_bytes: u64,
-    /// Of those, what it sent again.
+    /// The part of `sent_bytes` that was retransmitted.
     pub resent_bytes: u64,
-    /// Round-trip time now, in nanoseconds, over the lanes that are busy.
+    /// Current RTT of the busy lanes, in nanoseconds.
     pub rtt_ns: Time,
-    /// The least that any lane has seen, in nanoseconds.
+    /// Minimum RTT of any lane, in nanoseconds.
     pub rtt_min_ns: Time,
-    /// Whether there was always more to send than was sent.
+    /// Whether the sender was backlogged throughout the interval.
     pub demand: Demand,
 }
 
 /// Whether the path or the sender was the limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Demand {
-    /// Every moment somebody wanted to send more.
+    /// Backlogged: there was always more data to send.
     Enough,
-    /// At times nobody did.
+    /// App-limited: at times there was no data to send.
     Little,
 }
 
-/// What kind of path it is.
+/// The class of a network path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PathMode {
-    /// Short: the kernel's congestion control is left alone.
+    /// Low RTT: the kernel's congestion control runs without pacing.
     Datacenter,
-    /// Long: lanes are paced together.
+    /// High RTT: the lanes are paced at a common rate.
     Internet,
 }
 
-/// What is to be done.
+/// The controller's current decision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Guidance {
-    /// Ceiling of all lanes together in bytes per second; none = unpaced.
+    /// Total pacing rate of all lanes in bytes per second, or `None` for no pacing.
     pub rate_bytes_per_s: Option<u64>,
-    /// Lanes that are enough for the path; none = as many as are configured.
+    /// The number of lanes that fills the path, or `None` to use the configured number.
     pub lanes: Option<u16>,
-    /// What the path is.
+    /// The class of the path.
     pub mode: PathMode,
-    /// What suits its lanes, where it may be chosen.
+    /// The best congestion control for the lanes, if the choice is automatic.
     pub congestion: Congestion,
 }
 
 /// Congestion control of a lane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Congestion {
-    /// Keeps its rate where segments get lost; but it overruns buffers, and pauses every ten seconds to look for the
-    /// round trip (draft-cardwell-iccrg-bbr-congestion-control-00, ProbeRTT).
+    /// Sustains its rate under loss, but overflows buffers, and pauses every ten seconds to measure the minimum RTT
+    /// (draft-cardwell-iccrg-bbr-congestion-control-00, ProbeRTT).
     Bbr,
-    /// RFC 9438. Where nothing gets lost the common rate is its only limit.
+    /// RFC 9438. On a loss-free path, only the pacing rate limits it.
     Cubic,
 }
 
-/// What an operator wants of a path.
+/// The operator's settings for a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PathWish {
-    /// What it is held for; none = its round trip says so.
+    /// A forced path class, or `None` to classify the path by its RTT.
     pub mode: Option<PathMode>,
-    /// Fewest lanes of a long path, where it is not too thin for so many.
+    /// Minimum lane count on a long path, unless its bandwidth is too low for that many.
     pub lanes_min: u16,
-    /// Most lanes of a long path.
+    /// Maximum lane count on a long path.
     pub lanes_max: u16,
-    /// So many times as many are tried where they are the limit, in thousandths.
+    /// The factor by which a trial raises the lane count if lanes are the limit, in thousandths.
     pub scaling_thousandths: u16,
 }
 
@@ -80,21 +80,21 @@ impl Default for PathWish {
     }
 }
 
-/// Why the rate changed last, for the log and for `dwcp path`.
+/// The reason for the last rate change, for the log and for `dwcp path`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reason {
-    /// Nothing was measured yet.
+    /// Nothing has been measured yet.
     Unknown,
-    /// The path is short.
+    /// The path has a low RTT.
     Short,
-    /// The rate that it can carry is not found yet.
+    /// Startup has not found the capacity yet.
     Searching,
     /// A queue had built up.
     Queue,
-    /// More was lost than is usual on this path.
+    /// Loss exceeded the usual rate of this path.
     Loss,
-    /// There was room.
+    /// The path had headroom.
     Room,
-    /// There was nothing more to send.
+    /// The sender was app-limited.
     Demand,
 }

@@ -1,78 +1,78 @@
-//! Whether the delay of a path swings by itself, as over radio. A queue of ours shrinks only by what the bottleneck
-//! carries beyond what is sent, so a delay that falls faster was none. Used by the path control, which takes back what
-//! it did about it, and then looks at the least delay of several spans.
+//! Detects delay variation that the path causes itself, as radio links do. Our queue can drain only at the bottleneck
+//! rate minus the sending rate, so a delay that falls faster was not our queue. The controller then undoes its rate
+//! cut, and uses the minimum delay of several intervals.
 use super::io::{Demand, PathSample};
 use crate::io::Time;
 
 #[derive(Debug, Default)]
 pub(super) struct Jitter {
-    /// Of the latest span; 0 = there was none.
+    /// RTT of the last interval, or 0 before the first.
     rtt_ns: Time,
-    /// What was sent in the latest spans, in bytes per second: what arrives was sent a round trip ago.
+    /// Sending rates of the last intervals, in bytes per second. Delivered data was sent one RTT earlier.
     sent: [f64; 4],
-    /// The delay is falling: that counts once.
+    /// A delay drop is in progress. Each drop counts once.
     is_falling: bool,
-    /// A bit for each of the latest spans, the last one lowest: such a fall began.
+    /// One bit per recent interval, newest lowest, set if a drop began in it.
     falls: u64,
-    /// How far the delay has fallen without a reason since it began to, in nanoseconds.
+    /// The unexplained part of the current drop, in nanoseconds.
     fallen_ns: f64,
-    /// The most of that lately.
-    swing_ns: f64,
-    joined: Option<PathSample>,
-    /// Spans in it.
-    spans: u32,
+    /// A decaying maximum of `fallen_ns`.
+    amplitude_ns: f64,
+    merged: Option<PathSample>,
+    /// Number of intervals in `merged`.
+    intervals: u32,
 }
 
 impl Jitter {
-    /// Takes a span in. Whether the delay has begun to fall faster than a queue does that goes through a bottleneck of
-    /// `capacity`, in bytes per second. Only where there was enough to send for a while: what the kernel remembers of
-    /// slow handshakes goes by itself.
-    pub(super) fn note(&mut self, sample: &PathSample, capacity: f64, is_settled: bool) -> bool {
+    /// Records a sample. Returns whether the delay has begun to fall faster than a queue can drain through a bottleneck
+    /// of `capacity` bytes per second. This applies only after the sender has been backlogged for a while, because slow
+    /// handshakes inflate the kernel's smoothed RTT at first.
+    pub(super) fn record(&mut self, sample: &PathSample, capacity: f64, is_backlogged: bool) -> bool {
         self.sent.rotate_right(1);
         self.sent[0] = sample.sent_bytes as f64 * 1e9 / sample.span_ns as f64;
         let fallen_ns = self.rtt_ns.saturating_sub(sample.rtt_ns);
         self.rtt_ns = sample.rtt_ns;
         let least = self.sent.iter().copied().fold(f64::MAX, f64::min);
-        let gone_ns = (1.0 - least / capacity.max(1.0)).max(0.0) * sample.span_ns as f64 * LATER;
+        let drainable_ns = (1.0 - least / capacity.max(1.0)).max(0.0) * sample.span_ns as f64 * SMOOTHING_LAG_FACTOR;
         let error_ns = (sample.rtt_min_ns / 32).max(MEASURABLE_NS) as f64;
-        let is_falling = is_settled && fallen_ns as f64 > gone_ns + error_ns;
-        self.fallen_ns = if is_falling { self.fallen_ns + fallen_ns as f64 - gone_ns } else { 0.0 };
-        self.swing_ns = self.fallen_ns.max(self.swing_ns * FADING);
+        let is_falling = is_backlogged && fallen_ns as f64 > drainable_ns + error_ns;
+        self.fallen_ns = if is_falling { self.fallen_ns + fallen_ns as f64 - drainable_ns } else { 0.0 };
+        self.amplitude_ns = self.fallen_ns.max(self.amplitude_ns * DECAY);
         let begins = !core::mem::replace(&mut self.is_falling, is_falling) && is_falling;
         self.falls = self.falls << 1 | u64::from(begins);
         begins
     }
 
-    /// What was seen was somebody else's doing.
-    pub(super) fn forget(&mut self) {
-        (self.falls, self.fallen_ns, self.swing_ns) = (0, 0.0, 0.0);
+    /// Discards the observed drops, because cross traffic caused them.
+    pub(super) fn reset(&mut self) {
+        (self.falls, self.fallen_ns, self.amplitude_ns) = (0, 0.0, 0.0);
     }
 
-    /// It was seen lately.
+    /// Whether jitter was observed recently.
     pub(super) const fn is_seen(&self) -> bool {
         self.falls != 0
     }
 
-    /// It was seen often enough to be expected.
-    pub(super) const fn is_usual(&self) -> bool {
-        self.falls.count_ones() >= USUAL
+    /// Whether jitter was observed often enough to be expected.
+    pub(super) const fn is_frequent(&self) -> bool {
+        self.falls.count_ones() >= FREQUENT_DROPS
     }
 
-    /// Delay to be expected without any queue of ours. The kernel smooths round trips, so that a fall shows a third of
-    /// a swing.
-    pub(super) fn noise_ns(&self) -> Time {
-        if self.is_usual() { (self.swing_ns * 3.0) as Time } else { 0 }
+    /// The delay to expect without any queue of ours. The kernel smooths RTTs, so a drop shows a third of the
+    /// amplitude.
+    pub(super) fn ambient_delay_ns(&self) -> Time {
+        if self.is_frequent() { (self.amplitude_ns * 3.0) as Time } else { 0 }
     }
 
-    /// The most that was sent lately, in bytes per second. What arrives beyond that has waited somewhere.
+    /// The highest recent sending rate, in bytes per second. Deliveries above it come from a draining buffer.
     pub(super) fn most_sent(&self) -> f64 {
         self.sent.iter().copied().fold(0.0, f64::max)
     }
 
-    /// Adds a span to those that wait. All of them as one, once there are enough, with the least delay: what is there
-    /// all the time is a queue.
-    pub(super) fn join(&mut self, sample: &PathSample) -> Option<PathSample> {
-        let joined = match self.joined.take() {
+    /// Accumulates a sample. Once there are enough, returns them as one sample with their minimum RTT, since only delay
+    /// that is always present is a queue.
+    pub(super) fn merge(&mut self, sample: &PathSample) -> Option<PathSample> {
+        let merged = match self.merged.take() {
             None => *sample,
             Some(before) => PathSample {
                 span_ns: before.span_ns + sample.span_ns,
@@ -84,33 +84,33 @@ impl Jitter {
                 ..*sample
             },
         };
-        self.spans += 1;
-        if self.spans < JOINED {
-            self.joined = Some(joined);
+        self.intervals += 1;
+        if self.intervals < MERGED_INTERVALS {
+            self.merged = Some(merged);
             return None;
         }
-        self.spans = 0;
-        Some(joined)
+        self.intervals = 0;
+        Some(merged)
     }
 
-    /// Whether spans wait for others.
-    pub(super) const fn is_joining(&self) -> bool {
-        self.joined.is_some()
+    /// Whether samples are being accumulated.
+    pub(super) const fn is_merging(&self) -> bool {
+        self.merged.is_some()
     }
 
-    /// Forgets the spans that wait.
-    pub(super) fn part(&mut self) {
-        (self.joined, self.spans) = (None, 0);
+    /// Discards the accumulated samples.
+    pub(super) fn discard_merged(&mut self) {
+        (self.merged, self.intervals) = (None, 0);
     }
 }
 
-/// Smaller changes of a smoothed round-trip time are chance.
+/// Smaller changes of the smoothed RTT are measurement noise.
 const MEASURABLE_NS: Time = 500_000;
-/// A smoothed delay follows a queue late, and then up to so much faster. Measured over 100 Mbit/s and 80 ms.
-const LATER: f64 = 1.5;
-/// So many falls in 64 spans are no accident.
-const USUAL: u32 = 2;
-/// What each span leaves of the largest swing: half of it after 44.
-const FADING: f64 = 63.0 / 64.0;
-/// Spans that are looked at together then.
-const JOINED: u32 = 4;
+/// The smoothed RTT lags behind the queue, and then catches up by up to this factor. Measured at 100 Mbit/s and 80 ms.
+const SMOOTHING_LAG_FACTOR: f64 = 1.5;
+/// This many drops in 64 intervals make jitter the norm.
+const FREQUENT_DROPS: u32 = 2;
+/// Decay of the amplitude per interval. The half-life is 44 intervals.
+const DECAY: f64 = 63.0 / 64.0;
+/// Number of intervals that are merged on a path with jitter.
+const MERGED_INTERVALS: u32 = 4;

@@ -1,60 +1,60 @@
-//! Whether a small queue that just stands is the bottleneck's: a little more is sent, and it arrives or does not. Used
-//! by the path control.
+//! Tests whether a small standing queue is at the bottleneck, by sending slightly more and checking whether it is
+//! delivered.
 use crate::io::Time;
 
-/// What is tried, and how far it is.
+/// The state of the bandwidth probe.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Probe {
-    spans: u32,
-    queue_ns: Time,
-    /// What arrived before, while it runs.
+    intervals: u32,
+    queue_delay_ns: Time,
+    /// The delivery rate before the probe, while one is running.
     before: Option<f64>,
 }
 
-/// What follows from a span.
+/// The probe's decision after an interval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
-    /// Nothing yet.
+pub(super) enum ProbeDecision {
+    /// Keep the rate.
     Wait,
-    /// Send more by [`STEP`].
+    /// Raise the rate by [`STEP`].
     Try,
-    /// What was sent more has arrived.
-    Follows,
-    /// It has not.
+    /// The additional data was delivered.
+    Delivered,
+    /// The additional data was not delivered.
     Full,
 }
 
 impl Probe {
-    /// Whether more is being sent now.
+    /// Whether a probe is running.
     pub(super) fn is_running(&self) -> bool {
         self.before.is_some()
     }
 
-    /// A span at this rate, of which this much arrived, in bytes per second.
-    pub(super) fn step(&mut self, rate: f64, delivered: f64, queue_ns: Time, rtt_min_ns: Time) -> Verdict {
-        self.spans += 1;
+    /// Records an interval's pacing and delivery rates, in bytes per second.
+    pub(super) fn step(&mut self, rate: f64, delivered: f64, queue_delay_ns: Time, rtt_min_ns: Time) -> ProbeDecision {
+        self.intervals += 1;
         if let Some(before) = self.before {
-            if self.spans < ANSWER_SPANS {
-                return Verdict::Wait;
+            if self.intervals < FEEDBACK_INTERVALS {
+                return ProbeDecision::Wait;
             }
             *self = Self::default();
-            return if delivered > before * (1.0 + STEP / 2.0) { Verdict::Follows } else { Verdict::Full };
+            return if delivered > before * (1.0 + STEP / 2.0) { ProbeDecision::Delivered } else { ProbeDecision::Full };
         }
-        let is_steady = delivered > rate * ARRIVES && queue_ns < self.queue_ns + rtt_min_ns / 32;
-        if self.spans == 1 || !is_steady {
-            *self = Self { spans: 1, queue_ns, before: None };
-        } else if self.spans >= HELD_SPANS {
-            *self = Self { spans: 0, queue_ns, before: Some(delivered) };
-            return Verdict::Try;
+        let is_steady = delivered > rate * DELIVERED_FRACTION && queue_delay_ns < self.queue_delay_ns + rtt_min_ns / 32;
+        if self.intervals == 1 || !is_steady {
+            *self = Self { intervals: 1, queue_delay_ns, before: None };
+        } else if self.intervals >= STANDING_INTERVALS {
+            *self = Self { intervals: 0, queue_delay_ns, before: Some(delivered) };
+            return ProbeDecision::Try;
         }
-        Verdict::Wait
+        ProbeDecision::Wait
     }
 }
 
-/// Share by which more is sent.
+/// Fraction by which a probe raises the rate.
 pub(super) const STEP: f64 = 0.05;
-/// Spans until that is measured: a round trip for the answer, and the mean of two spans.
-const ANSWER_SPANS: u32 = 3;
-/// Spans for which a queue must have stood.
-const HELD_SPANS: u32 = 6;
-const ARRIVES: f64 = 0.95;
+/// Intervals until the result is measurable: one RTT for the feedback, plus the mean over two intervals.
+const FEEDBACK_INTERVALS: u32 = 3;
+/// Intervals for which a queue must persist before a probe starts.
+const STANDING_INTERVALS: u32 = 6;
+const DELIVERED_FRACTION: f64 = 0.95;

@@ -1,43 +1,43 @@
-//! How many lanes carry the tasks of a path: what its length and rate ask for, and some more, half as many again unless
-//! the operator says otherwise, as long as more arrives with them. Used by the path control.
-use super::{LOSSY, PathControl, Phase, SETTLED_SPANS, USED};
+//! Chooses the number of lanes for a path. It starts from the bandwidth-delay product, and adds lanes (50 % per trial
+//! by default) for as long as they raise the delivery rate.
+use super::{LOSSY, PathControl, Phase, BACKLOGGED_INTERVALS, USED};
 use crate::io::Time;
 
-/// Lanes in use, and what is being tried.
+/// The lane count, and the current trial of a higher one.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Scaling {
     lanes: u64,
-    /// Spans in which the lanes were the limit.
+    /// Consecutive intervals in which the lanes were the limit.
     thin: u32,
     trial: Option<Trial>,
-    /// Spans until more may be tried again.
+    /// Intervals until the next trial is allowed.
     pause: u32,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Trial {
     from: u64,
-    /// What arrived before it, in bytes per second.
+    /// The delivery rate before the trial, in bytes per second.
     before: f64,
-    /// Since its latest lanes came.
-    spans: u32,
+    /// Intervals since lanes were last added.
+    intervals: u32,
 }
 
-/// A span, as far as lanes matter.
+/// The measurements of one interval that lane scaling uses.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Span {
-    /// Lanes that the path's length and rate ask for.
+pub(super) struct Interval {
+    /// The lane count that the bandwidth-delay product requires.
     pub(super) wanted: u64,
-    /// Fewest that may be, and most.
+    /// The minimum lane count. `most` is the maximum.
     pub(super) least: u64,
     pub(super) most: u64,
-    /// So many times as many are tried, in thousandths.
+    /// The factor by which a trial raises the lane count, in thousandths.
     pub(super) scaling_thousandths: u64,
-    /// What arrived, in bytes per second.
+    /// The delivery rate, in bytes per second.
     pub(super) delivered: f64,
-    /// Less arrives than may be sent, and no queue says why.
-    pub(super) is_thin: bool,
-    /// There was little to send: windows are lost anyway.
+    /// The delivery rate is below the pacing rate, and no queue explains it.
+    pub(super) is_lane_limited: bool,
+    /// The sender was app-limited, so the congestion windows are lost anyway.
     pub(super) is_idle: bool,
 }
 
@@ -50,134 +50,135 @@ impl Scaling {
         self.lanes
     }
 
-    /// Small changes are none: a lane that comes has no window yet, and with one that goes its window is lost. So there
-    /// are fewer only after a pause.
-    pub(super) fn step(&mut self, span: &Span) {
-        self.follow(span);
-        // The operator's bounds hold at once.
-        self.lanes = self.lanes.max(span.least).min(span.most);
+    /// Updates the lane count. Small changes are ignored, because a new lane has no congestion window yet and a removed
+    /// lane loses its window. For the same reason, the count drops only when the sender is idle.
+    pub(super) fn step(&mut self, interval: &Interval) {
+        self.follow(interval);
+        // The operator's bounds apply immediately.
+        self.lanes = self.lanes.max(interval.least).min(interval.most);
     }
 
-    fn follow(&mut self, span: &Span) {
+    fn follow(&mut self, interval: &Interval) {
         self.pause = self.pause.saturating_sub(1);
-        self.thin = if span.is_thin { self.thin + 1 } else { 0 };
-        let more = (self.lanes * span.scaling_thousandths).div_ceil(1000).min(span.most);
-        let is_short = 2 * span.wanted >= 3 * self.lanes;
+        self.thin = if interval.is_lane_limited { self.thin + 1 } else { 0 };
+        let more = (self.lanes * interval.scaling_thousandths).div_ceil(1000).min(interval.most);
+        let is_short = 2 * interval.wanted >= 3 * self.lanes;
         if let Some(trial) = &mut self.trial {
-            trial.spans += 1;
-            if trial.spans < ANSWER_SPANS && !span.is_idle {
+            trial.intervals += 1;
+            if trial.intervals < FEEDBACK_INTERVALS && !interval.is_idle {
                 return;
             }
-            let is_small = (self.lanes as f64) < trial.from as f64 * JUDGED;
-            if is_small && more > self.lanes && !is_short && !span.is_idle {
-                (self.lanes, trial.spans) = (more, 0);
+            let is_small = (self.lanes as f64) < trial.from as f64 * TRIAL_FACTOR_MIN;
+            if is_small && more > self.lanes && !is_short && !interval.is_idle {
+                (self.lanes, trial.intervals) = (more, 0);
                 return;
             }
-            if span.delivered < trial.before * span.worth(trial.from, self.lanes) {
-                (self.lanes, self.pause) = (trial.from, PAUSE_SPANS);
+            if interval.delivered < trial.before * interval.required_gain(trial.from, self.lanes) {
+                (self.lanes, self.pause) = (trial.from, PAUSE_INTERVALS);
             }
             (self.trial, self.thin) = (None, 0);
             return;
         }
-        if is_short || span.is_idle && 3 * span.wanted <= 2 * self.lanes {
-            self.lanes = span.wanted;
-        } else if self.thin >= THIN_SPANS && self.pause == 0 && more > self.lanes {
-            self.trial = Some(Trial { from: self.lanes, before: span.delivered, spans: 0 });
+        if is_short || interval.is_idle && 3 * interval.wanted <= 2 * self.lanes {
+            self.lanes = interval.wanted;
+        } else if self.thin >= LANE_LIMITED_INTERVALS && self.pause == 0 && more > self.lanes {
+            self.trial = Some(Trial { from: self.lanes, before: interval.delivered, intervals: 0 });
             self.lanes = more;
         }
     }
 }
 
-impl Span {
-    /// What the lanes of a trial must bring, as a multiple of what arrived before. Where there was no room for as many
-    /// as were wanted, they need bring no more than they are.
-    fn worth(&self, from: u64, lanes: u64) -> f64 {
-        let wanted = (self.scaling_thousandths as f64 / 1000.0).max(JUDGED);
+impl Interval {
+    /// The factor by which a trial must raise the delivery rate. If the maximum lane count truncated the trial, the
+    /// requirement shrinks accordingly.
+    fn required_gain(&self, from: u64, lanes: u64) -> f64 {
+        let wanted = (self.scaling_thousandths as f64 / 1000.0).max(TRIAL_FACTOR_MIN);
         let more = if lanes < self.most { wanted } else { wanted.min(lanes as f64 / from as f64) };
-        1.0 + (more - 1.0) * WORTH
+        1.0 + (more - 1.0) * REQUIRED_GAIN_FRACTION
     }
 }
 
 impl PathControl {
-    pub(super) fn scale(&mut self, delivered: f64, queue_ns: Time) {
+    pub(super) fn scale(&mut self, delivered: f64, queue_delay_ns: Time) {
         let has_less = match self.phase {
-            Phase::Starting => !self.search.is_growing(),
+            Phase::Starting => !self.startup.is_growing(),
             Phase::Steady => delivered < self.rate * USED,
         };
-        let is_thin = self.settled >= SETTLED_SPANS && has_less && queue_ns < self.rtt_min_ns / 16;
-        let ((least, wanted), most) = (self.lanes_enough(), self.wish.lanes_max.into());
-        let is_idle = self.settled == 0;
-        let scaling_thousandths = self.wish.scaling_thousandths.into();
-        self.scaling.step(&Span { wanted, least, most, scaling_thousandths, delivered, is_thin, is_idle });
+        let is_lane_limited = self.backlogged_intervals >= BACKLOGGED_INTERVALS && has_less && queue_delay_ns < self.rtt_min_ns / 16;
+        let ((least, wanted), most) = (self.target_lanes(), self.config.lanes_max.into());
+        let is_idle = self.backlogged_intervals == 0;
+        let scaling_thousandths = self.config.scaling_thousandths.into();
+        self.scaling.step(&Interval { wanted, least, most, scaling_thousandths, delivered, is_lane_limited, is_idle });
     }
 
-    /// As many lanes as fill the path with windows that any kernel grants, and a few for those that wait for a loss. At
-    /// first they add up: each begins with ten segments (RFC 6928), and what four lanes take six round trips for,
-    /// sixteen do in four. But each is to be through with a piece soon: at the end of an object all wait for the
-    /// slowest, and acknowledgements of thin lanes wait for company. Says the fewest that are to be, and how many are
-    /// enough.
-    fn lanes_enough(&self) -> (u64, u64) {
+    /// Returns the minimum and the target lane count.
+    ///
+    /// The target fills the path with windows that any kernel allows, plus a few lanes to cover those in loss recovery.
+    /// More lanes also speed up slow start, since each begins with ten segments (RFC 6928): sixteen lanes send in four
+    /// RTTs what four lanes send in six. But each lane must finish a piece quickly, because the end of an object waits
+    /// for the slowest lane, and slow lanes suffer from delayed ACKs.
+    fn target_lanes(&self) -> (u64, u64) {
         let rate = self.delivered.value().max(self.rate);
-        let flying = rate * self.rtt_min_ns as f64 / 1e9;
-        let lanes = (flying / LANE_WINDOW_BYTES) as u64 + 1;
+        let bdp_bytes = rate * self.rtt_min_ns as f64 / 1e9;
+        let lanes = (bdp_bytes / LANE_WINDOW_BYTES) as u64 + 1;
         let most = if self.loss > LOSSY {
             (rate / LANE_RATE_BYTES_PER_S) as u64
         } else {
             (rate * self.piece_ns() / 1e9 / PIECE) as u64
         };
-        let (wished, lanes_max) = (u64::from(self.wish.lanes_min), u64::from(self.wish.lanes_max));
-        let few = if self.phase == Phase::Starting { wished } else { LANES_LEAST_KNOWN.min(wished) };
+        let (configured, lanes_max) = (u64::from(self.config.lanes_min), u64::from(self.config.lanes_max));
+        let few = if self.phase == Phase::Starting { configured } else { LANES_LEAST_KNOWN.min(configured) };
         let most = most.clamp(few, lanes_max);
-        let least = wished.min(most);
+        let least = configured.min(most);
         (least, lanes.clamp(least, most))
     }
 
-    /// How long the least piece may take a lane.
+    /// The time that a lane may take for the smallest piece.
     fn piece_ns(&self) -> f64 {
         (2 * self.rtt_min_ns).max(PIECE_NS) as f64
     }
 }
 
-/// Half of what Linux lets a send buffer grow to by default (`tcp_wmem`, 4 MiB).
+/// Half of Linux's default send buffer limit (`tcp_wmem`, 4 MiB).
 const LANE_WINDOW_BYTES: f64 = 2_097_152.0;
-/// Eight segments in the 40 ms for which Linux may hold an acknowledgement back (`TCP_DELACK_MIN`).
+/// Eight segments per 40 ms, the time for which Linux may delay an ACK (`TCP_DELACK_MIN`).
 const LANE_RATE_BYTES_PER_S: f64 = 290_000.0;
-/// Where the rate is known to be low: a piece shall not take a minute.
+/// The minimum lane count if the rate is known to be low, so that a piece does not take a minute.
 const LANES_LEAST_KNOWN: u64 = 2;
 const PIECE: f64 = dwcp_abi::wire::PIECE_BYTES as f64;
 const PIECE_NS: Time = 200_000_000;
-/// Spans for which the lanes must have been the limit before more are tried.
-const THIN_SPANS: u32 = 8;
-/// Spans that new lanes have to grow: they begin with ten segments.
-const ANSWER_SPANS: u32 = 12;
-/// Part of what new lanes would bring if each brought as much as the others that must come: half as many again are to
-/// bring a tenth.
-const WORTH: f64 = 0.2;
-/// So many times as many lanes are judged. What fewer must bring is less than a path swings by itself, so that one
-/// after the other would stay by chance. Smaller steps are added up until they are as many, and stay or go together.
-const JUDGED: f64 = 1.25;
-/// Spans after a trial in vain.
-const PAUSE_SPANS: u32 = 500;
+/// Intervals for which the lanes must be the limit before a trial starts.
+const LANE_LIMITED_INTERVALS: u32 = 8;
+/// Intervals that new lanes get to grow from their initial ten segments.
+const FEEDBACK_INTERVALS: u32 = 12;
+/// The fraction of a proportional gain that a trial must achieve: 50 % more lanes must deliver 10 % more.
+const REQUIRED_GAIN_FRACTION: f64 = 0.2;
+/// The smallest increase of the lane count that is evaluated. The gain required of a smaller one is within the path's
+/// normal variation, so successive steps would be kept by chance. Smaller steps accumulate up to this factor, and are
+/// kept or reverted together.
+const TRIAL_FACTOR_MIN: f64 = 1.25;
+/// Intervals to wait after a failed trial.
+const PAUSE_INTERVALS: u32 = 500;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const SPAN: Span = Span {
+    const INTERVAL: Interval = Interval {
         wanted: 16,
         least: 1,
         most: 64,
         scaling_thousandths: 1500,
         delivered: 1e6,
-        is_thin: false,
+        is_lane_limited: false,
         is_idle: false,
     };
 
     #[test]
-    fn small_changes_are_none_and_fewer_come_after_a_pause() {
+    fn small_changes_are_ignored_and_lanes_drop_only_when_idle() {
         let mut scaling = Scaling::new(16);
         let mut after = |wanted, is_idle| {
-            scaling.step(&Span { wanted, is_idle, ..SPAN });
+            scaling.step(&Interval { wanted, is_idle, ..INTERVAL });
             scaling.lanes()
         };
         assert_eq!([after(20, false), after(12, true), after(4, false)], [16; 3]);
@@ -185,41 +186,41 @@ mod tests {
     }
 
     #[test]
-    fn more_are_tried_and_stay_if_more_arrives() {
+    fn added_lanes_stay_if_throughput_rises() {
         let mut scaling = Scaling::new(16);
         let thin =
-            |lanes: u64, most: f64| Span { delivered: (lanes as f64 * 1e5).min(most), is_thin: true, ..SPAN };
+            |lanes: u64, most: f64| Interval { delivered: (lanes as f64 * 1e5).min(most), is_lane_limited: true, ..INTERVAL };
         (0..100).for_each(|_| scaling.step(&thin(scaling.lanes(), 3.5e6)));
-        assert_eq!(scaling.lanes(), 36, "a third step from 36 to 54 brought nothing");
-        (0..PAUSE_SPANS / 2).for_each(|_| scaling.step(&thin(scaling.lanes(), 3.5e6)));
-        assert_eq!(scaling.lanes(), 36, "and is not tried again soon");
+        assert_eq!(scaling.lanes(), 36, "the third step, from 36 to 54, gained nothing");
+        (0..PAUSE_INTERVALS / 2).for_each(|_| scaling.step(&thin(scaling.lanes(), 3.5e6)));
+        assert_eq!(scaling.lanes(), 36, "a failed trial is not repeated soon");
     }
 
     #[test]
-    fn small_steps_stay_or_go_together() {
+    fn small_steps_are_kept_or_reverted_together() {
         let after = |delivered: fn(u64, u64) -> f64| {
             let mut scaling = Scaling::new(16);
             let mut most = scaling.lanes();
-            for span in 1..=2000 {
-                let delivered = delivered(scaling.lanes(), span);
-                scaling.step(&Span { delivered, is_thin: true, scaling_thousandths: 1050, ..SPAN });
+            for interval in 1..=2000 {
+                let delivered = delivered(scaling.lanes(), interval);
+                scaling.step(&Interval { delivered, is_lane_limited: true, scaling_thousandths: 1050, ..INTERVAL });
                 most = most.max(scaling.lanes());
             }
             (most, scaling.lanes())
         };
-        let swings = after(|_, span| if span % 20 == 0 { 1.03e6 } else { 1e6 });
-        assert_eq!(swings, (20, 16), "none brings anything, however often a little more arrives");
+        let swings = after(|_, interval| if interval % 20 == 0 { 1.03e6 } else { 1e6 });
+        assert_eq!(swings, (20, 16), "small fluctuations must not keep added lanes");
         let (_, lanes) = after(|lanes, _| (lanes as f64 * 1e5).min(2.6e6));
-        assert!((25..=33).contains(&lanes), "each brings as much as the others, up to 26: {lanes}");
+        assert!((25..=33).contains(&lanes), "throughput is proportional up to 26 lanes: {lanes}");
     }
 
     #[test]
-    fn the_operator_says_how_many_more_are_tried() {
+    fn trial_size_follows_the_scaling_factor() {
         for (scaling_thousandths, expected) in [(1000, 16), (2000, 32), (4000, 64)] {
             let mut scaling = Scaling::new(16);
             for _ in 0..100 {
                 let delivered = (scaling.lanes() as f64 * 1e5).min(3.5e6);
-                scaling.step(&Span { delivered, is_thin: true, scaling_thousandths, ..SPAN });
+                scaling.step(&Interval { delivered, is_lane_limited: true, scaling_thousandths, ..INTERVAL });
             }
             assert_eq!(scaling.lanes(), expected, "{scaling_thousandths}");
         }

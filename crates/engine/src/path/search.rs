@@ -1,147 +1,147 @@
-//! How the rate of a path is found: lanes may send twice as much with each round trip, until a queue builds up and more
-//! does not arrive. A delay alone means little yet: the kernel remembers that of the handshakes. Where no queue ever
-//! builds up, there is nothing to pace. Used by the path control.
+//! The startup phase: the rate limit doubles every RTT until a queue builds up and the delivery rate stops growing.
+//! Delay alone is not enough to end it, because the kernel's smoothed RTT still reflects the handshakes. If no queue
+//! ever builds up, the path needs no pacing.
 use crate::io::Time;
 
-use super::SETTLED_SPANS;
+use super::BACKLOGGED_INTERVALS;
 use super::fairness::QUEUE_NOISE_NS;
 
-/// How far the search is.
+/// The state of the startup phase.
 #[derive(Debug)]
-pub(super) struct Search {
-    /// The most that a span delivered, in bytes per second.
+pub(super) struct Startup {
+    /// The highest delivery rate of any interval, in bytes per second.
     peak: f64,
-    /// What the last span delivered, in bytes per second.
+    /// The delivery rate of the last interval, in bytes per second.
     latest: f64,
-    /// Each span still brings more.
+    /// The delivery rate is still growing.
     is_growing: bool,
-    /// What went through before a pause, and has not been surpassed since.
-    former: Option<f64>,
-    /// The most spans in a row with enough to send.
-    settled: u32,
-    /// Spans in a row in which the path looked full.
+    /// The peak rate before an idle period, until it is exceeded.
+    previous: Option<f64>,
+    /// The longest run of backlogged intervals.
+    backlogged_intervals: u32,
+    /// Consecutive intervals in which the path looked full.
     full: u32,
-    /// Ceilings of the latest two spans; 0 = none.
+    /// The rate limits of the last two intervals; 0 means unlimited.
     allowed: [f64; 2],
 }
 
-/// A span of it.
+/// The measurements of one interval that startup uses.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Span {
-    /// Bytes per second.
+pub(super) struct Interval {
+    /// The delivery rate, in bytes per second.
     pub(super) arrived: f64,
-    /// Share of bytes that was sent again.
+    /// Fraction of bytes that were retransmitted.
     pub(super) loss: f64,
-    pub(super) queue_ns: Time,
+    pub(super) queue_delay_ns: Time,
     pub(super) rtt_min_ns: Time,
-    /// So many spans in a row there was enough to send; 0 = not in this one.
-    pub(super) settled: u32,
-    /// Fewest lanes that begin together.
+    /// Consecutive backlogged intervals; 0 if this one was app-limited.
+    pub(super) backlogged_intervals: u32,
+    /// The minimum number of lanes that start together.
     pub(super) lanes: u16,
-    /// Spans in a row that must look full before the path is.
-    pub(super) patience: u32,
+    /// Consecutive intervals in which the path must look full to end startup.
+    pub(super) full_intervals_min: u32,
 }
 
-impl Default for Search {
+impl Default for Startup {
     fn default() -> Self {
         Self {
             peak: 0.0,
             latest: 0.0,
             is_growing: true,
-            former: None,
-            settled: 0,
+            previous: None,
+            backlogged_intervals: 0,
             full: 0,
             allowed: [0.0; 2],
         }
     }
 }
 
-impl Search {
-    /// Whether more lanes, or more time, would bring more.
+impl Startup {
+    /// Whether the delivery rate is still growing.
     pub(super) fn is_growing(&self) -> bool {
         self.is_growing
     }
 
-    /// The most that a span delivered, in bytes per second.
+    /// The highest delivery rate of any interval, in bytes per second.
     pub(super) fn peak(&self) -> f64 {
         self.peak
     }
 
-    /// What the lanes may send now, in bytes per second; none = as much as they like.
-    pub(super) fn ceiling(&self) -> Option<f64> {
+    /// The current rate limit in bytes per second, or `None` if unlimited.
+    pub(super) fn rate_limit(&self) -> Option<f64> {
         (self.allowed[1] > 0.0).then_some(self.allowed[1])
     }
 
-    /// Takes a span in. What the path carries, once that is found, in bytes per second.
-    pub(super) fn step(&mut self, span: &Span) -> Option<f64> {
-        let &Span { arrived, loss, queue_ns, rtt_min_ns, settled, patience, .. } = span;
+    /// Records an interval. Returns the path's capacity in bytes per second once it is found.
+    pub(super) fn step(&mut self, interval: &Interval) -> Option<f64> {
+        let &Interval { arrived, loss, queue_delay_ns, rtt_min_ns, backlogged_intervals, full_intervals_min, .. } = interval;
         self.is_growing = arrived > self.peak * GROWING;
-        if settled == 0 && self.settled >= SETTLED_SPANS {
-            self.former = Some(self.peak);
-        } else if self.former.is_some_and(|former| arrived > former * SURPASSED) {
-            self.former = None;
+        if backlogged_intervals == 0 && self.backlogged_intervals >= BACKLOGGED_INTERVALS {
+            self.previous = Some(self.peak);
+        } else if self.previous.is_some_and(|previous| arrived > previous * SURPASSED) {
+            self.previous = None;
         }
-        self.settled = self.settled.max(settled);
+        self.backlogged_intervals = self.backlogged_intervals.max(backlogged_intervals);
         self.peak = self.peak.max(arrived);
-        let is_queued = queue_ns > (rtt_min_ns / 4).max(QUEUE_NOISE_NS);
-        let is_full = is_queued && !self.is_growing || queue_ns > rtt_min_ns * 2;
+        let is_queued = queue_delay_ns > (rtt_min_ns / 4).max(QUEUE_NOISE_NS);
+        let is_full = is_queued && !self.is_growing || queue_delay_ns > rtt_min_ns * 2;
         self.full = if is_full { self.full + 1 } else { 0 };
-        if settled >= SETTLED_SPANS && (self.full >= patience || loss > LOSS_CERTAIN) {
+        if backlogged_intervals >= BACKLOGGED_INTERVALS && (self.full >= full_intervals_min || loss > LOSS_CERTAIN) {
             return Some(self.peak);
         }
-        let next = if settled == 0 { self.former.unwrap_or(0.0) } else { self.next(span) };
+        let next = if backlogged_intervals == 0 { self.previous.unwrap_or(0.0) } else { self.next(interval) };
         self.allowed = [self.allowed[1], next];
         self.latest = arrived;
         None
     }
 
-    /// BBR's own start overruns a buffer of one bandwidth-delay product and sends a tenth and more twice. So nothing
-    /// grows faster than by two. What arrives was sent a round trip ago: where that was all that was allowed, the
-    /// latest ceiling doubles, and need not be filled first; no more does it have to be while the lanes double by
-    /// themselves. A job that follows another begins with what went through then, because its lanes still have the
-    /// windows.
-    fn next(&self, span: &Span) -> f64 {
-        let is_near = span.queue_ns > (span.rtt_min_ns / 8).max(QUEUE_NOISE_NS);
-        let growth = match self.former {
-            // Nothing that was sent after the pause has said anything yet.
-            Some(_) if span.settled < SETTLED_SPANS => 1.0,
+    /// Computes the next rate limit.
+    ///
+    /// BBR's own startup overflows a buffer of one bandwidth-delay product and retransmits a tenth or more, so growth
+    /// is limited to doubling. Delivered data was sent one RTT ago. If it used all of the limit at that time, or if the
+    /// lanes are doubling by themselves, the current limit doubles without having to be reached first. A job that
+    /// follows another starts at the previous rate, because the lanes still have their windows.
+    fn next(&self, interval: &Interval) -> f64 {
+        let is_near = interval.queue_delay_ns > (interval.rtt_min_ns / 8).max(QUEUE_NOISE_NS);
+        let growth = match self.previous {
+            // There is no feedback yet for data sent after the idle period.
+            Some(_) if interval.backlogged_intervals < BACKLOGGED_INTERVALS => 1.0,
             Some(_) => GROWING_AGAIN,
             None if is_near => GROWING_SLOWLY,
             None => DOUBLING,
         };
         let [before, latest] = self.allowed;
-        let is_doubling = self.latest > 0.0 && span.arrived > self.latest * DOUBLES;
-        let is_used = is_doubling || before > 0.0 && span.arrived > before * USED;
-        let ahead = if is_used && !is_near && self.former.is_none() {
-            (latest * 2.0).min(span.arrived * LEAD_MAX)
+        let is_doubling = self.latest > 0.0 && interval.arrived > self.latest * DOUBLES;
+        let is_used = is_doubling || before > 0.0 && interval.arrived > before * USED;
+        let ahead = if is_used && !is_near && self.previous.is_none() {
+            (latest * 2.0).min(interval.arrived * LEAD_MAX)
         } else {
             0.0
         };
-        let windows = FREE_WINDOWS * f64::from(span.lanes) * FIRST_WINDOW_BYTES;
-        (self.peak * growth).max(ahead).max(windows * 1e9 / span.rtt_min_ns.max(1) as f64)
+        let windows = FREE_WINDOWS * f64::from(interval.lanes) * FIRST_WINDOW_BYTES;
+        (self.peak * growth).max(ahead).max(windows * 1e9 / interval.rtt_min_ns.max(1) as f64)
     }
 }
 
-/// Growth from one span to the next below which the lanes no longer double.
+/// Growth per interval below which the lanes are no longer doubling.
 const GROWING: f64 = 1.25;
-/// What is allowed where a queue begins, or seems to.
+/// The growth allowed if a queue seems to be forming.
 const GROWING_SLOWLY: f64 = 1.5;
-/// After a pause: a little, until more than before it arrives.
+/// The growth allowed after an idle period, until the previous peak is exceeded.
 const GROWING_AGAIN: f64 = 1.25;
 const SURPASSED: f64 = 1.12;
-/// A little more than what the lanes do by themselves, so that they are not held back by a late measurement.
+/// Slightly above the lanes' own growth, so that a late measurement does not hold them back.
 const DOUBLING: f64 = 2.2;
-/// What arrives was sent a round trip ago, and what is allowed now is measured in another one: the more lanes may be
-/// ahead of that, the sooner they are there, and the more is lost when the path is full. Measured at 1 Gbit/s and 100
-/// ms.
+/// How far the limit may lead the delivery rate, whose feedback lags by two RTTs. A larger lead reaches capacity
+/// sooner, but loses more once the path is full. Measured at 1 Gbit/s and 100 ms.
 const LEAD_MAX: f64 = 3.0;
-/// Share of a ceiling that counts as all of it: a round trip is not quite a span.
+/// Fraction of the limit that counts as fully used, since an interval is not exactly one RTT.
 const USED: f64 = 0.8;
-/// From one span to the next, where lanes that begin together are not held back.
+/// Growth per interval that shows lanes in unrestricted slow start.
 const DOUBLES: f64 = 1.6;
-/// RFC 6928: what a lane begins with.
+/// A lane's initial window (RFC 6928).
 const FIRST_WINDOW_BYTES: f64 = 14_600.0;
-/// Before anything is known the least lanes may double twice: what they hear of is two round trips old.
+/// Before any measurement, the minimum number of lanes may double twice, because feedback lags by two RTTs.
 const FREE_WINDOWS: f64 = 4.0;
-/// A share of repeats that only an overrun buffer explains.
+/// A retransmission ratio that only a buffer overflow explains.
 const LOSS_CERTAIN: f64 = 0.2;

@@ -1,52 +1,52 @@
-//! The control on links whose delay swings by itself, a millisecond at a time: nothing overtakes, acknowledgements are
-//! late and smoothed as the kernel's are, and now and then nothing passes for some round trips.
+//! Tests the rate controller on links with jitter, in steps of one millisecond. Packets are not reordered, RTT samples
+//! are late and smoothed like the kernel's, and some links have outages of a few RTTs.
 use alloc::{collections::VecDeque, format};
 
 use super::*;
 
 #[derive(Debug, Clone, Copy)]
 enum Kind {
-    /// From one delay to the next.
+    /// The delay moves linearly between random values.
     Slow,
-    /// Another one for each packet.
+    /// Each packet has a random delay.
     Quick,
-    /// Another one every 20 ms, as a radio's schedule has it.
+    /// The delay changes every 20 ms, like a radio schedule.
     Slots,
-    /// Another one every round trip, mostly of middle length.
+    /// The delay changes every RTT, and is usually near the mean.
     Rounds,
 }
 
 struct Link {
     /// In bytes per second.
     capacity: f64,
-    /// In seconds, like all that follow.
+    /// In seconds, like all times below.
     rtt: f64,
-    /// Most that the delay swings by.
+    /// The maximum added delay.
     jitter: f64,
     kind: Kind,
     loss: f64,
     has_gaps: bool,
     random: u64,
-    /// The delay that comes next and when, and the one before.
+    /// The time and value of the next delay. `previous` holds the one before.
     next: (f64, f64),
-    former: (f64, f64),
-    /// Nothing passes before it, and when the next one begins.
+    previous: (f64, f64),
+    /// The end of the current outage. `gap_begins` is the start of the next one.
     gap_ends: f64,
     gap_begins: f64,
 }
 
 impl Link {
-    fn chance(&mut self) -> f64 {
+    fn next_random(&mut self) -> f64 {
         self.random =
             self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.random >> 40) as f64 / f64::from(1u32 << 24)
     }
 
-    /// What is added to the round trip of a packet that leaves now.
+    /// The delay added to a packet that is sent now.
     fn delay(&mut self, now: f64) -> f64 {
         if self.has_gaps && now > self.gap_begins {
-            self.gap_begins = now + (1.0 + 2.0 * self.chance()) * 50.0 * self.rtt.max(0.04);
-            self.gap_ends = now + (2.0 + 3.0 * self.chance()) * self.rtt;
+            self.gap_begins = now + (1.0 + 2.0 * self.next_random()) * 50.0 * self.rtt.max(0.04);
+            self.gap_ends = now + (2.0 + 3.0 * self.next_random()) * self.rtt;
         }
         self.swing(now).max(self.gap_ends - now)
     }
@@ -60,14 +60,14 @@ impl Link {
         };
         if now >= self.next.0 {
             let draws = if matches!(self.kind, Kind::Rounds) { 6 } else { 1 };
-            let drawn = (0..draws).map(|_| self.chance()).sum::<f64>() / f64::from(draws);
-            self.former = self.next;
+            let drawn = (0..draws).map(|_| self.next_random()).sum::<f64>() / f64::from(draws);
+            self.previous = self.next;
             self.next = (now + step, drawn * self.jitter);
         }
         match self.kind {
             Kind::Slow => {
                 let share = 1.0 - (self.next.0 - now) / step;
-                self.former.1 + (self.next.1 - self.former.1) * share
+                self.previous.1 + (self.next.1 - self.previous.1) * share
             }
             Kind::Quick | Kind::Slots | Kind::Rounds => self.next.1,
         }
@@ -78,16 +78,16 @@ struct Run {
     control: PathControl,
     link: Link,
     now: f64,
-    /// What the lanes' own congestion control would send at.
+    /// The rate at which the lanes' own congestion control would send.
     own: f64,
     queue_bytes: f64,
-    /// When it is acknowledged, how much, and its round trip.
-    flying: VecDeque<(f64, f64, f64)>,
+    /// Data in flight: the time of its ACK, its size and its RTT.
+    in_flight: VecDeque<(f64, f64, f64)>,
     smoothed_rtt: f64,
     delivered: f64,
     sent: f64,
     resent: f64,
-    /// Sum of what each step found, in seconds.
+    /// Sum of the queueing delays of all steps, in seconds.
     queued: f64,
     steps: f64,
 }
@@ -102,7 +102,7 @@ impl Run {
             now: 0.0,
             own: 16.0 * 14_600.0 / link.rtt,
             queue_bytes: 0.0,
-            flying: VecDeque::new(),
+            in_flight: VecDeque::new(),
             smoothed_rtt: link.rtt,
             delivered: 0.0,
             sent: 0.0,
@@ -113,8 +113,8 @@ impl Run {
         }
     }
 
-    /// One span of the control.
-    fn turn(&mut self) {
+    /// Simulates one sample interval.
+    fn advance(&mut self) {
         let span_ns = self.control.span_ns().max(1_000_000);
         let end = self.now + span_ns as f64 / 1e9;
         let allowed = self.control.guidance().rate_bytes_per_s.map_or(f64::MAX, |rate| rate as f64);
@@ -123,7 +123,7 @@ impl Run {
             let bytes = self.own.min(allowed) * STEP;
             sent += bytes;
             lost += self.send(bytes);
-            delivered += self.hear();
+            delivered += self.receive_acks();
         }
         self.delivered += delivered;
         (self.sent, self.resent) = (self.sent + sent, self.resent + lost);
@@ -139,7 +139,7 @@ impl Run {
         });
     }
 
-    /// A step of the lanes and the bottleneck; what is lost.
+    /// Advances the lanes and the bottleneck by one step, and returns the lost bytes.
     fn send(&mut self, bytes: f64) -> f64 {
         self.now += STEP;
         let lost = bytes * self.link.loss;
@@ -151,46 +151,46 @@ impl Run {
         let queued = self.queue_bytes / self.link.capacity;
         (self.queued, self.steps) = (self.queued + queued, self.steps + 1.0);
         let due = self.now + self.link.rtt + self.link.delay(self.now);
-        let due = self.flying.back().map_or(due, |before| due.max(before.0));
-        self.flying.push_back((due, carried, queued + due - self.now));
+        let due = self.in_flight.back().map_or(due, |before| due.max(before.0));
+        self.in_flight.push_back((due, carried, queued + due - self.now));
         lost + over
     }
 
-    /// What is acknowledged by now. Each of 16 lanes hears of every second segment and takes an eighth of what it says.
-    fn hear(&mut self) -> f64 {
-        let mut heard = 0.0;
-        while let Some((_, bytes, rtt)) = self.flying.pop_front_if(|(due, ..)| *due <= self.now) {
-            heard += bytes;
+    /// Returns the newly acknowledged bytes. Each of 16 lanes gets an ACK for every second segment, and smooths its RTT
+    /// with a gain of 1/8.
+    fn receive_acks(&mut self) -> f64 {
+        let mut acked = 0.0;
+        while let Some((_, bytes, rtt)) = self.in_flight.pop_front_if(|(due, ..)| *due <= self.now) {
+            acked += bytes;
             let each = bytes / 1448.0 / 2.0 / 16.0;
             self.smoothed_rtt += (rtt - self.smoothed_rtt) * (1.0 - 0.875f64.powf(each));
         }
-        heard
+        acked
     }
 
-    /// Share of the link that goes through in some seconds, the queue meanwhile in round trips, and the share that gets
-    /// lost.
+    /// Runs for `seconds`. Returns the link utilization, the mean queueing delay in RTTs, and the loss ratio.
     fn watch(&mut self, seconds: f64) -> (f64, f64, f64) {
         let begun = self.now;
         (self.delivered, self.queued, self.steps) = (0.0, 0.0, 0.0);
         (self.sent, self.resent) = (0.0, 0.0);
         while self.now < begun + seconds {
-            self.turn();
+            self.advance();
         }
         let share = self.delivered / (self.now - begun) / self.link.capacity;
         (share, self.queued / self.steps / self.link.rtt, self.resent / self.sent)
     }
 }
 
-/// When each delay was taken for a queue, a quarter, a half and all of a round trip left 0.91, 0.74 and 0.56 of them.
+/// A controller that treats all delay as a queue reaches only 0.91, 0.74 and 0.56 at a jitter of 0.25, 0.5 and 1 RTT.
 #[test]
-fn links_whose_delay_swings_are_filled() {
+fn links_with_jitter_are_filled() {
     for (part, expected) in [(0.1, 0.98), (0.25, 0.97), (0.5, 0.96), (1.0, 0.92)] {
         let (mut shares, mut queues, mut runs) = (0.0, 0.0, 0.0);
         for kind in [Kind::Slow, Kind::Quick, Kind::Slots, Kind::Rounds] {
             for (capacity, rtt) in [(12.5e6, 0.03), (125e6, 0.1), (2.5e6, 0.06), (2.5e6, 0.3)] {
                 for (loss, has_gaps) in [(0.0, false), (0.0, true), (0.005, false), (0.005, true)] {
                     let (share, queue, lost) = filled(capacity, rtt, part, kind, loss, has_gaps);
-                    // No window keeps these lanes from sending while nothing passes.
+                    // The simulated lanes have no window, so they keep sending during an outage.
                     let most = if has_gaps { 0.1 } else { 0.02 };
                     let name = format!("{kind:?} {part} {capacity} {rtt} {loss} {has_gaps}");
                     assert!(
@@ -216,7 +216,7 @@ fn filled(capacity: f64, rtt: f64, part: f64, kind: Kind, loss: f64, has_gaps: b
         has_gaps,
         random: 7,
         next: (0.0, 0.0),
-        former: (0.0, 0.0),
+        previous: (0.0, 0.0),
         gap_ends: 0.0,
         gap_begins: 2.0,
     };

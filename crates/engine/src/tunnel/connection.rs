@@ -1,5 +1,5 @@
-//! One connection: what is known of its two directions and what has yet to be said of it. A record with small questions;
-//! the rest of the tunnel core moves it along.
+//! The state of one tunnelled connection: its two directions and its pending control frames. The other tunnel modules
+//! update it.
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
@@ -8,78 +8,78 @@ use dwcp_abi::wire::{TUNNEL_PAYLOAD_MAX, TUNNEL_WINDOW_FIRST};
 use super::TunnelLane;
 use crate::Time;
 
-/// A connection.
+/// A tunnelled connection.
 #[derive(Debug)]
 pub(super) struct Connection {
-    /// Where this end speaks of it.
+    /// The lane on which this side sends the connection's frames.
     pub(super) lane: Option<TunnelLane>,
     pub(super) opening: Opening,
-    pub(super) says: Says,
+    pub(super) pending: PendingControl,
     pub(super) out: Outgoing,
     pub(super) incoming: Incoming,
-    /// In its lane's queue of data, and in its queue of words.
+    /// Whether the connection is in its lane's data queue and control queue.
     pub(super) queued: Queued,
-    pub(super) told_readable: bool,
-    pub(super) told_writable: bool,
+    pub(super) readable_notified: bool,
+    pub(super) writable_notified: bool,
 }
 
-/// How far its beginning is.
+/// The progress of connection setup.
 #[derive(Debug)]
 pub(super) enum Opening {
-    /// This end asked, and the peer has not answered.
-    Asking { target: Vec<u8>, since: Time },
-    /// The peer asked, and the driver sees to it.
+    /// This side sent `Open`, and the peer has not replied.
+    Requesting { target: Vec<u8>, since: Time },
+    /// The peer sent `Open`, and the driver is connecting to the target.
     Asked,
     /// The target is connected.
     Done,
 }
 
-/// Words that wait for the lane.
+/// Control frames that wait to be sent.
 #[derive(Debug, Default, Clone, Copy)]
-pub(super) struct Says {
+pub(super) struct PendingControl {
     pub(super) open: bool,
     pub(super) accept: bool,
     pub(super) ack: bool,
 }
 
-/// Which of its lane's queues it stands in.
+/// The lane queues that contain a connection.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Queued {
     pub(super) data: bool,
-    pub(super) words: bool,
+    pub(super) control: bool,
 }
 
-/// The direction to the peer. Offsets count from the stream's first byte.
+/// The sending direction. Offsets count from the first byte of the stream.
 #[derive(Debug, Default)]
 pub(super) struct Outgoing {
-    /// What is not acknowledged, from `acked` on.
+    /// Unacknowledged data, starting at `acked`.
     pub(super) buffer: VecDeque<u8>,
     pub(super) acked: u64,
-    /// Next to send on the present lane.
+    /// The next offset to send on the current lane.
     pub(super) sent: u64,
-    /// Highest that was ever sent.
+    /// The highest offset ever sent.
     pub(super) sent_max: u64,
     pub(super) credit: u64,
-    /// Where the stream ends, once that is known.
+    /// The final offset of the stream, once it is known.
     pub(super) end: Option<u64>,
     pub(super) end_sent: bool,
     pub(super) end_acked: bool,
-    /// Credit at which the peer was told that it is too small.
-    pub(super) blocked_said: Option<u64>,
+    /// The credit at which the peer was last notified that this side is blocked.
+    pub(super) blocked_sent_at: Option<u64>,
 }
 
-/// The direction from the peer.
+/// The receiving direction.
 #[derive(Debug)]
 pub(super) struct Incoming {
-    /// What has arrived and was not consumed.
+    /// Received data that has not been consumed.
     pub(super) buffer: VecDeque<u8>,
     pub(super) received: u64,
     pub(super) consumed: u64,
     pub(super) window: u64,
-    /// The window grows again once the peer has used what the last growth gave.
+    /// The window may grow again once the peer has sent up to this offset.
     pub(super) grown_until: u64,
-    pub(super) acked_said: u64,
-    pub(super) credit_said: u64,
+    pub(super) acked_sent: u64,
+    pub(super) credit_sent: u64,
     pub(super) end: Option<u64>,
     pub(super) end_taken: bool,
     pub(super) end_acked: bool,
@@ -90,57 +90,58 @@ impl Connection {
         Self {
             lane: None,
             opening,
-            says: Says::default(),
+            pending: PendingControl::default(),
             out: Outgoing::default(),
             incoming: Incoming::new(),
             queued: Queued::default(),
-            told_readable: false,
-            told_writable: false,
+            readable_notified: false,
+            writable_notified: false,
         }
     }
 
-    /// Both directions have come to their ends, and both ends know it.
+    /// Whether both directions have finished and both FINs are acknowledged.
     pub(super) fn is_over(&self) -> bool {
         self.out.end_acked && self.incoming.end_taken && self.incoming.end_acked
     }
 
-    /// Both ends of stream were said, and only the peer's acknowledgement of ours is missing.
+    /// Whether both sides have finished their streams, so that at most the acknowledgement of our FIN is missing.
     pub(super) fn is_nearly_over(&self) -> bool {
         self.incoming.end.is_some() && self.out.end.is_some()
     }
 
-    /// When this end asked for it, while that is all there is; else the beginning of time.
-    pub(super) fn asked_at(&self) -> Time {
-        if let Opening::Asking { since, .. } = self.opening { since } else { 0 }
+    /// When this side requested the connection, if it is still waiting for the reply; otherwise 0.
+    pub(super) fn requested_at(&self) -> Time {
+        if let Opening::Requesting { since, .. } = self.opening { since } else { 0 }
     }
 
-    /// Nothing of it has been sent, so that no target can get anything twice.
-    pub(super) fn may_ask_again(&self) -> bool {
-        matches!(self.opening, Opening::Asking { .. }) && self.out.sent_max == 0 && !self.out.end_acked
+    /// Whether `Open` can be repeated safely. No data has been sent, so the target cannot receive anything twice.
+    pub(super) fn may_reopen(&self) -> bool {
+        matches!(self.opening, Opening::Requesting { .. }) && self.out.sent_max == 0 && !self.out.end_acked
     }
 
-    /// The peer asked for it, and has sent nothing yet that it could not send again.
+    /// Whether the peer's request is pending, and the peer has sent nothing that it could not safely resend.
     pub(super) fn is_unanswered(&self) -> bool {
         matches!(self.opening, Opening::Asked) && self.incoming.received == 0 && self.incoming.end.is_none()
     }
 
-    pub(super) fn waits_too_long(&self, now: Time, answer_max: Time) -> bool {
-        matches!(self.opening, Opening::Asking { since, .. } if now.saturating_sub(since) > answer_max)
+    pub(super) fn has_open_timed_out(&self, now: Time, answer_max: Time) -> bool {
+        matches!(self.opening, Opening::Requesting { since, .. } if now.saturating_sub(since) > answer_max)
     }
 
-    /// Whether it has something for the queue of data.
+    /// Whether the connection belongs in the data queue.
     pub(super) fn has_data(&self) -> bool {
-        // The acceptor is silent until it has accepted.
-        !matches!(self.opening, Opening::Asked) && (self.out.may_send() || self.out.must_complain())
+        // The acceptor sends no data before it has accepted.
+        !matches!(self.opening, Opening::Asked) && (self.out.may_send() || self.out.must_signal_blocked())
     }
 
-    pub(super) fn has_words(&self) -> bool {
-        self.says.open || self.says.accept || self.says.ack
+    pub(super) fn has_control_frames(&self) -> bool {
+        self.pending.open || self.pending.accept || self.pending.ack
     }
 }
 
 impl Outgoing {
-    /// Bytes to send may lie beyond the credit by one frame, so that a sender notices that it is blocked.
+    /// Free space in the send buffer. The buffer may exceed the credit by one frame, so that the sender notices that it
+    /// is blocked.
     pub(super) fn room(&self, window_max: u64) -> usize {
         if self.end.is_some() {
             return 0;
@@ -149,12 +150,12 @@ impl Outgoing {
         (credit as usize + TUNNEL_PAYLOAD_MAX).saturating_sub(self.buffer.len())
     }
 
-    /// Where the bytes end that are known.
+    /// The offset after the last written byte.
     pub(super) fn written(&self) -> u64 {
         self.acked + self.buffer.len() as u64
     }
 
-    /// Bytes that may go now.
+    /// Bytes that may be sent now.
     pub(super) fn sendable(&self) -> u64 {
         self.written().min(self.credit).saturating_sub(self.sent)
     }
@@ -163,25 +164,25 @@ impl Outgoing {
         self.sendable() > 0 || self.may_end()
     }
 
-    /// Everything was sent but the end.
+    /// Whether only the FIN remains to be sent.
     pub(super) fn may_end(&self) -> bool {
         self.end == Some(self.sent) && !self.end_sent
     }
 
-    /// There is more than the credit allows, and the peer does not know.
-    pub(super) fn must_complain(&self) -> bool {
-        self.is_blocked() && self.blocked_said != Some(self.credit)
+    /// Whether the stream is blocked by flow control and the peer has not been notified.
+    pub(super) fn must_signal_blocked(&self) -> bool {
+        self.is_blocked() && self.blocked_sent_at != Some(self.credit)
     }
 
     pub(super) fn is_blocked(&self) -> bool {
         self.sent == self.credit && self.written() > self.sent
     }
 
-    /// Begins again at what the peer has for certain.
+    /// Restarts sending at the last acknowledged offset.
     pub(super) fn rewind(&mut self) {
         self.sent = self.acked;
         self.end_sent = self.end_acked;
-        self.blocked_said = None;
+        self.blocked_sent_at = None;
     }
 }
 
@@ -193,30 +194,30 @@ impl Incoming {
             consumed: 0,
             window: TUNNEL_WINDOW_FIRST,
             grown_until: 0,
-            acked_said: 0,
-            credit_said: TUNNEL_WINDOW_FIRST,
+            acked_sent: 0,
+            credit_sent: TUNNEL_WINDOW_FIRST,
             end: None,
             end_taken: false,
             end_acked: false,
         }
     }
 
-    /// Offset that the peer may send up to.
+    /// The offset up to which the peer may send.
     pub(super) fn credit(&self) -> u64 {
         self.consumed + self.window
     }
 
-    /// The peer could go on, or will have to wait soon: it must hear of it at once.
+    /// Whether a window update is due, because the peer is blocked or soon will be.
     pub(super) fn owes_credit(&self) -> bool {
-        self.end.is_none() && self.credit() - self.credit_said >= self.window / 4
+        self.end.is_none() && self.credit() - self.credit_sent >= self.window / 4
     }
 
-    /// Something arrived that the peer still keeps.
+    /// Whether received data or a FIN is unacknowledged.
     pub(super) fn owes_ack(&self) -> bool {
-        self.received > self.acked_said || (self.end.is_some() && !self.end_acked)
+        self.received > self.acked_sent || (self.end.is_some() && !self.end_acked)
     }
 
-    /// What an acknowledgement says: the end counts as a byte.
+    /// The offset to acknowledge. The FIN counts as one byte.
     pub(super) fn acknowledged(&self) -> u64 {
         self.received + u64::from(self.end.is_some())
     }

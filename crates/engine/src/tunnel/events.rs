@@ -1,4 +1,4 @@
-//! What the tunnel core is told and tells: names, limits, events. Used by its driver and its simulation.
+//! The interface of the tunnel core: identifiers, limits and events.
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -7,80 +7,80 @@ use dwcp_abi::wire::{Code, TUNNEL_WINDOW_FIRST};
 
 use crate::Time;
 
-/// A lane, as the driver numbers it. A number is not used twice.
+/// A lane ID, assigned by the driver and never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TunnelLane(pub u64);
 
-/// Which end numbered a connection.
+/// The side that opened and numbered a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Opener {
-    /// This one.
+    /// This side.
     Local,
-    /// The other one.
+    /// The peer.
     Peer,
 }
 
-/// Name of a connection.
+/// Identifies a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionKey {
-    /// Who numbered it.
+    /// The side that numbered it.
     pub opener: Opener,
     /// Its number.
     pub number: u32,
 }
 
-/// What the driver has to do or to know.
+/// An event for the driver.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(missing_docs, reason = "fields have the names of what the variant's sentence speaks of")]
+#[expect(missing_docs, reason = "each variant's documentation covers its fields")]
 pub enum TunnelEvent {
-    /// The peer asks for a connection to `target`: see to it, then `accept` or `reset`. Any bytes.
+    /// The peer requests a connection to `target`, which may hold arbitrary bytes. Connect, then call `accept` or
+    /// `reset`.
     Asked { key: ConnectionKey, target: Vec<u8> },
-    /// The peer has connected the target.
+    /// The peer has connected to the target.
     Opened { key: ConnectionKey },
-    /// The peer has not, or was never asked.
+    /// The peer did not connect to the target, or never received the request.
     Refused { key: ConnectionKey, code: Code, text: String },
-    /// There are bytes, or the end, to pass on.
+    /// Data or the end of the stream is ready to be read.
     Readable { key: ConnectionKey },
-    /// There is room again.
+    /// The send buffer has free space again.
     Writable { key: ConnectionKey },
-    /// The connection broke off: so must what it is connected to.
+    /// The connection was aborted. The driver must abort the local socket too.
     Reset { key: ConnectionKey, code: Code, text: String },
-    /// Both directions have ended and the peer knows.
+    /// Both directions have finished and are acknowledged.
     Closed { key: ConnectionKey },
-    /// The answer to a `probe`: its number and the round trip in nanoseconds.
+    /// The reply to a `probe`, with its number and the RTT in nanoseconds.
     Probed { number: u64, rtt_ns: Time },
-    /// Nothing came on the lane for too long: it is down already, and has to be closed.
+    /// The lane timed out. It is already marked down, and the driver must close it.
     Silent { lane: TunnelLane },
-    /// The lane belongs to a former life of the peer: it is down already, and has to be closed.
+    /// The lane belongs to a previous incarnation of the peer. It is already marked down, and the driver must close it.
     Stale { lane: TunnelLane },
 }
 
-/// Bounds. Times are in nanoseconds.
+/// Limits of a tunnel. Times are in nanoseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TunnelLimits {
-    /// Connections that each end may begin.
+    /// Maximum number of connections that each side may open.
     pub connections_max: usize,
-    /// Largest window of a connection in bytes, and most that is kept of what was sent.
+    /// Maximum receive window, and maximum send buffer, of a connection in bytes.
     pub window_max: u64,
-    /// All windows together, beyond the first window that every connection begins with; and all that is kept of what
-    /// was sent, likewise.
+    /// Maximum total of all receive windows beyond their initial size. The same limit applies to all send buffers.
     pub windows_total_max: u64,
-    /// A lane that brought nothing for so long is pinged.
+    /// A lane is pinged after receiving nothing for this long.
     pub ping_after: Time,
-    /// A lane that then brought nothing for so long is given up.
+    /// A pinged lane is closed after receiving nothing for this long.
     pub silence_max: Time,
-    /// Connections are given up after so long without any lane.
+    /// Connections are aborted after this long without any lane.
     pub alone_max: Time,
-    /// The peer must say so soon what became of a target.
+    /// Timeout for the peer's reply to `Open`.
     pub answer_max: Time,
 }
 
-/// The peer broke the protocol: the lane must go.
+/// A protocol violation by the peer. The lane must be closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Violation {
-    /// A payload that is none.
+    /// A malformed payload.
     Codec(CodecError),
-    /// A frame that has no place here.
+    /// A frame that is not valid in this state.
     Order(&'static str),
 }
 
@@ -101,8 +101,8 @@ impl core::fmt::Display for Violation {
 
 impl core::error::Error for Violation {}
 
-/// 1024 connections of either end, windows up to 8 MiB (670 Mbit/s over 100 ms), 128 MiB of them beyond the 128 MiB that
-/// the connections begin with; half a minute for a peer that is away.
+/// Allows 1024 connections per side, and windows of up to 8 MiB (670 Mbit/s at 100 ms). Windows may grow by 128 MiB in
+/// total beyond their initial 128 MiB. An unreachable peer is tolerated for 30 seconds.
 impl Default for TunnelLimits {
     fn default() -> Self {
         Self {

@@ -1,14 +1,13 @@
-//! Tunnelled connections with one peer: many streams of bytes over a few lanes, each with its own credit, none of them
-//! waiting for another, and none lost with a lane. Driven by the dataplane's tunnel thread and by the simulation in
-//! `crates/engine/tests/tunnel`; it knows no socket and no clock.
+//! Multiplexes the tunnelled connections with one peer over a few lanes. Each byte stream has its own flow control,
+//! does not block the others, and survives the loss of a lane. The dataplane's tunnel thread and the simulation in
+//! `crates/engine/tests/tunnel` drive it; it uses no socket or clock.
 //!
-//! Unlike the rest of this crate it holds payload: a stream is a byte at a time as well as a megabyte, and what a lane may
-//! yet lose must be kept somewhere.
+//! Unlike the rest of this crate, it holds payload: writes range from one byte to megabytes, and unacknowledged data
+//! must be buffered for retransmission.
 //!
-//! **Why nothing overtakes.** Whatever this end says of a connection goes over one lane, so it arrives in order. When
-//! that lane dies the connection moves to another and begins again at the last acknowledged byte, which the peer has. So
-//! every lane's frames begin at or before what has arrived and go on without a gap; bytes that arrive twice are known by
-//! their offset.
+//! **Ordering.** This side sends all frames of a connection on one lane, so they arrive in order. If that lane fails,
+//! the connection moves to another and restarts at the last acknowledged byte. The frames on each lane therefore start
+//! at or before the received offset and continue without a gap. Duplicate bytes are recognized by their offset.
 mod connection;
 mod events;
 mod lane;
@@ -26,7 +25,7 @@ use crate::{LaneEnd, Time};
 use connection::{Connection, Opening};
 pub use events::{ConnectionKey, Opener, TunnelEvent, TunnelLane, TunnelLimits, Violation};
 use lane::Lane;
-use seen::Seen;
+use seen::IdWindow;
 
 /// All tunnelled connections with one peer.
 #[derive(Debug)]
@@ -36,29 +35,29 @@ pub struct Mux {
     connections: BTreeMap<ConnectionKey, Connection>,
     /// Number of the next connection that this end opens.
     next_number: u32,
-    /// Numbers that the peer has used.
-    seen: Seen,
-    /// The peer's life that all this is with.
+    /// Connection numbers that the peer has used.
+    seen: IdWindow,
+    /// The incarnation of the peer that this state belongs to.
     instance: Option<u64>,
-    /// Since when there has been no lane, while there is none.
-    alone_since: Option<Time>,
+    /// When the last usable lane was lost, while there is none.
+    no_lane_since: Option<Time>,
     events: VecDeque<TunnelEvent>,
-    /// Ends that the peer must hear of.
+    /// Resets to send.
     resets: VecDeque<Reset>,
-    /// Connections that ended well, lately: their peer may not know it yet.
+    /// Connections that recently closed cleanly. The peer may not know that yet.
     closed: VecDeque<ConnectionKey>,
     /// Sum of all receive windows.
     windows_total: u64,
     /// Sum of all send buffers.
     buffered_total: u64,
-    /// Acknowledgements that wait for something to travel with.
-    late_acks: bool,
-    /// Round trips that somebody wants to know: not sent yet, and when they were sent.
+    /// Some acknowledgements are being delayed.
+    delayed_acks: bool,
+    /// RTT probes that wait to be sent. `probes_sent` holds the send times of those in flight.
     probes: VecDeque<u64>,
     probes_sent: BTreeMap<u64, Time>,
 }
 
-/// An end to be said.
+/// A reset to send.
 #[derive(Debug, Clone)]
 struct Reset {
     key: ConnectionKey,
@@ -67,8 +66,8 @@ struct Reset {
 }
 
 impl Mux {
-    /// Nothing yet. `first` numbers the first connection that this end opens: above all that this process has ever used
-    /// with the peer, which remembers them.
+    /// Creates an empty multiplexer. `first` is the number of the first connection that this side opens. It must exceed
+    /// all numbers that this process has used with the peer, because the peer remembers them.
     #[must_use]
     pub fn new(limits: TunnelLimits, first: u32) -> Self {
         Self {
@@ -76,24 +75,24 @@ impl Mux {
             lanes: BTreeMap::new(),
             connections: BTreeMap::new(),
             next_number: first,
-            seen: Seen::default(),
+            seen: IdWindow::default(),
             instance: None,
-            alone_since: None,
+            no_lane_since: None,
             events: VecDeque::new(),
             resets: VecDeque::new(),
             closed: VecDeque::new(),
             windows_total: 0,
             buffered_total: 0,
-            late_acks: false,
+            delayed_acks: false,
             probes: VecDeque::new(),
             probes_sent: BTreeMap::new(),
         }
     }
 
-    /// A lane stands. `instance` is the peer's life: another one than before has forgotten every connection.
+    /// Adds an established lane. `instance` is the peer's incarnation; a new one has lost all connections.
     pub fn handle_lane_up(&mut self, lane: TunnelLane, end: LaneEnd, instance: u64, now: Time) {
         if self.instance.replace(instance).is_some_and(|before| before != instance) {
-            self.begin_anew(now);
+            self.handle_peer_restart(now);
         }
         self.lanes.insert(lane, Lane::new(end, now));
         if end == LaneEnd::Dialled {
@@ -101,9 +100,9 @@ impl Mux {
         }
     }
 
-    /// The peer is another one than before. Who has only asked it for a target asks again, with the patience that is left.
-    fn begin_anew(&mut self, now: Time) {
-        for key in self.keys(|connection| !connection.may_ask_again()) {
+    /// Handles a restart of the peer. Connections that have only sent `Open` repeat it, with their remaining timeout.
+    fn handle_peer_restart(&mut self, now: Time) {
+        for key in self.keys(|connection| !connection.may_reopen()) {
             self.end(key, Code::Again, "the peer's dataplane was started again");
         }
         let stale: Vec<TunnelLane> = self.lanes.keys().copied().collect();
@@ -111,35 +110,35 @@ impl Mux {
             self.handle_lane_down(lane, now);
             self.events.push_back(TunnelEvent::Stale { lane });
         }
-        // Its numbers begin anew, too.
-        self.seen = Seen::default();
+        // The peer's connection numbers restart too.
+        self.seen = IdWindow::default();
         self.resets.clear();
         self.closed.clear();
     }
 
-    /// A lane is gone: what it may have lost is said again elsewhere.
+    /// Removes a lane, and retransmits on other lanes whatever may have been lost with it.
     pub fn handle_lane_down(&mut self, lane: TunnelLane, now: Time) {
         let Some(lost) = self.lanes.remove(&lane) else { return };
         for reset in lost.unconfirmed {
-            self.say_reset(reset.key, reset.code, &reset.text);
+            self.queue_reset(reset.key, reset.code, &reset.text);
         }
         for key in self.keys(|connection| connection.lane == Some(lane)) {
             self.move_to_some_lane(key);
         }
-        // The peer's word about any connection may have been lost with it, whatever lane ours is on: it answers to an
-        // acknowledgement if it knows the connection no more.
+        // The peer's reset of any connection may have been lost, regardless of the lane that we send on. An
+        // acknowledgement makes the peer repeat the reset if it no longer knows the connection.
         for key in self.keys(|connection| connection.lane.is_some()) {
-            self.say(key, |connection| connection.says.ack = true);
+            self.queue_control(key, |connection| connection.pending.ack = true);
         }
-        if !self.has_speaking_lane() {
-            self.alone_since = self.alone_since.or(Some(now));
+        if !self.has_usable_lane() {
+            self.no_lane_since = self.no_lane_since.or(Some(now));
         }
     }
 
-    /// Begins a connection to `target`, as the peer writes it: `host:port`. Bytes may be written at once.
+    /// Opens a connection to `target`, a `host:port` that the peer resolves. Data may be written immediately.
     ///
     /// # Errors
-    /// [`Code::Busy`] at the limit of connections, [`Code::Protocol`] for a target that is too long.
+    /// Returns [`Code::Busy`] at the connection limit, and [`Code::Protocol`] if the target is too long.
     pub fn open(&mut self, target: &[u8], now: Time) -> Result<ConnectionKey, Code> {
         if target.len() > TUNNEL_TARGET_MAX {
             return Err(Code::Protocol);
@@ -152,53 +151,53 @@ impl Mux {
         if self.connections.contains_key(&key) {
             return Err(Code::Busy);
         }
-        // The peer's word to us is bounded by what is said in the frame, ours to it by what every acceptor gives.
-        let mut connection = Connection::new(Opening::Asking { target: target.to_vec(), since: now });
+        // The peer's credit is sent in the `Open` frame. Our initial credit is the window that every acceptor grants.
+        let mut connection = Connection::new(Opening::Requesting { target: target.to_vec(), since: now });
         connection.out.credit = TUNNEL_WINDOW_FIRST;
-        connection.says.open = true;
+        connection.pending.open = true;
         self.insert(key, connection);
-        // Without a lane the time runs from here: nobody waits for ever for a peer that never comes.
-        if !self.has_speaking_lane() {
-            self.alone_since = self.alone_since.or(Some(now));
+        // Without a lane, start the timeout now, so that the connection does not wait forever for the peer.
+        if !self.has_usable_lane() {
+            self.no_lane_since = self.no_lane_since.or(Some(now));
         }
         Ok(key)
     }
 
-    /// The target of a connection that the peer asked for is connected.
+    /// Accepts a connection that the peer requested, after the driver has connected to its target.
     pub fn accept(&mut self, key: ConnectionKey) {
-        self.say(key, |connection| {
+        self.queue_control(key, |connection| {
             connection.opening = Opening::Done;
-            connection.says.accept = true;
+            connection.pending.accept = true;
         });
         self.queue_data(key);
     }
 
-    /// Ends a connection at once, in both directions; the peer is told why.
+    /// Aborts a connection in both directions, and sends the reason to the peer.
     pub fn reset(&mut self, key: ConnectionKey, code: Code, text: &str) {
         if self.remove(key).is_some() {
-            self.say_reset(key, code, text);
+            self.queue_reset(key, code, text);
         }
     }
 
-    /// This end stops. Without a word it forgets what the peer has only asked for: the peer asks its next life again.
+    /// Prepares for shutdown by silently dropping unanswered requests. The peer repeats them to our next incarnation.
     pub fn leave_unanswered(&mut self) {
         for key in self.keys(Connection::is_unanswered) {
             self.remove(key);
         }
     }
 
-    /// Bytes that [`Self::write`] takes now.
+    /// The number of bytes that [`Self::write`] would accept now.
     #[must_use]
     pub fn room(&self, key: ConnectionKey) -> usize {
         let Some(connection) = self.connections.get(&key) else { return 0 };
         let own = connection.out.room(self.limits.window_max);
-        // In a crowd everybody keeps what everybody begins with.
+        // If the total limit is reached, each connection may still buffer one initial window.
         let crowded = self.buffered_total >= self.limits.windows_total_max;
         let least = (TUNNEL_WINDOW_FIRST as usize).saturating_sub(connection.out.buffer.len());
         if crowded { own.min(least) } else { own }
     }
 
-    /// Takes bytes for the peer, as far as there is room; says how many.
+    /// Buffers as many bytes for the peer as fit, and returns their number.
     pub fn write(&mut self, key: ConnectionKey, bytes: &[u8]) -> usize {
         let count = bytes.len().min(self.room(key));
         let Some(connection) = self.connections.get_mut(&key) else { return 0 };
@@ -211,7 +210,7 @@ impl Mux {
         count
     }
 
-    /// Nothing more will be written.
+    /// Finishes the sending direction.
     pub fn finish(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connections.get_mut(&key) else { return };
         let out = &mut connection.out;
@@ -221,13 +220,13 @@ impl Mux {
         }
     }
 
-    /// Bytes of the peer that wait to be consumed: the first piece of them.
+    /// The first contiguous part of the received data that has not been consumed.
     #[must_use]
     pub fn readable(&self, key: ConnectionKey) -> &[u8] {
         self.connections.get(&key).map_or(&[], |connection| connection.incoming.buffer.as_slices().0)
     }
 
-    /// So many bytes of [`Self::readable`] have gone to where they belong.
+    /// Marks `count` bytes of [`Self::readable`] as consumed.
     pub fn consume(&mut self, key: ConnectionKey, count: usize) {
         let Some(connection) = self.connections.get_mut(&key) else { return };
         let incoming = &mut connection.incoming;
@@ -235,12 +234,12 @@ impl Mux {
         incoming.buffer.drain(..count);
         incoming.consumed += count as u64;
         if incoming.owes_credit() {
-            self.say(key, |connection| connection.says.ack = true);
+            self.queue_control(key, |connection| connection.pending.ack = true);
         }
     }
 
-    /// Whether the peer has ended its direction and everything before was consumed. Says so once to the connection's
-    /// life: ask when [`Self::readable`] is empty, and pass the end on.
+    /// Whether the peer has finished its direction and all data has been consumed. Returns true only once per
+    /// connection. Call it when [`Self::readable`] is empty, and forward the end of the stream.
     pub fn take_end(&mut self, key: ConnectionKey) -> bool {
         let Some(connection) = self.connections.get_mut(&key) else { return false };
         let incoming = &mut connection.incoming;
@@ -252,7 +251,7 @@ impl Mux {
         true
     }
 
-    /// Measures a round trip on whatever lane speaks first. One that a lane takes with it is lost, as a packet would be.
+    /// Measures the RTT on the next lane that sends. If that lane fails, the probe is lost, like a packet.
     pub fn probe(&mut self, number: u64) {
         self.probes.push_back(number & !PROBE);
         if self.probes.len() > PROBES_MAX {
@@ -260,25 +259,25 @@ impl Mux {
         }
     }
 
-    /// What happened since the last call.
+    /// Returns the next pending event.
     pub fn poll_event(&mut self) -> Option<TunnelEvent> {
         let event = self.events.pop_front()?;
         if let TunnelEvent::Readable { key } | TunnelEvent::Writable { key } = event
             && let Some(connection) = self.connections.get_mut(&key)
         {
             match event {
-                TunnelEvent::Readable { .. } => connection.told_readable = false,
-                _ => connection.told_writable = false,
+                TunnelEvent::Readable { .. } => connection.readable_notified = false,
+                _ => connection.writable_notified = false,
             }
         }
         Some(event)
     }
 
-    /// Time has passed: late acknowledgements, pings, lanes and peers that are silent.
+    /// Runs the timers: delayed acknowledgements, pings, and timeouts of lanes and connections.
     pub fn handle_time(&mut self, now: Time) {
-        if core::mem::take(&mut self.late_acks) {
+        if core::mem::take(&mut self.delayed_acks) {
             for key in self.keys(|connection| connection.incoming.owes_ack()) {
-                self.say(key, |connection| connection.says.ack = true);
+                self.queue_control(key, |connection| connection.pending.ack = true);
             }
         }
         let (ping_after, silence_max) = (self.limits.ping_after, self.limits.silence_max);
@@ -293,46 +292,46 @@ impl Mux {
             self.handle_lane_down(lane, now);
             self.events.push_back(TunnelEvent::Silent { lane });
         }
-        if let Some(alone) = self.alone_since {
-            // Who asks while the peer is away waits as long as who was there before.
+        if let Some(alone) = self.no_lane_since {
+            // A connection that is opened during an outage gets the full timeout too.
             let alone_max = self.limits.alone_max;
-            let since = |connection: &Connection| connection.asked_at().max(alone);
+            let since = |connection: &Connection| connection.requested_at().max(alone);
             for key in self.keys(|connection| now.saturating_sub(since(connection)) > alone_max) {
                 self.end(key, Code::Timeout, "no lane to the peer stood for too long");
             }
         }
-        let late = self.keys(|connection| connection.waits_too_long(now, self.limits.answer_max));
+        let late = self.keys(|connection| connection.has_open_timed_out(now, self.limits.answer_max));
         for key in late {
             self.end(key, Code::Timeout, "the peer did not say in time what became of the target");
-            self.say_reset(key, Code::Timeout, "the answer took too long");
+            self.queue_reset(key, Code::Timeout, "the answer took too long");
         }
     }
 
-    /// Whether [`Self::handle_time`] has something to do soon: acknowledgements that wait.
+    /// Whether delayed acknowledgements are pending, so that [`Self::handle_time`] should be called soon.
     #[must_use]
     pub fn is_hasty(&self) -> bool {
-        self.late_acks
+        self.delayed_acks
     }
 
-    /// Connections that this end, or the peer, began.
+    /// The number of connections that `opener` opened.
     #[must_use]
     pub fn count(&self, opener: Opener) -> usize {
         self.connections.keys().filter(|key| key.opener == opener).count()
     }
 
-    /// Lanes that stand.
+    /// The number of established lanes.
     #[must_use]
     pub fn lanes(&self) -> usize {
         self.lanes.len()
     }
 
-    /// The last round trip that was measured on a lane, in nanoseconds; 0 = none yet.
+    /// The lowest of the lanes' latest RTTs in nanoseconds, or 0 if none has been measured.
     #[must_use]
     pub fn rtt_ns(&self) -> Time {
         self.lanes.values().map(|lane| lane.rtt_ns).filter(|&rtt| rtt > 0).min().unwrap_or(0)
     }
 
-    /// Bytes that are held for all connections, both directions.
+    /// Bytes buffered for all connections, in both directions.
     #[must_use]
     pub fn held_bytes(&self) -> u64 {
         let incoming = self.connections.values().map(|connection| connection.incoming.buffer.len() as u64);
@@ -345,7 +344,7 @@ impl Mux {
         self.move_to_some_lane(key);
     }
 
-    /// Forgets a connection and what it held.
+    /// Removes a connection and releases its buffers.
     fn remove(&mut self, key: ConnectionKey) -> Option<Connection> {
         let connection = self.connections.remove(&key)?;
         self.windows_total -= connection.incoming.window;
@@ -356,29 +355,29 @@ impl Mux {
         Some(connection)
     }
 
-    /// Ends a connection for the driver.
+    /// Removes a connection and notifies the driver.
     fn end(&mut self, key: ConnectionKey, code: Code, text: &str) {
         let Some(connection) = self.remove(key) else { return };
         let text = String::from(text);
         self.events.push_back(match connection.opening {
-            Opening::Asking { .. } => TunnelEvent::Refused { key, code, text },
+            Opening::Requesting { .. } => TunnelEvent::Refused { key, code, text },
             Opening::Asked | Opening::Done => TunnelEvent::Reset { key, code, text },
         });
     }
 
-    fn say_reset(&mut self, key: ConnectionKey, code: Code, text: &str) {
+    fn queue_reset(&mut self, key: ConnectionKey, code: Code, text: &str) {
         if self.resets.iter().any(|reset| reset.key == key) {
             return;
         }
         let text = String::from(&text[..text.floor_char_boundary(TUNNEL_TEXT_MAX)]);
         self.resets.push_back(Reset { key, code, text });
-        // Only a peer that asks for nonsense faster than it listens comes here: it may find out by itself.
+        // This happens only if the peer sends invalid requests faster than it reads, so dropping a reset is acceptable.
         if self.resets.len() > RESETS_MAX {
             self.resets.pop_front();
         }
     }
 
-    /// Both directions are over, and the peer knows: nothing is left to remember.
+    /// Removes the connection if both directions have finished and are acknowledged.
     fn close_if_over(&mut self, key: ConnectionKey) {
         if !self.connections.get(&key).is_some_and(Connection::is_over) {
             return;
@@ -395,26 +394,26 @@ impl Mux {
         self.connections.iter().filter(|(_, connection)| wanted(connection)).map(|(key, _)| *key).collect()
     }
 
-    fn tell_readable(&mut self, key: ConnectionKey) {
+    fn notify_readable(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connections.get_mut(&key) else { return };
-        if !core::mem::replace(&mut connection.told_readable, true) {
+        if !core::mem::replace(&mut connection.readable_notified, true) {
             self.events.push_back(TunnelEvent::Readable { key });
         }
     }
 
-    fn tell_writable(&mut self, key: ConnectionKey) {
+    fn notify_writable(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connections.get_mut(&key) else { return };
-        if !core::mem::replace(&mut connection.told_writable, true) {
+        if !core::mem::replace(&mut connection.writable_notified, true) {
             self.events.push_back(TunnelEvent::Writable { key });
         }
     }
 }
 
-/// Marks the pings that somebody asked for, beside those that watch lanes.
+/// Distinguishes the pings of RTT probes from keepalive pings.
 const PROBE: u64 = 1 << 63;
-/// Probes that may wait, and that may be under way.
+/// Maximum number of queued probes, and of probes in flight.
 const PROBES_MAX: usize = 64;
-/// Ends that wait to be said.
+/// Maximum number of queued resets.
 const RESETS_MAX: usize = 4096;
-/// Connections that are remembered to have ended well.
+/// Maximum number of cleanly closed connections to remember.
 const CLOSED_MAX: usize = 1024;

@@ -1,5 +1,5 @@
-//! Frames into the tunnel core. Everything here is hostile input: a peer can end its own connections and its lanes, and
-//! nothing else.
+//! Handles received tunnel frames. All input is untrusted: a peer can terminate its own connections and lanes, but
+//! affect nothing else.
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -14,10 +14,10 @@ use super::{ConnectionKey, Mux, Opener, TunnelEvent, TunnelLane, Violation};
 use crate::Time;
 
 impl Mux {
-    /// Takes a frame that came over a lane.
+    /// Processes a frame received on a lane.
     ///
     /// # Errors
-    /// [`Violation`]: the lane must go.
+    /// Returns a [`Violation`] if the peer broke the protocol. The lane must then be closed.
     pub fn handle_frame(
         &mut self,
         lane: TunnelLane,
@@ -25,8 +25,8 @@ impl Mux {
         now: Time,
     ) -> Result<(), Violation> {
         let Some(state) = self.lanes.get_mut(&lane) else { return Ok(()) };
-        state.heard = now;
-        let is_first = core::mem::take(&mut state.is_mute);
+        state.last_received = now;
+        let is_first = core::mem::take(&mut state.awaits_first_frame);
         let header = &frame.header;
         if header.flags & TUNNEL_FLAG_CODED != 0 {
             return Err(Violation::Order("a coded frame that nobody decoded"));
@@ -35,7 +35,7 @@ impl Mux {
             self.adopt_orphans();
         }
         let Some(state) = self.lanes.get_mut(&lane) else { return Ok(()) };
-        // Whoever numbered it says so: what its opener calls its own is the peer's here.
+        // The flag is set by the side that opened the connection, which here is the peer.
         let opener = if header.flags & TUNNEL_FLAG_OPENER != 0 { Opener::Peer } else { Opener::Local };
         let key = ConnectionKey { opener, number: header.connection };
         match header.kind {
@@ -72,9 +72,9 @@ impl Mux {
             return Err(Violation::Order("a connection is asked for that its sender did not number"));
         }
         if let Some(connection) = self.connections.get(&key) {
-            // Said again after a lane was lost: the answer may have been lost, too.
+            // The peer repeated `Open` after losing a lane, and our reply may have been lost too.
             let accepted = matches!(connection.opening, Opening::Done);
-            self.say(key, |connection| connection.says.accept = accepted);
+            self.queue_control(key, |connection| connection.pending.accept = accepted);
             return Ok(());
         }
         if !self.seen.insert(key.number) {
@@ -82,7 +82,7 @@ impl Mux {
         } else if self.count(Opener::Peer) >= self.limits.connections_max {
             let limit = self.limits.connections_max;
             let text = alloc::format!("the peer has reached its limit of {limit} tunnelled connections");
-            self.say_reset(key, Code::Busy, &text);
+            self.queue_reset(key, Code::Busy, &text);
         } else {
             let mut connection = Connection::new(Opening::Asked);
             connection.out.credit = open.credit;
@@ -94,7 +94,7 @@ impl Mux {
 
     fn handle_accept(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connections.get_mut(&key) else { return self.answer_unknown(key) };
-        if matches!(connection.opening, Opening::Asking { .. }) {
+        if matches!(connection.opening, Opening::Requesting { .. }) {
             connection.opening = Opening::Done;
             self.events.push_back(TunnelEvent::Opened { key });
         }
@@ -105,31 +105,31 @@ impl Mux {
         let incoming = &mut connection.incoming;
         let end = header.offset.saturating_add(payload.len() as u64);
         if header.offset > incoming.received
-            || end > incoming.credit_said
+            || end > incoming.credit_sent
             || incoming.end.is_some_and(|last| end > last)
         {
-            return self.break_off(key, "bytes beyond the window, the end, or what was sent before");
+            return self.abort(key, "bytes beyond the window, the end, or what was sent before");
         }
-        // What came before over another lane is known by its offset.
+        // Skip bytes that already arrived on another lane.
         let known = (incoming.received - header.offset).min(payload.len() as u64) as usize;
         incoming.buffer.extend(&payload[known..]);
         incoming.received = incoming.received.max(end);
         let is_new = known < payload.len();
-        let is_late = incoming.received - incoming.acked_said >= ACK_AFTER.min(incoming.window / 4);
+        let is_late = incoming.received - incoming.acked_sent >= ACK_AFTER.min(incoming.window / 4);
         if header.flags & TUNNEL_FLAG_BLOCKED != 0 {
-            self.widen(key);
+            self.grow_window(key);
         }
         if is_late {
-            self.say(key, |connection| connection.says.ack = true);
+            self.queue_control(key, |connection| connection.pending.ack = true);
         }
-        self.late_acks |= is_new;
+        self.delayed_acks |= is_new;
         if is_new {
-            self.tell_readable(key);
+            self.notify_readable(key);
         }
     }
 
-    /// The peer could send more than the window allows. It gets more if what it sent is taken.
-    fn widen(&mut self, key: ConnectionKey) {
+    /// Grows the window of a blocked peer, provided that the local reader keeps up.
+    fn grow_window(&mut self, key: ConnectionKey) {
         let first = dwcp_abi::wire::TUNNEL_WINDOW_FIRST;
         let beyond = self.windows_total - self.connections.len() as u64 * first;
         let Some(connection) = self.connections.get_mut(&key) else { return };
@@ -141,7 +141,7 @@ impl Mux {
             incoming.window += more;
             incoming.grown_until = incoming.credit();
             self.windows_total += more;
-            self.say(key, |connection| connection.says.ack = true);
+            self.queue_control(key, |connection| connection.pending.ack = true);
         }
     }
 
@@ -149,12 +149,12 @@ impl Mux {
         let Some(connection) = self.connections.get_mut(&key) else { return self.answer_unknown(key) };
         let incoming = &mut connection.incoming;
         if offset != incoming.received || incoming.end.is_some_and(|end| end != offset) {
-            return self.break_off(key, "an end that is not behind the last byte");
+            return self.abort(key, "an end that is not behind the last byte");
         }
         let is_new = incoming.end.replace(offset).is_none();
-        self.say(key, |connection| connection.says.ack = true);
+        self.queue_control(key, |connection| connection.pending.ack = true);
         if is_new {
-            self.tell_readable(key);
+            self.notify_readable(key);
         }
     }
 
@@ -164,7 +164,7 @@ impl Mux {
         let acks_end = out.end.is_some_and(|end| offset == end + 1);
         let offset = offset - u64::from(acks_end);
         if offset > out.sent_max {
-            return self.break_off(key, "an acknowledgement of what was not sent");
+            return self.abort(key, "an acknowledgement of what was not sent");
         }
         out.end_acked |= acks_end;
         let freed = offset.saturating_sub(out.acked);
@@ -175,7 +175,7 @@ impl Mux {
         out.credit = out.credit.max(credit);
         self.buffered_total -= freed;
         if self.room(key) > 0 {
-            self.tell_writable(key);
+            self.notify_writable(key);
         }
         self.queue_data(key);
         self.close_if_over(key);
@@ -184,13 +184,13 @@ impl Mux {
     fn handle_reset(&mut self, key: ConnectionKey, reset: TunnelReset<'_>) {
         let Some(connection) = self.connections.get_mut(&key) else {
             if key.opener == Opener::Peer {
-                // What it asks for later, over a slower lane, is over already.
+                // Ignore the connection's `Open` if it arrives later on a slower lane.
                 self.seen.insert(key.number);
             }
             return;
         };
         if reset.code == Code::Ok && connection.is_nearly_over() {
-            // It had acknowledged our end, which was lost, and then forgot the connection.
+            // The peer acknowledged our FIN and removed the connection, but the acknowledgement was lost.
             let out = &mut connection.out;
             self.buffered_total -= out.buffer.len() as u64;
             out.buffer.clear();
@@ -203,28 +203,28 @@ impl Mux {
         self.end(key, reset.code, &text[..text.floor_char_boundary(TUNNEL_TEXT_MAX)]);
     }
 
-    /// A frame about a connection that is not there: its sender must not wait for it.
+    /// Replies to a frame for an unknown connection, so that the peer does not wait for it.
     fn answer_unknown(&mut self, key: ConnectionKey) {
         if self.closed.contains(&key) {
-            self.say_reset(key, Code::Ok, "");
+            self.queue_reset(key, Code::Ok, "");
         } else {
-            self.say_reset(key, Code::Again, "the peer does not know this connection any more");
+            self.queue_reset(key, Code::Again, "the peer does not know this connection any more");
         }
     }
 
-    fn break_off(&mut self, key: ConnectionKey, why: &'static str) {
+    fn abort(&mut self, key: ConnectionKey, why: &'static str) {
         self.end(key, Code::Protocol, why);
-        self.say_reset(key, Code::Protocol, why);
+        self.queue_reset(key, Code::Protocol, why);
     }
 
-    /// Keys of the connections that stand, for the driver's shutdown.
+    /// The keys of all open connections, for the driver's shutdown.
     #[must_use]
     pub fn connections(&self) -> Vec<ConnectionKey> {
         self.connections.keys().copied().collect()
     }
 }
 
-/// Answers that one lane may owe.
+/// Maximum number of pending pongs per lane.
 const PONGS_MAX: usize = super::PROBES_MAX + 16;
-/// Bytes after which the peer is freed of what it keeps, whatever else there is to say.
+/// An acknowledgement is sent immediately after this many bytes, so that the peer can free its buffer.
 const ACK_AFTER: u64 = 64 * 1024;

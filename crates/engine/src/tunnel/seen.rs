@@ -1,23 +1,23 @@
-//! Which numbers a peer has used for connections: a frame that asks for one may come twice, over two lanes, and the
-//! second must not connect again. A sliding window of bits, as receivers of IPsec know replayed packets by (RFC 4303
-//! §3.4.3): whatever lies before it counts as used.
+//! Tracks the connection numbers that a peer has used. An `Open` frame may arrive twice, on two lanes, and the
+//! duplicate must not connect again. This is a sliding bitmap like IPsec's anti-replay window (RFC 4303 §3.4.3):
+//! numbers below the window count as used.
 use alloc::boxed::Box;
 
-/// Numbers that were used.
+/// The window of used numbers.
 #[derive(Debug)]
-pub(super) struct Seen {
+pub(super) struct IdWindow {
     highest: u32,
     bits: Box<[u64; WORDS]>,
 }
 
-impl Default for Seen {
+impl Default for IdWindow {
     fn default() -> Self {
         Self { highest: 0, bits: Box::new([0; WORDS]) }
     }
 }
 
-impl Seen {
-    /// Notes a number; false where it was used before, or may have been.
+impl IdWindow {
+    /// Records a number. Returns false if it was, or may have been, used before.
     pub(super) fn insert(&mut self, number: u32) -> bool {
         if number > self.highest {
             self.advance(number);
@@ -45,7 +45,7 @@ impl Seen {
 }
 
 const WORDS: usize = 256;
-/// Far more than the connections that can be on their way at once.
+/// Far more than the number of `Open` frames that can be in flight.
 const WINDOW: u32 = WORDS as u32 * 64;
 
 #[cfg(test)]
@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn a_number_counts_once_in_any_order() {
-        let mut seen = Seen::default();
+        let mut seen = IdWindow::default();
         for number in [1, 5, 3, 2, 9_000, 4, 20_000, 19_999] {
             assert!(seen.insert(number), "{number}");
             assert!(!seen.insert(number), "{number} again");
@@ -65,8 +65,8 @@ mod tests {
     }
 
     #[test]
-    fn the_window_forgets_what_it_leaves() {
-        let mut seen = Seen::default();
+    fn bits_are_cleared_as_the_window_advances() {
+        let mut seen = IdWindow::default();
         for number in 1..=3 * WINDOW {
             assert!(seen.insert(number), "{number}");
         }

@@ -1,4 +1,5 @@
-//! Frames out of the tunnel core: answers and ends first, then words of connections, then data in turn.
+//! Produces tunnel frames in priority order: pings, pongs and resets, then the connections' control frames, then data
+//! round-robin.
 use dwcp_abi::codec::CodecError;
 use dwcp_abi::wire::{
     TUNNEL_FLAG_BLOCKED, TUNNEL_FLAG_OPENER, TUNNEL_HEADER_BYTES, TUNNEL_PAYLOAD_MAX, TunnelAck, TunnelKind,
@@ -10,8 +11,8 @@ use super::{ConnectionKey, Mux, Opener, TunnelLane};
 use crate::Time;
 
 impl Mux {
-    /// Writes the next frame for a lane into `bytes`, which has room for the largest; says how many bytes it took. `None`
-    /// = nothing to say at present.
+    /// Writes a lane's next frame into `bytes`, which must fit the largest frame, and returns its length. Returns
+    /// `None` if there is nothing to send.
     pub fn poll_frame(&mut self, lane: TunnelLane, now: Time, bytes: &mut [u8]) -> Option<usize> {
         // Our own frames always fit.
         self.next_frame(lane, now, bytes).and_then(Result::ok)
@@ -23,7 +24,7 @@ impl Mux {
         now: Time,
         bytes: &mut [u8],
     ) -> Option<Result<usize, CodecError>> {
-        let lane = self.lanes.get_mut(&id).filter(|lane| !lane.is_mute)?;
+        let lane = self.lanes.get_mut(&id).filter(|lane| !lane.awaits_first_frame)?;
         if core::mem::take(&mut lane.wants_ping) {
             lane.pings += 1;
             lane.ping = Some((lane.pings, now));
@@ -41,8 +42,8 @@ impl Mux {
             return Some(tunnel_seal(TunnelKind::Ping, 0, 0, super::PROBE | number, 0, bytes));
         }
         if let Some(reset) = self.resets.pop_front() {
-            let words = TunnelReset { code: reset.code, text: reset.text.as_bytes() };
-            let frame = tunnel_frame(TunnelKind::Reset, flag(reset.key), reset.key.number, 0, &words, bytes);
+            let payload = TunnelReset { code: reset.code, text: reset.text.as_bytes() };
+            let frame = tunnel_frame(TunnelKind::Reset, flag(reset.key), reset.key.number, 0, &payload, bytes);
             lane.unconfirmed.push_back(reset);
             if lane.unconfirmed.len() > UNCONFIRMED_MAX {
                 lane.unconfirmed.pop_front();
@@ -50,25 +51,25 @@ impl Mux {
             }
             return Some(frame);
         }
-        self.next_words(id, bytes).or_else(|| self.next_data(id, bytes))
+        self.next_control_frame(id, bytes).or_else(|| self.next_data(id, bytes))
     }
 
-    fn next_words(&mut self, id: TunnelLane, bytes: &mut [u8]) -> Option<Result<usize, CodecError>> {
-        while let Some(&key) = self.lanes.get(&id)?.words.front() {
+    fn next_control_frame(&mut self, id: TunnelLane, bytes: &mut [u8]) -> Option<Result<usize, CodecError>> {
+        while let Some(&key) = self.lanes.get(&id)?.control.front() {
             let here = self.connections.get_mut(&key).filter(|connection| connection.lane == Some(id));
-            let frame = here.and_then(|connection| words(connection, key, bytes));
+            let frame = here.and_then(|connection| control_frame(connection, key, bytes));
             match frame {
-                // There may be more of them.
+                // The connection stays queued, because it may have more control frames.
                 Some(frame) => {
                     self.close_if_over(key);
                     return Some(frame);
                 }
                 None => {
-                    self.lanes.get_mut(&id)?.words.pop_front();
+                    self.lanes.get_mut(&id)?.control.pop_front();
                     if let Some(connection) =
                         self.connections.get_mut(&key).filter(|connection| connection.lane == Some(id))
                     {
-                        connection.queued.words = false;
+                        connection.queued.control = false;
                     }
                 }
             }
@@ -80,7 +81,7 @@ impl Mux {
         loop {
             let lane = self.lanes.get_mut(&id)?;
             let key = lane.fresh.pop_front().or_else(|| lane.busy.pop_front())?;
-            // It may have ended, or moved, since it was queued.
+            // The connection may have closed or moved since it was queued.
             let here = self.connections.get_mut(&key).filter(|connection| connection.lane == Some(id));
             let Some(connection) = here else { continue };
             let frame = connection.has_data().then(|| data(&mut connection.out, key, bytes)).flatten();
@@ -96,25 +97,25 @@ impl Mux {
     }
 }
 
-/// The next word of a connection.
-fn words(
+/// Encodes a connection's next control frame.
+fn control_frame(
     connection: &mut Connection,
     key: ConnectionKey,
     bytes: &mut [u8],
 ) -> Option<Result<usize, CodecError>> {
-    let says = &mut connection.says;
+    let pending = &mut connection.pending;
     let credit = connection.incoming.credit();
-    if core::mem::take(&mut says.open) {
-        let Opening::Asking { target, .. } = &connection.opening else { return None };
+    if core::mem::take(&mut pending.open) {
+        let Opening::Requesting { target, .. } = &connection.opening else { return None };
         let open = TunnelOpen { credit, target };
         return Some(tunnel_frame(TunnelKind::Open, flag(key), key.number, 0, &open, bytes));
     }
-    if core::mem::take(&mut says.accept) {
+    if core::mem::take(&mut pending.accept) {
         return Some(tunnel_seal(TunnelKind::Accept, flag(key), key.number, 0, 0, bytes));
     }
-    if core::mem::take(&mut says.ack) {
+    if core::mem::take(&mut pending.ack) {
         let incoming = &mut connection.incoming;
-        (incoming.acked_said, incoming.credit_said) = (incoming.received, credit);
+        (incoming.acked_sent, incoming.credit_sent) = (incoming.received, credit);
         incoming.end_acked = incoming.end.is_some();
         let offset = incoming.acknowledged();
         return Some(tunnel_frame(
@@ -129,7 +130,7 @@ fn words(
     None
 }
 
-/// The next piece of a stream, its end, or the complaint that there is no credit for more.
+/// Encodes a stream's next data frame, FIN or blocked signal.
 fn data(out: &mut Outgoing, key: ConnectionKey, bytes: &mut [u8]) -> Option<Result<usize, CodecError>> {
     if out.may_end() {
         out.end_sent = true;
@@ -143,13 +144,13 @@ fn data(out: &mut Outgoing, key: ConnectionKey, bytes: &mut [u8]) -> Option<Resu
     out.sent_max = out.sent_max.max(out.sent);
     let mut flags = flag(key);
     if out.is_blocked() {
-        out.blocked_said = Some(out.credit);
+        out.blocked_sent_at = Some(out.credit);
         flags |= TUNNEL_FLAG_BLOCKED;
     }
     Some(tunnel_seal(TunnelKind::Data, flags, key.number, offset, count, bytes))
 }
 
-/// Copies `count` bytes from the first that was not sent.
+/// Copies `count` bytes, starting at the first unsent byte.
 fn copy(out: &Outgoing, count: usize, target: &mut [u8]) {
     let at = (out.sent - out.acked) as usize;
     let (front, back) = out.buffer.as_slices();
@@ -168,5 +169,5 @@ fn flag(key: ConnectionKey) -> u8 {
     }
 }
 
-/// Ends that are remembered for each lane until a ping's answer shows that they arrived.
+/// Maximum number of resets remembered per lane until a pong confirms their delivery.
 const UNCONFIRMED_MAX: usize = 1024;

@@ -59,7 +59,7 @@ fn unreachable_peers_take_no_slots_from_others() {
 }
 
 #[test]
-fn a_peer_that_goes_down_frees_its_slots_and_its_return_spares_the_reserve() {
+fn peer_outage_frees_slots_and_reconnect_spares_the_reserve() {
     let (mut engine, other) = (engine(), PeerId(9));
     up(&mut engine, 0, 7);
     engine.handle(1, Input::LaneUp { lane: LaneId(1), peer: other, instance: 7, end: LaneEnd::Dialled });

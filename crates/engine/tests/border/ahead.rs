@@ -1,4 +1,4 @@
-//! What is sent before the receiver has answered.
+//! Speculative sends: data that is sent before the receiver has replied.
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
     CHUNK_BYTES, ChunkHead, ChunkRanges, Code, Codec, ContentId, FLAG_AHEAD, FLAG_OWNER, FrameHeader,
@@ -7,17 +7,17 @@ use dwcp_abi::wire::{
 use dwcp_engine::{Engine, FileId, Input, Lack, LaneId, Output, Tell};
 
 use crate::driver::{
-    CHUNK, JOB, PEER, THEIR_JOB, ack, announce, down, engine_of, fill_pack, find_object, frames, heard,
-    outputs, reads, receiving, say, send_all, send_chunks, task_header, up,
+    CHUNK, JOB, PEER, THEIR_JOB, ack, announce, down, engine_of, fill_pack, find_object, frames, sent_kinds,
+    outputs, reads, receiving, inject, send_all, send_chunks, task_header, up,
 };
 
-const PLACE: ObjectOpened =
+const OPENED: ObjectOpened =
     ObjectOpened { object: 1, held: false, chunks: ChunkRanges::NONE, baseline: Held::NOTHING };
 
 #[test]
-fn what_goes_ahead_says_so_and_what_comes_back_waits_for_its_place() {
+fn speculative_chunks_are_flagged_and_returned_ones_wait_for_the_target() {
     let mut engine = engine_of(0, 1);
-    let first = going_ahead(&mut engine);
+    let first = start_speculation(&mut engine);
     let ahead = send_chunks(&mut engine, first);
     let bytes = |chunks: &[(u64, u8, u64)], flags: u8| {
         assert!(chunks.iter().all(|chunk| chunk.1 == flags), "{chunks:?}");
@@ -25,9 +25,9 @@ fn what_goes_ahead_says_so_and_what_comes_back_waits_for_its_place() {
     };
     assert_eq!(bytes(&ahead, FLAG_OWNER | FLAG_AHEAD), 2 * CHUNK);
     for (sequence, ..) in ahead {
-        assert!(reads(&give_back(&mut engine, sequence)).is_empty(), "there is no place yet");
+        assert!(reads(&give_back(&mut engine, sequence)).is_empty(), "the target is not open yet");
     }
-    let rest = say(&mut engine, 0, (FrameKind::ObjectOpened, JOB, 1), &PLACE);
+    let rest = inject(&mut engine, 0, (FrameKind::ObjectOpened, JOB, 1), &OPENED);
     let sent = send_chunks(&mut engine, rest);
     assert_eq!(bytes(&sent, FLAG_OWNER), 4 * CHUNK);
     let again = give_back(&mut engine, sent[0].0);
@@ -36,16 +36,16 @@ fn what_goes_ahead_says_so_and_what_comes_back_waits_for_its_place() {
 }
 
 #[test]
-fn what_was_made_for_something_else_waits_until_it_is_known_what_is_there() {
+fn chunks_for_a_wrong_baseline_wait_until_the_right_one_is_prepared() {
     let mut engine = engine_of(0, 1);
     let held = |byte| Held { content: ContentId([byte; 16]), length: 5 };
-    let first = going_ahead_to(&mut engine, held(4), 4);
+    let first = start_speculation_against(&mut engine, held(4), 4);
     let ahead = send_chunks(&mut engine, first);
     let (job, object, file, baseline) = (JOB, 1, FileId(9), held(5));
-    let asked = say(&mut engine, 0, (FrameKind::ObjectOpened, JOB, 1), &ObjectOpened { baseline, ..PLACE });
-    assert!(asked.contains(&Output::Prepare { job, object, file, baseline }), "{asked:?}");
+    let requested = inject(&mut engine, 0, (FrameKind::ObjectOpened, JOB, 1), &ObjectOpened { baseline, ..OPENED });
+    assert!(requested.contains(&Output::Prepare { job, object, file, baseline }), "{requested:?}");
     for (sequence, ..) in &ahead {
-        assert!(reads(&give_back(&mut engine, *sequence)).is_empty(), "it would be sent as it is");
+        assert!(reads(&give_back(&mut engine, *sequence)).is_empty(), "the chunk would be sent without a delta");
     }
     engine.handle(1, Input::Prepared { job, object, whole: true });
     let again = outputs(&mut engine);
@@ -54,24 +54,25 @@ fn what_was_made_for_something_else_waits_until_it_is_known_what_is_there() {
     assert_eq!(sent.iter().map(|chunk| chunk.2).sum::<u64>(), 4 * CHUNK);
 }
 
-/// They are short, and soon found: a long file does not stop for the answer.
+/// Deltas are small and quick to compute, so a large file does not wait for the reply.
 #[test]
-fn differences_of_a_long_file_go_ahead() {
+fn deltas_of_a_large_file_are_sent_speculatively() {
     let mut engine = engine_of(0, 1);
-    let former = Held { content: ContentId([4; 16]), length: 5 };
-    let first = going_ahead_to(&mut engine, former, 50);
+    let previous = Held { content: ContentId([4; 16]), length: 5 };
+    let first = start_speculation_against(&mut engine, previous, 50);
     let ahead = send_chunks(&mut engine, first);
     assert_eq!(ahead.iter().map(|chunk| chunk.2).sum::<u64>(), 50 * CHUNK);
 }
 
-/// Where its sender was wrong about what is here, or parts that it repeats are late. Where that has changed, differences to it would fail again.
+/// A chunk is returned if the sender guessed the wrong baseline, or if parts that it references are late. If the
+/// baseline has changed, another delta would fail too, so the chunk is requested in full.
 #[test]
-fn a_chunk_ahead_that_cannot_be_made_goes_back_or_is_to_come_plain() {
+fn undecodable_chunk_is_returned_or_requested_in_full() {
     for (lack, ahead) in [(Lack::Baseline, FLAG_AHEAD), (Lack::Changed, FLAG_AHEAD), (Lack::Parts, 0)] {
         let changed = lack == Lack::Changed;
         let mut engine = engine_of(0, 1);
         receiving(&mut engine);
-        heard(&mut engine, 0);
+        sent_kinds(&mut engine, 0);
         let flags = FLAG_OWNER | ahead;
         let header = FrameHeader { flags, ..task_header(FrameKind::Chunk, 2, 100) };
         let buffer = announce(&mut engine, header);
@@ -79,22 +80,22 @@ fn a_chunk_ahead_that_cannot_be_made_goes_back_or_is_to_come_plain() {
         let head = ChunkHead { object: 1, offset, length: CHUNK, codec, reserved: [0; 3], attempt: 1 };
         engine.handle(1, Input::Unmade { lane: LaneId(0), header, head, buffer, lack });
         outputs(&mut engine);
-        let said = heard(&mut engine, 0);
-        let is_said = |kind| said.iter().any(|said| said.0 == kind);
+        let emitted = sent_kinds(&mut engine, 0);
+        let was_sent = |kind| emitted.iter().any(|emitted| emitted.0 == kind);
         let expected = (!changed, changed);
-        assert_eq!((is_said(FrameKind::TaskBack), is_said(FrameKind::ObjectPlain)), expected, "{said:?}");
+        assert_eq!((was_sent(FrameKind::TaskBack), was_sent(FrameKind::ObjectPlain)), expected, "{emitted:?}");
     }
 }
 
-/// A peer that takes nothing ahead has no window.
+/// A peer that does not support speculative sends has a window of zero.
 #[test]
-fn what_was_found_before_the_peer_was_met_goes_ahead_then() {
+fn speculation_starts_once_the_window_is_known() {
     for window_bytes in [0, 2 * CHUNK] {
         let mut engine = engine_of(0, 1);
         up(&mut engine, 0, 7);
-        heard(&mut engine, 0);
+        sent_kinds(&mut engine, 0);
         begin(&mut engine);
-        heard(&mut engine, 0);
+        sent_kinds(&mut engine, 0);
         assert!(reads(&find_object(&mut engine, 4, Some(Held::NOTHING))).is_empty());
         engine.handle(1, Input::PathLanes { peer: PEER, lanes: 1, window_bytes });
         let first = outputs(&mut engine);
@@ -104,9 +105,9 @@ fn what_was_found_before_the_peer_was_met_goes_ahead_then() {
     }
 }
 
-/// It may be an older version that was started. Here no lane says so, but another worker has one.
+/// The new incarnation may be an older version. Here the restart is reported by another worker's lane.
 #[test]
-fn nothing_goes_ahead_to_a_process_that_follows_another() {
+fn peer_restart_disables_speculation() {
     let mut home = engine_of(1, 2);
     up(&mut home, 0, 7);
     home.handle(1, Input::PathLanes { peer: PEER, lanes: 1, window_bytes: 2 * CHUNK });
@@ -125,70 +126,70 @@ fn nothing_goes_ahead_to_a_process_that_follows_another() {
 }
 
 #[test]
-fn what_cannot_be_read_ahead_is_not_read_on_when_there_is_a_place() {
+fn failed_speculative_read_stops_the_object() {
     let mut engine = engine_of(0, 1);
-    let first = reads(&going_ahead(&mut engine));
+    let first = reads(&start_speculation(&mut engine));
     engine.handle(1, Input::Read { task: first[0].0, result: Err(Code::Io) });
     assert!(reads(&outputs(&mut engine)).is_empty());
-    let opened = say(&mut engine, 0, (FrameKind::ObjectOpened, JOB, 1), &PLACE);
+    let opened = inject(&mut engine, 0, (FrameKind::ObjectOpened, JOB, 1), &OPENED);
     assert!(reads(&opened).is_empty(), "{opened:?}");
-    let said = heard(&mut engine, 0);
-    assert!(said.contains(&(FrameKind::ObjectDone, 1)), "{said:?}");
+    let emitted = sent_kinds(&mut engine, 0);
+    assert!(emitted.contains(&(FrameKind::ObjectDone, 1)), "{emitted:?}");
 }
 
-/// Its pack may have arrived as well: a receiver that does not know the job any more must not begin it anew.
+/// The pack may have arrived too, so a receiver that no longer knows the job must not restart it.
 #[test]
-fn a_chunk_that_arrived_is_told_with_the_next_opening() {
+fn repeated_job_open_reports_an_acknowledged_chunk() {
     let mut engine = engine_of(0, 1);
-    let first = going_ahead(&mut engine);
+    let first = start_speculation(&mut engine);
     let sent = send_all(&mut engine, first);
     ack(&mut engine, 0, 65, &sent);
     down(&mut engine, 0);
     up(&mut engine, 0, 7);
     let frames = frames(&mut engine, 0);
     let opening = frames.iter().find(|(header, _)| header.kind == FrameKind::JobOpen);
-    let (_, payload) = opening.expect("it is said again");
-    assert_eq!(JobOpen::decode(payload).expect("it can be read").packs, 1);
+    let (_, payload) = opening.expect("JobOpen is retransmitted");
+    assert_eq!(JobOpen::decode(payload).expect("JobOpen decodes").packs, 1);
 }
 
 #[test]
-fn what_is_under_way_of_a_cancelled_job_holds_up_no_lane() {
+fn in_flight_chunks_of_a_cancelled_job_do_not_block_the_lane() {
     let mut engine = engine_of(0, 1);
     receiving(&mut engine);
     let abort = JobAbort { code: Code::Cancelled, text: b"not any more" };
-    say(&mut engine, 0, (FrameKind::JobAbort, THEIR_JOB, 1), &abort);
-    assert_eq!(told_of_chunk(&mut engine, 2, FLAG_OWNER), [FrameKind::Ack]);
-    let told = told_of_chunk(&mut engine, 3, FLAG_OWNER | FLAG_AHEAD);
-    assert_eq!(told, [FrameKind::TaskBack, FrameKind::Ack]);
+    inject(&mut engine, 0, (FrameKind::JobAbort, THEIR_JOB, 1), &abort);
+    assert_eq!(replies_to_chunk(&mut engine, 2, FLAG_OWNER), [FrameKind::Ack]);
+    let actions = replies_to_chunk(&mut engine, 3, FLAG_OWNER | FLAG_AHEAD);
+    assert_eq!(actions, [FrameKind::TaskBack, FrameKind::Ack]);
 }
 
-/// Its home may have begun it again: only there is known what of it is not needed.
+/// The home worker may have restarted the job, and only it knows which chunks are unneeded.
 #[test]
-fn a_chunk_ahead_is_never_dropped_where_its_job_has_another_home() {
+fn only_the_home_worker_drops_speculative_chunks() {
     let mut engine = engine_of(0, 2);
     up(&mut engine, 0, 7);
     engine.handle(1, Input::Told { worker: 1, tell: Tell::JobGone { job: THEIR_JOB } });
     outputs(&mut engine);
-    let told = told_of_chunk(&mut engine, 0, FLAG_OWNER | FLAG_AHEAD);
-    assert_eq!(told, [FrameKind::TaskBack, FrameKind::Ack]);
+    let actions = replies_to_chunk(&mut engine, 0, FLAG_OWNER | FLAG_AHEAD);
+    assert_eq!(actions, [FrameKind::TaskBack, FrameKind::Ack]);
 }
 
-/// A job on a long path that nobody has answered: two of its object's four chunks may go ahead.
-fn going_ahead(engine: &mut Engine) -> Vec<Output> {
-    going_ahead_to(engine, Held::NOTHING, 4)
+/// Starts an unanswered job on a long path. Two of its object's four chunks may be sent speculatively.
+fn start_speculation(engine: &mut Engine) -> Vec<Output> {
+    start_speculation_against(engine, Held::NOTHING, 4)
 }
 
-/// The same where the receiver most likely has this; then all of so many may.
-fn going_ahead_to(engine: &mut Engine, former: Held, chunks: u64) -> Vec<Output> {
+/// Like `start_speculation`, with a guessed baseline. With a non-empty one, all chunks may be sent.
+fn start_speculation_against(engine: &mut Engine, previous: Held, chunks: u64) -> Vec<Output> {
     up(engine, 0, 7);
-    heard(engine, 0);
+    sent_kinds(engine, 0);
     engine.handle(1, Input::PathLanes { peer: PEER, lanes: 1, window_bytes: 2 * CHUNK });
     begin(engine);
-    heard(engine, 0);
-    find_object(engine, chunks, Some(former))
+    sent_kinds(engine, 0);
+    find_object(engine, chunks, Some(previous))
 }
 
-/// The peer had no use for a chunk.
+/// The peer returns a chunk that it could not use.
 fn give_back(engine: &mut Engine, sequence: u64) -> Vec<Output> {
     let payload = &sequence.to_le_bytes()[..];
     let (kind, payload_crc) = (FrameKind::TaskBack, checksum(payload));
@@ -197,7 +198,7 @@ fn give_back(engine: &mut Engine, sequence: u64) -> Vec<Output> {
     outputs(engine)
 }
 
-/// A job is ordered, and its scanner is ready.
+/// Starts a job and opens its scanner.
 fn begin(engine: &mut Engine) {
     let (destination, streams, options) = (&b"there"[..], 1, TreeOptions::NONE);
     engine.handle(1, Input::Send { job: JOB, attempt: 1, destination, filters: b"", streams, options });
@@ -205,14 +206,14 @@ fn begin(engine: &mut Engine) {
     outputs(engine);
 }
 
-/// The peer sends a chunk for which there is no place, on the first lane; what it hears.
-fn told_of_chunk(engine: &mut Engine, sequence: u64, flags: u8) -> Vec<FrameKind> {
-    heard(engine, 0);
+/// Delivers a chunk without an open target on the first lane, and returns the kinds of the reply frames.
+fn replies_to_chunk(engine: &mut Engine, sequence: u64, flags: u8) -> Vec<FrameKind> {
+    sent_kinds(engine, 0);
     let header = FrameHeader { flags, ..task_header(FrameKind::Chunk, sequence, CHUNK_BYTES + 32) };
     let buffer = announce(engine, header);
     let (offset, codec) = (0, Codec::Raw);
     let head = ChunkHead { object: 1, offset, length: CHUNK, codec, reserved: [0; 3], attempt: 1 };
     engine.handle(1, Input::Chunk { lane: LaneId(0), header, head, buffer });
     outputs(engine);
-    heard(engine, 0).into_iter().map(|(kind, _)| kind).collect()
+    sent_kinds(engine, 0).into_iter().map(|(kind, _)| kind).collect()
 }

@@ -1,4 +1,4 @@
-//! The driver that answers at once, and what the peer says.
+//! A test driver that completes operations immediately, and helpers that inject the peer's frames.
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
     Ack, CHUNK_BYTES, ChunkHead, ChunkRanges, Codec, FLAG_OWNER, FRAME_HEADER_BYTES, FrameHeader, FrameKind,
@@ -56,7 +56,7 @@ pub(crate) fn down(engine: &mut Engine, lane: u32) -> Vec<Output> {
     outputs(engine)
 }
 
-pub(crate) fn say<'a>(
+pub(crate) fn inject<'a>(
     engine: &mut Engine,
     lane: u32,
     (kind, job, attempt): (FrameKind, JobKey, u64),
@@ -73,18 +73,18 @@ pub(crate) fn say<'a>(
     outputs(engine)
 }
 
-/// Lets the small frames of a lane go, and says which they were.
-pub(crate) fn heard(engine: &mut Engine, lane: u32) -> Vec<(FrameKind, u64)> {
+/// Completes the send of a lane's small frames, and returns their kinds and sequence numbers.
+pub(crate) fn sent_kinds(engine: &mut Engine, lane: u32) -> Vec<(FrameKind, u64)> {
     frames(engine, lane).into_iter().map(|(header, _)| (header.kind, header.sequence)).collect()
 }
 
-/// The same, with all that they say.
+/// Like `sent_kinds`, but returns the full frames.
 pub(crate) fn frames(engine: &mut Engine, lane: u32) -> Vec<(FrameHeader, Vec<u8>)> {
     let mut bytes = vec![0; 1 << 20];
     let length = engine.outbox(LaneId(lane), &mut bytes);
     let (mut rest, mut frames) = (&bytes[..length], Vec::new());
     while let Some((head, tail)) = rest.split_first_chunk::<FRAME_HEADER_BYTES>() {
-        let header = FrameHeader::from_bytes(head).expect("an engine's frames can be read");
+        let header = FrameHeader::from_bytes(head).expect("the engine's frames decode");
         let (payload, next) = tail.split_at(header.length as usize);
         frames.push((header, payload.to_vec()));
         rest = next;
@@ -96,10 +96,10 @@ pub(crate) fn frames(engine: &mut Engine, lane: u32) -> Vec<(FrameHeader, Vec<u8
 pub(crate) fn ack(engine: &mut Engine, lane: u32, credit: u64, sequences: &[u64]) -> Vec<Output> {
     let mut ack = Ack::new(credit);
     assert!(sequences.iter().all(|&sequence| ack.add(sequence)), "few ranges");
-    say(engine, lane, (FrameKind::Ack, JobKey { id: 0, ..JOB }, 0), &ack)
+    inject(engine, lane, (FrameKind::Ack, JobKey { id: 0, ..JOB }, 0), &ack)
 }
 
-/// A job that sends one object of so many chunks, up to the point where its first chunks are read.
+/// Runs a job with one object of `chunks` chunks until its first reads are requested.
 pub(crate) fn sending(engine: &mut Engine, chunks: u64) -> Vec<Output> {
     let (chunks_held, baseline) = (ChunkRanges::NONE, Held::NOTHING);
     sending_to(engine, chunks, &ObjectOpened { object: 1, held: false, chunks: chunks_held, baseline })
@@ -116,19 +116,19 @@ pub(crate) fn sending_as(
     options: TreeOptions,
 ) -> Vec<Output> {
     up(engine, 0, 7);
-    heard(engine, 0);
+    sent_kinds(engine, 0);
     let (destination, streams) = (&b"there"[..], 1);
     engine.handle(1, Input::Send { job: JOB, attempt: 1, destination, filters: b"", streams, options });
     engine.handle(1, Input::ScannerOpened { job: JOB, result: Ok(()) });
     outputs(engine);
-    heard(engine, 0);
-    say(engine, 0, (FrameKind::JobAccept, JOB, 1), &JobAccept { question: false });
+    sent_kinds(engine, 0);
+    inject(engine, 0, (FrameKind::JobAccept, JOB, 1), &JobAccept { question: false });
     find_object(engine, chunks, None);
     ack(engine, 0, 65, &[0]);
-    say(engine, 0, (FrameKind::ObjectOpened, JOB, 1), opened)
+    inject(engine, 0, (FrameKind::ObjectOpened, JOB, 1), opened)
 }
 
-/// The scanner has found an object of so many chunks: its pack leaves, and what may go ahead is read.
+/// Reports an object from the scanner, sends its pack, and starts any speculative reads.
 pub(crate) fn find_object(engine: &mut Engine, chunks: u64, ahead: Option<Held>) -> Vec<Output> {
     let mut sent = fill_pack(engine, chunks, ahead);
     assert!(sent.iter().any(|output| matches!(output, Output::SendPack { sequence: 0, .. })), "{sent:?}");
@@ -137,10 +137,10 @@ pub(crate) fn find_object(engine: &mut Engine, chunks: u64, ahead: Option<Held>)
     sent
 }
 
-/// The scanner has found it, and there may be no lane.
+/// Reports an object from the scanner. No lane is required.
 pub(crate) fn fill_pack(engine: &mut Engine, chunks: u64, ahead: Option<Held>) -> Vec<Output> {
-    // Of what the receiver has in another version hardly anything is left.
-    let (size, whole) = (chunks * CHUNK, ahead.is_some_and(|former| former.length > 0));
+    // If the receiver has another version, very little remains to be sent.
+    let (size, whole) = (chunks * CHUNK, ahead.is_some_and(|previous| previous.length > 0));
     let extents = vec![(0, size)];
     let objects = vec![FoundObject { object: 1, file: FileId(9), size, extents, ahead, whole }];
     let (pack, entries, bytes, failures, end) = (PackId(1), 1, 0, 0, true);
@@ -156,14 +156,14 @@ pub(crate) fn reads(outputs: &[Output]) -> Vec<(TaskId, u64)> {
     outputs.iter().filter_map(read).collect()
 }
 
-/// Reads and sends until nothing more is asked for; the sequences that were used.
+/// Completes reads and sends until the engine requests no more, and returns the sequence numbers used.
 pub(crate) fn send_all(engine: &mut Engine, first: Vec<Output>) -> Vec<u64> {
     let mut sequences: Vec<u64> = send_chunks(engine, first).iter().map(|chunk| chunk.0).collect();
     sequences.sort_unstable();
     sequences
 }
 
-/// The same; sequence, flags and length of each chunk.
+/// Like `send_all`, but returns the sequence number, flags and length of each chunk.
 pub(crate) fn send_chunks(engine: &mut Engine, first: Vec<Output>) -> Vec<(u64, u8, u64)> {
     let (mut todo, mut chunks) = (first, Vec::new());
     while let Some(output) = todo.pop() {
@@ -173,7 +173,7 @@ pub(crate) fn send_chunks(engine: &mut Engine, first: Vec<Output>) -> Vec<(u64, 
                 chunks.push((sequence, flags, head.length));
                 engine.handle(1, Input::Sent { lane, bytes: CHUNK });
             }
-            Output::SendOutbox { lane } => drop(heard(engine, lane.0)),
+            Output::SendOutbox { lane } => drop(sent_kinds(engine, lane.0)),
             _ => continue,
         }
         todo.extend(outputs(engine));
@@ -181,17 +181,17 @@ pub(crate) fn send_chunks(engine: &mut Engine, first: Vec<Output>) -> Vec<(u64, 
     chunks
 }
 
-/// A job of the peer's, with an open object of so many chunks and one chunk of it being written.
+/// Sets up a peer's job with an open object of two chunks, one of which is being written.
 pub(crate) fn receiving(engine: &mut Engine) -> TaskId {
     receiving_as(engine, TreeOptions::NONE)
 }
 
 pub(crate) fn receiving_as(engine: &mut Engine, options: TreeOptions) -> TaskId {
     up(engine, 0, 7);
-    heard(engine, 0);
+    sent_kinds(engine, 0);
     let open =
         JobOpen { attempt: 1, options, baselines: false, packs: 0, destination: b"here", filters: b"" };
-    say(engine, 0, (FrameKind::JobOpen, THEIR_JOB, 1), &open);
+    inject(engine, 0, (FrameKind::JobOpen, THEIR_JOB, 1), &open);
     engine.handle(1, Input::ReceiverOpened { job: THEIR_JOB, result: Ok(()) });
     let header = task_header(FrameKind::Pack, 0, PACK_HEAD_BYTES as u32);
     let buffer = announce(engine, header);

@@ -1,4 +1,4 @@
-//! Credit and acknowledgements, lanes that die, and a peer that was started anew.
+//! Credit and acknowledgements, lane failures, and peer restarts.
 use dwcp_abi::link::Outcome;
 use dwcp_abi::wire::{
     Code, FLAG_OWNER, FrameHeader, FrameKind, Held, PACK_HEAD_BYTES, PackHead, TreeOptions,
@@ -6,33 +6,33 @@ use dwcp_abi::wire::{
 use dwcp_engine::{Engine, Input, LaneId, Output};
 
 use crate::driver::{
-    BUFFERS, CHUNK, JOB, PEER, ack, down, engine_of, engine_with, fill_pack, heard, outputs, reads,
+    BUFFERS, CHUNK, JOB, PEER, ack, down, engine_of, engine_with, fill_pack, sent_kinds, outputs, reads,
     receiving, send_all, sending, up,
 };
 
 #[test]
-fn a_sender_stops_at_its_credit_and_goes_on_when_there_is_more() {
+fn sender_stops_at_its_credit_and_resumes_with_more() {
     let mut engine = engine_of(0, 1);
     let first = sending(&mut engine, 200);
     let sequences = send_all(&mut engine, first);
     assert_eq!(sequences.last(), Some(&64), "credit for 65 tasks: a pack and 64 chunks");
-    assert_eq!(engine.buffers_free().0, BUFFERS, "what waits for an acknowledgement holds no buffer");
+    assert_eq!(engine.buffers_free().0, BUFFERS, "unacknowledged tasks hold no buffer");
     let more = ack(&mut engine, 0, 67, &[1, 2]);
     assert_eq!(send_all(&mut engine, more), [65, 66]);
 }
 
 #[test]
 fn a_peer_that_sends_more_than_its_credit_loses_the_lane() {
-    // With fewer buffers it would not be listened to any more before it is beyond its credit.
+    // With fewer buffers, the engine would stop reading before the peer could exceed its credit.
     let mut engine = engine_with(100, (0, 1));
     up(&mut engine, 0, 7);
-    // Each waits to be unpacked: none is acknowledged, so that no further credit comes.
+    // Every pack waits to be unpacked, so none is acknowledged and no more credit is granted.
     for sequence in 0..64 {
-        let heard = send_pack(&mut engine, sequence);
+        let actions = send_pack(&mut engine, sequence);
         // The last ones wait in the engine until storage has finished others.
         assert!(
-            matches!(heard[..], [Output::Unpack { .. }] | []),
-            "{sequence} is within the first credit: {heard:?}"
+            matches!(actions[..], [Output::Unpack { .. }] | []),
+            "{sequence} is within the first credit: {actions:?}"
         );
     }
     let refused = send_pack(&mut engine, 64);
@@ -56,7 +56,7 @@ fn an_acknowledgement_before_sent_keeps_the_buffer_until_sent() {
 }
 
 #[test]
-fn what_a_dead_lane_owed_goes_to_the_next_one_and_a_read_outlives_its_lane() {
+fn unacked_tasks_and_pending_reads_survive_a_lane_failure() {
     let mut engine = engine_of(0, 1);
     let first = reads(&sending(&mut engine, 2));
     assert_eq!(first.iter().map(|read| read.1).collect::<Vec<_>>(), [0, CHUNK]);
@@ -66,7 +66,7 @@ fn what_a_dead_lane_owed_goes_to_the_next_one_and_a_read_outlives_its_lane() {
     down(&mut engine, 0);
     let again = reads(&up(&mut engine, 0, 7));
     assert_eq!(again.iter().map(|read| read.1).collect::<Vec<_>>(), [0], "the sent chunk is read again");
-    // The other chunk's read was for the former lane of this id.
+    // The other chunk's read was started for the previous lane with this ID.
     engine.handle(1, Input::Read { task: first[1].0, result: Ok([2; 32]) });
     let late = reads(&outputs(&mut engine));
     assert_eq!(late.iter().map(|read| read.1).collect::<Vec<_>>(), [CHUNK]);
@@ -74,7 +74,7 @@ fn what_a_dead_lane_owed_goes_to_the_next_one_and_a_read_outlives_its_lane() {
 }
 
 #[test]
-fn claims_about_what_was_never_sent_cost_the_lane() {
+fn acknowledging_unsent_tasks_closes_the_lane() {
     for (start, credit) in [(1, 65), (u64::MAX - 1, u64::MAX)] {
         let mut engine = engine_of(0, 1);
         up(&mut engine, 0, 7);
@@ -92,16 +92,16 @@ fn a_write_that_outlives_its_lane_is_not_acknowledged_on_the_next_one() {
     let write = receiving(&mut engine);
     down(&mut engine, 0);
     up(&mut engine, 0, 7);
-    heard(&mut engine, 0);
+    sent_kinds(&mut engine, 0);
     engine.handle(1, Input::Written { task: write, result: Ok([1; 32]), text: "" });
     outputs(&mut engine);
-    let said = heard(&mut engine, 0);
-    assert!(said.iter().all(|&(kind, _)| kind != FrameKind::Ack), "{said:?}");
+    let emitted = sent_kinds(&mut engine, 0);
+    assert!(emitted.iter().all(|&(kind, _)| kind != FrameKind::Ack), "{emitted:?}");
     assert_eq!(engine.buffers_free().1, BUFFERS);
 }
 
 #[test]
-fn a_peer_that_was_started_anew_interrupts_its_jobs_and_loses_its_former_lanes() {
+fn peer_restart_interrupts_jobs_and_closes_stale_lanes() {
     let mut engine = engine_of(0, 1);
     sending(&mut engine, 2);
     let changed = up(&mut engine, 1, 8);
@@ -113,12 +113,12 @@ fn a_peer_that_was_started_anew_interrupts_its_jobs_and_loses_its_former_lanes()
         |lane| move |output: &Output| matches!(output, Output::CloseLane { lane: of, .. } if *of == lane);
     assert!(changed.iter().any(closed(LaneId(0))), "{changed:?}");
     let late = up(&mut engine, 2, 7);
-    assert!(late.iter().any(closed(LaneId(2))), "a process that is gone does not come back: {late:?}");
+    assert!(late.iter().any(closed(LaneId(2))), "a stale incarnation is rejected: {late:?}");
 }
 
-/// A program's stream cannot be read again: it must not end with a process that got nothing of it.
+/// A stream cannot be read again, so it must survive the restart of a peer that received none of it.
 #[test]
-fn a_job_outlives_a_process_that_nothing_of_it_was_sent_to() {
+fn job_survives_a_peer_restart_if_nothing_was_sent() {
     let mut engine = engine_of(0, 1);
     up(&mut engine, 0, 7);
     engine.handle(1, Input::PathLanes { peer: PEER, lanes: 1, window_bytes: 2 * CHUNK });
@@ -127,39 +127,38 @@ fn a_job_outlives_a_process_that_nothing_of_it_was_sent_to() {
     engine.handle(1, Input::Send { job: JOB, attempt: 1, destination, filters, streams: 1, options });
     engine.handle(1, Input::ScannerOpened { job: JOB, result: Ok(()) });
     fill_pack(&mut engine, 2, Some(Held::NOTHING));
-    let mut told = up(&mut engine, 0, 8);
-    heard(&mut engine, 0);
-    told.extend(outputs(&mut engine));
-    assert!(!told.iter().any(|output| matches!(output, Output::Ended { .. })), "{told:?}");
-    assert!(told.iter().any(|output| matches!(output, Output::SendPack { .. })), "{told:?}");
-    assert!(reads(&told).is_empty(), "it may be an older version, which takes nothing ahead: {told:?}");
+    let mut actions = up(&mut engine, 0, 8);
+    sent_kinds(&mut engine, 0);
+    actions.extend(outputs(&mut engine));
+    assert!(!actions.iter().any(|output| matches!(output, Output::Ended { .. })), "{actions:?}");
+    assert!(actions.iter().any(|output| matches!(output, Output::SendPack { .. })), "{actions:?}");
+    assert!(reads(&actions).is_empty(), "the peer may be an older version without speculative sends: {actions:?}");
 }
 
 #[test]
 fn the_drivers_own_frames_leave_on_their_lane() {
     let mut engine = engine_of(0, 1);
     up(&mut engine, 0, 7);
-    heard(&mut engine, 0);
+    sent_kinds(&mut engine, 0);
     engine.handle(1, Input::Say { lane: LaneId(0), kind: FrameKind::Dictionary, payload: b"bytes" });
     assert!(outputs(&mut engine).contains(&Output::SendOutbox { lane: LaneId(0) }));
-    assert_eq!(heard(&mut engine, 0), [(FrameKind::Dictionary, 0)]);
+    assert_eq!(sent_kinds(&mut engine, 0), [(FrameKind::Dictionary, 0)]);
 }
 
-/// The peer sends a pack on the first lane, as far as it is listened to.
+/// Delivers a pack on the first lane, as far as the engine accepts it.
 fn send_pack(engine: &mut Engine, sequence: u64) -> Vec<Output> {
     let (lane, length) = (LaneId(0), PACK_HEAD_BYTES as u32 + 8);
     let header =
         FrameHeader { kind: FrameKind::Pack, flags: FLAG_OWNER, length, job: 5, sequence, payload_crc: 0 };
     engine.handle(1, Input::TaskHeader { lane, header });
-    let mut heard = outputs(engine);
-    let buffer = heard.iter().find_map(|output| match output {
+    let mut actions = outputs(engine);
+    let buffer = actions.iter().find_map(|output| match output {
         Output::Receive { buffer, .. } => Some(*buffer),
         _ => None,
     });
-    let Some(buffer) = buffer else { return heard };
-    heard.retain(|output| !matches!(output, Output::Receive { .. } | Output::SendOutbox { .. }));
+    let Some(buffer) = buffer else { return actions };
+    actions.retain(|output| !matches!(output, Output::Receive { .. } | Output::SendOutbox { .. }));
     let head = PackHead { number: sequence, attempt: 1, plain_length: 0 };
     engine.handle(1, Input::Pack { lane, header, head, buffer });
-    heard.extend(outputs(engine));
-    heard
-}
+    actions.extend(outputs(engine));
+    actions }

@@ -1,4 +1,5 @@
-//! What an engine does, seen at its border: one worker, one peer, and a driver that answers at once.
+//! Tests the engine through its public interface, with one worker, one peer and a driver that completes operations
+//! immediately.
 mod admission;
 mod ahead;
 mod buffers;

@@ -1,4 +1,4 @@
-//! Objects: their place at the receiver, chunks that cannot be made there, and what is kept of them.
+//! Objects: their targets at the receiver, chunks that cannot be decoded, and baselines to store.
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
     CHUNK_BYTES, CHUNK_HEAD_BYTES, ChunkHead, ChunkRanges, Code, Codec, ContentId, FrameKind, Held, JobDone,
@@ -7,27 +7,27 @@ use dwcp_abi::wire::{
 use dwcp_engine::{FileId, FinalCheck, Input, Lack, LaneId, OpenedObject, Output, Place};
 
 use crate::driver::{
-    BUFFERS, CHUNK, JOB, PEER, THEIR_JOB, ack, announce, engine_of, frames, heard, outputs, reads, receiving,
-    say, send_all, sending, sending_to, task_header,
+    BUFFERS, CHUNK, JOB, PEER, THEIR_JOB, ack, announce, engine_of, frames, sent_kinds, outputs, reads, receiving,
+    inject, send_all, sending, sending_to, task_header,
 };
 
 #[test]
-fn an_object_gets_its_place_also_after_its_pack() {
+fn object_target_can_open_after_its_pack() {
     let mut engine = engine_of(0, 1);
     receiving(&mut engine);
     let (place, size, baseline) = (Place::Open(FileId(5)), CHUNK, Held::NOTHING);
     let placed = OpenedObject { object: 2, place, size, held: Vec::new(), baseline };
-    heard(&mut engine, 0);
+    sent_kinds(&mut engine, 0);
     engine.handle(1, Input::Placed { job: THEIR_JOB, placed });
     outputs(&mut engine);
-    let said = heard(&mut engine, 0);
-    assert!(said.iter().any(|&(kind, _)| kind == FrameKind::ObjectOpened), "{said:?}");
+    let emitted = sent_kinds(&mut engine, 0);
+    assert!(emitted.iter().any(|&(kind, _)| kind == FrameKind::ObjectOpened), "{emitted:?}");
     let header = task_header(FrameKind::Chunk, 2, CHUNK_BYTES + 32);
     assert_eq!(engine.target_file(LaneId(0), &header, 2), Some(FileId(5)));
 }
 
 #[test]
-fn parts_in_too_wild_an_order_cost_the_job_and_no_memory() {
+fn excessive_fragmentation_fails_the_job() {
     let mut engine = engine_of(0, 1);
     let write = receiving(&mut engine);
     engine.handle(1, Input::Written { task: write, result: Ok([1; 32]), text: "" });
@@ -54,33 +54,33 @@ fn parts_in_too_wild_an_order_cost_the_job_and_no_memory() {
 }
 
 #[test]
-fn what_differences_could_not_make_is_sent_as_it_is() {
+fn chunk_is_resent_in_full_if_its_delta_fails() {
     let mut engine = engine_of(0, 1);
     engine.handle(1, Input::Deltas { peer: PEER, pay: true });
     let (chunks, baseline) = (ChunkRanges::NONE, Held { content: ContentId([4; 16]), length: 5 });
     let opened = ObjectOpened { object: 1, held: false, chunks, baseline };
-    let asked = sending_to(&mut engine, 2, &opened);
+    let requested = sending_to(&mut engine, 2, &opened);
     let prepare = Output::Prepare { job: JOB, object: 1, file: FileId(9), baseline };
-    assert!(asked.contains(&prepare) && reads(&asked).is_empty(), "{asked:?}");
+    assert!(requested.contains(&prepare) && reads(&requested).is_empty(), "{requested:?}");
     engine.handle(1, Input::Prepared { job: JOB, object: 1, whole: true });
     let first = outputs(&mut engine);
     let sent = send_all(&mut engine, first);
     ack(&mut engine, 0, 65, &sent);
     let plain = ObjectPlain { object: 1, chunks: ChunkRanges::of_bytes([(CHUNK, 2 * CHUNK)], 2 * CHUNK) };
-    let again = say(&mut engine, 0, (FrameKind::ObjectPlain, JOB, 1), &plain);
+    let again = inject(&mut engine, 0, (FrameKind::ObjectPlain, JOB, 1), &plain);
     assert!(again.contains(&Output::SendPlain { file: FileId(9) }), "{again:?}");
     assert_eq!(reads(&again).iter().map(|read| read.1).collect::<Vec<_>>(), [CHUNK]);
-    // The receiver asks until it has come.
-    let more = say(&mut engine, 0, (FrameKind::ObjectPlain, JOB, 1), &plain);
+    // The receiver repeats its request until the chunk arrives.
+    let more = inject(&mut engine, 0, (FrameKind::ObjectPlain, JOB, 1), &plain);
     assert!(reads(&more).is_empty(), "it is being read: {more:?}");
     assert_eq!(send_all(&mut engine, again).len(), 1);
     let plain = ObjectPlain { object: 1, chunks: ChunkRanges::of_bytes([(0, 2 * CHUNK)], 2 * CHUNK) };
-    let rest = say(&mut engine, 0, (FrameKind::ObjectPlain, JOB, 1), &plain);
-    assert_eq!(reads(&rest).iter().map(|read| read.1).collect::<Vec<_>>(), [0], "the other one is under way");
+    let rest = inject(&mut engine, 0, (FrameKind::ObjectPlain, JOB, 1), &plain);
+    assert_eq!(reads(&rest).iter().map(|read| read.1).collect::<Vec<_>>(), [0], "the other chunk is in flight");
 }
 
 #[test]
-fn a_chunk_that_cannot_be_made_is_asked_for_until_it_comes() {
+fn undecodable_chunk_is_requested_until_it_arrives() {
     let mut engine = engine_of(0, 1);
     let write = receiving(&mut engine);
     engine.handle(1, Input::Written { task: write, result: Ok([1; 32]), text: "" });
@@ -91,27 +91,27 @@ fn a_chunk_that_cannot_be_made_is_asked_for_until_it_comes() {
     assert_eq!(engine.target_file(LaneId(0), &header, 1), Some(FileId(4)));
     engine.handle(1, Input::Unmade { lane: LaneId(0), header, head, buffer, lack: Lack::Changed });
     outputs(&mut engine);
-    let said = heard(&mut engine, 0);
-    assert!(said.iter().any(|&(kind, _)| kind == FrameKind::ObjectPlain), "{said:?}");
+    let emitted = sent_kinds(&mut engine, 0);
+    assert!(emitted.iter().any(|&(kind, _)| kind == FrameKind::ObjectPlain), "{emitted:?}");
     assert_eq!(engine.buffers_free().1, BUFFERS);
     let end = ObjectEnd { object: 1, size: 2 * CHUNK, digest: [1; 32] };
-    say(&mut engine, 0, (FrameKind::ObjectEnd, THEIR_JOB, 1), &end);
-    let said = heard(&mut engine, 0);
-    assert!(said.iter().any(|&(kind, _)| kind == FrameKind::ObjectPlain), "it may have got lost: {said:?}");
-    // Nobody would ask for less than a chunk later.
+    inject(&mut engine, 0, (FrameKind::ObjectEnd, THEIR_JOB, 1), &end);
+    let emitted = sent_kinds(&mut engine, 0);
+    assert!(emitted.iter().any(|&(kind, _)| kind == FrameKind::ObjectPlain), "the first request may have been lost: {emitted:?}");
+    // The request is rounded up to a whole chunk, because later requests cannot be smaller.
     let header = task_header(FrameKind::Chunk, 3, 100);
     let buffer = announce(&mut engine, header);
     let head = ChunkHead { length: u64::from(PIECE_BYTES), ..head };
     engine.handle(1, Input::Unmade { lane: LaneId(0), header, head, buffer, lack: Lack::Changed });
     outputs(&mut engine);
-    let said = frames(&mut engine, 0);
-    let asked = said.iter().find(|(header, _)| header.kind == FrameKind::ObjectPlain).expect("it is asked");
-    let asked = ObjectPlain::decode(&asked.1).expect("an engine's frames can be read");
-    assert_eq!(asked.chunks.bytes(2 * CHUNK).collect::<Vec<_>>(), [(CHUNK, 2 * CHUNK)]);
+    let emitted = frames(&mut engine, 0);
+    let requested = emitted.iter().find(|(header, _)| header.kind == FrameKind::ObjectPlain).expect("the chunk is requested");
+    let requested = ObjectPlain::decode(&requested.1).expect("the engine's frames decode");
+    assert_eq!(requested.chunks.bytes(2 * CHUNK).collect::<Vec<_>>(), [(CHUNK, 2 * CHUNK)]);
 }
 
 #[test]
-fn what_arrived_is_kept_also_where_the_jobs_end_overtakes_the_objects() {
+fn baseline_is_stored_if_job_done_overtakes_object_done() {
     let mut engine = engine_of(0, 1);
     engine.handle(1, Input::Deltas { peer: PEER, pay: true });
     let first = sending(&mut engine, 1);
@@ -120,7 +120,7 @@ fn what_arrived_is_kept_also_where_the_jobs_end_overtakes_the_objects() {
     engine.handle(1, Input::SourceChecked { job: JOB, object: 1, check: FinalCheck::Unchanged });
     outputs(&mut engine);
     let done =
-        say(&mut engine, 0, (FrameKind::JobDone, JOB, 1), &JobDone { failures: 0, text: b"", changes: b"" });
+        inject(&mut engine, 0, (FrameKind::JobDone, JOB, 1), &JobDone { failures: 0, text: b"", changes: b"" });
     let kept = done.iter().find_map(|output| match output {
         Output::CloseFile { object: 1, keep, .. } => *keep,
         _ => None,
@@ -128,23 +128,23 @@ fn what_arrived_is_kept_also_where_the_jobs_end_overtakes_the_objects() {
     assert!(kept.is_some(), "{done:?}");
 }
 
-/// One such file would keep the receiver from deleting anything.
+/// Otherwise one such file would prevent the receiver from deleting anything.
 #[test]
-fn a_file_that_is_gone_at_its_sender_has_not_failed() {
+fn vanished_source_file_is_not_a_failure() {
     for (code, is_left_out) in [(Code::NotFound, true), (Code::Changed, false)] {
         let mut engine = engine_of(0, 1);
         receiving(&mut engine);
         let done = ObjectDone { object: 1, code, text: b"why" };
-        let told = say(&mut engine, 0, (FrameKind::ObjectDone, THEIR_JOB, 1), &done);
+        let actions = inject(&mut engine, 0, (FrameKind::ObjectDone, THEIR_JOB, 1), &done);
         let (text, left_out) = ("why".to_owned(), is_left_out);
         let discarded = Output::Discard { job: THEIR_JOB, object: 1, text, left_out };
-        assert!(told.contains(&discarded), "{told:?}");
+        assert!(actions.contains(&discarded), "{actions:?}");
     }
 }
 
-/// A part that the receiver holds is read for the digest. There may be gigabytes of that.
+/// Parts that the receiver already has are read only for the digest, and may amount to gigabytes.
 #[test]
-fn what_is_only_read_leaves_buffers_to_what_is_sent() {
+fn hash_only_reads_leave_buffers_for_sending() {
     let mut engine = engine_of(0, 1);
     let chunks = ChunkRanges::of_bytes([(0, 6 * CHUNK)], 9 * CHUNK);
     let opened = ObjectOpened { object: 1, held: false, chunks, baseline: Held::NOTHING };

@@ -6,7 +6,7 @@ use dwcp_abi::wire::{
 use dwcp_engine::{Engine, Input, LaneEnd, LaneId, Output, PeerId, TaskId};
 
 use crate::driver::{
-    BUFFERS, CHUNK, JOB, SECOND, THEIR_JOB, ack, announce, engine_of, engine_with, frames, heard, outputs,
+    BUFFERS, CHUNK, JOB, SECOND, THEIR_JOB, ack, announce, engine_of, engine_with, frames, sent_kinds, outputs,
     reads, receiving, send_all, sending, task_header,
 };
 
@@ -35,16 +35,16 @@ fn a_peer_without_deferrals_loses_a_lane_only_if_another_peer_needs_the_buffer()
     engine.handle(1, Input::LaneUp { lane, peer: PeerId(9), instance: 1, end: LaneEnd::Dialled });
     let header = task_header(FrameKind::Pack, 0, PACK_HEAD_BYTES as u32);
     engine.handle(1, Input::TaskHeader { lane, header });
-    let told = tick(&mut engine, 5 * SECOND);
+    let actions = tick(&mut engine, 5 * SECOND);
     assert!(
         matches!(
-            told[..],
+            actions[..],
             [
                 Output::Receive { lane: LaneId(1), .. },
                 Output::CloseLane { lane: LANE, code: Code::Timeout, .. }
             ]
         ),
-        "{told:?}"
+        "{actions:?}"
     );
 }
 
@@ -77,13 +77,13 @@ fn a_deferred_job_sends_single_probes_until_one_is_acknowledged() {
         let header = FrameHeader { flags: 0, job: 0, ..task_header(FrameKind::TaskBack, 0, 9) };
         engine.handle(1, Input::Frame { lane: LANE, header, payload: &payload });
     }
-    let told = outputs(&mut engine);
-    assert!(send_all(&mut engine, told).is_empty());
+    let actions = outputs(&mut engine);
+    assert!(send_all(&mut engine, actions).is_empty());
     engine.handle(2 * SECOND, Input::Tick);
-    let told = outputs(&mut engine);
-    assert_eq!(send_all(&mut engine, told), [4]);
-    let told = ack(&mut engine, 0, 70, &[4]);
-    assert_eq!(send_all(&mut engine, told), [5, 6]);
+    let actions = outputs(&mut engine);
+    assert_eq!(send_all(&mut engine, actions), [4]);
+    let actions = ack(&mut engine, 0, 70, &[4]);
+    assert_eq!(send_all(&mut engine, actions), [5, 6]);
 }
 
 #[test]
@@ -98,9 +98,9 @@ fn stalled_reads_free_their_lane_and_are_sent_when_storage_answers() {
     outputs(&mut engine);
     assert!(engine.is_retired(LANE));
     engine.handle(1, Input::LaneDown { lane: LANE });
-    let mut told = crate::driver::up(&mut engine, 0, 7);
-    told.extend(stuck);
-    assert_eq!(send_all(&mut engine, told), [0, 1, 2]);
+    let mut actions = crate::driver::up(&mut engine, 0, 7);
+    actions.extend(stuck);
+    assert_eq!(send_all(&mut engine, actions), [0, 1, 2]);
     assert_eq!(engine.stalled_jobs().count(), 0);
 }
 
@@ -113,7 +113,7 @@ fn a_retiring_lane_sends_close_after_its_last_acknowledgement() {
     ack(&mut engine, 0, 66, &[1]);
     assert!(!engine.is_retired(LANE));
     ack(&mut engine, 0, 67, &[2]);
-    assert_eq!(heard(&mut engine, 0), [(FrameKind::Close, 0)]);
+    assert_eq!(sent_kinds(&mut engine, 0), [(FrameKind::Close, 0)]);
     engine.handle(1, Input::LaneDown { lane: LANE });
     assert_eq!(engine.troubles().tasks_resent, 0);
 }
@@ -122,14 +122,14 @@ fn a_retiring_lane_sends_close_after_its_last_acknowledgement() {
 fn a_retiring_lane_acknowledges_what_it_stored_and_stores_nothing_else() {
     let mut engine = engine_of(0, 1);
     let write = receiving(&mut engine);
-    heard(&mut engine, 0);
+    sent_kinds(&mut engine, 0);
     engine.handle(1, Input::RetireLane { lane: LANE });
     outputs(&mut engine);
     assert!(pack(&mut engine, THEIR_JOB.id, 2).is_none() && !engine.is_retired(LANE));
     engine.handle(1, Input::Written { task: write, result: Ok([1; 32]), text: "" });
     outputs(&mut engine);
-    let said = frames(&mut engine, 0);
-    let [.., (_, ack), (close, _)] = &said[..] else { panic!("{said:?}") };
+    let emitted = frames(&mut engine, 0);
+    let [.., (_, ack), (close, _)] = &emitted[..] else { panic!("{emitted:?}") };
     let ranges: Vec<_> =
         Ack::decode(ack).unwrap().ranges().iter().map(|run| (run.start, run.count)).collect();
     assert_eq!((close.kind, ranges), (FrameKind::Close, vec![(1, 1)]));
@@ -176,13 +176,13 @@ fn second_chunk(engine: &mut Engine, sequence: u64, buffer: dwcp_engine::BufferI
 /// The outputs of a tick, without those that only report or send small frames.
 fn tick(engine: &mut Engine, now: u64) -> Vec<Output> {
     engine.handle(now, Input::Tick);
-    let mut told = outputs(engine);
-    told.retain(|output| !matches!(output, Output::SendOutbox { .. } | Output::Progress { .. }));
-    told
+    let mut actions = outputs(engine);
+    actions.retain(|output| !matches!(output, Output::SendOutbox { .. } | Output::Progress { .. }));
+    actions
 }
 
 /// Sequence numbers of the tasks that were deferred since the last call.
 fn deferred(engine: &mut Engine) -> Vec<u8> {
-    let said = frames(engine, 0).into_iter().filter(|(header, _)| header.kind == FrameKind::TaskBack);
-    said.filter(|(_, payload)| payload.get(8) == Some(&1)).map(|(_, payload)| payload[0]).collect()
+    let emitted = frames(engine, 0).into_iter().filter(|(header, _)| header.kind == FrameKind::TaskBack);
+    emitted.filter(|(_, payload)| payload.get(8) == Some(&1)).map(|(_, payload)| payload[0]).collect()
 }

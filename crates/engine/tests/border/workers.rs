@@ -2,7 +2,7 @@
 use dwcp_abi::wire::{Ack, FrameKind, JobAccept, TreeOptions};
 use dwcp_engine::{Engine, Input, JobKey, LaneEnd, LaneId, Output, PackId, Tell};
 
-use crate::driver::{JOB, PEER, SECOND, engine_of, fill_pack, heard, outputs, say, task_header, up};
+use crate::driver::{JOB, PEER, SECOND, engine_of, fill_pack, sent_kinds, outputs, inject, task_header, up};
 
 #[test]
 fn a_home_without_lanes_hands_its_packs_to_workers_that_have_some() {
@@ -12,62 +12,62 @@ fn a_home_without_lanes_hands_its_packs_to_workers_that_have_some() {
     home.handle(1, Input::ScannerOpened { job: JOB, result: Ok(()) });
     let end = LaneEnd::Dialled;
     carrier.handle(1, Input::LaneUp { lane: LaneId(0), peer: PEER, instance: 7, end });
-    let mut sent = talk(&mut home, &mut carrier);
-    heard(&mut carrier, 0);
-    say(&mut carrier, 0, (FrameKind::JobAccept, JOB, 1), &JobAccept { question: false })
+    let mut sent = exchange(&mut home, &mut carrier);
+    sent_kinds(&mut carrier, 0);
+    inject(&mut carrier, 0, (FrameKind::JobAccept, JOB, 1), &JobAccept { question: false })
         .into_iter()
         .for_each(|output| pass(output, 0, &mut home, &mut sent));
     let (pack, entries, bytes, objects, failures) = (PackId(1), 1, 5, Vec::new(), 0);
     home.handle(1, Input::Filled { job: JOB, pack, entries, bytes, objects, failures, end: true });
-    sent.extend(talk(&mut home, &mut carrier));
-    heard(&mut carrier, 0);
-    sent.extend(talk(&mut home, &mut carrier));
+    sent.extend(exchange(&mut home, &mut carrier));
+    sent_kinds(&mut carrier, 0);
+    sent.extend(exchange(&mut home, &mut carrier));
     assert!(sent.iter().any(|output| matches!(output, Output::SendPack { pack: PackId(1), .. })), "{sent:?}");
     carrier.handle(1, Input::Sent { lane: LaneId(0), bytes: 100 });
     let mut ack = Ack::new(65);
     assert!(ack.add(0));
     let mut done = Vec::new();
-    say(&mut carrier, 0, (FrameKind::Ack, JobKey { id: 0, ..JOB }, 0), &ack)
+    inject(&mut carrier, 0, (FrameKind::Ack, JobKey { id: 0, ..JOB }, 0), &ack)
         .into_iter()
         .for_each(|output| pass(output, 0, &mut home, &mut done));
-    done.extend(talk(&mut home, &mut carrier));
+    done.extend(exchange(&mut home, &mut carrier));
     assert!(done.contains(&Output::DropPack { pack: PackId(1) }), "{done:?}");
     assert!(sent.contains(&Output::FillFinals { job: JOB }), "all is scanned: {sent:?}");
 }
 
-/// However many of them are up when this worker hears of them.
+/// This holds however many lanes are already up when this worker learns of them.
 #[test]
-fn lanes_of_another_worker_let_a_job_want_all_that_it_is_worth() {
+fn job_requests_its_full_lane_count_if_lanes_are_on_another_worker() {
     for (first, second) in [(0, 2), (0, 5), (1, 5)] {
         let mut home = engine_of(1, 2);
         home.handle(1, Input::Settings { initial_streams: 32, max_streams: 64, patience: SECOND });
         let (destination, streams, options) = (&b"there"[..], 0, TreeOptions::NONE);
         home.handle(1, Input::Send { job: JOB, attempt: 1, destination, filters: b"", streams, options });
         home.handle(1, Input::ScannerOpened { job: JOB, result: Ok(()) });
-        let mut said = fill_pack(&mut home, 200, None);
+        let mut emitted = fill_pack(&mut home, 200, None);
         for lanes in [first, second] {
             let tell = Tell::Lanes { peer: PEER, instance: 7, lanes, lost: false, has_left: false };
             home.handle(1, Input::Told { worker: 0, tell });
-            said.extend(outputs(&mut home));
+            emitted.extend(outputs(&mut home));
         }
-        let wanted = said.iter().filter_map(|output| match output {
+        let wanted = emitted.iter().filter_map(|output| match output {
             Output::WantLanes { lanes, .. } => Some(*lanes),
             _ => None,
         });
-        assert_eq!(wanted.max(), Some(32), "{first}, then {second} lanes elsewhere: {said:?}");
+        assert_eq!(wanted.max(), Some(32), "{first}, then {second} lanes elsewhere: {emitted:?}");
     }
 }
 
-/// So that a driver can bound what a peer has waiting, both ends of the way count the same.
+/// Both workers count the same size, so that the driver can bound a peer's queued frames.
 #[test]
 fn frames_that_go_to_another_worker_are_counted() {
     let mut carrier = engine_of(0, 2);
     up(&mut carrier, 0, 7);
     let accept = JobAccept { question: false };
-    say(&mut carrier, 0, (FrameKind::JobAccept, JobKey { id: 4, ..JOB }, 1), &accept);
+    inject(&mut carrier, 0, (FrameKind::JobAccept, JobKey { id: 4, ..JOB }, 1), &accept);
     assert_eq!(carrier.passed_on(), 0, "its home is here");
-    let told = say(&mut carrier, 0, (FrameKind::JobAccept, JOB, 1), &accept);
-    let of = told.iter().find_map(|output| match output {
+    let actions = inject(&mut carrier, 0, (FrameKind::JobAccept, JOB, 1), &accept);
+    let of = actions.iter().find_map(|output| match output {
         Output::Tell { tell, .. } => tell.frame_of(),
         _ => None,
     });
@@ -76,7 +76,7 @@ fn frames_that_go_to_another_worker_are_counted() {
 }
 
 #[test]
-fn a_worker_takes_no_more_frames_than_it_gets_done() {
+fn worker_applies_backpressure_to_frames() {
     let mut engine = engine_of(0, 2);
     up(&mut engine, 0, 7);
     let header = task_header(FrameKind::JobDone, 1, 0);
@@ -89,8 +89,8 @@ fn a_worker_takes_no_more_frames_than_it_gets_done() {
     assert!(engine.takes_more());
 }
 
-/// Lets two workers talk until they are silent; what else they want done.
-fn talk(home: &mut Engine, carrier: &mut Engine) -> Vec<Output> {
+/// Exchanges messages between two workers until both are idle, and returns their other outputs.
+fn exchange(home: &mut Engine, carrier: &mut Engine) -> Vec<Output> {
     let mut others = Vec::new();
     loop {
         let (of_home, of_carrier) = (outputs(home), outputs(carrier));

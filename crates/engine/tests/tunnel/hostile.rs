@@ -1,4 +1,5 @@
-//! A peer that breaks the rules ends its own connections or lanes, holds no more than its window, and leaves others alone.
+//! A peer that violates the protocol loses its own connections or lanes, occupies no more memory than its window, and
+//! does not affect others.
 use dwcp_abi::wire::{
     Code, TUNNEL_FLAG_OPENER, TUNNEL_HEADER_BYTES, TUNNEL_PAYLOAD_MAX, TUNNEL_WINDOW_FIRST, TunnelAck,
     TunnelFrame, TunnelKind, TunnelOpen, tunnel_frame, tunnel_seal,
@@ -16,7 +17,7 @@ fn mux() -> Mux {
     mux
 }
 
-fn hear(mux: &mut Mux, bytes: &[u8]) -> Result<(), Violation> {
+fn receive(mux: &mut Mux, bytes: &[u8]) -> Result<(), Violation> {
     let frame = TunnelFrame::decode_front(bytes).unwrap().unwrap();
     mux.handle_frame(LANE, &frame, 2)
 }
@@ -25,22 +26,22 @@ fn open(mux: &mut Mux, number: u32) -> Result<(), Violation> {
     let mut bytes = [0; 128];
     let open = TunnelOpen { credit: TUNNEL_WINDOW_FIRST, target: b"t:1" };
     let length = tunnel_frame(TunnelKind::Open, TUNNEL_FLAG_OPENER, number, 0, &open, &mut bytes).unwrap();
-    hear(mux, &bytes[..length])
+    receive(mux, &bytes[..length])
 }
 
 fn data(mux: &mut Mux, number: u32, offset: u64, length: usize) -> Result<(), Violation> {
     let mut bytes = vec![0; TUNNEL_HEADER_BYTES + length];
     let flags = TUNNEL_FLAG_OPENER;
     tunnel_seal(TunnelKind::Data, flags, number, offset, length, &mut bytes).unwrap();
-    hear(mux, &bytes)
+    receive(mux, &bytes)
 }
 
 fn key(number: u32) -> ConnectionKey {
     ConnectionKey { opener: Opener::Peer, number }
 }
 
-/// Kinds and codes of everything that is said now.
-fn said(mux: &mut Mux) -> Vec<TunnelKind> {
+/// Drains the pending frames, and returns their kinds.
+fn sent_kinds(mux: &mut Mux) -> Vec<TunnelKind> {
     let mut bytes = vec![0; TUNNEL_HEADER_BYTES + TUNNEL_PAYLOAD_MAX];
     let mut kinds = Vec::new();
     while let Some(length) = mux.poll_frame(LANE, 2, &mut bytes) {
@@ -64,7 +65,7 @@ fn bytes_beyond_the_window_or_behind_a_gap_end_the_connection() {
         data(&mut mux, 1, offset, length).unwrap();
         assert!(is_reset(&mut mux, 1, Code::Protocol), "{offset}");
         assert_eq!(mux.connections(), [key(2)]);
-        assert!(said(&mut mux).contains(&TunnelKind::Reset));
+        assert!(sent_kinds(&mut mux).contains(&TunnelKind::Reset));
     }
     let mut mux = mux();
     open(&mut mux, 1).unwrap();
@@ -72,7 +73,7 @@ fn bytes_beyond_the_window_or_behind_a_gap_end_the_connection() {
         data(&mut mux, 1, offset, 16_000).unwrap();
     }
     data(&mut mux, 1, 64_000, 16_000).unwrap();
-    assert!(is_reset(&mut mux, 1, Code::Protocol), "nobody reads: the window is full");
+    assert!(is_reset(&mut mux, 1, Code::Protocol), "the window is full because nothing was consumed");
     assert_eq!(mux.held_bytes(), 0);
 }
 
@@ -82,20 +83,20 @@ fn acknowledgements_of_what_was_not_sent_end_the_connection() {
     open(&mut mux, 1).unwrap();
     mux.accept(key(1));
     mux.write(key(1), b"four");
-    said(&mut mux);
+    sent_kinds(&mut mux);
     let mut ack = |offset| {
         let mut bytes = [0; 64];
-        let words = TunnelAck { credit: u64::MAX };
+        let payload = TunnelAck { credit: u64::MAX };
         let length =
-            tunnel_frame(TunnelKind::Ack, TUNNEL_FLAG_OPENER, 1, offset, &words, &mut bytes).unwrap();
-        hear(&mut mux, &bytes[..length]).unwrap();
+            tunnel_frame(TunnelKind::Ack, TUNNEL_FLAG_OPENER, 1, offset, &payload, &mut bytes).unwrap();
+        receive(&mut mux, &bytes[..length]).unwrap();
         mux.connections().len()
     };
     assert_eq!((ack(4), ack(2), ack(5)), (1, 1, 0));
 }
 
 #[test]
-fn a_crowd_is_refused_and_a_number_is_used_once() {
+fn excess_connections_and_reused_numbers_are_refused() {
     let mut mux = mux();
     for number in 1..=6 {
         open(&mut mux, number).unwrap();
@@ -104,26 +105,26 @@ fn a_crowd_is_refused_and_a_number_is_used_once() {
     assert_eq!(mux.connections().len(), 4);
     mux.reset(key(1), Code::Io, "refused");
     open(&mut mux, 1).unwrap();
-    assert_eq!(mux.connections().len(), 3, "what has ended does not begin again");
-    assert_eq!(said(&mut mux).iter().filter(|kind| **kind == TunnelKind::Reset).count(), 3);
+    assert_eq!(mux.connections().len(), 3, "a closed connection is not reopened");
+    assert_eq!(sent_kinds(&mut mux).iter().filter(|kind| **kind == TunnelKind::Reset).count(), 3);
 }
 
 #[test]
-fn pings_without_end_cost_the_lane() {
+fn ping_flood_closes_the_lane() {
     let mut mux = mux();
     let mut bytes = [0; TUNNEL_HEADER_BYTES];
     tunnel_seal(TunnelKind::Ping, 0, 0, 1, 0, &mut bytes).unwrap();
-    assert!((0..100).any(|_| hear(&mut mux, &bytes).is_err()));
+    assert!((0..100).any(|_| receive(&mut mux, &bytes).is_err()));
 }
 
 #[test]
-fn a_peer_that_is_away_too_long_ends_everything_with_a_reason() {
+fn long_outage_aborts_all_connections_with_a_reason() {
     let mut mux = mux();
     let own = mux.open(b"t:1", 3).unwrap();
     open(&mut mux, 1).unwrap();
     mux.handle_lane_down(LANE, SECOND);
     mux.handle_time(20 * SECOND);
-    assert_eq!(mux.connections().len(), 2, "a while is borne");
+    assert_eq!(mux.connections().len(), 2, "a short outage is tolerated");
     mux.handle_time(32 * SECOND);
     let events: Vec<TunnelEvent> = std::iter::from_fn(|| mux.poll_event()).collect();
     assert!(events.iter().any(
@@ -133,11 +134,11 @@ fn a_peer_that_is_away_too_long_ends_everything_with_a_reason() {
 }
 
 #[test]
-fn nothing_waits_for_a_lane_that_has_not_said_a_first_word() {
+fn accepted_lane_is_unused_until_its_first_frame() {
     let mut mux = Mux::new(TunnelLimits::default(), 1);
     mux.handle_lane_up(LANE, LaneEnd::Accepted, 1, 1);
     let own = mux.open(b"t:1", 1).unwrap();
-    assert_eq!(said(&mut mux), [], "the door's rule: the dialler speaks first");
+    assert_eq!(sent_kinds(&mut mux), [], "the dialler must send first");
     mux.handle_lane_up(TunnelLane(2), LaneEnd::Dialled, 1, 2);
     let mut bytes = vec![0; TUNNEL_HEADER_BYTES + TUNNEL_PAYLOAD_MAX];
     let length = (0..2).filter_map(|_| mux.poll_frame(TunnelLane(2), 2, &mut bytes)).last().unwrap();
@@ -151,9 +152,9 @@ fn nothing_waits_for_a_lane_that_has_not_said_a_first_word() {
 }
 
 #[test]
-fn a_lane_that_says_nothing_is_given_up() {
+fn silent_lane_times_out() {
     let mut mux = mux();
-    said(&mut mux);
+    sent_kinds(&mut mux);
     mux.handle_time(6 * SECOND);
     mux.handle_time(12 * SECOND);
     assert_eq!(mux.poll_event(), Some(TunnelEvent::Silent { lane: LANE }));
@@ -180,8 +181,8 @@ fn frames_of_any_kind_in_any_order_never_panic_and_hold_little() {
                 }
                 _ => tunnel_seal(kind, flags, number, offset, rng.below(100) as usize, &mut bytes),
             };
-            // A violation would end the lane; here it goes on all the same.
-            let _ = hear(&mut mux, &bytes[..length.unwrap()]);
+            // A violation would normally close the lane, but this test continues.
+            let _ = receive(&mut mux, &bytes[..length.unwrap()]);
             for key in mux.connections() {
                 match rng.below(8) {
                     0 => mux.accept(key),
@@ -192,7 +193,7 @@ fn frames_of_any_kind_in_any_order_never_panic_and_hold_little() {
                     _ => {}
                 }
             }
-            said(&mut mux);
+            sent_kinds(&mut mux);
             while mux.poll_event().is_some() {}
             assert!(mux.held_bytes() < 1 << 20, "seed {seed}");
         }

@@ -1,6 +1,7 @@
-//! Tunnelled connections on virtual time: two ends, lanes that deliver late, die at any step and are noticed to be dead at
-//! different times, programs that write and read as they please. Checked at every step: what was delivered is what was
-//! written, and memory is bounded; at the end: everything has ended. A seed that fails prints the line that replays it.
+//! Simulates tunnelled connections in virtual time. Lanes delay frames and fail at any step, each side notices a
+//! failure at a different time, and applications write and read at random. Every step checks that the delivered bytes
+//! match the written bytes and that memory is bounded. At the end, all connections must be closed. A failing seed
+//! prints the command that replays it.
 mod hostile;
 mod returning;
 mod world;
@@ -24,7 +25,7 @@ impl Rng {
         self.0
     }
 
-    /// Below `bound`, which is not 0.
+    /// Returns a number below `bound`, which must not be 0.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound
     }
@@ -34,12 +35,12 @@ impl Rng {
     }
 }
 
-/// Lanes die as they like, and no program breaks off.
+/// Lanes fail at random, and no application aborts.
 fn dying(seed: u64) -> Plan {
     Plan { connections: 1 + seed % 12, deaths: u64::MAX, resets: false, slow: seed.is_multiple_of(3) }
 }
 
-/// Programs break off, too.
+/// Applications abort too.
 fn breaking(seed: u64) -> Plan {
     Plan { connections: 1 + seed % 12, deaths: seed % 8, resets: true, slow: seed.is_multiple_of(3) }
 }
@@ -82,12 +83,12 @@ fn resets_reach_the_other_end_and_touch_no_other_connection() {
 }
 
 #[test]
-fn windows_grow_for_those_who_read() {
+fn windows_grow_if_the_reader_keeps_up() {
     let plan = Plan { connections: 1, deaths: 0, resets: false, slow: false };
     let mut world = World::new(7, plan);
     world.length = Some(8 << 20);
     let ended = world.run();
-    assert!(ended.held_max > 256 * 1024, "{}: the first window was the last", ended.held_max);
+    assert!(ended.held_max > 256 * 1024, "{}: the window never grew", ended.held_max);
 }
 
 const SEEDS: u64 = 1_000;

@@ -1,5 +1,5 @@
-//! A peer that is away and comes back, as itself or started again: what it may have passed on to a target is over, what
-//! only waits for its word is asked for again.
+//! A peer returns after an outage or a restart. After a restart, connections whose data may have reached a target are
+//! aborted, and those that only await a reply are requested again.
 use dwcp_abi::wire::{Code, TUNNEL_HEADER_BYTES, TUNNEL_PAYLOAD_MAX, TunnelFrame, TunnelKind};
 use dwcp_engine::{LaneEnd, Mux, TunnelEvent, TunnelLane, TunnelLimits};
 
@@ -7,15 +7,15 @@ const BEFORE: TunnelLane = TunnelLane(1);
 const AFTER: TunnelLane = TunnelLane(2);
 const SECOND: u64 = 1_000_000_000;
 
-/// With a lane to the peer's first life.
+/// A multiplexer with one lane to the peer's first incarnation.
 fn mux() -> Mux {
     let mut mux = Mux::new(TunnelLimits::default(), 1);
     mux.handle_lane_up(BEFORE, LaneEnd::Dialled, 1, 1);
     mux
 }
 
-/// Kinds of what is said of connections on a lane now.
-fn said(mux: &mut Mux, lane: TunnelLane) -> Vec<TunnelKind> {
+/// Drains a lane's pending frames, and returns the kinds of those that belong to connections.
+fn sent_kinds(mux: &mut Mux, lane: TunnelLane) -> Vec<TunnelKind> {
     let mut bytes = vec![0; TUNNEL_HEADER_BYTES + TUNNEL_PAYLOAD_MAX];
     let mut kinds = Vec::new();
     while let Some(length) = mux.poll_frame(lane, SECOND, &mut bytes) {
@@ -30,14 +30,14 @@ fn events(mux: &mut Mux) -> Vec<TunnelEvent> {
 }
 
 #[test]
-fn a_peer_that_was_started_again_is_asked_again() {
+fn open_is_repeated_after_a_peer_restart() {
     let mut mux = mux();
     let early = mux.open(b"t:1", 2).unwrap();
-    assert_eq!(said(&mut mux, BEFORE), [TunnelKind::Open]);
-    // Nobody has noticed yet that the former life is over.
+    assert_eq!(sent_kinds(&mut mux, BEFORE), [TunnelKind::Open]);
+    // The old lane has not been detected as dead yet.
     mux.handle_lane_up(AFTER, LaneEnd::Dialled, 2, SECOND);
     assert_eq!(events(&mut mux), [TunnelEvent::Stale { lane: BEFORE }]);
-    assert_eq!(said(&mut mux, AFTER), [TunnelKind::Open]);
+    assert_eq!(sent_kinds(&mut mux, AFTER), [TunnelKind::Open]);
 
     mux.handle_lane_down(AFTER, 2 * SECOND);
     let late = mux.open(b"t:1", 2 * SECOND).unwrap();
@@ -46,11 +46,11 @@ fn a_peer_that_was_started_again_is_asked_again() {
     mux.handle_lane_up(third, LaneEnd::Dialled, 3, 5 * SECOND);
     assert_eq!(events(&mut mux), []);
     assert_eq!(mux.connections(), [early, late]);
-    assert_eq!(said(&mut mux, third), [TunnelKind::Open, TunnelKind::Open, TunnelKind::Data]);
+    assert_eq!(sent_kinds(&mut mux, third), [TunnelKind::Open, TunnelKind::Open, TunnelKind::Data]);
 }
 
 #[test]
-fn who_stops_says_no_word_of_what_its_next_life_can_answer() {
+fn shutdown_drops_unanswered_requests_without_a_reset() {
     let mut opener = mux();
     opener.open(b"t:1", 2).unwrap();
     let written = opener.open(b"t:1", 2).unwrap();
@@ -65,29 +65,29 @@ fn who_stops_says_no_word_of_what_its_next_life_can_answer() {
     acceptor.leave_unanswered();
     let left: Vec<u32> = acceptor.connections().iter().map(|key| key.number).collect();
     assert_eq!(left, [written.number], "its target may have got something");
-    assert!(!said(&mut acceptor, BEFORE).contains(&TunnelKind::Reset));
+    assert!(!sent_kinds(&mut acceptor, BEFORE).contains(&TunnelKind::Reset));
 }
 
-/// The target may have got it: a second one must not get it again.
+/// The target may have received the data, and must not receive it twice.
 #[test]
-fn what_was_sent_to_a_former_life_is_not_sent_again() {
+fn data_sent_to_a_previous_incarnation_is_not_resent() {
     let mut mux = mux();
     let own = mux.open(b"t:1", 2).unwrap();
     mux.write(own, b"order");
-    assert_eq!(said(&mut mux, BEFORE), [TunnelKind::Open, TunnelKind::Data]);
+    assert_eq!(sent_kinds(&mut mux, BEFORE), [TunnelKind::Open, TunnelKind::Data]);
     mux.handle_lane_up(AFTER, LaneEnd::Dialled, 2, SECOND);
-    let told = events(&mut mux);
-    assert!(told.iter().any(|event| matches!(event, TunnelEvent::Refused { code: Code::Again, .. })));
+    let actions = events(&mut mux);
+    assert!(actions.iter().any(|event| matches!(event, TunnelEvent::Refused { code: Code::Again, .. })));
     assert!(mux.connections().is_empty());
 }
 
 #[test]
-fn who_asks_while_the_peer_is_away_waits_as_long_as_any_other() {
+fn connection_opened_during_an_outage_gets_the_full_timeout() {
     let mut mux = mux();
     mux.handle_lane_down(BEFORE, SECOND);
     mux.open(b"t:1", 30 * SECOND).unwrap();
     mux.handle_time(59 * SECOND);
-    assert_eq!(mux.connections().len(), 1, "the peer is away for long, and this one does not wait for long");
+    assert_eq!(mux.connections().len(), 1, "the timeout starts when the connection is opened");
     mux.handle_time(61 * SECOND);
     assert!(matches!(events(&mut mux)[..], [TunnelEvent::Refused { code: Code::Timeout, .. }]));
 }

@@ -1,4 +1,4 @@
-//! Both ends, the lanes between them, and the programs at either side.
+//! The simulated world: both tunnel endpoints, the lanes between them, and the applications on each side.
 use std::collections::{BTreeMap, VecDeque};
 
 use dwcp_abi::wire::{Code, TUNNEL_HEADER_BYTES, TUNNEL_PAYLOAD_MAX, TunnelFrame};
@@ -6,21 +6,21 @@ use dwcp_engine::{ConnectionKey, LaneEnd, Mux, Opener, TunnelEvent, TunnelLane, 
 
 use crate::Rng;
 
-/// What happens in a run.
+/// The parameters of a run.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Plan {
     pub(crate) connections: u64,
-    /// Lanes that die at most: after the last of them nothing reminds an end of what it forgot to say.
+    /// Maximum number of lane failures. After the last one, no further failure can mask a missed retransmission.
     pub(crate) deaths: u64,
     pub(crate) resets: bool,
     pub(crate) slow: bool,
 }
 
-/// What happened.
+/// The results of a run.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Ended {
     pub(crate) lanes_died: u64,
-    /// Connections that did not come to a good end.
+    /// Connections that were aborted.
     pub(crate) broken: u64,
     pub(crate) held_max: u64,
 }
@@ -33,21 +33,21 @@ pub(crate) struct World {
     ends: [Mux; 2],
     lanes: BTreeMap<TunnelLane, Wire>,
     next_lane: u64,
-    /// By the opener's end and number.
+    /// Keyed by the opener's side and the connection number.
     programs: BTreeMap<(usize, u32), Pair>,
     begun: u64,
     ended: Ended,
-    /// Bytes of every stream, where they are not random.
+    /// A fixed length for every stream, or `None` for random lengths.
     pub(crate) length: Option<u64>,
 }
 
-/// A lane: frames on their way in both directions, and which ends believe in it.
+/// A lane: the frames in flight in each direction, and which sides consider it up.
 struct Wire {
     towards: [VecDeque<(u64, Vec<u8>)>; 2],
     believed: [bool; 2],
 }
 
-/// The programs of one connection: that of the opener's end, and the target.
+/// The two applications of a connection: the client and the target.
 struct Pair {
     programs: [Program; 2],
     is_over: [bool; 2],
@@ -104,7 +104,7 @@ impl World {
             }
             self.check();
             let all_begun = self.begun == self.plan.connections;
-            // The word that it is over may still be on its way.
+            // The final frames may still be in flight.
             let left = self.ends.iter().map(|end| end.connections().len()).sum::<usize>();
             if all_begun && left == 0 && self.programs.values().all(|pair| pair.is_over == [true, true]) {
                 assert_eq!(self.ends[0].held_bytes() + self.ends[1].held_bytes(), 0, "seed {}", self.seed);
@@ -112,10 +112,10 @@ impl World {
             }
         }
         let left: Vec<_> = self.ends.iter().map(Mux::connections).collect();
-        panic!("seed {}: it does not end; connections are left: {left:?}", self.seed);
+        panic!("seed {}: the run did not finish; open connections: {left:?}", self.seed);
     }
 
-    /// Connections begin one after the other, from either end.
+    /// Opens the connections one at a time, from either side.
     fn begin(&mut self) {
         if self.begun == self.plan.connections || !self.rng.one_in(3) {
             return;
@@ -123,7 +123,7 @@ impl World {
         self.begun += 1;
         let end = self.rng.below(2) as usize;
         let Ok(key) = self.ends[end].open(b"target:1", self.now) else {
-            panic!("seed {}: there is room", self.seed)
+            panic!("seed {}: open failed below the connection limit", self.seed)
         };
         let mut program = || {
             let random = if self.rng.one_in(4) { self.rng.below(400_000) } else { self.rng.below(2000) };
@@ -134,7 +134,7 @@ impl World {
         self.programs.insert((end, key.number), Pair { programs, is_over: [false; 2], is_reset: false });
     }
 
-    /// Lanes come and go; programs break off.
+    /// Randomly adds lanes, fails lanes and aborts connections.
     fn disturb(&mut self) {
         if self.lanes.values().filter(|lane| lane.believed == [true, true]).count() < 2 && self.rng.one_in(40)
         {
@@ -142,11 +142,11 @@ impl World {
         }
         if self.ended.lanes_died < self.plan.deaths && self.rng.one_in(60) && !self.lanes.is_empty() {
             let at = self.rng.below(self.lanes.len() as u64) as usize;
-            let lane = *self.lanes.keys().nth(at).expect("counted");
+            let lane = *self.lanes.keys().nth(at).expect("the index is in range");
             let end = self.rng.below(2) as usize;
             self.lane_down(lane, end);
         }
-        // Whoever has not noticed yet does so some time.
+        // The other side eventually notices a failure too.
         let half_dead: Vec<_> =
             self.lanes.iter().filter(|(_, lane)| lane.believed != [true, true]).map(|(id, _)| *id).collect();
         for lane in half_dead {
@@ -158,7 +158,7 @@ impl World {
         }
         if self.plan.resets && self.rng.one_in(30) && !self.programs.is_empty() {
             let at = self.rng.below(self.programs.len() as u64) as usize;
-            let (&(opener, number), pair) = self.programs.iter_mut().nth(at).expect("counted");
+            let (&(opener, number), pair) = self.programs.iter_mut().nth(at).expect("the index is in range");
             let side = self.rng.below(2) as usize;
             if pair.programs[side].is_connected && !pair.is_over[side] {
                 (pair.is_reset, pair.is_over[side]) = (true, true);
@@ -178,7 +178,8 @@ impl World {
         self.lanes.insert(lane, Wire { towards: Default::default(), believed: [true, true] });
     }
 
-    /// One end notices. Part of what it had sent still arrives, frame by frame, whatever the other end knows by then.
+    /// One side notices that a lane has failed. Some frames that it had sent still arrive, whatever the other side's
+    /// state.
     fn lane_down(&mut self, lane: TunnelLane, end: usize) {
         let Some(wire) = self.lanes.get_mut(&lane) else { return };
         if !std::mem::take(&mut wire.believed[end]) {
@@ -191,22 +192,22 @@ impl World {
         self.ended.lanes_died += 1;
     }
 
-    /// Takes what has arrived at an end.
+    /// Delivers the frames that have arrived at one side.
     fn deliver(&mut self, end: usize) {
         for (&lane, wire) in &mut self.lanes {
             if !wire.believed[end] {
                 continue;
             }
             while wire.towards[end].front().is_some_and(|(at, _)| *at <= self.now) {
-                let (_, bytes) = wire.towards[end].pop_front().expect("looked at");
-                let frame = TunnelFrame::decode_front(&bytes).expect("our own").expect("whole");
+                let (_, bytes) = wire.towards[end].pop_front().expect("the queue is not empty");
+                let frame = TunnelFrame::decode_front(&bytes).expect("the frame decodes").expect("the frame is complete");
                 let result = self.ends[end].handle_frame(lane, &frame, self.now);
                 assert_eq!(result, Ok(()), "seed {}", self.seed);
             }
         }
     }
 
-    /// Frames onto the lanes, as far as each takes them at a time; each lane has its own, changing delay.
+    /// Sends a random number of frames on each lane, with a random delay.
     fn transmit(&mut self, end: usize) {
         let mut bytes = [0; TUNNEL_HEADER_BYTES + TUNNEL_PAYLOAD_MAX];
         for (&lane, wire) in &mut self.lanes {
@@ -218,7 +219,7 @@ impl World {
                 let queue = &mut wire.towards[1 - end];
                 let earliest = queue.back().map_or(0, |(at, _)| *at);
                 let at = earliest.max(self.now + self.rng.below(30) * STEP);
-                // What nobody will take any more is lost.
+                // Frames are lost if the other side has closed the lane.
                 if wire.believed[1 - end] {
                     queue.push_back((at, bytes[..length].to_vec()));
                 }
@@ -231,7 +232,7 @@ impl World {
             match event {
                 TunnelEvent::Asked { key, target } => {
                     assert_eq!(target, b"target:1");
-                    let pair = self.programs.get_mut(&(1 - end, key.number)).expect("asked for");
+                    let pair = self.programs.get_mut(&(1 - end, key.number)).expect("the connection was opened");
                     assert!(!pair.programs[1].is_connected, "seed {}: connected twice", self.seed);
                     pair.programs[1].is_connected = true;
                     self.ends[end].accept(key);
@@ -248,7 +249,7 @@ impl World {
                     assert!(pair.is_reset, "seed {seed}: {key:?} at {end} broke off: {code:?}");
                     pair.is_over[side] = true;
                     if !pair.programs[1].is_connected {
-                        // It was over before the target heard of it.
+                        // The connection ended before it reached the target.
                         pair.is_over[1] = true;
                     }
                 }
@@ -258,8 +259,8 @@ impl World {
                         wire.towards[end].clear();
                     }
                 }
-                TunnelEvent::Probed { .. } => panic!("seed {}: nobody asked", self.seed),
-                TunnelEvent::Stale { .. } => panic!("seed {}: nobody was started again", self.seed),
+                TunnelEvent::Probed { .. } => panic!("seed {}: no probe was sent", self.seed),
+                TunnelEvent::Stale { .. } => panic!("seed {}: no side restarted", self.seed),
                 TunnelEvent::Opened { .. } | TunnelEvent::Readable { .. } | TunnelEvent::Writable { .. } => {}
             }
         }
@@ -270,7 +271,7 @@ impl World {
         (side, self.programs.get_mut(&(opener, key.number)).expect("known"))
     }
 
-    /// The programs at one end write, read and finish.
+    /// Lets the applications on one side write, read and finish.
     fn work(&mut self, end: usize) {
         for (&(opener, number), pair) in &mut self.programs {
             let side = usize::from(opener != end);
@@ -282,9 +283,9 @@ impl World {
             }
             let key = ConnectionKey { opener: side_opener(side), number };
             let (mux, program) = (&mut self.ends[end], &mut pair.programs[side]);
-            let wish_max = if self.rng.one_in(3) { 100_000 } else { 50 };
-            let wish = 1 + self.rng.below(wish_max);
-            let count = wish.min(program.to_write - program.written);
+            let write_size_max = if self.rng.one_in(3) { 100_000 } else { 50 };
+            let write_size = 1 + self.rng.below(write_size_max);
+            let count = write_size.min(program.to_write - program.written);
             let bytes: Vec<u8> = (program.written..program.written + count)
                 .map(|at| content(opener, number, side, at))
                 .collect();
@@ -319,7 +320,7 @@ impl World {
 
     fn check(&mut self) {
         for end in &self.ends {
-            // A receive window and as much that was sent, for each connection.
+            // Each connection may hold one receive window and one send buffer.
             let most = self.programs.len() as u64 * 2 * (TunnelLimits::default().window_max + 100_000);
             assert!(end.held_bytes() <= most, "seed {}: {} bytes", self.seed, end.held_bytes());
             self.ended.held_max = self.ended.held_max.max(end.held_bytes());
@@ -331,7 +332,7 @@ fn side_opener(side: usize) -> Opener {
     if side == 0 { Opener::Local } else { Opener::Peer }
 }
 
-/// Every byte of every stream is known.
+/// The expected byte at an offset of a stream.
 fn content(opener: usize, number: u32, side: usize, at: u64) -> u8 {
     let mixed = (at ^ u64::from(number) << 40 ^ (opener as u64) << 60 ^ (side as u64) << 61)
         .wrapping_mul(0x9e37_79b9_7f4a_7c15);
