@@ -1,5 +1,5 @@
-//! Little-endian reader and writer over borrowed bytes. Every message of [`crate::wire`] and [`crate::link`] is
-//! written with these two; neither allocates, neither panics.
+//! A little-endian reader and writer over borrowed bytes, used for every message of [`crate::wire`] and
+//! [`crate::link`]. Neither allocates or panics.
 
 /// Why bytes could not be read or written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -8,25 +8,25 @@ pub enum CodecError {
     Truncated,
     /// Bytes remain after the last field.
     Trailing,
-    /// The value does not fit in the buffer that was given.
+    /// The value does not fit the given buffer.
     NoRoom,
     /// A tag, flag or enumeration has no meaning in this version.
     Unknown {
         /// The field's name.
         field: &'static str,
-        /// What was found.
+        /// The value found.
         value: u64,
     },
-    /// A length or count lies above its limit.
+    /// A length or count exceeds its limit.
     TooLarge {
         /// The field's name.
         field: &'static str,
-        /// What was found.
+        /// The value found.
         value: u64,
-        /// The largest that is allowed.
+        /// The limit.
         max: u64,
     },
-    /// A checksum does not fit its bytes.
+    /// A checksum does not match.
     Checksum {
         /// What the checksum covers.
         what: &'static str,
@@ -78,30 +78,30 @@ impl<'a> Reader<'a> {
 
     read_integer!(u8: u8, u16: u16, u32: u32, u64: u64, i64: i64);
 
-    /// Next `length` bytes.
+    /// Reads the next `length` bytes.
     ///
     /// # Errors
-    /// [`CodecError::Truncated`] where fewer remain.
+    /// [`CodecError::Truncated`] if fewer remain.
     pub fn bytes(&mut self, length: usize) -> Result<&'a [u8], CodecError> {
         let (head, rest) = self.rest.split_at_checked(length).ok_or(CodecError::Truncated)?;
         self.rest = rest;
         Ok(head)
     }
 
-    /// Next `N` bytes as an array.
+    /// Reads the next `N` bytes as an array.
     ///
     /// # Errors
-    /// [`CodecError::Truncated`] where fewer remain.
+    /// [`CodecError::Truncated`] if fewer remain.
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], CodecError> {
         let (head, rest) = self.rest.split_first_chunk().ok_or(CodecError::Truncated)?;
         self.rest = rest;
         Ok(*head)
     }
 
-    /// Bytes behind a `u16` length of at most `max`.
+    /// Reads at most `max` bytes, prefixed with a `u16` length.
     ///
     /// # Errors
-    /// [`CodecError::TooLarge`] above `max`, [`CodecError::Truncated`] where fewer remain.
+    /// [`CodecError::TooLarge`] if the length exceeds `max`, [`CodecError::Truncated`] if fewer bytes remain.
     pub fn short_bytes(&mut self, field: &'static str, max: usize) -> Result<&'a [u8], CodecError> {
         let length = usize::from(self.u16()?);
         if length > max {
@@ -110,7 +110,7 @@ impl<'a> Reader<'a> {
         self.bytes(length)
     }
 
-    /// All that remains.
+    /// The remaining bytes.
     #[must_use]
     pub fn rest(self) -> &'a [u8] {
         self.rest
@@ -122,10 +122,10 @@ impl<'a> Reader<'a> {
         self.rest.len()
     }
 
-    /// Demands that nothing remains.
+    /// Checks that all bytes were read.
     ///
     /// # Errors
-    /// [`CodecError::Trailing`] where something does.
+    /// [`CodecError::Trailing`] if bytes remain.
     pub fn finish(self) -> Result<(), CodecError> {
         if self.rest.is_empty() { Ok(()) } else { Err(CodecError::Trailing) }
     }
@@ -143,7 +143,7 @@ macro_rules! write_integer {
         #[doc = concat!("Appends a little-endian `", stringify!($type), "`.")]
         ///
         /// # Errors
-        /// [`CodecError::NoRoom`] where the slice is full.
+        /// [`CodecError::NoRoom`] if the slice is full.
         #[inline]
         pub fn $name(&mut self, value: $type) -> Result<(), CodecError> {
             self.bytes(&value.to_le_bytes())
@@ -160,10 +160,10 @@ impl<'a> Writer<'a> {
 
     write_integer!(u8: u8, u16: u16, u32: u32, u64: u64, i64: i64);
 
-    /// Appends bytes as they are.
+    /// Appends raw bytes.
     ///
     /// # Errors
-    /// [`CodecError::NoRoom`] where they do not fit.
+    /// [`CodecError::NoRoom`] if they do not fit.
     pub fn bytes(&mut self, value: &[u8]) -> Result<(), CodecError> {
         let end = self.at.checked_add(value.len()).ok_or(CodecError::NoRoom)?;
         let room = self.bytes.get_mut(self.at..end).ok_or(CodecError::NoRoom)?;
@@ -175,7 +175,7 @@ impl<'a> Writer<'a> {
     /// Appends a `u16` length and the bytes.
     ///
     /// # Errors
-    /// [`CodecError::TooLarge`] above `max`, [`CodecError::NoRoom`] where they do not fit.
+    /// [`CodecError::TooLarge`] if the length exceeds `max`, [`CodecError::NoRoom`] if they do not fit.
     pub fn short_bytes(&mut self, field: &'static str, value: &[u8], max: usize) -> Result<(), CodecError> {
         let too_large = CodecError::TooLarge { field, value: value.len() as u64, max: max as u64 };
         let length = u16::try_from(value.len()).map_err(|_| too_large)?;
@@ -193,7 +193,7 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// A value with one fixed form in bytes.
+/// A value with a fixed binary encoding.
 pub trait Encoded<'a>: Sized {
     /// Reads the value from the front of `reader`.
     ///
@@ -218,7 +218,7 @@ pub trait Encoded<'a>: Sized {
         Ok(value)
     }
 
-    /// Writes the value to the front of `bytes` and says how many it took.
+    /// Writes the value to the front of `bytes` and returns its length.
     ///
     /// # Errors
     /// As [`Encoded::write`].
@@ -267,7 +267,7 @@ impl<'a, const N: usize> Encoded<'a> for [u8; N] {
     }
 }
 
-/// Bytes behind a `u16` length, at most [`SHORT_BYTES_MAX`].
+/// At most [`SHORT_BYTES_MAX`] bytes, prefixed with a `u16` length.
 impl<'a> Encoded<'a> for &'a [u8] {
     fn read(reader: &mut Reader<'a>) -> Result<Self, CodecError> {
         reader.short_bytes("length", SHORT_BYTES_MAX)
@@ -280,7 +280,7 @@ impl<'a> Encoded<'a> for &'a [u8] {
 /// Longest byte string of a message: several paths of `PATH_MAX` (limits.h).
 pub const SHORT_BYTES_MAX: usize = 16 * 1024;
 
-/// Declares structs whose bytes are their fields in order.
+/// Declares structs that are encoded as their fields in order.
 macro_rules! records {
     ($($(#[$meta:meta])* pub struct $name:ident $(<$life:lifetime>)? {
         $($(#[$field_meta:meta])* pub $field:ident: $type:ty,)*
@@ -317,7 +317,7 @@ macro_rules! records {
     };
 }
 
-/// Declares enumerations that travel as one integer.
+/// Declares enums that are encoded as one integer.
 macro_rules! codes {
     ($($(#[$meta:meta])* pub enum $name:ident: $integer:ident { $($(#[$variant_meta:meta])* $variant:ident = $value:literal,)* })*) => {$(
         $(#[$meta])*
@@ -328,7 +328,7 @@ macro_rules! codes {
         }
 
         impl $name {
-            /// Every value, in order of its code.
+            /// All values, in numeric order.
             pub const ALL: &'static [Self] = &[$(Self::$variant,)*];
         }
 
@@ -346,7 +346,7 @@ macro_rules! codes {
     )*};
 }
 
-/// Declares a message: one tag byte, then the fields of the struct that the tag stands for.
+/// Declares a message enum, encoded as one tag byte followed by the variant's fields.
 macro_rules! messages {
     ($(#[$meta:meta])* pub enum $name:ident<$life:lifetime> { $($(#[$variant_meta:meta])* $variant:ident($type:ty) = $tag:literal,)* }) => {
         $(#[$meta])*

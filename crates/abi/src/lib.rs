@@ -1,9 +1,8 @@
-//! Every byte that leaves a process: peer frames ([`wire`]), the messages between control and dataplane
-//! ([`link`]), shared-memory layouts ([`shm`]), what stays on disk ([`disk`]) and the maps shared with the kernel
-//! programs ([`bpf`]).
+//! The formats of all bytes that leave a process: peer frames ([`wire`]), IPC messages between control and dataplane
+//! ([`link`]), shared-memory layouts ([`shm`]), on-disk formats ([`disk`]) and eBPF maps ([`bpf`]).
 //!
-//! Used by every other crate. It allocates nothing, opens nothing and knows no policy: a decoder here borrows
-//! from the bytes that it is given, checks every length first, and never panics on any input.
+//! Every other crate uses this one. It does not allocate, perform I/O or implement policy. Decoders borrow from their
+//! input, check every length first, and never panic.
 #![cfg_attr(not(test), no_std)]
 
 pub mod bpf;

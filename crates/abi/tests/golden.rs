@@ -1,6 +1,6 @@
-//! Pins every layout, identifier and message that control and dataplane share to the files in `golden/`. A change
-//! there is a new version: raise `SHM_VERSION` or `LINK_VERSION`, then rewrite the files with
-//! `DWCP_BLESS=1 cargo test -p dwcp-abi --test golden` and read the difference.
+//! Compares every layout, identifier and message that control and dataplane share with the files in `golden/`. A change
+//! there requires a new version: raise `SHM_VERSION` or `LINK_VERSION`, regenerate the files with `DWCP_BLESS=1 cargo
+//! test -p dwcp-abi --test golden`, and review the diff.
 #[path = "golden/shm.rs"]
 mod shm;
 
@@ -12,7 +12,7 @@ use dwcp_abi::disk::*;
 use dwcp_abi::link::{self, *};
 use dwcp_abi::wire::*;
 
-fn demand(name: &str, rendered: &str) {
+fn assert_golden(name: &str, rendered: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name);
     if std::env::var_os("DWCP_BLESS").is_some() {
         std::fs::write(&path, rendered).unwrap();
@@ -61,7 +61,7 @@ fn commands() {
         };
         writeln!(text, "{name} {}", hex(&command)).unwrap();
     }
-    demand("commands.txt", &text);
+    assert_golden("commands.txt", &text);
 }
 
 #[test]
@@ -198,7 +198,7 @@ fn events() {
     PathLimit::ALL.iter().for_each(|limit| writeln!(rendered, "{limit:?} {}", hex(limit)).unwrap());
     TunnelState::ALL.iter().for_each(|state| writeln!(rendered, "{state:?} {}", hex(state)).unwrap());
     Outcome::ALL.iter().for_each(|outcome| writeln!(rendered, "{outcome:?} {}", hex(outcome)).unwrap());
-    demand("events.txt", &rendered);
+    assert_golden("events.txt", &rendered);
 }
 
 fn incoming_job() -> link::IncomingJob<'static> {
@@ -341,7 +341,7 @@ fn setup() {
     GuardMode::ALL.iter().for_each(|mode| writeln!(text, "{mode:?} {}", hex(mode)).unwrap());
     SelectorKind::ALL.iter().for_each(|kind| writeln!(text, "{kind:?} {}", hex(kind)).unwrap());
     Access::ALL.iter().for_each(|access| writeln!(text, "{access:?} {}", hex(access)).unwrap());
-    demand("setup.txt", &text);
+    assert_golden("setup.txt", &text);
 }
 
 #[test]
@@ -386,7 +386,7 @@ fn tunnel_frames() {
         bytes[..length.unwrap()].iter().for_each(|byte| write!(text, "{byte:02x}").unwrap());
         text.push('\n');
     }
-    demand("tunnel_frames.txt", &text);
+    assert_golden("tunnel_frames.txt", &text);
 }
 
 #[test]
@@ -397,7 +397,7 @@ fn sealed_files() {
         let bytes: Vec<String> = line.iter().map(|byte| format!("{byte:02x}")).collect();
         writeln!(text, "{}", bytes.join(" ")).unwrap();
     }
-    demand("sealed_files.txt", &text);
+    assert_golden("sealed_files.txt", &text);
 }
 
 #[test]
@@ -411,7 +411,7 @@ fn kept_versions() {
     let mut bytes = [0; 100];
     let length = note.seal(&mut bytes).unwrap();
     let text: String = bytes[..length].iter().map(|byte| format!("{byte:02x}")).collect();
-    demand("kept_versions.txt", &format!("{text}\n"));
+    assert_golden("kept_versions.txt", &format!("{text}\n"));
 }
 
 #[test]
@@ -426,7 +426,7 @@ fn partial_files() {
     let layout = PartialLayout::of(header.size).unwrap();
     writeln!(text, "\nchunks {}\nheader {}", layout.chunks, layout.header_at).unwrap();
     writeln!(text, "written {}\nsynced {}\nend {}", layout.written_at, layout.synced_at, layout.end).unwrap();
-    demand("partial_files.txt", &text);
+    assert_golden("partial_files.txt", &text);
 }
 
 fn hex<'a>(value: &impl Encoded<'a>) -> String {
@@ -491,5 +491,5 @@ fn clusters() {
     }
     assert!(cluster_frame_header(ClusterFrameKind::Message, CLUSTER_FRAME_BYTES_MAX + 1).is_err());
     assert!(read_cluster_frame_header(&[0xff; 8]).is_err());
-    demand("cluster.txt", &text);
+    assert_golden("cluster.txt", &text);
 }

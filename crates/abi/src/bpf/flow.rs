@@ -1,16 +1,16 @@
-//! The flow table: one connection is a [`FlowKey`], what is known of it a [`Flow`]. The kernel programs write, the
-//! dataplane reads. Both cross the border as arrays of integers with the same layout, so that nothing here is `unsafe`.
+//! The flow table, which maps a [`FlowKey`] to a [`Flow`]. The eBPF programs write it and the dataplane reads it. User
+//! space accesses both types as integer arrays of the same layout, so that no `unsafe` code is needed.
 
-/// A connection as this host sees it. Addresses are those of IPv6 in the order of the wire; IPv4 ones are mapped
+/// A connection as seen from this host. Addresses are IPv6 in network byte order; IPv4 addresses are mapped
 /// (`::ffff:a.b.c.d`, RFC 4291).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[repr(C)]
 pub struct FlowKey {
-    /// Address of this host, four words as they lie in memory.
+    /// The local address, as four words in memory order.
     pub local: [u32; 4],
-    /// Address of the other.
+    /// The remote address.
     pub remote: [u32; 4],
-    /// Both ports: this host's in the low half, the other's in the high half.
+    /// The local port in the low half, and the remote port in the high half.
     pub ports: u32,
     /// IP protocol number.
     pub protocol: u32,
@@ -23,26 +23,26 @@ const _: () = assert!(size_of::<FlowKey>() == size_of::<FlowKeyWords>());
 const _: () = assert!(align_of::<FlowKey>() == align_of::<FlowKeyWords>());
 
 impl FlowKey {
-    /// Puts two ports together.
+    /// Packs two ports into one word.
     #[inline(always)]
     #[must_use]
     pub const fn join_ports(local: u16, remote: u16) -> u32 {
         local as u32 | (remote as u32) << 16
     }
 
-    /// Port of this host.
+    /// The local port.
     #[must_use]
     pub const fn local_port(&self) -> u16 {
         self.ports as u16
     }
 
-    /// Port of the other.
+    /// The remote port.
     #[must_use]
     pub const fn remote_port(&self) -> u16 {
         (self.ports >> 16) as u16
     }
 
-    /// As it lies in the map.
+    /// The representation in the map.
     #[must_use]
     pub const fn words(&self) -> FlowKeyWords {
         let (l, r) = (self.local, self.remote);
@@ -57,14 +57,14 @@ impl From<FlowKeyWords> for FlowKey {
     }
 }
 
-/// An IPv4 address (as it lies in memory) as one of IPv6.
+/// Maps an IPv4 address in network byte order to IPv6.
 #[inline(always)]
 #[must_use]
 pub const fn mapped(address: u32) -> [u32; 4] {
     [0, 0, 0xffff_u32.to_be(), address]
 }
 
-/// The sixteen bytes of an address as the four words of the tables.
+/// Converts the sixteen bytes of an address to the four words that the maps use.
 #[must_use]
 pub const fn address_words(bytes: [u8; 16]) -> [u32; 4] {
     let [a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p] = bytes;
@@ -86,15 +86,15 @@ pub fn address_bytes(words: [u32; 4]) -> [u8; 16] {
     bytes
 }
 
-/// What is known of a connection.
+/// The statistics of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[repr(C)]
 pub struct Flow {
-    /// Number of its class.
+    /// The number of its traffic class.
     pub class: u64,
-    /// Of [`FlowState`]; 0 for what has no states.
+    /// A [`FlowState`]; 0 for connectionless protocols.
     pub state: u64,
-    /// Bytes that the other end has acknowledged; for protocols without acknowledgements, bytes sent.
+    /// Bytes that the remote side has acknowledged, or bytes sent for protocols without acknowledgements.
     pub bytes_sent: u64,
     /// Bytes received in order.
     pub bytes_received: u64,
@@ -102,17 +102,17 @@ pub struct Flow {
     pub packets_sent: u64,
     /// Segments or packets received.
     pub packets_received: u64,
-    /// Smoothed round-trip time in microseconds; 0 = unknown.
+    /// Smoothed RTT in microseconds; 0 = unknown.
     pub rtt_us: u64,
-    /// Least round-trip time seen lately, in microseconds; 0 = unknown.
+    /// Recent minimum RTT in microseconds; 0 = unknown.
     pub rtt_min_us: u64,
-    /// Segments sent again.
+    /// Retransmitted segments.
     pub retransmits: u64,
-    /// When it was last heard of, in nanoseconds of the monotonic clock.
+    /// The time of the last update, in nanoseconds of the monotonic clock.
     pub last_ns: u64,
-    /// The rate that the policy holds it to, in bytes per second; 0 = none.
+    /// The rate limit that the policy applies, in bytes per second; 0 = none.
     pub rate_bytes_per_s: u64,
-    /// Generation of the tables by which it was classed.
+    /// The generation of the tables that classified the flow.
     pub generation: u64,
 }
 
@@ -120,7 +120,7 @@ pub struct Flow {
 pub type FlowWords = [u64; 12];
 
 impl Flow {
-    /// As it lies in the map.
+    /// The representation in the map.
     #[must_use]
     pub const fn words(&self) -> FlowWords {
         [
@@ -175,20 +175,20 @@ impl From<FlowWords> for Flow {
     }
 }
 
-/// Where a connection is in its life.
+/// The state of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u64)]
 pub enum FlowState {
-    /// Counted packet by packet: the protocol has no connections.
+    /// A connectionless flow, counted per packet.
     Counted = 0,
-    /// It stands.
+    /// The connection is established.
     Open = 1,
-    /// It has ended.
+    /// The connection is closed.
     Closed = 2,
 }
 
 impl FlowState {
-    /// The state with this number; what is unknown counts as ended.
+    /// The state with this number. Unknown numbers count as closed.
     #[must_use]
     pub const fn from_number(number: u64) -> Self {
         match number {
@@ -201,7 +201,7 @@ impl FlowState {
 
 /// LRU hash from [`FlowKey`] to [`Flow`].
 pub const FLOWS_MAP: &str = "DWCP_FLOWS";
-/// Most entries of [`FLOWS_MAP`]; the kernel drops what was not seen for longest.
+/// Capacity of [`FLOWS_MAP`]. The kernel evicts the least recently used entry.
 pub const FLOWS_LENGTH_MAX: u32 = 4096;
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
-//! Maps and records shared with the kernel programs: classes of traffic, directions, counters, and the names and
-//! indices of the maps. Used by `ebpf` (writes) and by the dataplane's loader (reads, fills the tables).
-//! It holds no `unsafe`: records cross the border as arrays of integers with the same layout.
+//! Maps and records shared with the eBPF programs: traffic classes, directions, counters, and the names and indices of
+//! the maps. The `ebpf` crate and the dataplane's loader use them. User space accesses records as integer arrays of the
+//! same layout, so that no `unsafe` code is needed.
 mod flow;
 mod guard;
 mod policy;
@@ -22,28 +22,28 @@ pub use policy::{
     fq_slot, port_place,
 };
 
-/// Version of every map and record here, and the name of the folder that pinned ones lie in: any change of one raises
-/// it, so that no program ever reads a map of another layout.
+/// The version of all maps and records here, which also names the directory of the pinned ones. Raise it on any layout
+/// change, so that no program reads a map with another layout.
 pub const LAYOUT_VERSION: u32 = 3;
 
-/// What a packet belongs to. The numbers are the values of [`PORTS_MAP`] and [`DSCP_MAP`].
+/// A packet's traffic class. The numbers are the values of [`PORTS_MAP`] and [`DSCP_MAP`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u32)]
 pub enum Class {
-    /// Nothing of ours, or not to be told: fragments, damaged headers, protocols without ports.
+    /// Foreign or unclassifiable traffic: fragments, malformed headers and protocols without ports.
     Other = 0,
     /// Payload between nodes.
     Bulk = 1,
-    /// Traffic that is carried for others.
+    /// Tunnelled traffic.
     Tunnel = 2,
-    /// Management between nodes.
+    /// Management traffic between nodes.
     Control = 3,
-    /// Agreement between nodes.
+    /// Consensus traffic between nodes.
     Consensus = 4,
 }
 
 impl Class {
-    /// Every class, in the order of its number.
+    /// All classes, in numeric order.
     pub const ALL: [Self; 5] = [Self::Other, Self::Bulk, Self::Tunnel, Self::Control, Self::Consensus];
     /// Number of classes.
     pub const COUNT: usize = Self::ALL.len();
@@ -62,14 +62,14 @@ impl Class {
         }
     }
 
-    /// Its number.
+    /// The class number.
     #[inline(always)]
     #[must_use]
     pub const fn number(self) -> u32 {
         self as u32
     }
 
-    /// Its name in metrics and in text for people.
+    /// The name used in metrics and for display.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -82,7 +82,7 @@ impl Class {
     }
 }
 
-/// Which way a packet goes, seen from this host.
+/// A packet's direction, as seen from this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u32)]
 pub enum Direction {
@@ -93,10 +93,10 @@ pub enum Direction {
 }
 
 impl Direction {
-    /// Both, in the order of their numbers.
+    /// Both directions, in numeric order.
     pub const ALL: [Self; 2] = [Self::Ingress, Self::Egress];
 
-    /// Its name in metrics and in text for people.
+    /// The name used in metrics and for display.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -105,7 +105,7 @@ impl Direction {
         }
     }
 
-    /// The kernel program that counts this direction.
+    /// The eBPF program that counts this direction.
     #[must_use]
     pub const fn program(self) -> &'static str {
         match self {
@@ -121,7 +121,7 @@ impl Direction {
 pub struct Counter {
     /// Packets; a segmentation-offload packet counts as the segments that it becomes.
     pub packets: u64,
-    /// Bytes from the link layer's header on; a segmentation-offload packet's headers count once.
+    /// Bytes including the link-layer header. The headers of a segmentation-offload packet count once.
     pub bytes: u64,
 }
 
@@ -145,23 +145,23 @@ pub const fn counter_index(direction: Direction, class: Class) -> u32 {
 pub const COUNTERS_MAP: &str = "DWCP_COUNTERS";
 /// Slots of [`COUNTERS_MAP`].
 pub const COUNTERS_LENGTH: u32 = (Direction::ALL.len() * Class::COUNT) as u32;
-/// Array of words of eight ports, one byte each: class number, perhaps with [`PORT_OWN`] and [`PORT_PEER`]; 0 says
-/// nothing. A port's place is [`port_place`]. An array and no hash: looking into a hash costs half of all that is done
-/// for a packet.
+/// Array with one byte per port, eight to a word. The byte is a class number, optionally with [`PORT_OWN`] and
+/// [`PORT_PEER`], or 0 if unassigned. [`port_place`] gives its position. A hash map lookup would be half of the
+/// per-packet cost.
 pub const PORTS_MAP: &str = "DWCP_PORTS";
 /// Words of [`PORTS_MAP`]: every port of TCP, then every port of UDP.
 pub const PORTS_LENGTH: u32 = 2 * 65_536 / 8;
-/// Array from DSCP to class number (`u32`), asked where no port decides; 0 says nothing.
+/// Array from DSCP to class number (`u32`), used if no port matches; 0 = unassigned.
 pub const DSCP_MAP: &str = "DWCP_DSCP";
 /// Slots of [`DSCP_MAP`]: every value of the six-bit field of RFC 2474.
 pub const DSCP_LENGTH: u32 = 64;
-/// The program that paces flows and keeps the flow table.
+/// The program that paces flows and maintains the flow table.
 pub const SOCKET_PROGRAM: &str = "dwcp_socket";
-/// Per-CPU array of one `u64`: packets whose headers are damaged or cut short.
+/// Per-CPU array of one `u64`: packets with malformed or truncated headers.
 pub const ODD_MAP: &str = "DWCP_ODD";
-/// Per-CPU array of one `u64`: parts of IP packets, which have no class for want of ports.
+/// Per-CPU array of one `u64`: IP fragments, which have no ports and thus no class.
 pub const FRAGMENTS_MAP: &str = "DWCP_FRAGMENTS";
-/// One odd packet in this many, per core, is described in the log.
+/// One malformed packet in this many is logged, per CPU.
 pub const ODD_LOG_INTERVAL: u64 = 4096;
 
 #[cfg(test)]

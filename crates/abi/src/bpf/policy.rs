@@ -1,63 +1,63 @@
-//! What control decides about classes, as the kernel programs read it, and the tables that say what belongs to which
-//! class. The dataplane writes them while flows run; a program sees the old or the new value of an entry.
+//! The per-class policy and the classification tables, as the eBPF programs read them. The dataplane updates them while
+//! flows are running; a program sees either the old or the new value of an entry.
 use super::{Class, guard::mixed};
 
-/// What holds for a class: an entry of [`POLICY_MAP`].
+/// The policy of a class: an entry of [`POLICY_MAP`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[repr(C)]
 pub struct ClassPolicy {
-    /// Ceiling of each flow in bytes per second (SO_MAX_PACING_RATE); 0 = none.
+    /// Rate limit of each flow in bytes per second (SO_MAX_PACING_RATE); 0 = none.
     pub flow_bytes_per_s: u64,
-    /// Ceiling of all packets to one remote address together, in bytes per second on the wire; 0 = none. Works where
-    /// the interface has the queueing discipline `fq`.
+    /// Total rate limit per remote address, in bytes per second on the wire; 0 = none. It requires the `fq` qdisc on
+    /// the interface.
     pub peer_bytes_per_s: u64,
-    /// Congestion control of new flows: 0 = as it is, 1 = bbr, 2 = cubic, 3 = reno.
+    /// Congestion control of new flows: 0 = unchanged, 1 = bbr, 2 = cubic, 3 = reno.
     pub congestion: u64,
-    /// `skb->priority` of its packets; 0 = as it is.
+    /// `skb->priority` of the class's packets; 0 = unchanged.
     pub priority: u64,
 }
 
-/// A [`ClassPolicy`] as it lies in the map.
+/// The representation of a [`ClassPolicy`] in the map.
 pub type ClassPolicyWords = [u64; 4];
 
 const _: () = assert!(size_of::<ClassPolicy>() == size_of::<ClassPolicyWords>());
 
 impl ClassPolicy {
-    /// As it lies in the map.
+    /// The representation in the map.
     #[must_use]
     pub const fn words(&self) -> ClassPolicyWords {
         [self.flow_bytes_per_s, self.peer_bytes_per_s, self.congestion, self.priority]
     }
 
-    /// Whether it says nothing.
+    /// Whether the policy has no effect.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 }
 
-/// The state of all tables: the one entry of [`SWITCH_MAP`].
+/// The state of all tables: the only entry of [`SWITCH_MAP`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[repr(C)]
 pub struct Switch {
-    /// Which tables hold anything: [`USES_MARKS`] and the like. What is empty is not looked up.
+    /// Flags such as [`USES_MARKS`] for the tables that have entries. Empty tables are not looked up.
     pub uses: u64,
-    /// Raised after each change of a table: flows are classed anew.
+    /// Incremented after each table change, so that flows are reclassified.
     pub generation: u64,
 }
 
-/// A [`Switch`] as it lies in the map.
+/// The representation of a [`Switch`] in the map.
 pub type SwitchWords = [u64; 2];
 
-/// Some entry of [`TUPLES_MAP`].
+/// [`TUPLES_MAP`] has entries.
 pub const USES_TUPLES: u64 = 1;
-/// Some entry of [`MARKS_MAP`].
+/// [`MARKS_MAP`] has entries.
 pub const USES_MARKS: u64 = 2;
-/// Some entry of [`CGROUPS_MAP`].
+/// [`CGROUPS_MAP`] has entries.
 pub const USES_CGROUPS: u64 = 4;
-/// Some entry of [`DSCP_MAP`](super::DSCP_MAP).
+/// [`DSCP_MAP`](super::DSCP_MAP) has entries.
 pub const USES_DSCP: u64 = 8;
-/// Some class has a ceiling per peer: departure times are stamped.
+/// A class has a per-peer rate limit, so packets get departure times.
 pub const USES_DEPARTURE: u64 = 16;
 
 /// Array of [`ClassPolicy`], index by class.
@@ -72,34 +72,34 @@ pub const TUPLES_MAP: &str = "DWCP_TUPLES";
 pub const MARKS_MAP: &str = "DWCP_MARKS";
 /// Hash from the id of a cgroup (`u64`, the inode of its directory) to class number.
 pub const CGROUPS_MAP: &str = "DWCP_CGROUPS";
-/// Most entries of each of the three.
+/// Capacity of each of the three selector maps.
 pub const SELECTORS_LENGTH_MAX: u32 = 256;
 
-/// In a port's byte in [`PORTS_MAP`](super::PORTS_MAP), beside the class number: flows of this port pace themselves,
-/// the policy only watches them.
+/// Flag in a port's byte in [`PORTS_MAP`](super::PORTS_MAP): flows on this port pace themselves, and the policy only
+/// monitors them.
 pub const PORT_OWN: u8 = 0x80;
-/// Beside them: a port that peers listen at. It says something where its end is a known address
-/// ([`KNOWN_MAP`](super::KNOWN_MAP)) only.
+/// Flag in a port's byte: peers listen on this port. It applies only if that side of the flow is a known address
+/// ([`KNOWN_MAP`](super::KNOWN_MAP)).
 pub const PORT_PEER: u8 = 0x40;
-/// DSCP of lanes for tunnels: AF21, low-latency data (RFC 4594 §4.7). They have the ports of other lanes.
+/// DSCP of tunnel lanes: AF21, low-latency data (RFC 4594 §4.7). They use the same ports as other lanes.
 pub const TUNNEL_DSCP: u8 = 18;
 
-/// What is remembered of a socket whose rate the policy has changed: an entry of [`HELD_MAP`]. Rates are in bytes per
-/// second, as SO_MAX_PACING_RATE has them in four bytes.
+/// The saved pacing rate of a socket that the policy has changed: an entry of [`HELD_MAP`]. Rates are in bytes per
+/// second, in the 32-bit form of SO_MAX_PACING_RATE.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[repr(C)]
 pub struct Held {
-    /// What its owner had set.
+    /// The rate that the socket's owner set.
     pub own: u32,
-    /// What the policy has made of it; 0 = nothing yet.
+    /// The rate that the policy set; 0 = none yet.
     pub set: u32,
 }
 
-/// Storage of sockets: [`Held`], for as long as the socket lives.
+/// Socket-local storage of [`Held`], freed with the socket.
 pub const HELD_MAP: &str = "DWCP_HELD";
 
-/// Where a port of TCP (6) or UDP (17) stands in [`PORTS_MAP`](super::PORTS_MAP): the word and how far its byte is to
-/// be shifted down. Other protocols share the place of TCP; they are not asked for.
+/// The position of a TCP (6) or UDP (17) port in [`PORTS_MAP`](super::PORTS_MAP): the word index and the right shift of
+/// its byte. Other protocols map to TCP's positions, but are never looked up.
 #[inline(always)]
 #[must_use]
 pub const fn port_place(protocol: u8, port: u16) -> (u32, u32) {
@@ -114,37 +114,38 @@ const PROTOCOL_UDP: u8 = 17;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[repr(C)]
 pub struct AggregateClock {
-    /// Whose it is: [`aggregate`].
+    /// The clock's owner; see [`aggregate`].
     pub aggregate: u64,
-    /// When its next packet may leave, in nanoseconds of the monotonic clock. A time that is past says nothing: the
-    /// clock is free.
+    /// The earliest departure time of the next packet, in nanoseconds of the monotonic clock. A time in the past means
+    /// that the clock is free.
     pub next_ns: u64,
 }
 
-/// Names a class at a remote address (as in [`FlowKey`](super::FlowKey)): 64 bits that are different for all addresses
-/// of IPv4, and with all likelihood for others.
+/// A 64-bit key for a class and a remote address (as in [`FlowKey`](super::FlowKey)). It is unique for IPv4 addresses,
+/// and almost certainly for others.
 #[inline(always)]
 #[must_use]
 pub const fn aggregate(remote: &[u32; 4], class: u32) -> u64 {
     mixed(remote).wrapping_add(class as u64)
 }
 
-/// The slot of [`DEPARTURES_MAP`] that has an aggregate's clock.
+/// The slot of [`DEPARTURES_MAP`] that holds an aggregate's clock.
 #[inline(always)]
 #[must_use]
 pub const fn departure_slot(aggregate: u64) -> u32 {
     (aggregate.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40) as u32 % DEPARTURES_LENGTH
 }
 
-/// Array of two [`AggregateClock`]s in each slot, which one look-up finds. An array and no hash, which would cost as
-/// much as everything else that is done for a packet.
+/// Array with two [`AggregateClock`]s per slot, so that one lookup finds both. A hash map lookup would cost as much as
+/// all other per-packet work.
 pub const DEPARTURES_MAP: &str = "DWCP_DEPARTURES";
 /// Slots of [`DEPARTURES_MAP`].
 pub const DEPARTURES_LENGTH: u32 = 2048;
 /// Array of one `u64` per [`DepartureCounter`], per CPU.
 pub const DEPARTURE_COUNTS_MAP: &str = "DWCP_DEPARTED";
-/// Array of interface indices (`u32`), each in the slot [`fq_slot`]: where `fq` keeps departure times. Elsewhere none
-/// are stamped, as nothing would hold the packets back. Of two in one slot only one is served.
+/// Array of the indices (`u32`) of interfaces whose `fq` qdisc enforces departure times, indexed by [`fq_slot`].
+/// Packets on other interfaces are not stamped, since nothing would delay them. If two interfaces share a slot, only
+/// one is served.
 pub const FQ_MAP: &str = "DWCP_FQ";
 /// Slots of [`FQ_MAP`].
 pub const FQ_LENGTH: u32 = 1024;
@@ -156,7 +157,7 @@ pub const fn fq_slot(interface: u32) -> u32 {
     interface % FQ_LENGTH
 }
 
-/// What the departure stamps did.
+/// Counters of departure time stamping.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u32)]
 pub enum DepartureCounter {

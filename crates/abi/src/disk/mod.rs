@@ -1,5 +1,6 @@
-//! What stays on disk: the map of a [`partial`] file and the note of a kept [`version`], which the dataplane leaves for its
-//! next life, and the head of a [`sealed`] file. Whatever is found there may be torn, foreign or forged, and is checked like a peer's bytes.
+//! On-disk formats: the resume map of a [`partial`] file, the metadata of a stored [`version`], a job's pinned roots,
+//! and the header of a [`sealed`] file. Data on disk may be torn, foreign or forged, and is validated like a peer's
+//! input.
 mod partial;
 mod pins;
 mod sealed;

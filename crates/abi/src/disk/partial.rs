@@ -1,4 +1,4 @@
-//! The tail of a partial file: which version of which source it is of, and which of its chunks are there.
+//! The trailer of a partial file, which identifies the source version and records the chunks that have been written.
 //!
 //! ```text
 //!  0                size     next page   +128            +128 + chunks      +128 + 2 × chunks
@@ -6,46 +6,46 @@
 //!  │ the object     │  hole  │  header   │ written, each │ synced, each     │
 //!  └────────────────┴─ ─ ─ ─ ┴───────────┴───────────────┴──────────────────┘
 //! ```
-//! The tail is cut off before the file gets its name. It lies in the file itself, so that it can never be told of
-//! another file, costs no name of its own and goes when the file goes; it has a fixed place per chunk, so that any
-//! number of workers mark theirs without a lock, and so that its size is known: two bytes for 512 KiB.
+//! The trailer is truncated before the file gets its final name. Because it is part of the file, it cannot be confused
+//! with another file's, needs no name, and is removed with the file. Each chunk has a fixed position, so workers mark
+//! their chunks without a lock and the size is known: two bytes per 512 KiB.
 //!
-//! A byte of `written` is set after the chunk's bytes were written. It survives the end of the process, but not that
-//! of the system, which keeps no order among its writes. A byte of `synced` is set after a flush that began when
-//! `written` was set: it holds whenever it is found.
+//! A `written` byte is set after the chunk was written. It is valid after a process crash but not after a system crash,
+//! because the kernel may reorder writes. A `synced` byte is set after a flush that started when `written` was set, and
+//! is always valid.
 use crate::codec::{CodecError, Reader, Writer};
 use crate::wire::{CHUNK_BYTES, checksum};
 
-/// Version of the header and of the tail's layout.
+/// Version of the header and of the trailer's layout.
 pub const PARTIAL_VERSION: u8 = 1;
 
 /// Bytes of a [`PartialHeader`].
 pub const PARTIAL_HEADER_BYTES: usize = 128;
 
-/// Most chunks of an object whose partial file has a tail: 32 TiB.
+/// Maximum chunks of an object whose partial file has a trailer: 32 TiB.
 pub const PARTIAL_CHUNKS_MAX: u64 = 1 << 26;
 
-/// Fewest: an object of one chunk is there or is not.
+/// Minimum chunks. A single-chunk object has nothing to resume.
 pub const PARTIAL_CHUNKS_MIN: u64 = 2;
 
-/// The byte of a chunk that is there. Any other value says nothing.
+/// Marks a written chunk. Any other value means not written.
 pub const CHUNK_WRITTEN: u8 = 1;
 
 const MAGIC: [u8; 8] = *b"DWCPPART";
 const PAGE_BYTES: u64 = 4096;
 
-/// What a partial file is a part of.
+/// Identifies the source of a partial file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PartialHeader {
-    /// The system's boot in which `written` was kept.
+    /// The boot ID for which the `written` bytes are valid.
     pub boot: [u8; 16],
     /// BLAKE3 of the object's path in its job.
     pub path: [u8; 32],
     /// The source's size in bytes.
     pub size: u64,
-    /// The source's time of last change, in seconds since 1970.
+    /// The source's modification time, in seconds since 1970.
     pub mtime_s: i64,
-    /// And nanoseconds.
+    /// The nanoseconds of that time.
     pub mtime_ns: u32,
 }
 
@@ -70,10 +70,10 @@ impl PartialHeader {
         bytes
     }
 
-    /// Reads and checks a header.
+    /// Reads and validates a header.
     ///
     /// # Errors
-    /// Another magic number or version, a checksum that does not match, or bytes where there should be none.
+    /// A wrong magic number, version or checksum, or non-zero reserved bytes.
     pub fn from_bytes(bytes: &[u8; PARTIAL_HEADER_BYTES]) -> Result<Self, CodecError> {
         let (body, crc) = bytes.split_at(CRC_AT);
         if crc != checksum(body).to_le_bytes() {
@@ -97,23 +97,23 @@ impl PartialHeader {
     }
 }
 
-/// Where the tail lies, in bytes from the file's start.
+/// The layout of the trailer, in bytes from the start of the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PartialLayout {
     /// Chunks of the object.
     pub chunks: u64,
-    /// The header.
+    /// Offset of the header.
     pub header_at: u64,
-    /// First of `chunks` bytes.
+    /// Offset of the `written` bytes, one per chunk.
     pub written_at: u64,
-    /// First of `chunks` bytes.
+    /// Offset of the `synced` bytes, one per chunk.
     pub synced_at: u64,
     /// The file's length.
     pub end: u64,
 }
 
 impl PartialLayout {
-    /// The layout for an object of `size` bytes; none for one that has no tail.
+    /// The layout for an object of `size` bytes, or `None` if it has no trailer.
     #[must_use]
     pub fn of(size: u64) -> Option<Self> {
         let chunks = size.div_ceil(u64::from(CHUNK_BYTES));
@@ -127,7 +127,7 @@ impl PartialLayout {
     }
 }
 
-/// The runs of chunks that are there, from first to one past the last, in order.
+/// The runs of written chunks as half-open ranges, in order.
 pub fn written_runs(map: &[u8]) -> impl Iterator<Item = (u64, u64)> {
     let mut at = 0;
     core::iter::from_fn(move || {
@@ -147,7 +147,7 @@ mod tests {
     const CHUNK: u64 = CHUNK_BYTES as u64;
 
     #[test]
-    fn the_tail_lies_behind_the_object_and_its_parts_do_not_overlap() {
+    fn trailer_follows_the_object_and_its_parts_do_not_overlap() {
         for size in [CHUNK + 1, 2 * CHUNK - 1, 2 * CHUNK, 7 * CHUNK + 4095, PARTIAL_CHUNKS_MAX * CHUNK] {
             let layout = PartialLayout::of(size).unwrap();
             assert!(layout.header_at >= size && layout.header_at.is_multiple_of(PAGE_BYTES));

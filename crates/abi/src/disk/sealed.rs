@@ -1,4 +1,4 @@
-//! The head of a file that is sealed with a passphrase, such as a copy of the state.
+//! The header of a file that is encrypted with a passphrase, such as a state backup.
 //!
 //! ```text
 //!  0          8            12      16      32
@@ -6,24 +6,25 @@
 //!  │ DWCPSEAL │ iterations │ 0     │ salt  │ segment 0   │ segment 1   │
 //!  └──────────┴────────────┴───────┴───────┴─────────────┴─────────────┴─ ─
 //! ```
-//! Numbers are little-endian. The key is PBKDF2-HMAC-SHA256 (RFC 8018) of the passphrase. A segment is 64 KiB of the file
-//! under ChaCha20-Poly1305 (RFC 8439), 16 bytes longer than that; the last one is shorter, and may be empty. The nonce is the
-//! segment's number and whether it is the last one, the head is authenticated with each: no segment can be left out,
-//! moved or taken from another file (the STREAM construction, Hoang and others, CRYPTO 2015).
+//! Numbers are little-endian. The key is derived from the passphrase with PBKDF2-HMAC-SHA256 (RFC 8018). Each segment
+//! is 64 KiB of plaintext encrypted with ChaCha20-Poly1305 (RFC 8439), plus a 16-byte tag. The last segment is shorter
+//! and may be empty. The nonce holds the segment number and a last-segment flag, and the header is authenticated with
+//! every segment. No segment can thus be dropped, reordered or taken from another file (the STREAM construction, Hoang
+//! and others, CRYPTO 2015).
 use crate::codec::{CodecError, Reader, Writer};
 
 /// Bytes of a [`SealedHeader`].
 pub const SEALED_HEADER_BYTES: usize = 32;
-/// Plain bytes of every segment but the last.
+/// Plaintext bytes of every segment but the last.
 pub const SEALED_SEGMENT_BYTES: usize = 64 << 10;
-/// Bytes by which a segment grows.
+/// Bytes of a segment's authentication tag.
 pub const SEALED_TAG_BYTES: usize = 16;
-/// Iterations that are believed: fewer protect nobody, and more make a forged file a trap.
+/// The accepted iteration counts. Fewer are insecure, and more would let a forged file exhaust the CPU.
 pub const SEALED_ITERATIONS: core::ops::RangeInclusive<u32> = 100_000..=20_000_000;
 
 const MAGIC: [u8; 8] = *b"DWCPSEAL";
 
-/// How the key follows from the passphrase.
+/// The key derivation parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SealedHeader {
     /// Rounds of PBKDF2.
@@ -33,13 +34,13 @@ pub struct SealedHeader {
 }
 
 impl SealedHeader {
-    /// Whether a file begins as a sealed one does.
+    /// Whether the bytes start with the magic number of an encrypted file.
     #[must_use]
     pub fn is_of(bytes: &[u8]) -> bool {
         bytes.starts_with(&MAGIC)
     }
 
-    /// Writes the head.
+    /// Encodes the header.
     #[must_use]
     pub fn to_bytes(&self) -> [u8; SEALED_HEADER_BYTES] {
         let mut bytes = [0; SEALED_HEADER_BYTES];
@@ -50,10 +51,10 @@ impl SealedHeader {
         bytes
     }
 
-    /// Reads and checks a head.
+    /// Reads and validates a header.
     ///
     /// # Errors
-    /// Another magic number, iterations that are not believed, or bits where there should be none.
+    /// A wrong magic number, an iteration count out of range, or non-zero reserved bytes.
     pub fn from_bytes(bytes: &[u8; SEALED_HEADER_BYTES]) -> Result<Self, CodecError> {
         let mut reader = Reader::new(bytes);
         let magic = reader.array::<8>()?;
@@ -76,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_was_written_is_read() {
+    fn header_round_trips_and_invalid_fields_are_refused() {
         let header = SealedHeader { iterations: 600_000, salt: [7; 16] };
         let bytes = header.to_bytes();
         assert!(SealedHeader::is_of(&bytes));

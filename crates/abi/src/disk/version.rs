@@ -1,42 +1,42 @@
-//! The note of a file's version that the dataplane keeps, so that the next one can be sent as its differences.
+//! The metadata of a file version that the dataplane stores as a baseline for later deltas.
 //!
 //! ```text
 //!  0         8          12         16
 //!  ┌─────────┬──────────┬──────────┬──────────────┬────────────────────────────────────────┐
-//!  │ magic   │ length   │ CRC-32C  │ VersionNote  │ blocks, each behind its length (u32)   │
-//!  │         │ of the note         │              │ where the version is not kept whole    │
+//!  │ magic   │ length   │ CRC-32C  │ VersionNote  │ blocks, each with a u32 length prefix  │
+//!  │         │ of the note         │              │ if the version is stored as a delta    │
 //!  └─────────┴──────────┴──────────┴──────────────┴────────────────────────────────────────┘
 //! ```
-//! The blocks are those of [`crate::wire::BlockHeader`] and stand for 512 KiB each, the last for what is left. They carry
-//! checksums of their own, and the whole is compared with its name when it is put together.
+//! Each block starts with a [`crate::wire::BlockHeader`] and decodes to 512 KiB, or to the remainder for the last.
+//! Blocks have their own checksums, and the reconstructed version is verified against its content ID.
 use crate::codec::{CodecError, Encoded, Reader, Writer, records};
 use crate::wire::checksum;
 
 records! {
-    /// What is known of a version beside its content.
+    /// The metadata of a stored version.
     pub struct VersionNote<'a> {
         /// Bytes of the version.
         pub length: u64,
-        /// When it was kept, in milliseconds since 1970. When it was last of use is the note's own time.
+        /// When it was stored, in milliseconds since 1970. The file's modification time records its last use.
         pub kept_at_ms: u64,
-        /// The name of the version that the blocks are differences to; zeros where this one is whole, and there are none.
+        /// The content ID of the baseline of the blocks, or zeros if the version is stored in full and has no blocks.
         pub parent: [u8; 16],
         /// The file that it was sent from.
         pub path: &'a [u8],
     }
 }
 
-/// Most bytes that a note takes at the front of its file.
+/// Maximum size of the metadata at the start of its file.
 pub const VERSION_NOTE_BYTES_MAX: usize = HEAD_BYTES + 34 + crate::codec::SHORT_BYTES_MAX;
 
 const MAGIC: [u8; 8] = *b"DWCPver1";
 const HEAD_BYTES: usize = 16;
 
 impl<'a> VersionNote<'a> {
-    /// Writes the note with its checksum to the front of `bytes`, and says how many that took.
+    /// Writes the metadata with its checksum to the front of `bytes`, and returns its length.
     ///
     /// # Errors
-    /// [`CodecError::TooLarge`] for a path that is too long, [`CodecError::NoRoom`].
+    /// [`CodecError::TooLarge`] if the path is too long, or [`CodecError::NoRoom`].
     pub fn seal(&self, bytes: &mut [u8]) -> Result<usize, CodecError> {
         let (head, rest) = bytes.split_at_mut_checked(HEAD_BYTES).ok_or(CodecError::NoRoom)?;
         let length = self.encode(rest)?;
@@ -47,10 +47,10 @@ impl<'a> VersionNote<'a> {
         Ok(HEAD_BYTES + length)
     }
 
-    /// The note at the front of `bytes`, and where the blocks begin.
+    /// Reads the metadata at the front of `bytes`, and returns it with the offset of the first block.
     ///
     /// # Errors
-    /// Another magic number, a checksum that does not match, or fewer bytes than there should be.
+    /// A wrong magic number or checksum, or truncated input.
     pub fn open(bytes: &'a [u8]) -> Result<(Self, usize), CodecError> {
         let mut reader = Reader::new(bytes);
         let magic = reader.array::<8>()?;
@@ -60,7 +60,7 @@ impl<'a> VersionNote<'a> {
         let (length, crc) = (reader.u32()? as usize, reader.u32()?);
         let note = reader.bytes(length)?;
         if checksum(note) != crc {
-            return Err(CodecError::Checksum { what: "version's note" });
+            return Err(CodecError::Checksum { what: "version metadata" });
         }
         Ok((Self::decode(note)?, HEAD_BYTES + length))
     }

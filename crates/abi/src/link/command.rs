@@ -4,25 +4,25 @@ use crate::codec::{messages, records};
 use crate::wire::{JobShare, TreeOptions};
 
 messages! {
-    /// One order to a worker. Jobs go to the worker `job % workers`, which stays their home.
+    /// A command to a worker. A job's commands go to its home worker, `job % workers`.
     pub enum Command<'a> {
         /// Start sending local paths to a peer.
         Send(SendJob<'a>) = 1,
         /// Start fetching a peer's paths into a local directory.
         Fetch(FetchJob<'a>) = 2,
-        /// Stop a job; ends in a `Finished` event with `Outcome::Cancelled`.
+        /// Cancel a job. Results in a `Finished` event with `Outcome::Cancelled`.
         Cancel(CancelJob) = 3,
-        /// Control has stored the job's end: the worker may forget it.
+        /// Control has stored the job's result, so the worker may drop it.
         Forget(ForgetJob) = 4,
         /// Report every job that the worker knows, then `SnapshotEnd`.
         Snapshot(Snapshot) = 5,
-        /// Measure one round trip to a peer; ends in a `Pong` event.
+        /// Measure the RTT to a peer. Results in a `Pong` event.
         Ping(Ping<'a>) = 6,
-        /// End a job's attempt and keep what arrived; ends in a `Finished` event with `Outcome::Interrupted`.
+        /// Stop a job's attempt and keep its partial files. Results in a `Finished` event with `Outcome::Interrupted`.
         Pause(PauseJob) = 7,
-        /// Say what is kept of what was sent, after deleting some of it; ends in `Baselines` events.
+        /// Prune the stored baselines and list the rest. Results in `Baselines` events.
         Baselines(AskBaselines<'a>) = 8,
-        /// What a job gets of the lanes from now on; until then what [`JobShare`] has by default.
+        /// Set a job's weight and rate limit, replacing the default [`JobShare`].
         Share(ShareJob) = 9,
         /// Control has stored the end of a job that a peer started.
         ForgetIncoming(ForgetIncoming) = 10,
@@ -30,9 +30,9 @@ messages! {
 }
 
 records! {
-    /// What a job may differ in.
+    /// Per-job options.
     pub struct JobOptions {
-        /// Lanes wanted for the job's session; 0 = the plan's `initial_streams`.
+        /// Lanes requested for the job's session; 0 = the configured `initial_streams`.
         pub streams: u16,
         /// 1 = the job has high priority and may use the reserved slots.
         pub is_urgent: bool,
@@ -40,92 +40,92 @@ records! {
         pub tree: TreeOptions,
     }
 
-    /// Start sending. `sources` are absolute local paths, each behind a `u16` length.
+    /// Start sending. `sources` are absolute local paths, each prefixed with a `u16` length.
     pub struct SendJob<'a> {
-        /// Durable id that control chose; unique on this node for ever.
+        /// The durable job ID, assigned by control and never reused on this node.
         pub job: u64,
-        /// 1 at first, one more at each new try.
+        /// The attempt number, starting at 1.
         pub attempt: u32,
-        /// Name of the peer in the plan.
+        /// The peer's configured name.
         pub peer: &'a [u8],
         /// Path at the peer: `/absolute/below/an/export` or `export-name/below`.
         pub destination: &'a [u8],
         /// Options.
         pub options: JobOptions,
-        /// What is left out, as in [`crate::wire::filter_rules`].
+        /// Filter rules, as in [`crate::wire::filter_rules`].
         pub filters: &'a [u8],
-        /// Paths, each `u16` length and bytes, one after the other.
+        /// Paths, each prefixed with a `u16` length.
         pub sources: &'a [u8],
     }
 
     /// Start fetching. `sources` are paths at the peer, in the same form as in [`SendJob`].
     pub struct FetchJob<'a> {
-        /// Durable id that control chose.
+        /// The durable job ID, assigned by control.
         pub job: u64,
-        /// 1 at first, one more at each new try.
+        /// The attempt number, starting at 1.
         pub attempt: u32,
-        /// Name of the peer in the plan.
+        /// The peer's configured name.
         pub peer: &'a [u8],
-        /// Absolute local path that receives.
+        /// The absolute local destination path.
         pub destination: &'a [u8],
         /// Options.
         pub options: JobOptions,
-        /// What is left out, as in [`crate::wire::filter_rules`].
+        /// Filter rules, as in [`crate::wire::filter_rules`].
         pub filters: &'a [u8],
-        /// Paths, each `u16` length and bytes, one after the other.
+        /// Paths, each prefixed with a `u16` length.
         pub sources: &'a [u8],
     }
 
-    /// Stop a job.
+    /// Cancel a job.
     pub struct CancelJob {
-        /// Its id.
+        /// The job ID.
         pub job: u64,
     }
 
-    /// End a job's attempt until the next one.
+    /// Stop a job's current attempt.
     pub struct PauseJob {
-        /// Its id.
+        /// The job ID.
         pub job: u64,
     }
 
-    /// A job's part of the lanes.
+    /// Set a job's share of the lanes.
     pub struct ShareJob {
-        /// Its id.
+        /// The job ID.
         pub job: u64,
-        /// The part.
+        /// The weight and rate limit.
         pub share: JobShare,
     }
 
     /// Forget a finished job.
     pub struct ForgetJob {
-        /// Its id.
+        /// The job ID.
         pub job: u64,
     }
 
-    /// Measure a round trip over an authenticated connection to a peer.
+    /// Measure the RTT over an authenticated connection to a peer.
     pub struct Ping<'a> {
-        /// Comes back in `Pong`.
+        /// Echoed in `Pong`.
         pub token: u64,
-        /// Name of the peer in the plan.
+        /// The peer's configured name.
         pub peer: &'a [u8],
     }
 
-    /// Ask for what is kept of what was sent. Versions go that fit all three conditions, longest unused first, until no more
-    /// than `keep_bytes` are left of all.
+    /// Prune and list the stored baselines. Versions that match `unused_s` and `path` are deleted, least recently used
+    /// first, until the store holds at most `keep_bytes`.
     pub struct AskBaselines<'a> {
-        /// Comes back in `Baselines`.
+        /// Echoed in `Baselines`.
         pub token: u64,
-        /// Bytes that may stay; `u64::MAX` = all.
+        /// The target size of the store; `u64::MAX` = delete nothing.
         pub keep_bytes: u64,
-        /// Only versions that were not of use for so many seconds.
+        /// Delete only versions that have been unused for this many seconds.
         pub unused_s: u64,
-        /// Only versions of this file, or of files below it; empty = of all.
+        /// Delete only versions of files at or below this path; empty = any file.
         pub path: &'a [u8],
     }
 
-    /// Ask for the state of all jobs.
+    /// Request the state of all jobs.
     pub struct Snapshot {
-        /// Comes back in `SnapshotEnd`.
+        /// Echoed in `SnapshotEnd`.
         pub token: u64,
     }
 }

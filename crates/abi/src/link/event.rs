@@ -3,29 +3,29 @@ use super::{IncomingEnded, IncomingJob};
 use crate::codec::{codes, messages, records};
 
 messages! {
-    /// One report of a worker.
+    /// An event from a worker.
     pub enum Event<'a> {
-        /// Where a running job is; several a second at most, may be dropped when the ring is full.
+        /// Progress of a running job, a few times per second at most. It is dropped if the ring is full.
         Progress(JobProgress) = 1,
-        /// A job's end. Repeated in every snapshot until control says `Forget`; never dropped.
+        /// A job's result. It is never dropped, and is repeated in every snapshot until control sends `Forget`.
         Finished(JobFinished<'a>) = 2,
         /// A lane came up or went down.
         Lane(LaneChange<'a>) = 3,
-        /// All that a `Snapshot` asked for has been said.
+        /// The reply to a `Snapshot` is complete.
         SnapshotEnd(SnapshotEnd) = 4,
-        /// The command ring held something impossible and was emptied: control must take a snapshot and repeat.
+        /// The command ring was corrupt and has been emptied. Control must take a snapshot and repeat its commands.
         RingReset(RingReset) = 5,
-        /// What is known of the path to a peer; about once a second while there is traffic, may be dropped.
+        /// Statistics of the path to a peer, about once a second while there is traffic. May be dropped.
         Path(PathFigures<'a>) = 6,
-        /// A tunnel's listener; about once a second while it changes, may be dropped.
+        /// Statistics of a tunnel's listener, about once a second while they change. May be dropped.
         Tunnel(TunnelFigures<'a>) = 7,
-        /// All tunnelled connections with a peer; likewise.
+        /// Statistics of all tunnelled connections with a peer, sent like `Tunnel`.
         TunnelPeer(TunnelPeerFigures<'a>) = 8,
-        /// What became of a `Ping`. Not said where nobody answered: control's patience is the limit.
+        /// The result of a `Ping`. It is not sent if the peer never replies, so control applies a timeout.
         Pong(Pong<'a>) = 9,
-        /// A part of what is kept of what was sent; the parts of one answer come in order.
+        /// A part of the list of stored baselines. The parts of one reply arrive in order.
         Baselines(Baselines<'a>) = 10,
-        /// What the lanes to a peer do from now on; said when any of it changes, may be dropped.
+        /// The rate controller's decision for a peer, sent whenever it changes. May be dropped.
         Decision(PathDecision<'a>) = 11,
         /// Progress of a job that a peer started; may be dropped.
         Incoming(IncomingJob<'a>) = 12,
@@ -35,9 +35,9 @@ messages! {
 }
 
 codes! {
-    /// How far a job is.
+    /// The phase of a job.
     pub enum JobState: u8 {
-        /// Waiting for a lane or for the peer's answer.
+        /// Waiting for a lane or for the peer's reply.
         Connecting = 1,
         /// Data is moving.
         Running = 2,
@@ -49,65 +49,65 @@ codes! {
     pub enum Outcome: u8 {
         /// Everything is durable at the receiver.
         Done = 1,
-        /// Everything that could be read and written is durable; `failures` says how many entries are not.
+        /// Everything that could be read and written is durable; `failures` counts the other entries.
         Partial = 2,
-        /// Nothing more will happen; the text says why and what to do.
+        /// The job failed permanently; the text gives the cause and the fix.
         Failed = 3,
-        /// As ordered.
+        /// The operator cancelled the job.
         Cancelled = 4,
-        /// The peer or all lanes went away: the same job may be tried again.
+        /// The peer or all lanes were lost. The job may be retried.
         Interrupted = 5,
-        /// The peer begins no jobs at the moment: it says nothing against this one, which may be tried later.
+        /// The peer is not accepting jobs at the moment. The job may be retried later.
         Postponed = 6,
-        /// The receiver has no room for more. What has arrived stays there, and the same job may go on with it.
+        /// The receiver is out of space. Partial files are kept, and the job may be resumed.
         NoSpace = 7,
     }
 }
 
 codes! {
-    /// What decides how fast a path is now.
+    /// The factor that currently limits a path's rate.
     pub enum PathLimit: u8 {
-        /// Nothing was measured yet.
+        /// Nothing has been measured yet.
         Unknown = 0,
-        /// The path is short: the kernel's congestion control is left alone.
+        /// The path has a low RTT, so the kernel's congestion control runs without pacing.
         Short = 1,
-        /// No queue has built up yet: the lanes' own congestion control is the limit, and still grows.
+        /// Startup: no queue has built up yet, and the lanes' congestion windows are still growing.
         Searching = 2,
         /// A queue had built up at the bottleneck: the rate was lowered.
         Queue = 3,
-        /// Much more was lost than is usual on this path: the rate was lowered.
+        /// Loss far exceeded the usual rate of this path: the rate was lowered.
         Loss = 4,
-        /// There is room: the rate is being raised.
+        /// The path has headroom: the rate is being raised.
         Room = 5,
-        /// There is not always something to send.
+        /// The sender is app-limited.
         Demand = 6,
-        /// A configured ceiling.
+        /// A configured rate limit.
         Configured = 7,
-        /// The other end takes no more: its windows are full.
+        /// The receiver's windows are full.
         Receiver = 8,
-        /// The lanes' send buffers hold less than the path.
+        /// The lanes' send buffers are smaller than the bandwidth-delay product.
         Buffer = 9,
-        /// Segments get lost, which the lanes' congestion control takes for a full link.
+        /// The lanes' congestion control treats packet loss as congestion.
         Losses = 10,
-        /// There is something to send, and nothing of it arrives.
+        /// There is data to send, but none is being delivered.
         Silent = 11,
     }
 }
 
 codes! {
-    /// Whether a tunnel's listener stands.
+    /// The state of a tunnel's listener.
     pub enum TunnelState: u8 {
-        /// It does.
+        /// The listener is open.
         Listening = 1,
-        /// It does not; the text says why. It is tried again every few seconds.
+        /// The listener could not be opened; the text gives the reason. It is retried every few seconds.
         Failed = 2,
     }
 }
 
 records! {
-    /// A tunnel's listener. Totals since the dataplane started or the tunnel came.
+    /// Statistics of a tunnel's listener. Totals count from the start of the dataplane or the creation of the tunnel.
     pub struct TunnelFigures<'a> {
-        /// `address:port`, as in the plan.
+        /// The configured `address:port`.
         pub listen: &'a [u8],
         /// Name of the peer.
         pub peer: &'a [u8],
@@ -115,15 +115,15 @@ records! {
         pub target: &'a [u8],
         /// Whether it listens.
         pub state: TunnelState,
-        /// Connections that stand.
+        /// Open connections.
         pub open: u32,
-        /// Connections that were begun.
+        /// Total connections opened.
         pub opened: u64,
-        /// Of those, not connected to the target.
+        /// The connections that did not reach the target.
         pub refused: u64,
         /// Bytes to the target.
         pub bytes_sent: u64,
-        /// Bytes from it.
+        /// Bytes from the target.
         pub bytes_received: u64,
         /// Why the last connection was refused, or why it does not listen. UTF-8.
         pub text: &'a [u8],
@@ -133,37 +133,37 @@ records! {
     pub struct TunnelPeerFigures<'a> {
         /// Name of the peer.
         pub peer: &'a [u8],
-        /// Lanes for tunnels that stand.
+        /// Established tunnel lanes.
         pub lanes: u16,
-        /// Round-trip time of a tunnel's lane in microseconds; 0 = not measured.
+        /// RTT of a tunnel lane in microseconds; 0 = not measured.
         pub rtt_us: u32,
-        /// Connections of programs here that stand, also of tunnels that are gone.
+        /// Open connections from local clients, including those of removed tunnels.
         pub begun_open: u32,
-        /// Connections of the peer that stand here.
+        /// Open connections from the peer.
         pub accepted_open: u32,
-        /// Connections that the peer asked for.
+        /// Total connections that the peer requested.
         pub accepted: u64,
-        /// Of those, refused: forbidden, or their target did not answer.
+        /// The requests that were refused, because the target was forbidden or unreachable.
         pub refused: u64,
-        /// Bytes from targets here to the peer.
+        /// Bytes from local targets to the peer.
         pub bytes_sent: u64,
-        /// Bytes from the peer to targets here.
+        /// Bytes from the peer to local targets.
         pub bytes_received: u64,
-        /// Lanes lost while connections stood, which went on.
+        /// Lanes that were lost while connections were open. The connections continued.
         pub lanes_lost: u64,
     }
 
-    /// What became of a ping.
+    /// The result of a ping.
     pub struct Pong<'a> {
         /// The token of the command.
         pub token: u64,
-        /// The round trip in nanoseconds; 0 = there was none.
+        /// The RTT in nanoseconds; 0 = the ping failed.
         pub rtt_ns: u64,
-        /// Why there was none; empty otherwise. UTF-8.
+        /// The reason for a failure in UTF-8; otherwise empty.
         pub text: &'a [u8],
     }
 
-    /// What is kept of what was sent.
+    /// A part of the list of stored baselines.
     pub struct Baselines<'a> {
         /// The token of the command.
         pub token: u64,
@@ -171,99 +171,100 @@ records! {
         pub parts_left: u32,
         /// Versions that the command deleted.
         pub deleted: u32,
-        /// Bytes of them.
+        /// Their total size.
         pub deleted_bytes: u64,
-        /// One [`BaselineObject`] after the other.
+        /// A sequence of [`BaselineObject`]s.
         pub objects: &'a [u8],
     }
 
-    /// What is kept of a file. Times are in seconds since 1970.
+    /// The stored versions of one file. Times are in seconds since 1970.
     pub struct BaselineObject<'a> {
-        /// Versions.
+        /// The number of versions.
         pub versions: u32,
-        /// Those of them that are kept as differences.
+        /// The number of versions stored as deltas.
         pub packed: u32,
         /// Bytes on disk.
         pub bytes: u64,
-        /// When the newest was kept.
+        /// When the newest version was stored.
         pub kept_at_s: u64,
-        /// When one was last of use.
+        /// When any version was last used.
         pub used_at_s: u64,
-        /// The file that they were sent from; empty = unknown, all such versions together.
+        /// The source file; empty for the total of all versions with an unknown source.
         pub path: &'a [u8],
     }
 
-    /// What is known of a path.
+    /// Statistics of a network path.
     pub struct PathFigures<'a> {
-        /// Name of the peer in the plan.
+        /// The peer's configured name.
         pub peer: &'a [u8],
-        /// 1 = long: its lanes are paced together.
+        /// 1 = a long path, whose lanes are paced at a common rate.
         pub internet: bool,
-        /// What decides its rate.
+        /// The factor that limits the rate.
         pub limit: PathLimit,
-        /// Round-trip time of the busy lanes in microseconds; 0 = none is busy.
+        /// RTT of the busy lanes in microseconds; 0 = none is busy.
         pub rtt_us: u32,
-        /// The least seen of any lane, in microseconds.
+        /// Minimum RTT of any lane, in microseconds.
         pub rtt_min_us: u32,
-        /// Share of bytes that were sent again lately, in millionths.
+        /// The recent retransmission ratio, in millionths.
         pub resent_millionths: u32,
         /// Bytes per second that the peer acknowledges.
         pub delivered_bytes_per_s: u64,
-        /// Ceiling of all lanes together in bytes per second; 0 = none.
+        /// Total pacing rate of all lanes in bytes per second; 0 = unpaced.
         pub ceiling_bytes_per_s: u64,
         /// Lanes with something to send.
         pub busy: u16,
-        /// Times that the path was found to be of the other kind.
+        /// The number of changes between short and long path mode.
         pub transitions: u32,
-        /// What the operator allows all lanes to the peer in bytes per second; 0 = everything.
+        /// The configured rate limit for the peer in bytes per second; 0 = none.
         pub configured_bytes_per_s: u64,
         /// Congestion control of its lanes, as the kernel names it; empty = unknown.
         pub congestion: &'a [u8],
     }
 
-    /// What was decided for all lanes to a peer.
+    /// The rate controller's decision for all lanes to a peer.
     pub struct PathDecision<'a> {
-        /// Name of the peer in the plan.
+        /// The peer's configured name.
         pub peer: &'a [u8],
-        /// 1 = the path is long: its lanes are paced together.
+        /// 1 = a long path, whose lanes are paced at a common rate.
         pub internet: bool,
-        /// Congestion control of the lanes: 1 = bbr, 2 = cubic, 0 = what it was: configured, unknown or refused.
+        /// Congestion control of the lanes: 1 = bbr, 2 = cubic, 0 = unchanged (configured, unknown or refused).
         pub congestion: u8,
         /// Lanes with something to send.
         pub active: u16,
-        /// Lanes that are enough; 0 = as configured.
+        /// The target lane count; 0 = as configured.
         pub target: u16,
-        /// What decides the rate now.
+        /// The factor that limits the rate.
         pub limit: PathLimit,
-        /// The least round-trip time seen, in microseconds.
+        /// Minimum RTT in microseconds.
         pub rtt_min_us: u32,
-        /// Bytes per second that the path was found to carry, as last told; 0 = not found.
+        /// The last reported capacity estimate in bytes per second; 0 = none yet.
         pub rate_bytes_per_s: u64,
     }
 
-    /// What a job has moved.
+    /// A job's progress counters.
     pub struct Counts {
         /// Files, directories, links that are complete at the receiver.
         pub entries_done: u64,
         /// Entries found so far.
         pub entries_total: u64,
-        /// Plain bytes acknowledged by the receiver.
+        /// Uncompressed bytes acknowledged by the receiver.
         pub bytes_done: u64,
-        /// Plain bytes found so far.
+        /// Uncompressed bytes found so far.
         pub bytes_total: u64,
-        /// Bytes that crossed the wire for it, frames included.
+        /// Bytes on the wire, including framing.
         pub bytes_wire: u64,
-        /// Bytes that had to be sent again.
+        /// Retransmitted bytes.
         pub bytes_resent: u64,
-        /// Plain bytes that the receiver held, unchanged or of a former attempt: done, and not sent.
+        /// Uncompressed bytes that the receiver already had, unchanged or from a previous attempt. They count as done
+        /// but were not sent.
         pub bytes_resumed: u64,
         /// Entries that failed.
         pub failures: u64,
     }
 
-    /// Where a job is.
+    /// The progress of a job.
     pub struct JobProgress {
-        /// Its id.
+        /// The job ID.
         pub job: u64,
         /// Its attempt.
         pub attempt: u32,
@@ -273,33 +274,33 @@ records! {
         pub scanned: bool,
         /// Lanes of its session.
         pub lanes: u16,
-        /// Figures.
+        /// Progress counters.
         pub counts: Counts,
     }
 
-    /// A job's end.
+    /// The result of a job.
     pub struct JobFinished<'a> {
-        /// Its id.
+        /// The job ID.
         pub job: u64,
         /// Its attempt.
         pub attempt: u32,
-        /// How.
+        /// How the job ended.
         pub outcome: Outcome,
-        /// Most lanes that its session had.
+        /// The highest lane count of its session.
         pub lanes: u16,
-        /// Figures.
+        /// Final counters.
         pub counts: Counts,
         /// From command to end, in nanoseconds.
         pub elapsed_ns: u64,
-        /// For a person: names the object and the way out. Empty when done. UTF-8, lossy.
+        /// A message for the user that names the object and the fix, in lossy UTF-8. It is empty on success.
         pub text: &'a [u8],
-        /// [`crate::wire::JobChanges`] where the job was to tell them; else empty.
+        /// An encoded [`crate::wire::JobChanges`] if the job reports them; otherwise empty.
         pub changes: &'a [u8],
     }
 
     /// A lane came up or went down.
     pub struct LaneChange<'a> {
-        /// Name of the peer in the plan.
+        /// The peer's configured name.
         pub peer: &'a [u8],
         /// 1 = up, 0 = down.
         pub up: bool,
@@ -307,9 +308,9 @@ records! {
         pub lanes: u16,
         /// 1 when its payload is encrypted.
         pub encrypted: bool,
-        /// How long the lane stood, in milliseconds; 0 when up.
+        /// The lane's lifetime in milliseconds; 0 when it comes up.
         pub stood_ms: u64,
-        /// Why it went down; empty when up or closed in good order.
+        /// Why the lane went down; empty if it came up or was closed gracefully.
         pub text: &'a [u8],
     }
 
@@ -327,7 +328,7 @@ records! {
 }
 
 impl Counts {
-    /// Of a job that has moved nothing.
+    /// All counters at zero.
     pub const NOTHING: Self = Self {
         entries_done: 0,
         entries_total: 0,

@@ -8,7 +8,7 @@ records! {
     pub struct IncomingJob<'a> {
         /// Identifies the attempt within one dataplane process.
         pub serial: u64,
-        /// Name of the peer in the plan.
+        /// The peer's configured name.
         pub peer: &'a [u8],
         /// The peer's id for the job.
         pub job: u64,
@@ -20,7 +20,7 @@ records! {
         pub options: TreeOptions,
         /// Name of the export that covers the first path; empty if there is none.
         pub export: &'a [u8],
-        /// The first paths as the peer wrote them, each behind a `u16` length.
+        /// The first paths as the peer wrote them, each prefixed with a `u16` length.
         pub paths: &'a [u8],
         /// Number of paths that the peer named.
         pub path_count: u32,
@@ -42,7 +42,7 @@ records! {
         pub outcome: Outcome,
         /// Entries that it deleted on this node.
         pub deleted: u64,
-        /// The first of their names, relative to the destination, each behind a `u16` length.
+        /// The first of their names, relative to the destination, each prefixed with a `u16` length.
         pub deleted_names: &'a [u8],
         /// Why it did not succeed. The peer may have written this text.
         pub text: &'a [u8],

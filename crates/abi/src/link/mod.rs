@@ -1,9 +1,9 @@
-//! What control and dataplane say to each other.
+//! The IPC messages between control and dataplane.
 //!
-//! Set-up goes over a unix stream socket in [`envelope`]s ([`Setup`] one way, [`Attached`] the other, with the
-//! regions' and doorbells' descriptors beside it). After that control writes [`Command`]s into the command rings
-//! and reads [`Event`]s from the event rings ([`crate::shm`]). Either side may die at any byte: every message
-//! stands alone and is checked as hostile input.
+//! Setup uses a Unix stream socket with [`envelope`]s: control sends [`Setup`], and the dataplane replies with
+//! [`Attached`] and the descriptors of the regions and doorbells. Control then writes [`Command`]s to the command rings
+//! and reads [`Event`]s from the event rings ([`crate::shm`]). Either side may crash at any point, so every message is
+//! self-contained and validated as untrusted input.
 mod command;
 mod event;
 mod incoming;
@@ -31,9 +31,10 @@ pub use setup::{
 };
 pub use stream::{STREAM_FRAME_BYTES_MAX, STREAM_HELLO_BYTES, STREAM_SOCKET, StreamHello, StreamWay};
 
-/// Version of everything in this module. Both sides must be equal; an unequal peer is told to restart.
+/// The version of everything in this module. It must be equal on both sides; otherwise the other process must restart.
 pub const LINK_VERSION: u32 = 17;
 
-/// DSCP of connections that the dataplane makes to its own host for peers, one of those for local use (RFC 2474 §6).
-/// They are the dataplane's, whose user may do everything; by this control tells a peer from it.
+/// The DSCP, from the local-use pool (RFC 2474 §6), of connections that the dataplane makes to its own host on behalf
+/// of peers. They belong to the dataplane's fully privileged user, so control uses the DSCP to recognize them as a
+/// peer's.
 pub const FOR_PEERS_DSCP: u8 = 0b10_1011;

@@ -23,13 +23,13 @@ records! {
 
     /// The local roots of a job.
     pub struct PinPaths<'a> {
-        /// Its id.
+        /// The job ID.
         pub job: u64,
         /// 1 = the paths are sources, 0 = the path is the destination.
         pub are_sources: bool,
         /// 1 = the job deletes, so the pins must be durable before the response.
         pub deletes: bool,
-        /// Absolute paths, each behind a `u16` length.
+        /// Absolute paths, each prefixed with a `u16` length.
         pub paths: &'a [u8],
     }
 
@@ -47,7 +47,7 @@ records! {
 /// Bytes of a [`PathStatus`].
 pub const PATH_STATUS_BYTES: usize = 20;
 
-/// Most bytes of a [`PathRequest`].
+/// Maximum size of a [`PathRequest`].
 pub const PATH_REQUEST_BYTES_MAX: usize = crate::codec::SHORT_BYTES_MAX + 16;
 
 /// Name of the socket in the runtime directory.

@@ -1,18 +1,18 @@
-//! Set-up: what goes over the unix socket before the rings are used, and whenever the plan changes.
+//! Setup messages, sent over the Unix socket before the rings are used and whenever the runtime configuration changes.
 //!
 //! ```text
 //! control ── Attach ─────────────────────────────► dataplane
 //! control ◄─ Attached + SCM_RIGHTS ─────────────── dataplane   memfd per worker and one for the node, then per
 //!                                                              worker: command doorbell, event doorbell (eventfds)
-//!         ◄─ or Unable ───────────────────────────             it cannot start, and ends
+//!         ◄─ or Unable ───────────────────────────             the dataplane cannot start, and exits
 //! control ── Transport, Peer…, Export…, Tunnel…, TunnelAllow…,
 //!            Kernel, Class…, Selector…, Rdma, Admission,
-//!            PlanEnd ──────────────────────────► dataplane   whole plan; replaces the former at PlanEnd
+//!            PlanEnd ──────────────────────────► dataplane   the full configuration; applied at PlanEnd
 //! ```
 use crate::codec::{CodecError, Encoded, Reader, codes, messages, records};
 
 messages! {
-    /// One message of control on the set-up socket.
+    /// A message from control on the setup socket.
     pub enum Setup<'a> {
         /// First message of a connection.
         Attach(Attach<'a>) = 1,
@@ -22,21 +22,21 @@ messages! {
         Peer(Peer<'a>) = 3,
         /// One export.
         Export(Export<'a>) = 4,
-        /// The plan is complete: use it from now on.
+        /// The runtime configuration is complete and takes effect.
         PlanEnd(PlanEnd) = 5,
         /// A listener whose connections go to a peer.
         Tunnel(Tunnel<'a>) = 6,
-        /// Targets that a peer may be connected to here.
+        /// Local targets that a peer's tunnels may connect to.
         TunnelAllow(TunnelAllow<'a>) = 7,
-        /// What the kernel programs are to do; without it they do nothing but count.
+        /// The eBPF configuration. Without it, the programs only count.
         Kernel(Kernel<'a>) = 8,
-        /// What holds for one class of traffic.
+        /// The policy of one traffic class.
         Class(Class) = 9,
-        /// Something that belongs to a class.
+        /// A rule that assigns traffic to a class.
         Selector(Selector<'a>) = 10,
-        /// Whether lanes may go over RDMA; without it they do not.
+        /// The RDMA configuration. Without it, lanes do not use RDMA.
         Rdma(Rdma<'a>) = 11,
-        /// Whether peers may begin jobs here; without it they may.
+        /// Whether peers may start jobs on this node. The default is that they may.
         Admission(Admission) = 12,
     }
 }
@@ -54,41 +54,41 @@ codes! {
 }
 
 codes! {
-    /// How much of a bottleneck is left to others who use it.
+    /// How much of a shared bottleneck is left to other flows.
     pub enum Fairness: u8 {
-        /// Nearly all that they want: a queue is given way to, whoever makes it.
+        /// Yield to any queue, whichever flow causes it.
         Background = 0,
-        /// A share: a queue is given way to as long as that makes it shorter.
+        /// Yield to a queue as long as that shortens it.
         Fair = 1,
-        /// Little: only a queue of half the path's length is given way to.
+        /// Yield only to a queue of more than half the minimum RTT.
         Aggressive = 2,
     }
 }
 
 codes! {
-    /// Least severe line that is logged.
+    /// The lowest severity that is logged.
     pub enum LogLevel: u8 {
         /// Everything.
         Trace = 0,
         /// Decisions.
         Debug = 1,
-        /// What begins and ends.
+        /// Lifecycle events.
         Info = 2,
-        /// What is odd but works.
+        /// Unusual conditions that do not prevent operation.
         Warn = 3,
-        /// What is broken.
+        /// Failures.
         Error = 4,
     }
 }
 
 codes! {
-    /// What paths to peers are held for.
+    /// How paths to peers are classified.
     pub enum Links: u8 {
-        /// Each for what its round trip says.
+        /// Each path is classified by its RTT.
         Hybrid = 0,
-        /// Short: the kernel's congestion control is left alone.
+        /// All paths are short: the kernel's congestion control runs without pacing.
         Datacenter = 1,
-        /// Long: lanes to a peer are paced together.
+        /// All paths are long: the lanes to a peer are paced at a common rate.
         Internet = 2,
     }
 }
@@ -98,13 +98,13 @@ codes! {
     pub enum GuardMode: u8 {
         /// No.
         Off = 0,
-        /// Yes, unless somebody else could be cut off.
+        /// Yes, unless that could cut off other traffic.
         On = 1,
         /// Yes.
         Force = 2,
     }
 
-    /// What a [`Selector`] looks at.
+    /// What a [`Selector`] matches on.
     pub enum SelectorKind: u8 {
         /// `protocol` and `local_port`, which is a port at either end.
         Port = 1,
@@ -112,40 +112,40 @@ codes! {
         Connection = 2,
         /// `value`, a differentiated services code point.
         Dscp = 3,
-        /// `value`, a mark of the firewall.
+        /// `value`, a firewall mark.
         Mark = 4,
-        /// `path`, a control group.
+        /// `path`, a cgroup.
         Cgroup = 5,
     }
 }
 
 records! {
-    /// First message of control. The dataplane has no configuration of its own: at the first `Attach` after its start
-    /// it takes what it is made of from here; later ones change nothing of that.
+    /// Control's first message. The dataplane has no configuration file, and takes its startup settings from the first
+    /// `Attach`. Later ones do not change them.
     pub struct Attach<'a> {
         /// [`super::LINK_VERSION`] of control.
         pub version: u32,
-        /// Workers; 0 = one per physical core but those for control.
+        /// The number of workers; 0 = one per physical core, except those for control.
         pub workers: u16,
-        /// Cores of the workers, each `u16`, little-endian; empty = chosen from the topology.
+        /// The workers' CPUs as little-endian `u16`s; empty = chosen from the topology.
         pub cores: &'a [u8],
-        /// Kernel interface: 0 = the best that is permitted, 1 = io_uring, 2 = epoll.
+        /// I/O backend: 0 = the best available, 1 = io_uring, 2 = epoll.
         pub backend: u8,
-        /// 1 = buffers on hugepages where there are any.
+        /// 1 = use hugepages for buffers if available.
         pub hugepages: bool,
-        /// Bytes of buffers of all workers together.
+        /// Total buffer memory of all workers.
         pub buffer_bytes: u64,
-        /// Where to listen for peers, `address:port`; empty = nowhere, this node only dials.
+        /// The `address:port` to listen on for peers; empty = this node only dials.
         pub listen: &'a [u8],
     }
 
-    /// Answer of the dataplane; the descriptors travel beside it.
+    /// The dataplane's reply, which carries the descriptors as ancillary data.
     pub struct Attached {
         /// [`super::LINK_VERSION`] of the dataplane.
         pub version: u32,
         /// Number of workers. Descriptors: node memfd, then (memfd, command doorbell, event doorbell) per worker.
         pub workers: u16,
-        /// Random, new at every start of the dataplane: tells control whether its jobs live on.
+        /// A random incarnation ID. It shows control whether the dataplane has restarted and lost its jobs.
         pub instance: u64,
         /// The dataplane's process id, for supervision and logs.
         pub pid: u32,
@@ -153,29 +153,29 @@ records! {
         pub fingerprint: [u8; 32],
     }
 
-    /// Answer of a dataplane that cannot start, in the place of [`Attached`]. It ends then.
+    /// Sent instead of [`Attached`] by a dataplane that cannot start. It then exits.
     pub struct Unable<'a> {
-        /// 0, which is no [`super::LINK_VERSION`]: tells it from [`Attached`].
+        /// Always 0, which is never a [`super::LINK_VERSION`] and so distinguishes this from [`Attached`].
         pub version: u32,
-        /// Why, for a person. UTF-8, at most [`UNABLE_TEXT_MAX`] bytes.
+        /// The reason, for the user. UTF-8, at most [`UNABLE_TEXT_MAX`] bytes.
         pub text: &'a [u8],
     }
 
     /// Settings that may change while the dataplane runs.
     pub struct Transport {
-        /// What paths to peers are held for.
+        /// How paths to peers are classified.
         pub links: Links,
-        /// Fewest lanes that carry something on a long path, where it is not too thin for so many.
+        /// Minimum active lanes on a long path, unless its bandwidth is too low for that many.
         pub min_streams: u16,
-        /// Lanes to open for a job that does not say.
+        /// The default lane count of a job.
         pub initial_streams: u16,
-        /// Most lanes of a session, dialled and accepted together.
+        /// Maximum lanes of a session, counting dialled and accepted ones.
         pub max_streams: u16,
-        /// Lanes of a long path, fewest and most; 0 = as many as it can use within the other bounds.
+        /// A fixed lane count for long paths; 0 = adaptive within the other bounds.
         pub tcp_streams: u16,
-        /// So many times the lanes are tried where they are the limit of a long path, in thousandths.
+        /// The factor by which a trial raises the lane count of a long path, in thousandths.
         pub scaling_thousandths: u16,
-        /// 1 = payload encrypted. 0 = lanes go on in clear after the authenticated handshake, if both ends say so.
+        /// 1 = encrypt payload. 0 = continue in plaintext after the authenticated handshake, if both sides agree.
         pub encrypt: bool,
         /// Congestion control: 0 = the host's default, 1 = bbr, 2 = cubic, 3 = reno, [`CONGESTION_AUTO`].
         pub congestion: u8,
@@ -185,11 +185,11 @@ records! {
         pub recv_buffer_size: u32,
         /// Total pacing rate in bytes per second; 0 = unpaced.
         pub pacing_bytes_per_s: u64,
-        /// Until a connection and its handshake must stand, in milliseconds.
+        /// Timeout for connecting and the handshake, in milliseconds.
         pub connect_timeout_ms: u32,
-        /// A lane that owes bytes and brings none for so long is closed, in milliseconds.
+        /// A lane that is expected to deliver bytes is closed after receiving none for this many milliseconds.
         pub read_timeout_ms: u32,
-        /// A send that makes no progress for so long costs the lane, in milliseconds.
+        /// A lane is closed if a send makes no progress for this many milliseconds.
         pub write_timeout_ms: u32,
         /// Codec: 0 = none, 1 = lz4, 2 = snappy, 3 = zstd.
         pub codec: u8,
@@ -197,65 +197,65 @@ records! {
         pub codec_level: u8,
         /// 1 = compress only while the link is slower than the codec.
         pub codec_adaptive: bool,
-        /// Least ratio of plain to coded bytes for which a chunk is sent coded, in thousandths.
+        /// The minimum compression ratio for sending a chunk compressed, in thousandths.
         pub codec_ratio_min_thousandths: u16,
-        /// 1 = differences are sent to what the other end has, where that is faster.
+        /// 1 = send deltas against the peer's data if that is faster.
         pub deltas: bool,
-        /// 1 = also to what came before in the same file, and between what is in archives.
+        /// 1 = also use deltas against earlier parts of the same file, and between the contents of archives.
         pub delta_portfolio: bool,
-        /// Bytes of what was sent that are kept for that.
+        /// The size limit of the baseline store.
         pub baseline_store_bytes: u64,
-        /// Most versions that a kept one may be differences to, one after the other.
+        /// The maximum length of a delta chain in the baseline store.
         pub baseline_chain_max: u16,
-        /// Of versions that follow each other sooner the newest is enough, in seconds.
+        /// Of versions that follow each other within this many seconds, only the newest is stored.
         pub baseline_interval_s: u32,
-        /// After so long something better is looked for than a dictionary that was learned, in seconds; 0 = none are.
+        /// Seconds after which a trained dictionary is retrained; 0 = no dictionaries are trained.
         pub dictionary_interval_s: u32,
-        /// How long paths get on with others.
+        /// The fairness policy of long paths.
         pub fairness: Fairness,
-        /// Of the dataplane's own log.
+        /// The dataplane's log level.
         pub log_level: LogLevel,
     }
 
     /// A peer that may connect and be connected to.
     pub struct Peer<'a> {
-        /// Name, unique in the plan.
+        /// The peer's unique name.
         pub name: &'a [u8],
         /// SHA-256 of its certificate.
         pub fingerprint: [u8; 32],
         /// `host:port` to dial; empty = it only dials us.
         pub address: &'a [u8],
-        /// Ceiling of all lanes to it together; 0 = none but that of [`Transport`].
+        /// Total rate limit of all lanes to the peer; 0 = only that of [`Transport`].
         pub pacing_bytes_per_s: u64,
-        /// 1 = lanes to it always stand, so that it can begin something without an address of this node.
+        /// 1 = always keep lanes to the peer, so that it can start jobs without this node's address.
         pub stay_connected: bool,
     }
 
     /// A directory that peers may use.
     pub struct Export<'a> {
-        /// Name, unique in the plan.
+        /// The export's unique name.
         pub name: &'a [u8],
         /// Absolute path of the directory.
         pub path: &'a [u8],
-        /// What they may do.
+        /// The permitted access.
         pub access: Access,
-        /// Names of the peers that may, each `u16` length and bytes; empty = every known peer.
+        /// Names of the allowed peers, each prefixed with a `u16` length; empty = every known peer.
         pub peers: &'a [u8],
-        /// 1 = they may also decide owners, set-user-ID bits and devices.
+        /// 1 = peers may also set owners and set-user-ID bits, and create devices.
         pub privileged: bool,
     }
 
-    /// A listener: what connects to it is carried to the peer, which connects it to the target.
+    /// A listener whose connections are forwarded through the peer to a target.
     pub struct Tunnel<'a> {
-        /// `address:port` to listen at, unique in the plan.
+        /// The unique `address:port` to listen on.
         pub listen: &'a [u8],
-        /// Name of the peer in the plan.
+        /// The peer's configured name.
         pub peer: &'a [u8],
         /// `host:port`, as seen from the peer.
         pub target: &'a [u8],
     }
 
-    /// Targets that a peer's tunnels may be connected to.
+    /// Targets that a peer's tunnels may connect to.
     pub struct TunnelAllow<'a> {
         /// Name of the peer; empty = every known peer.
         pub peer: &'a [u8],
@@ -267,11 +267,11 @@ records! {
         pub port_last: u16,
     }
 
-    /// What the kernel programs are to do.
+    /// The eBPF configuration.
     pub struct Kernel<'a> {
-        /// 0 = they are not wanted: unload them and everything that was pinned.
+        /// 0 = unload the programs and remove all pins.
         pub enabled: bool,
-        /// Control group whose connections are paced, below the mount point of cgroup2; empty = the node's own.
+        /// The cgroup whose connections are paced, relative to the cgroup2 mount point; empty = the node's own.
         pub cgroup: &'a [u8],
         /// Whether the peer port is guarded.
         pub guard: GuardMode,
@@ -281,37 +281,38 @@ records! {
         pub guard_total_per_s: u32,
     }
 
-    /// What holds for one class.
+    /// The policy of one traffic class.
     pub struct Class {
         /// Its number in `abi::bpf::Class`.
         pub class: u8,
-        /// Ceiling of each connection in bytes per second; 0 = none. For bulk it holds for the node's lanes too.
+        /// Rate limit of each connection in bytes per second; 0 = none. For the bulk class it also applies to the
+        /// node's lanes.
         pub flow_bytes_per_s: u64,
-        /// Ceiling to each remote address in bytes per second on the wire; 0 = none.
+        /// Rate limit per remote address in bytes per second on the wire; 0 = none.
         pub peer_bytes_per_s: u64,
-        /// Congestion control, as in [`Transport`]; 0 = as it is.
+        /// Congestion control, as in [`Transport`]; 0 = unchanged.
         pub congestion: u8,
-        /// Priority of its packets; 0 = as it is.
+        /// Priority of the class's packets; 0 = unchanged.
         pub priority: u8,
     }
 
-    /// Something that belongs to a class. Fields that the kind does not name are zero.
+    /// A rule that assigns traffic to a class. Fields that `kind` does not use are zero.
     pub struct Selector<'a> {
         /// Its number in `abi::bpf::Class`.
         pub class: u8,
-        /// What is looked at.
+        /// What the rule matches on.
         pub kind: SelectorKind,
         /// IP protocol number.
         pub protocol: u8,
-        /// Port of this host.
+        /// The local port.
         pub local_port: u16,
-        /// Port of the other.
+        /// The remote port.
         pub remote_port: u16,
-        /// Address of this host; IPv4 ones are mapped into IPv6.
+        /// The local address; IPv4 addresses are mapped into IPv6.
         pub local: [u8; 16],
-        /// Address of the other.
+        /// The remote address.
         pub remote: [u8; 16],
-        /// Number.
+        /// The DSCP or firewall mark.
         pub value: u32,
         /// Path below the mount point of cgroup2.
         pub path: &'a [u8],
@@ -319,7 +320,7 @@ records! {
 
     /// Lanes over RDMA.
     pub struct Rdma<'a> {
-        /// Try it with peers that try it too.
+        /// Try RDMA with peers that also have it enabled.
         pub wanted: bool,
         /// Name of the device; empty = one with an active port.
         pub device: &'a [u8],
@@ -333,24 +334,24 @@ records! {
         pub pkey_index: u16,
     }
 
-    /// Jobs of peers.
+    /// The admission of jobs from peers.
     pub struct Admission {
-        /// New ones begin. Otherwise they are put off, and what is under way goes on.
+        /// New jobs are accepted. Otherwise they are postponed, while running jobs continue.
         pub open: bool,
     }
 
-    /// End of a plan.
+    /// The end of a runtime configuration.
     pub struct PlanEnd {
-        /// Grows with every plan; shown in the node's statistics.
+        /// Increases with every configuration, and is shown in the node's statistics.
         pub generation: u64,
     }
 }
 
-/// [`Transport::congestion`]: bbr first, cubic while nothing gets lost.
+/// [`Transport::congestion`]: start with bbr, and use cubic while there is no loss.
 pub const CONGESTION_AUTO: u8 = 4;
 /// Longest text of an [`Unable`].
 pub const UNABLE_TEXT_MAX: usize = 768;
-/// Most bytes of an envelope's body.
+/// Maximum size of an envelope's body.
 pub const ENVELOPE_MAX: usize = 32 * 1024;
 
 /// Reads the length of an envelope: `u32` length, then that many bytes of one message.
@@ -369,7 +370,7 @@ pub fn envelope(bytes: &[u8]) -> Result<usize, CodecError> {
     Ok(length as usize)
 }
 
-/// Walks a list of byte strings, each behind a `u16` length.
+/// Iterates over a list of byte strings, each prefixed with a `u16` length.
 pub fn strings(list: &[u8]) -> impl Iterator<Item = Result<&[u8], CodecError>> {
     let mut reader = Reader::new(list);
     core::iter::from_fn(move || {

@@ -1,20 +1,20 @@
-//! A program and the dataplane: the bytes of one transfer, over the unix socket [`STREAM_SOCKET`]. They do not pass through
-//! control.
+//! The protocol between a client and the dataplane for the data of one stream transfer, over the Unix socket
+//! [`STREAM_SOCKET`]. The data does not pass through control.
 //!
 //! ```text
-//! program ── StreamHello ──────────────────────────────► dataplane
-//! one way ── u32 length, bytes, u32 length, bytes, … 0 ─►  the other way for a fetch
+//! client ── StreamHello ──────────────────────────────► dataplane
+//! client ── u32 length, bytes, u32 length, bytes, … 0 ─► dataplane   (the other direction for a fetch)
 //! ```
-//! A length is at most [`STREAM_FRAME_BYTES_MAX`]. Only the 0 says that this was all: a connection that closes before it is a
-//! program that was killed, or a transfer that failed, and what came is not to be taken for the whole.
+//! A length is at most [`STREAM_FRAME_BYTES_MAX`]. Only the zero length marks a complete stream. If the connection
+//! closes before it, the client was killed or the transfer failed, and the data must be treated as incomplete.
 use crate::codec::{codes, records};
 
 codes! {
-    /// Who brings the bytes.
+    /// The direction of a stream.
     pub enum StreamWay: u8 {
-        /// The program: they are sent to a peer.
+        /// From the client, to be sent to a peer.
         In = 1,
-        /// The dataplane: they are fetched from a peer.
+        /// To the client, fetched from a peer.
         Out = 2,
     }
 }
@@ -24,9 +24,9 @@ records! {
     pub struct StreamHello {
         /// [`StreamHello::MAGIC`].
         pub magic: u32,
-        /// Which way the bytes go.
+        /// The direction.
         pub way: StreamWay,
-        /// The transfer's number.
+        /// The job ID.
         pub job: u64,
     }
 }
@@ -39,8 +39,8 @@ impl StreamHello {
 /// Bytes of a [`StreamHello`].
 pub const STREAM_HELLO_BYTES: usize = 13;
 
-/// Most bytes behind one length.
+/// Maximum size of one frame.
 pub const STREAM_FRAME_BYTES_MAX: usize = 1 << 20;
 
-/// Name of the socket, beside control's. Who may open it may order transfers, too.
+/// The socket's name, in the directory of control's socket. Any user who may open it may also start transfers.
 pub const STREAM_SOCKET: &str = "streams.sock";

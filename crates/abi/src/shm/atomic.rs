@@ -1,5 +1,5 @@
-//! The atomics that shared memory is made of: the processor's, or loom's while loom explores the interleavings of
-//! this module's tests. Used by the rest of [`crate::shm`]; nothing else decides which one it is.
+//! The atomic types used for shared memory: the real ones, or loom's in this module's loom tests. All of [`crate::shm`]
+//! imports them from here.
 #[cfg(not(all(loom, test)))]
 pub(super) use core::sync::atomic::fence;
 #[cfg(not(all(loom, test)))]
@@ -9,9 +9,10 @@ pub(super) use loom::sync::atomic::fence;
 #[cfg(all(loom, test))]
 pub use loom::sync::atomic::{AtomicU64, Ordering};
 
-/// Memory that two processes share, as words. Whoever implements it keeps the memory alive and its size fixed.
+/// Memory shared between two processes, as atomic words. An implementation must keep the memory mapped and its size
+/// fixed.
 pub trait Memory {
-    /// The words; the same ones, and as many, at every call.
+    /// The words. Every call returns the same slice.
     fn words(&self) -> &[AtomicU64];
 }
 

@@ -1,12 +1,12 @@
-//! The declaration of named counters: one line each gives the index in the page, the name, and the help text that
-//! `/metrics` and `dwcp stats` show. Used by [`super::stats`] and [`super::node`].
+//! The macro that declares named counters. Each line gives a counter's index in the page, its name, and the help text
+//! that `/metrics` and `dwcp stats` show.
 
-/// What a figure does over time.
+/// The type of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CounterKind {
-    /// Only grows while the dataplane lives.
+    /// A counter, which only increases while the dataplane runs.
     Total,
-    /// Goes up and down.
+    /// A gauge, which can rise and fall.
     Level,
 }
 
@@ -23,16 +23,16 @@ macro_rules! counters {
         }
 
         impl $name {
-            /// Every counter, in order of its position.
+            /// All counters, in index order.
             pub const ALL: &'static [Self] = &[$(Self::$variant,)*];
 
-            /// Position in the page.
+            /// The index in the page.
             #[must_use]
             pub const fn index(self) -> usize {
                 self as usize
             }
 
-            /// Name, in the form of a metric without prefix; the unit comes last.
+            /// The metric name without its prefix. The unit comes last.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
@@ -40,7 +40,7 @@ macro_rules! counters {
                 }
             }
 
-            /// One sentence for a person.
+            /// A one-sentence description.
             #[must_use]
             pub fn help(self) -> &'static str {
                 match self {
@@ -48,7 +48,7 @@ macro_rules! counters {
                 }
             }
 
-            /// What it does over time.
+            /// Whether it is a counter or a gauge.
             #[must_use]
             pub const fn kind(self) -> $crate::shm::counters::CounterKind {
                 match self {

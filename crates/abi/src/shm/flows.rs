@@ -1,11 +1,12 @@
-//! The busiest flows of the kernel's table. The dataplane's main thread writes them about once a second, control reads.
+//! The busiest flows of the eBPF flow table. The dataplane's main thread writes them about once a second, and control
+//! reads them.
 //!
 //! ```text
-//! word 0          flows that follow, at most FLOWS_SHOWN_MAX
-//!      1          flows that were read out of the kernel's table
-//!      2          when, in nanoseconds of the monotonic clock
-//!      3 … 2306   per flow 18 words: 5 of the key (two of its words in each, the first in the low half),
-//!                 12 as in bpf::Flow, bytes per second lately
+//! word 0          number of flows that follow, at most FLOWS_SHOWN_MAX
+//!      1          number of flows read from the kernel's table
+//!      2          time of that read, in nanoseconds of the monotonic clock
+//!      3 … 2306   18 words per flow: 5 of the key (two of its words in each, the first in the low half),
+//!                 12 as in bpf::Flow, and the recent rate in bytes per second
 //! ```
 use super::atomic::Memory;
 use super::page::{PAGE_HEADER_BYTES, PageError, PageReader, PageWriter};
@@ -14,15 +15,15 @@ use crate::bpf::{Flow, FlowKey};
 /// One flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FlowRecord {
-    /// Its ends.
+    /// Its addresses, ports and protocol.
     pub key: FlowKey,
-    /// What the kernel knows of it.
+    /// Its statistics from the kernel.
     pub flow: Flow,
-    /// Bytes per second sent and received since the reading before.
+    /// Bytes per second sent and received since the previous read.
     pub bytes_per_s: u64,
 }
 
-/// The dataplane's end.
+/// The dataplane's writer.
 #[derive(Debug)]
 pub struct FlowsWriter<M> {
     page: PageWriter<M>,
@@ -35,12 +36,12 @@ impl<M: Memory> FlowsWriter<M> {
         Self { page: PageWriter::attach(memory) }
     }
 
-    /// Shows the first [`FLOWS_SHOWN_MAX`] of `flows`, of `total` that were read at `now_ns`.
+    /// Publishes the first [`FLOWS_SHOWN_MAX`] of `flows`, out of `total` that were read at `now_ns`.
     pub fn publish(&mut self, flows: impl Iterator<Item = FlowRecord>, total: u64, now_ns: u64) {
         let mut words = [0; WORDS];
         let mut count = 0;
-        for (place, flow) in words[HEAD_WORDS..].chunks_exact_mut(FLOW_WORDS).zip(flows) {
-            encode(&flow, place);
+        for (slot, flow) in words[HEAD_WORDS..].chunks_exact_mut(FLOW_WORDS).zip(flows) {
+            encode(&flow, slot);
             count += 1;
         }
         (words[0], words[1], words[2]) = (count, total, now_ns);
@@ -59,7 +60,7 @@ impl Flows {
     /// Reads the page.
     ///
     /// # Errors
-    /// Any [`PageError`]; [`PageError::Corrupt`] where the number of flows is impossible.
+    /// Any [`PageError`]; [`PageError::Corrupt`] if the number of flows is invalid.
     pub fn read<M: Memory>(memory: M) -> Result<Self, PageError> {
         let mut words = [0; WORDS];
         PageReader::attach(memory).read(&mut words)?;
@@ -70,7 +71,7 @@ impl Flows {
         Ok(Self { words, count })
     }
 
-    /// The flows, busiest first. Every field is the dataplane's word.
+    /// The flows, busiest first. The values come from the dataplane and are not validated.
     pub fn iter(&self) -> impl Iterator<Item = FlowRecord> {
         self.words[HEAD_WORDS..].chunks_exact(FLOW_WORDS).take(self.count).map(decode)
     }
@@ -81,30 +82,30 @@ impl Flows {
         self.words[1]
     }
 
-    /// When, in nanoseconds of the monotonic clock; 0 = never.
+    /// The time of the read, in nanoseconds of the monotonic clock; 0 = never.
     #[must_use]
     pub fn read_ns(&self) -> u64 {
         self.words[2]
     }
 }
 
-fn encode(record: &FlowRecord, place: &mut [u64]) {
+fn encode(record: &FlowRecord, slot: &mut [u64]) {
     let key = record.key.words();
-    for (word, pair) in place.iter_mut().zip(key.chunks_exact(2)) {
+    for (word, pair) in slot.iter_mut().zip(key.chunks_exact(2)) {
         *word = u64::from(pair[0]) | u64::from(pair[1]) << 32;
     }
-    place[KEY_WORDS..FLOW_WORDS - 1].copy_from_slice(&record.flow.words());
-    place[FLOW_WORDS - 1] = record.bytes_per_s;
+    slot[KEY_WORDS..FLOW_WORDS - 1].copy_from_slice(&record.flow.words());
+    slot[FLOW_WORDS - 1] = record.bytes_per_s;
 }
 
-fn decode(place: &[u64]) -> FlowRecord {
+fn decode(slot: &[u64]) -> FlowRecord {
     let mut key = [0; 2 * KEY_WORDS];
-    for (pair, word) in key.chunks_exact_mut(2).zip(place) {
+    for (pair, word) in key.chunks_exact_mut(2).zip(slot) {
         (pair[0], pair[1]) = (*word as u32, (*word >> 32) as u32);
     }
     let mut flow = [0; FLOW_WORDS - KEY_WORDS - 1];
-    flow.copy_from_slice(&place[KEY_WORDS..FLOW_WORDS - 1]);
-    FlowRecord { key: FlowKey::from(key), flow: Flow::from(flow), bytes_per_s: place[FLOW_WORDS - 1] }
+    flow.copy_from_slice(&slot[KEY_WORDS..FLOW_WORDS - 1]);
+    FlowRecord { key: FlowKey::from(key), flow: Flow::from(flow), bytes_per_s: slot[FLOW_WORDS - 1] }
 }
 
 /// Flows that fit the page.
@@ -138,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn flows_come_back_and_the_rest_is_only_counted() {
+    fn flows_round_trip_and_the_excess_is_only_counted() {
         let words = words();
         assert_eq!(Flows::read(&words[..]).unwrap().iter().count(), 0);
         FlowsWriter::attach(&words[..]).publish((0..200).map(record), 200, 7);

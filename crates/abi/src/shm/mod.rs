@@ -1,15 +1,15 @@
-//! Shared memory between control and dataplane: its layout, and the algorithms over its words. `sys` creates, seals,
-//! maps and hands over the regions; nothing here allocates, maps or waits, and nothing here is unsafe: shared memory
-//! is a slice of atomic words. Everything read from it is hostile.
+//! The layout of the shared memory between control and dataplane, and the algorithms on it. `sys` creates, seals, maps
+//! and passes the regions. This module does not allocate, map, wait or use `unsafe`: it sees shared memory as a slice
+//! of atomic words. Everything read from it is untrusted.
 //!
 //! ```text
 //! region of a worker, 425,984 bytes           region of the node, 73,728 bytes
 //!       0  header                                   0  header
 //!    4096  statistics page   worker → control    4096  statistics page   dataplane → control
 //!    8192  command ring      control → worker   16384  feature texts     dataplane → control
-//!  143360  event ring        worker → control   28672  kernel texts      dataplane → control
-//!  409600  timed chunks      worker → control   40960  busiest flows     dataplane → control
-//!                                             61440  stalled storage   dataplane → control
+//!  143360  event ring        worker → control   28672  eBPF status       dataplane → control
+//!  409600  chunk traces      worker → control   40960  busiest flows     dataplane → control
+//!                                               61440  stalled storage   dataplane → control
 //!
 //! header, words: 0 magic · 1 version · 2 kind (1 worker, 2 node) · 3 worker's index · 4 instance of the dataplane
 //!                5 size in bytes · 6 number of sections · 7 zero · 8… offset and length in bytes of each section

@@ -1,9 +1,9 @@
-//! Statistics of the node: what belongs to no worker, the kernel programs' figures per core, and the texts that say
-//! which features are in use and why others are not. The dataplane's main thread writes, control reads.
+//! Node-wide statistics: counters that belong to no worker, the eBPF programs' per-CPU counters, and the status of
+//! optional features. The dataplane's main thread writes them, and control reads them.
 //!
 //! ```text
 //! statistics, word  0 … 31    counters, by NodeCounter
-//!                  32 … 1311  per core 0 … 63, per slot of bpf::counter_index: packets, bytes
+//!                  32 … 1311  per CPU 0 … 63, per slot of bpf::counter_index: packets, bytes
 //!
 //! features, word    0         length of the text in bytes
 //!                   1 … 1024  UTF-8 text, little-endian; one line each: name TAB state TAB reason
@@ -15,61 +15,61 @@ use crate::bpf::{COUNTERS_LENGTH, Class, Counter, Direction, counter_index};
 use crate::codec::codes;
 
 counters! {
-    /// The figures of the node.
+    /// The node's counters.
     pub enum NodeCounter {
         /// When the dataplane started, in nanoseconds since 1970.
         StartUnixNs = 0, "start_unix_ns", Level;
         /// Resident memory of the dataplane in bytes.
         ResidentBytes = 1, "resident_bytes", Level;
-        /// Generation of the plan in use; 0 = none yet.
+        /// Generation of the active runtime configuration; 0 = none yet.
         PlanGeneration = 2, "plan_generation", Level;
-        /// Handshakes of lanes that succeeded.
+        /// Successful lane handshakes.
         HandshakesOk = 3, "handshakes_ok", Total;
-        /// Handshakes that failed: wrong version, garbage, broken connection.
+        /// Handshakes that failed because of a version mismatch, invalid data or a broken connection.
         HandshakesFailed = 4, "handshakes_failed", Total;
-        /// Handshakes that took too long.
+        /// Handshakes that timed out.
         HandshakesTimedOut = 5, "handshakes_timed_out", Total;
-        /// Handshakes refused: unknown identity, or too many.
+        /// Handshakes refused because of an unknown identity or a connection limit.
         HandshakesRefused = 6, "handshakes_refused", Total;
-        /// Connections that are in their handshake now.
+        /// Connections with a handshake in progress.
         HalfOpen = 7, "half_open", Level;
-        /// Kernel programs that are loaded: a set of ProgramFlag bits.
+        /// Loaded eBPF programs, as a set of ProgramFlag bits.
         Programs = 8, "programs", Level;
         /// Workers of the dataplane.
         Workers = 9, "workers", Level;
         /// When the page was last published, in nanoseconds of the monotonic clock.
         HeartbeatNs = 10, "heartbeat_ns", Level;
-        /// Packets whose headers the kernel programs found damaged or cut short.
+        /// Packets with malformed or truncated headers, as counted by the eBPF programs.
         OddPackets = 11, "odd_packets", Total;
-        /// Versions of what was sent that are kept.
+        /// Versions of sent files that are stored as baselines.
         BaselinesKept = 12, "baselines_kept", Level;
-        /// Bytes of them.
+        /// Bytes of stored baselines.
         BaselineBytes = 13, "baseline_bytes", Level;
-        /// Files for which a receiver named what it has.
+        /// Files for which a receiver advertised a baseline.
         BaselinesNamed = 14, "baselines_named", Total;
-        /// Those of them that this node has as well.
+        /// Advertised baselines that this node also has.
         BaselinesFound = 15, "baselines_found", Total;
         /// Packets to the peer port that the guard let pass.
         GuardPassed = 16, "guard_passed", Total;
         /// Packets to the peer port that the guard dropped.
         GuardDropped = 17, "guard_dropped", Total;
-        /// Packets whose departure was put off for their class.
+        /// Packets delayed by the rate limit of their class.
         DeparturesDelayed = 18, "departures_delayed", Total;
-        /// Packets dropped because their class was too far behind.
+        /// Packets dropped because their class was too far over its rate limit.
         DeparturesDropped = 19, "departures_dropped", Total;
-        /// Parts of IP packets, which have no ports to be told by.
+        /// IP fragments, which cannot be classified by port.
         Fragments = 20, "fragments", Total;
         /// Bytes of memory for dictionaries of small files.
         DictionaryBytes = 21, "dictionary_bytes", Level;
-        /// Bytes of memory for what tunnelled bytes are compared with: what came before them, and files.
+        /// Bytes of memory for the delta baselines of tunnels: connection history and files.
         TunnelMemoryBytes = 22, "tunnel_memory_bytes", Level;
-        /// When no connection could be accepted last for want of descriptors or memory, on the monotonic clock; 0 = never.
+        /// When accept last failed for lack of descriptors or memory, on the monotonic clock; 0 = never.
         AcceptFailedNs = 23, "accept_failed_ns", Level;
     }
 }
 
 codes! {
-    /// A kernel program; the value is its bit in [`NodeCounter::Programs`].
+    /// An eBPF program. The value is its bit in [`NodeCounter::Programs`].
     pub enum ProgramFlag: u8 {
         /// Classifier of incoming packets.
         ClassifyIngress = 0,
@@ -101,7 +101,7 @@ impl ProgramFlag {
     }
 }
 
-/// The node's figures: what the dataplane counts in, and what a reader gets as one consistent copy. 10 KiB.
+/// The node's statistics, used both as the dataplane's working copy and as a reader's snapshot. 10 KiB.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeFigures {
     values: [u64; VALUES],
@@ -119,12 +119,12 @@ impl NodeFigures {
     /// # Errors
     /// Any [`PageError`].
     pub fn read<M: Memory>(memory: M) -> Result<Self, PageError> {
-        let mut figures = Self::default();
-        PageReader::attach(memory).read(&mut figures.values)?;
-        Ok(figures)
+        let mut stats = Self::default();
+        PageReader::attach(memory).read(&mut stats.values)?;
+        Ok(stats)
     }
 
-    /// Adds to a counter; wraps, as counters do.
+    /// Adds to a counter, wrapping on overflow.
     pub fn add(&mut self, counter: NodeCounter, amount: u64) {
         let value = &mut self.values[counter.index()];
         *value = value.wrapping_add(amount);
@@ -141,21 +141,21 @@ impl NodeFigures {
         self.values[counter.index()]
     }
 
-    /// Sets what the kernel programs counted; cores from [`FLOW_CORES_MAX`] on are left out.
+    /// Sets an eBPF counter. CPUs from [`FLOW_CORES_MAX`] on are ignored.
     pub fn set_flow(&mut self, core: usize, direction: Direction, class: Class, flow: Counter) {
         let Some(at) = flow_at(core, direction, class) else { return };
         self.values[at] = flow.packets;
         self.values[at + 1] = flow.bytes;
     }
 
-    /// What the kernel programs counted on a core; zero from [`FLOW_CORES_MAX`] on.
+    /// An eBPF counter of one CPU. It is zero for CPUs from [`FLOW_CORES_MAX`] on.
     #[must_use]
     pub fn flow(&self, core: usize, direction: Direction, class: Class) -> Counter {
         let Some(at) = flow_at(core, direction, class) else { return Counter::default() };
         Counter { packets: self.values[at], bytes: self.values[at + 1] }
     }
 
-    /// Whether a kernel program is loaded.
+    /// Whether an eBPF program is loaded.
     #[must_use]
     pub fn has_program(&self, program: ProgramFlag) -> bool {
         self.value(NodeCounter::Programs) & program.bit() != 0
@@ -167,7 +167,7 @@ fn flow_at(core: usize, direction: Direction, class: Class) -> Option<usize> {
     (core < FLOW_CORES_MAX).then_some(NODE_COUNTERS_MAX + (core * FLOW_SLOTS + slot) * FLOW_WORDS)
 }
 
-/// The dataplane's end of the node's page.
+/// The dataplane's writer of the node's page.
 #[derive(Debug)]
 pub struct NodeStatsWriter<M> {
     page: PageWriter<M>,
@@ -180,13 +180,13 @@ impl<M: Memory> NodeStatsWriter<M> {
         Self { page: PageWriter::attach(memory) }
     }
 
-    /// Shows the figures to readers, all at once.
-    pub fn publish(&mut self, figures: &NodeFigures) {
-        self.page.publish(&figures.values);
+    /// Publishes the statistics atomically.
+    pub fn publish(&mut self, stats: &NodeFigures) {
+        self.page.publish(&stats.values);
     }
 }
 
-/// The dataplane's end of the feature texts.
+/// The dataplane's writer of the feature texts.
 #[derive(Debug)]
 pub struct FeaturesWriter<M> {
     page: PageWriter<M>,
@@ -199,7 +199,7 @@ impl<M: Memory> FeaturesWriter<M> {
         Self { page: PageWriter::attach(memory) }
     }
 
-    /// Replaces the texts; what lies beyond [`FEATURES_BYTES_MAX`] is cut at a character's border.
+    /// Replaces the texts, truncated to [`FEATURES_BYTES_MAX`] at a character boundary.
     pub fn publish(&mut self, text: &str) {
         let text = &text.as_bytes()[..text.floor_char_boundary(FEATURES_BYTES_MAX)];
         let mut words = [0; 1 + FEATURES_WORDS];
@@ -223,11 +223,11 @@ pub struct Features {
 /// One feature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Feature<'a> {
-    /// What it is.
+    /// The feature's name.
     pub name: &'a str,
     /// Whether it is in use.
     pub state: &'a str,
-    /// Why, or why not.
+    /// The reason for its state.
     pub reason: &'a str,
 }
 
@@ -235,7 +235,7 @@ impl Features {
     /// Reads the node's feature texts.
     ///
     /// # Errors
-    /// Any [`PageError`]; [`PageError::Corrupt`] where the length is impossible.
+    /// Any [`PageError`]; [`PageError::Corrupt`] if the length is invalid.
     pub fn read<M: Memory>(memory: M) -> Result<Self, PageError> {
         let mut words = [0; 1 + FEATURES_WORDS];
         PageReader::attach(memory).read(&mut words)?;
@@ -251,7 +251,7 @@ impl Features {
         Ok(Self { bytes, length })
     }
 
-    /// The whole text, as far as it is UTF-8.
+    /// The text, up to the first invalid UTF-8 sequence.
     #[must_use]
     pub fn text(&self) -> &str {
         let bytes = &self.bytes[..self.length];
@@ -261,8 +261,8 @@ impl Features {
         }
     }
 
-    /// The features; a line without a state or reason has empty ones. The fields are the dataplane's words: show
-    /// them with control characters escaped.
+    /// The features. A missing state or reason is empty. The text is untrusted, so escape control characters before
+    /// displaying it.
     pub fn lines(&self) -> impl Iterator<Item = Feature<'_>> {
         self.text().lines().map(|line| {
             let mut fields = line.splitn(3, '\t');
@@ -272,13 +272,13 @@ impl Features {
     }
 }
 
-/// Cores whose kernel figures are kept.
+/// The number of CPUs whose eBPF counters are stored.
 pub const FLOW_CORES_MAX: usize = 64;
 
 /// Longest feature text in bytes.
 pub const FEATURES_BYTES_MAX: usize = FEATURES_WORDS * 8;
 
-/// Room for counters; raising it moves the flows and is a new version.
+/// Capacity for counters. Raising it moves the flow counters and requires a new version.
 pub const NODE_COUNTERS_MAX: usize = 32;
 
 const FLOW_SLOTS: usize = COUNTERS_LENGTH as usize;
@@ -308,9 +308,9 @@ mod tests {
     }
 
     #[test]
-    fn every_flow_has_its_own_place() {
+    fn every_flow_counter_has_its_own_slot() {
         let words = words(NODE_PAGE_BYTES);
-        let mut figures = NodeFigures::default();
+        let mut stats = NodeFigures::default();
         let mut next = 1;
         let mut each = Vec::new();
         for core in 0..FLOW_CORES_MAX {
@@ -318,17 +318,17 @@ mod tests {
                 for class in Class::ALL {
                     let flow = Counter { packets: next, bytes: next + 1 };
                     next += 2;
-                    figures.set_flow(core, direction, class, flow);
+                    stats.set_flow(core, direction, class, flow);
                     each.push((core, direction, class, flow));
                 }
             }
         }
-        figures.set_flow(FLOW_CORES_MAX, Direction::Ingress, Class::Bulk, Counter { packets: 1, bytes: 1 });
-        figures.set(NodeCounter::Programs, ProgramFlag::ClassifyEgress.bit());
-        NodeStatsWriter::attach(&words[..]).publish(&figures);
+        stats.set_flow(FLOW_CORES_MAX, Direction::Ingress, Class::Bulk, Counter { packets: 1, bytes: 1 });
+        stats.set(NodeCounter::Programs, ProgramFlag::ClassifyEgress.bit());
+        NodeStatsWriter::attach(&words[..]).publish(&stats);
 
         let read = NodeFigures::read(&words[..]).unwrap();
-        assert_eq!(read, figures);
+        assert_eq!(read, stats);
         for (core, direction, class, flow) in each {
             assert_eq!(read.flow(core, direction, class), flow);
         }

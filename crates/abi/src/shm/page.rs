@@ -1,6 +1,6 @@
-//! Page of figures with one writer and any number of readers: a sequence lock over words. The writer never waits;
-//! a reader gets one consistent copy, or an error after a bounded number of tries. Used by the statistics of workers
-//! and of the node ([`super::stats`], [`super::node`]); it does not know what the figures mean.
+//! A seqlock over a page of words, with one writer and any number of readers. The writer never waits. A reader gets a
+//! consistent copy, or an error after a bounded number of attempts. The worker and node statistics use it
+//! ([`super::stats`], [`super::node`]).
 //!
 //! ```text
 //! byte  0  sequence: odd while the writer writes
@@ -29,11 +29,11 @@ pub enum PageError {
         /// How many words were given.
         words: usize,
     },
-    /// No consistent copy in the allowed number of tries: the writer died while writing, or misbehaves.
+    /// No attempt got a consistent copy: the writer died while writing, or is faulty.
     Torn,
-    /// A value cannot be.
+    /// A value is invalid.
     Corrupt {
-        /// What it is.
+        /// The field's name.
         what: &'static str,
         /// The value found.
         value: u64,
@@ -44,8 +44,8 @@ impl core::fmt::Display for PageError {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match *self {
             Self::Shape { words } => write!(f, "{words} words are too few for the page"),
-            Self::Torn => write!(f, "page is never consistent: its writer died or misbehaves"),
-            Self::Corrupt { what, value } => write!(f, "page's {what} {value} is impossible"),
+            Self::Torn => write!(f, "page is never consistent: its writer died or is faulty"),
+            Self::Corrupt { what, value } => write!(f, "page's {what} {value} is invalid"),
         }
     }
 }
@@ -57,23 +57,23 @@ impl<M: Memory> PageWriter<M> {
     #[must_use]
     pub fn attach(memory: M) -> Self {
         let sequence = memory.words().first().map_or(0, |word| word.load(Ordering::Relaxed));
-        // A predecessor that died while writing left it odd.
+        // A previous writer that died while writing left the sequence odd.
         Self { memory, sequence: sequence & !1 }
     }
 
-    /// Makes `values` the page's content, all at once for every reader. Values beyond the page are left out.
+    /// Replaces the page's content atomically. Values that do not fit the page are dropped.
     pub fn publish(&mut self, values: &[u64]) {
         let Some((head, body)) = self.memory.words().split_at_checked(HEADER_WORDS) else { return };
         let sequence = &head[SEQUENCE];
         sequence.store(self.sequence.wrapping_add(1), Ordering::Relaxed);
-        // Release fence: partner of the Acquire fence in `PageReader::try_read`. A reader that sees one of our new
-        // values also sees the odd sequence when it looks again.
+        // Release fence: pairs with the Acquire fence in `PageReader::try_read`. A reader that sees any new value also
+        // sees the odd sequence on its second load.
         fence(Ordering::Release);
         for (word, value) in body.iter().zip(values) {
             word.store(*value, Ordering::Relaxed);
         }
         self.sequence = self.sequence.wrapping_add(2);
-        // Release: partner of the Acquire of the first look in `PageReader::try_read`: who sees this sequence sees
+        // Release: pairs with the first Acquire load in `PageReader::try_read`. A reader that sees this sequence sees
         // all values.
         sequence.store(self.sequence, Ordering::Release);
     }
@@ -106,7 +106,7 @@ impl<M: Memory> PageReader<M> {
 
     fn try_read(&self, values: &mut [u64]) -> bool {
         let (head, body) = self.memory.words().split_at(HEADER_WORDS);
-        // Acquire: partner of the last Release of `PageWriter::publish`.
+        // Acquire: pairs with the last Release store of `PageWriter::publish`.
         let before = head[SEQUENCE].load(Ordering::Acquire);
         if before & 1 == 1 {
             return false;
@@ -114,7 +114,7 @@ impl<M: Memory> PageReader<M> {
         for (value, word) in values.iter_mut().zip(body) {
             *value = word.load(Ordering::Relaxed);
         }
-        // Acquire fence: partner of the Release fence in `PageWriter::publish`.
+        // Acquire fence: pairs with the Release fence in `PageWriter::publish`.
         fence(Ordering::Acquire);
         head[SEQUENCE].load(Ordering::Relaxed) == before
     }
@@ -126,7 +126,7 @@ pub const PAGE_HEADER_BYTES: usize = 64;
 const HEADER_WORDS: usize = PAGE_HEADER_BYTES / 8;
 const SEQUENCE: usize = 0;
 
-/// A publish takes well under a microsecond; so many tries outlast one even where the writer is preempted briefly.
+/// A publish takes well under a microsecond, so this many attempts outlast one even if the writer is briefly preempted.
 #[cfg(not(all(loom, test)))]
 const READ_TRIES_MAX: usize = 4096;
 #[cfg(all(loom, test))]

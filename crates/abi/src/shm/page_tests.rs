@@ -1,4 +1,4 @@
-//! Tests of the page of figures: behaviour, hostile memory, and every interleaving of its writer and a reader.
+//! Tests of the seqlock page: behaviour, corrupted memory, and every interleaving of a writer and a reader.
 #[cfg(loom)]
 mod interleavings {
     use super::super::*;

@@ -1,6 +1,6 @@
-//! Regions: what one worker's and the node's shared memory is made of, and the header that says so. Written by the
-//! dataplane when it creates a region, checked by control before it uses one. There is one layout per version, so a
-//! reader demands equality and never follows an offset that it was given.
+//! The sections and header of the worker and node regions. The dataplane writes the header when it creates a region,
+//! and control validates it before use. Each version has exactly one layout, so a reader checks for equality and never
+//! follows an offset from the header.
 use super::atomic::{AtomicU64, Ordering};
 use super::flows::FLOWS_PAGE_BYTES;
 use super::node::{FEATURES_PAGE_BYTES, NODE_PAGE_BYTES};
@@ -13,9 +13,9 @@ use super::traces::TRACES_PAGE_BYTES;
 pub struct Section {
     /// Name, for errors and golden files.
     pub name: &'static str,
-    /// Where it begins, in bytes from the start of the region.
+    /// The offset from the start of the region, in bytes.
     pub offset_bytes: usize,
-    /// How long it is in bytes.
+    /// The length in bytes.
     pub length_bytes: usize,
 }
 
@@ -74,10 +74,10 @@ impl RegionKind {
     }
 }
 
-/// Why a region is not what it should be.
+/// Why a region is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RegionError {
-    /// The memory is not as large as the layout says.
+    /// The memory's size does not match the layout.
     Size {
         /// Bytes that were given.
         found: usize,
@@ -88,9 +88,9 @@ pub enum RegionError {
     Header {
         /// Its name.
         field: &'static str,
-        /// What was found.
+        /// The value found.
         found: u64,
-        /// What the layout demands.
+        /// The expected value.
         expected: u64,
     },
 }
@@ -111,9 +111,9 @@ impl core::error::Error for RegionError {}
 /// Writes the header of a new, zeroed region.
 ///
 /// # Errors
-/// [`RegionError::Size`] where `words` is not a region of this kind.
+/// [`RegionError::Size`] if `words` has the wrong size for this kind of region.
 pub fn write_header(words: &[AtomicU64], kind: RegionKind, instance: u64) -> Result<(), RegionError> {
-    demand_size(words, kind)?;
+    check_size(words, kind)?;
     for (index, (_, value)) in header(kind, instance).enumerate() {
         // Relaxed: the descriptor of the region is sent after this, and the socket orders the two.
         words[index].store(value, Ordering::Relaxed);
@@ -121,12 +121,12 @@ pub fn write_header(words: &[AtomicU64], kind: RegionKind, instance: u64) -> Res
     Ok(())
 }
 
-/// Checks size and header of a region that another process made.
+/// Validates the size and header of a region that another process created.
 ///
 /// # Errors
 /// Any [`RegionError`].
 pub fn check_header(words: &[AtomicU64], kind: RegionKind, instance: u64) -> Result<(), RegionError> {
-    demand_size(words, kind)?;
+    check_size(words, kind)?;
     for (index, (field, expected)) in header(kind, instance).enumerate() {
         let found = words[index].load(Ordering::Relaxed);
         if found != expected {
@@ -136,7 +136,7 @@ pub fn check_header(words: &[AtomicU64], kind: RegionKind, instance: u64) -> Res
     Ok(())
 }
 
-fn demand_size(words: &[AtomicU64], kind: RegionKind) -> Result<(), RegionError> {
+fn check_size(words: &[AtomicU64], kind: RegionKind) -> Result<(), RegionError> {
     let (found, expected) = (words.len() * 8, kind.region_bytes());
     if found == expected { Ok(()) } else { Err(RegionError::Size { found, expected }) }
 }
@@ -163,10 +163,10 @@ fn header(kind: RegionKind, instance: u64) -> impl Iterator<Item = (&'static str
 /// First word of every region: `DWCPSHM` and a zero byte.
 pub const REGION_MAGIC: u64 = u64::from_le_bytes(*b"DWCPSHM\0");
 
-/// Version of every layout in this module and below: any change of one raises it.
+/// The version of all shared-memory layouts. Raise it on any change.
 pub const SHM_VERSION: u64 = 9;
 
-/// Most workers of a dataplane: their descriptors, three each and one for the node, fit one message of at most 253
+/// Maximum workers of a dataplane. Their descriptors, three each plus one for the node, must fit the 253 of one message
 /// (SCM_MAX_FD, include/net/scm.h).
 pub const WORKERS_MAX: u16 = 64;
 
@@ -188,7 +188,7 @@ pub const COMMAND_RING: Section =
     Section::after("commands", &WORKER_STATS, RING_HEADER_BYTES + COMMAND_RING_BYTES);
 /// Events, worker to control.
 pub const EVENT_RING: Section = Section::after("events", &COMMAND_RING, RING_HEADER_BYTES + EVENT_RING_BYTES);
-/// Chunks that a worker timed; the worker writes.
+/// A worker's chunk traces; the worker writes.
 pub const WORKER_TRACES: Section = Section::after("traces", &EVENT_RING, TRACES_PAGE_BYTES);
 
 /// Statistics page of the node; the dataplane's main thread writes.
@@ -196,7 +196,7 @@ pub const NODE_STATS: Section = Section::after("stats", &HEADER, NODE_PAGE_BYTES
 /// Feature texts of the node; the dataplane's main thread writes.
 pub const NODE_FEATURES: Section = Section::after("features", &NODE_STATS, FEATURES_PAGE_BYTES);
 
-/// What is in the kernel, and what is wrong there; the dataplane's main thread writes.
+/// The status and errors of the eBPF programs; the dataplane's main thread writes.
 pub const NODE_KERNEL: Section = Section::after("kernel", &NODE_FEATURES, FEATURES_PAGE_BYTES);
 /// Busiest flows; the dataplane's main thread writes.
 pub const NODE_FLOWS: Section = Section::after("flows", &NODE_KERNEL, FLOWS_PAGE_BYTES);
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn sections_lie_apart_inside_the_region() {
+    fn sections_are_disjoint_and_inside_the_region() {
         for kind in [RegionKind::Worker(0), RegionKind::Node] {
             let mut end = REGION_PAGE_BYTES;
             for section in kind.sections() {

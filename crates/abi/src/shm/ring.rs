@@ -1,20 +1,20 @@
-//! Byte ring with one producer and one consumer: how control's commands reach a worker, and a worker's events reach
-//! control. Used through `sys`, which maps the memory; rings no doorbell itself and knows no message.
+//! A single-producer, single-consumer byte ring, which carries commands to a worker and events to control. `sys` maps
+//! the memory. This module does not ring doorbells or interpret messages.
 //!
 //! ```text
 //! byte   0  tail      bytes ever written     written by the producer only
 //!       64  head      bytes ever consumed    written by the consumer only
 //!      128  sleeping  1 = ring the doorbell  written by the consumer only
-//!      256  data      a power of two of bytes; position p lives at 256 + p % capacity
+//!      256  data      a power of two of bytes; position p is at 256 + p % capacity
 //!
 //! record, 8-byte aligned, may wrap:
 //!        0  u32 length of the payload in bytes
-//!        4  u32 stamp: position / 8, so that bytes which are no record do not pass for one
+//!        4  u32 stamp: position / 8, so that stale bytes are not mistaken for a record
 //!        8  payload, then padding to 8 bytes
 //! ```
 //!
-//! The other side is hostile: each keeps its own index outside the shared memory, reads the other's once per call
-//! and checks it. What does not fit is reported as corrupt, never followed.
+//! The other side is untrusted. Each side keeps its own index in private memory, and reads and validates the other's
+//! once per call. An invalid value is reported as corruption and never followed.
 use super::atomic::{AtomicU64, Memory, Ordering, fence};
 
 /// Writes records.
@@ -34,14 +34,14 @@ pub struct Consumer<M> {
 /// Why a record was not written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PushError {
-    /// No room now; the consumer makes some.
+    /// The ring is full until the consumer reads.
     Full,
-    /// The record can never fit; this is the most that can, in bytes.
+    /// The record is too large for the ring.
     TooLarge {
-        /// Bytes of the largest record.
+        /// The maximum record size in bytes.
         max: usize,
     },
-    /// The consumer's index is impossible. Ring the doorbell: the consumer finds out and resets.
+    /// The consumer's index is invalid. Ring the doorbell, so that the consumer notices and resets.
     Corrupt {
         /// The index found.
         head: u64,
@@ -56,9 +56,9 @@ pub enum RingError {
         /// How many words were given.
         words: usize,
     },
-    /// The other side wrote something impossible; the consumer answers with [`Consumer::reset`].
+    /// The other side wrote an invalid value. The consumer must call [`Consumer::reset`].
     Corrupt {
-        /// What is impossible: an index, a stamp or a length.
+        /// The invalid field: an index, a stamp or a length.
         what: &'static str,
         /// The value found.
         value: u64,
@@ -75,7 +75,7 @@ impl core::fmt::Display for PushError {
         match *self {
             Self::Full => write!(f, "ring is full"),
             Self::TooLarge { max } => write!(f, "record is longer than the ring's limit of {max} bytes"),
-            Self::Corrupt { head } => write!(f, "ring's consumer index {head} is impossible"),
+            Self::Corrupt { head } => write!(f, "ring's consumer index {head} is invalid"),
         }
     }
 }
@@ -83,8 +83,8 @@ impl core::fmt::Display for PushError {
 impl core::fmt::Display for RingError {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match *self {
-            Self::Shape { words } => write!(f, "{words} words are not the shape of a ring"),
-            Self::Corrupt { what, value } => write!(f, "ring's {what} {value} is impossible"),
+            Self::Shape { words } => write!(f, "{words} words are not a valid ring size"),
+            Self::Corrupt { what, value } => write!(f, "ring's {what} {value} is invalid"),
             Self::NoRoom { length } => write!(f, "record of {length} bytes does not fit the reader's buffer"),
         }
     }
@@ -94,33 +94,34 @@ impl core::error::Error for PushError {}
 impl core::error::Error for RingError {}
 
 impl<M: Memory> Producer<M> {
-    /// Takes over the producing end where the memory's indices say that it stands. Zeroed memory is an empty ring.
-    /// A producer that follows a dead one rings the doorbell once: its predecessor may have died before doing so.
+    /// Attaches as the producer at the indices stored in memory. Zeroed memory is an empty ring. A producer that
+    /// replaces a dead one must ring the doorbell once, in case its predecessor died before doing so.
     ///
     /// # Errors
-    /// [`RingError::Shape`]; [`RingError::Corrupt`] where the indices are impossible: see [`Producer::start_over`].
+    /// [`RingError::Shape`], or [`RingError::Corrupt`] if the indices are invalid; see [`Producer::start_over`].
     pub fn attach(memory: M) -> Result<Self, RingError> {
         let slots = Slots::new(memory)?;
-        // Relaxed: a predecessor is dead, and what the consumer still owns is learnt in `push`.
+        // Relaxed: any previous producer is dead, and `push` loads the consumer's index again.
         let tail = slots.word(TAIL).load(Ordering::Relaxed);
         let head = slots.word(HEAD).load(Ordering::Relaxed);
         slots.used(head, tail)?;
         Ok(Self { slots, tail })
     }
 
-    /// Takes over a ring whose indices are impossible: begins at the consumer's index, what was unread is lost.
+    /// Attaches to a ring with invalid indices by starting at the consumer's index. Unread records are lost.
     ///
     /// # Errors
     /// [`RingError::Shape`].
     pub fn start_over(memory: M) -> Result<Self, RingError> {
         let slots = Slots::new(memory)?;
         let tail = aligned(slots.word(HEAD).load(Ordering::Relaxed));
-        // Release: partner of the Acquire of `tail` in `Consumer::pop`, as in `push`.
+        // Release: pairs with the Acquire of `tail` in `Consumer::pop`, as in `push`.
         slots.word(TAIL).store(tail, Ordering::Release);
         Ok(Self { slots, tail })
     }
 
-    /// Appends one record; true = the consumer sleeps, ring its doorbell (once after several records will do).
+    /// Appends a record. Returns true if the consumer is sleeping and its doorbell must be rung; once per batch is
+    /// enough.
     ///
     /// # Errors
     /// Any [`PushError`]; nothing was written.
@@ -129,7 +130,7 @@ impl<M: Memory> Producer<M> {
         if record.len() > max {
             return Err(PushError::TooLarge { max });
         }
-        // Acquire: partner of the Release of `head` in `Consumer::pop`, whose reads end before we overwrite.
+        // Acquire: pairs with the Release of `head` in `Consumer::pop`, so that its reads finish before we overwrite.
         let head = self.slots.word(HEAD).load(Ordering::Acquire);
         let stride = stride(record.len());
         let refusal = match self.slots.used(head, self.tail) {
@@ -138,16 +139,16 @@ impl<M: Memory> Producer<M> {
             Err(_) => Some(PushError::Corrupt { head }),
         };
         if let Some(refusal) = refusal {
-            // Says again where we are: a consumer that was misled about it would wait for ever, and now resets.
+            // Republish the tail. A consumer that saw a corrupted value would wait forever, and can now reset.
             self.slots.word(TAIL).store(self.tail, Ordering::Release);
             return Err(refusal);
         }
         self.slots.write(self.tail, record);
         self.tail = self.tail.wrapping_add(stride);
-        // Release: partner of the Acquire of `tail` in `Consumer::pop`, which reads the record behind it.
+        // Release: pairs with the Acquire of `tail` in `Consumer::pop`, which then reads the record.
         self.slots.word(TAIL).store(self.tail, Ordering::Release);
-        // SeqCst fence between our write of `tail` and our read of `sleeping`: partner of the fence between the
-        // write of `sleeping` and the read of `tail` in `Consumer::prepare_sleep`. One of the two sees the other.
+        // SeqCst fence between our write of `tail` and our read of `sleeping`. It pairs with the fence in
+        // `Consumer::prepare_sleep`, so at least one side sees the other's write.
         fence(Ordering::SeqCst);
         Ok(self.slots.word(SLEEPING).load(Ordering::Relaxed) != 0)
     }
@@ -160,14 +161,14 @@ impl<M: Memory> Producer<M> {
 }
 
 impl<M: Memory> Consumer<M> {
-    /// Takes over the consuming end where the memory's indices say that it stands. Zeroed memory is an empty ring.
-    /// A predecessor that died while reading leaves its last record to be read again.
+    /// Attaches as the consumer at the indices stored in memory. Zeroed memory is an empty ring. If a previous consumer
+    /// died while reading, its last record is read again.
     ///
     /// # Errors
-    /// [`RingError::Shape`]; [`RingError::Corrupt`] where the indices are impossible: see [`Consumer::start_over`].
+    /// [`RingError::Shape`], or [`RingError::Corrupt`] if the indices are invalid; see [`Consumer::start_over`].
     pub fn attach(memory: M) -> Result<Self, RingError> {
         let slots = Slots::new(memory)?;
-        // Relaxed: only `pop` reads what lies behind the indices, and it loads `tail` again.
+        // Relaxed: only `pop` reads records, and it loads `tail` again.
         let tail = slots.word(TAIL).load(Ordering::Relaxed);
         let head = slots.word(HEAD).load(Ordering::Relaxed);
         slots.used(head, tail)?;
@@ -175,7 +176,7 @@ impl<M: Memory> Consumer<M> {
         Ok(Self { slots, head })
     }
 
-    /// Takes over a ring whose indices are impossible, and empties it.
+    /// Attaches to a ring with invalid indices, and empties it.
     ///
     /// # Errors
     /// [`RingError::Shape`].
@@ -187,13 +188,13 @@ impl<M: Memory> Consumer<M> {
         Ok(consumer)
     }
 
-    /// Copies the next record to the front of `buffer` and says how long it is; `None` = the ring is empty.
-    /// A buffer of [`RECORD_BYTES_MAX`] holds every record.
+    /// Copies the next record to the front of `buffer` and returns its length, or `None` if the ring is empty. A buffer
+    /// of [`RECORD_BYTES_MAX`] fits every record.
     ///
     /// # Errors
     /// [`RingError::Corrupt`]: call [`Consumer::reset`]. [`RingError::NoRoom`]: the buffer is too short.
     pub fn pop(&mut self, buffer: &mut [u8]) -> Result<Option<usize>, RingError> {
-        // Acquire: partner of the Release of `tail` in `Producer::push`; the record's words are visible after it.
+        // Acquire: pairs with the Release of `tail` in `Producer::push`, and makes the record visible.
         let tail = self.slots.word(TAIL).load(Ordering::Acquire);
         let available = self.slots.used(self.head, tail)?;
         if available == 0 {
@@ -206,7 +207,7 @@ impl<M: Memory> Consumer<M> {
         };
         self.slots.read(self.head, record);
         self.head = self.head.wrapping_add(stride(length));
-        // Release: partner of the Acquire of `head` in `Producer::push`; our reads end before it overwrites.
+        // Release: pairs with the Acquire of `head` in `Producer::push`, so that our reads finish before it overwrites.
         self.slots.word(HEAD).store(self.head, Ordering::Release);
         Ok(Some(length))
     }
@@ -226,16 +227,16 @@ impl<M: Memory> Consumer<M> {
 
     /// Drops everything that is in the ring.
     pub fn reset(&mut self) {
-        // Acquire and Release as in `pop`. A producer that was misled about `tail` says it again at its next push.
+        // Acquire and Release as in `pop`. If `tail` is corrupted, the producer republishes it at its next push.
         self.head = aligned(self.slots.word(TAIL).load(Ordering::Acquire));
         self.slots.word(HEAD).store(self.head, Ordering::Release);
     }
 
-    /// Announces that the consumer is about to wait for its doorbell; false = something has arrived, do not wait.
-    /// After waiting call [`Consumer::wake`]: until then every push rings.
+    /// Announces that the consumer is about to wait for its doorbell. Returns false if a record has arrived and it must
+    /// not wait. Call [`Consumer::wake`] after waiting; until then, every push requests the doorbell.
     #[must_use]
     pub fn prepare_sleep(&self) -> bool {
-        // Said again: a producer that was misled about it would find no room for ever.
+        // Republish the head. A producer that saw a corrupted value would find the ring full forever.
         self.slots.word(HEAD).store(self.head, Ordering::Release);
         self.slots.word(SLEEPING).store(1, Ordering::Relaxed);
         // SeqCst fence between our write of `sleeping` and our read of `tail`: partner of the fence in
@@ -248,13 +249,13 @@ impl<M: Memory> Consumer<M> {
         false
     }
 
-    /// Ends a sleep: producers need not ring any more.
+    /// Ends a sleep, so that the producer stops ringing the doorbell.
     pub fn wake(&self) {
         // Relaxed: a producer that still sees 1 rings once too often, which is harmless.
         self.slots.word(SLEEPING).store(0, Ordering::Relaxed);
     }
 
-    /// Whether nothing is waiting, as far as can be seen now.
+    /// Whether the ring currently appears empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.slots.word(TAIL).load(Ordering::Relaxed) == self.head
@@ -287,7 +288,7 @@ impl<M: Memory> Slots<M> {
         self.word(HEADER_WORDS + ((position & (self.capacity_bytes - 1)) / WORD_BYTES) as usize)
     }
 
-    /// Bytes between two indices, if they can be.
+    /// The bytes between two indices, or an error if they are invalid.
     fn used(&self, head: u64, tail: u64) -> Result<u64, RingError> {
         let used = tail.wrapping_sub(head);
         if !head.is_multiple_of(WORD_BYTES) {
@@ -345,7 +346,7 @@ fn aligned(position: u64) -> u64 {
     position & !(WORD_BYTES - 1)
 }
 
-/// Longest payload of a record in bytes: one message of [`crate::link`] with the paths it may carry.
+/// Maximum payload of a record in bytes: one message of [`crate::link`] with its paths.
 pub const RECORD_BYTES_MAX: usize = 20 * 1024;
 
 /// Bytes before a ring's data.

@@ -1,4 +1,4 @@
-//! Tests of the ring: behaviour, a model, hostile memory, and every interleaving of a producer and a consumer
+//! Tests of the ring: behaviour, a model, corrupted memory, and every interleaving of a producer and a consumer
 //! (`RUSTFLAGS="--cfg loom" cargo test -p dwcp-abi --lib --release`).
 #[cfg(loom)]
 mod interleavings {
@@ -21,14 +21,14 @@ mod interleavings {
         }
     }
 
-    /// Two slots hold one record: the second push must wait for the first pop, and reuses its words. A weaker order of
-    /// `head` would pass: loom cannot move the consumer's loads behind its later store. The rest fails if weakened.
+    /// Two slots hold one record, so the second push must wait for the first pop and reuses its words. Weakening any
+    /// ordering fails this test, except that of `head`: loom cannot reorder the consumer's loads after its later store.
     #[test]
     fn records_arrive_whole_and_in_order() {
         loom::model(|| {
             let shared = Shared::new(2);
-            // Attached before the thread starts: loom looks back at the last access of a word only, and a load by the
-            // producer itself would hide the consumer's from it.
+            // Attach before the thread starts. Loom tracks only the last access of a word, so a load by the producer
+            // would hide the consumer's.
             let mut producer = Producer::attach(shared.clone()).unwrap();
             let mut consumer = Consumer::attach(shared).unwrap();
             let producer = thread::spawn(move || {
@@ -51,7 +51,7 @@ mod interleavings {
         });
     }
 
-    /// Either the consumer sees the record before it sleeps, or the producer is told to ring.
+    /// Either the consumer sees the record before it sleeps, or the producer is asked to ring the doorbell.
     #[test]
     fn no_wake_up_is_lost() {
         loom::model(|| {
@@ -89,7 +89,7 @@ mod behaviour {
     }
 
     #[test]
-    fn a_full_ring_refuses_and_goes_on_after_a_pop() {
+    fn full_ring_accepts_records_again_after_a_pop() {
         let words = memory(8);
         let mut producer = Producer::attach(&words[..]).unwrap();
         let mut consumer = Consumer::attach(&words[..]).unwrap();
@@ -140,7 +140,7 @@ mod behaviour {
     }
 
     #[test]
-    fn ends_that_restart_go_on_where_their_predecessors_were() {
+    fn restarted_sides_resume_at_the_stored_indices() {
         let words = memory(8);
         let mut buffer = [0; 56];
         for round in 0..50_u8 {
@@ -167,7 +167,7 @@ mod behaviour {
     }
 
     #[test]
-    fn a_misled_pair_finds_together_again() {
+    fn both_sides_resynchronize_after_a_corrupted_index() {
         let words = memory(8);
         let mut producer = Producer::attach(&words[..]).unwrap();
         let mut consumer = Consumer::attach(&words[..]).unwrap();
@@ -245,8 +245,8 @@ mod behaviour {
             }
         }
 
-        /// Whatever is written over the memory between calls: no panic, no record above the limit, and after resets
-        /// the two ends understand each other again.
+        /// Arbitrary corruption between calls causes no panic and no oversized record, and both sides resynchronize
+        /// after resets.
         #[test]
         fn survives_any_corruption(
             damage in prop::collection::vec((0..HEADER_WORDS + 16, any::<u64>(), any::<bool>()), 1..60),
@@ -257,7 +257,7 @@ mod behaviour {
             let mut buffer = [0; RECORD_BYTES_MAX];
             for (index, value, whole) in damage {
                 let value = if whole { value } else { value % 256 };
-                let _whether_it_fits_is_not_the_question = producer.push(b"some record");
+                let _may_fail = producer.push(b"some record");
                 words[index].store(value, Ordering::Relaxed);
                 match consumer.pop(&mut buffer) {
                     Ok(length) => prop_assert!(length.unwrap_or(0) <= 120),
@@ -266,7 +266,7 @@ mod behaviour {
                 }
             }
             for _ in 0..3 {
-                let _told_to_reset = producer.push(b"again");
+                let _may_fail = producer.push(b"again");
                 consumer.reset();
             }
             producer.push(b"again").unwrap();

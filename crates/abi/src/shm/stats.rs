@@ -1,12 +1,12 @@
-//! Statistics of one worker. The worker counts in its own [`WorkerFigures`] and publishes them once per turn; control
-//! reads a [`WorkerSnapshot`] when somebody asks. Every value read is hostile: it is a number and nothing else.
+//! The statistics of one worker. The worker counts in its private [`WorkerFigures`] and publishes them once per loop
+//! iteration. Control reads a [`WorkerSnapshot`] on demand. The values are untrusted and are used only as numbers.
 //!
 //! ```text
 //! word  0 … 63   counters, by WorkerCounter
 //!      64        send latency: observations
 //!      65        send latency: sum in nanoseconds
 //!      66 … 97   send latency: observations per bucket, not cumulative; above the last bound = word 64 - their sum
-//!      98 … 125  per Algorithm: blocks, their plain bytes, the bytes made of them, nanoseconds
+//!      98 … 125  per Algorithm: blocks, input bytes, output bytes, nanoseconds
 //! ```
 use super::atomic::Memory;
 use super::counters::counters;
@@ -15,7 +15,7 @@ use crate::codec::codes;
 use crate::wire::BlockCodec;
 
 counters! {
-    /// The figures of a worker.
+    /// A worker's counters.
     pub enum WorkerCounter {
         /// Lanes open now.
         Lanes = 0, "lanes", Level;
@@ -23,9 +23,9 @@ counters! {
         BytesSent = 1, "bytes_sent", Total;
         /// Bytes taken from sockets, frames and encryption included.
         BytesReceived = 2, "bytes_received", Total;
-        /// Chunks sent, repeats included.
+        /// Chunks sent, including retransmissions.
         ChunksSent = 3, "chunks_sent", Total;
-        /// Chunks received, repeats included.
+        /// Chunks received, including duplicates.
         ChunksReceived = 4, "chunks_received", Total;
         /// Frames of any kind sent.
         FramesSent = 5, "frames_sent", Total;
@@ -33,7 +33,7 @@ counters! {
         FramesReceived = 6, "frames_received", Total;
         /// Time spent working rather than waiting, in nanoseconds.
         BusyNs = 7, "busy_ns", Total;
-        /// Completions reaped from the ring of the kernel.
+        /// I/O completions reaped from the kernel.
         Completions = 8, "completions", Total;
         /// Times that the kernel's submission queue was full.
         QueueFull = 9, "queue_full", Total;
@@ -41,19 +41,19 @@ counters! {
         Submissions = 10, "submissions", Total;
         /// Lanes that came up.
         LanesOpened = 11, "lanes_opened", Total;
-        /// Lanes that were lost by an error.
+        /// Lanes lost because of an error.
         LanesLost = 12, "lanes_lost", Total;
         /// Chunks whose checksum did not match.
         CrcFailures = 13, "crc_failures", Total;
-        /// Frames that broke the protocol; each costs its lane.
+        /// Frames that violated the protocol; each closes its lane.
         ProtocolErrors = 14, "protocol_errors", Total;
-        /// Chunks and packs that had to be sent again, since their lane was lost.
+        /// Chunks and packs retransmitted because their lane was lost.
         ChunksResent = 15, "chunks_resent", Total;
-        /// Bytes that had to be sent again, frames included.
+        /// Retransmitted bytes, including framing.
         BytesResent = 16, "bytes_resent", Total;
-        /// Plain bytes that the receiver acknowledged.
+        /// Uncompressed bytes that the receiver acknowledged.
         PlainBytesSent = 17, "plain_bytes_sent", Total;
-        /// Plain bytes received and written.
+        /// Uncompressed bytes received and written.
         PlainBytesReceived = 18, "plain_bytes_received", Total;
         /// Objects that are complete at the receiver.
         ObjectsSent = 19, "objects_sent", Total;
@@ -61,53 +61,53 @@ counters! {
         ObjectsReceived = 20, "objects_received", Total;
         /// Objects and packs whose digest did not match.
         IntegrityFailures = 21, "integrity_failures", Total;
-        /// Jobs that run now.
+        /// Running jobs.
         JobsActive = 22, "jobs_active", Level;
-        /// Jobs that ended well.
+        /// Jobs that succeeded.
         JobsDone = 23, "jobs_done", Total;
-        /// Attempts of jobs that failed, wholly or in part, or were interrupted by anything but the operator.
+        /// Job attempts that failed fully or partly, or were interrupted other than by the operator.
         JobsFailed = 24, "jobs_failed", Total;
-        /// Attempts of jobs that ended, well or not: those of the two before, so that their share can be told.
+        /// Job attempts that succeeded or failed; the denominator of the failure ratio.
         Requests = 25, "requests", Total;
         /// Buffers of the pool that are free now.
         BuffersFree = 26, "buffers_free", Level;
         /// When the worker last published, in nanoseconds of the monotonic clock.
         HeartbeatNs = 27, "heartbeat_ns", Level;
-        /// Turns of the worker's loop.
+        /// Iterations of the worker's event loop.
         Turns = 28, "turns", Total;
-        /// Bytes given to compression.
+        /// Bytes before compression.
         CompressBytesIn = 29, "compress_bytes_in", Total;
-        /// Bytes that compression made of them.
+        /// Bytes after compression.
         CompressBytesOut = 30, "compress_bytes_out", Total;
-        /// Times that the command ring held something impossible and was emptied.
+        /// Times that the command ring was corrupt and was emptied.
         RingResets = 31, "ring_resets", Total;
         /// Events dropped because the event ring was full.
         EventsDropped = 32, "events_dropped", Total;
-        /// The core that the worker is pinned to, plus one; 0 = none.
+        /// The CPU that the worker is pinned to, plus one; 0 = none.
         Core = 33, "core", Level;
-        /// Plain bytes of chunks that were sent as differences to what the peer has.
+        /// Original bytes of the chunks that were sent as deltas.
         DeltaBytesIn = 34, "delta_bytes_in", Total;
-        /// Bytes of those differences.
+        /// Bytes of the deltas that were sent.
         DeltaBytesOut = 35, "delta_bytes_out", Total;
-        /// Chunks that could not be made of what is here, and were asked for as they are.
+        /// Chunks whose delta could not be decoded and that were requested in full.
         DeltaChunksUnmade = 36, "delta_chunks_unmade", Total;
-        /// Lanes over RDMA queue pairs that stand now.
+        /// Established lanes over RDMA queue pairs.
         RdmaLanes = 37, "rdma_lanes", Level;
         /// Bytes of frames that were sent over queue pairs.
         RdmaBytesSent = 38, "rdma_bytes_sent", Total;
-        /// Bytes of frames that came over queue pairs.
+        /// Bytes of frames that were received over queue pairs.
         RdmaBytesReceived = 39, "rdma_bytes_received", Total;
-        /// Lanes over queue pairs that were lost by an error.
+        /// Lanes over queue pairs that were lost because of an error.
         RdmaLanesLost = 40, "rdma_lanes_lost", Total;
-        /// Jobs of peers that run now.
+        /// Running jobs that peers started.
         JobsOfPeers = 41, "jobs_of_peers", Level;
     }
 }
 
 codes! {
-    /// What became of a chunk or pack that was given to compression.
+    /// The encoding chosen for a chunk or pack.
     pub enum Algorithm: u8 {
-        /// It went as it was: nothing made it small enough.
+        /// Sent uncompressed, because no encoding was small enough.
         Raw = 0,
         /// LZ4.
         Lz4 = 1,
@@ -115,17 +115,17 @@ codes! {
         Snappy = 2,
         /// Zstandard.
         Zstd = 3,
-        /// Zstandard with a dictionary of files like it.
+        /// Zstandard with a dictionary trained on similar files.
         Dictionary = 4,
-        /// Its differences to what the peer has.
+        /// A delta against the peer's baseline.
         Delta = 5,
-        /// Zstandard after the whole of what the peer has.
+        /// Zstandard with the peer's whole baseline as its prefix.
         Reference = 6,
     }
 }
 
 impl Algorithm {
-    /// That of a block which names no dictionary.
+    /// The algorithm of a block without a dictionary.
     #[must_use]
     pub const fn of(codec: BlockCodec) -> Self {
         match codec {
@@ -157,20 +157,20 @@ impl Algorithm {
     }
 }
 
-/// What an algorithm did.
+/// The statistics of one algorithm.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct AlgorithmFigures {
     /// Chunks and packs.
     pub blocks: u64,
-    /// Their plain bytes.
+    /// Bytes before encoding.
     pub bytes_in: u64,
-    /// Bytes that were made of them.
+    /// Bytes after encoding.
     pub bytes_out: u64,
-    /// How long that took, the choice included, in nanoseconds.
+    /// Encoding time in nanoseconds, including the choice of the algorithm.
     pub ns: u64,
 }
 
-/// What a worker counts in, outside the shared memory.
+/// A worker's private copy of its statistics.
 #[derive(Debug, Clone)]
 pub struct WorkerFigures {
     values: [u64; VALUES],
@@ -183,14 +183,14 @@ impl Default for WorkerFigures {
 }
 
 impl WorkerFigures {
-    /// Adds to a counter; wraps, as counters do.
+    /// Adds to a counter, wrapping on overflow.
     #[inline]
     pub fn add(&mut self, counter: WorkerCounter, amount: u64) {
         let value = &mut self.values[counter.index()];
         *value = value.wrapping_add(amount);
     }
 
-    /// Sets a level, or a total that is counted elsewhere.
+    /// Sets a gauge, or a counter that is maintained elsewhere.
     #[inline]
     pub fn set(&mut self, counter: WorkerCounter, value: u64) {
         self.values[counter.index()] = value;
@@ -202,21 +202,21 @@ impl WorkerFigures {
         self.values[counter.index()]
     }
 
-    /// Counts what compression did, in all counters of it.
-    pub fn compressed(&mut self, algorithm: Algorithm, did: AlgorithmFigures) {
-        self.add(WorkerCounter::CompressBytesIn, did.bytes_in);
-        self.add(WorkerCounter::CompressBytesOut, did.bytes_out);
+    /// Adds an encoding result to all counters that it affects.
+    pub fn compressed(&mut self, algorithm: Algorithm, result: AlgorithmFigures) {
+        self.add(WorkerCounter::CompressBytesIn, result.bytes_in);
+        self.add(WorkerCounter::CompressBytesOut, result.bytes_out);
         if algorithm == Algorithm::Delta {
-            self.add(WorkerCounter::DeltaBytesIn, did.bytes_in);
-            self.add(WorkerCounter::DeltaBytesOut, did.bytes_out);
+            self.add(WorkerCounter::DeltaBytesIn, result.bytes_in);
+            self.add(WorkerCounter::DeltaBytesOut, result.bytes_out);
         }
-        let amounts = [did.blocks, did.bytes_in, did.bytes_out, did.ns];
+        let amounts = [result.blocks, result.bytes_in, result.bytes_out, result.ns];
         for (value, amount) in self.values[algorithm.first_word()..].iter_mut().zip(amounts) {
             *value = value.wrapping_add(amount);
         }
     }
 
-    /// Counts one send that took so long from queue to completion.
+    /// Records the latency of one send, from queueing to completion.
     pub fn observe_send_latency_ns(&mut self, latency_ns: u64) {
         let latency_us = latency_ns.div_ceil(1_000);
         let bucket = LATENCY_BOUNDS_US.partition_point(|bound| *bound < latency_us);
@@ -228,7 +228,7 @@ impl WorkerFigures {
     }
 }
 
-/// The worker's end of its page.
+/// The worker's writer of its page.
 #[derive(Debug)]
 pub struct WorkerStatsWriter<M> {
     page: PageWriter<M>,
@@ -241,13 +241,13 @@ impl<M: Memory> WorkerStatsWriter<M> {
         Self { page: PageWriter::attach(memory) }
     }
 
-    /// Shows the figures to readers, all at once.
-    pub fn publish(&mut self, figures: &WorkerFigures) {
-        self.page.publish(&figures.values);
+    /// Publishes the statistics atomically.
+    pub fn publish(&mut self, stats: &WorkerFigures) {
+        self.page.publish(&stats.values);
     }
 }
 
-/// One consistent copy of a worker's figures.
+/// A consistent copy of a worker's statistics.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WorkerSnapshot {
     values: [u64; VALUES],
@@ -278,10 +278,10 @@ impl WorkerSnapshot {
         Latency { count, sum_ns, buckets: &self.values[LATENCY_BUCKETS_AT..ALGORITHMS_AT] }
     }
 
-    /// What an algorithm did.
+    /// The statistics of one algorithm.
     #[must_use]
     pub fn algorithm(&self, algorithm: Algorithm) -> AlgorithmFigures {
-        let word = |place| self.values[algorithm.first_word() + place];
+        let word = |offset| self.values[algorithm.first_word() + offset];
         AlgorithmFigures { blocks: word(0), bytes_in: word(1), bytes_out: word(2), ns: word(3) }
     }
 }
@@ -308,7 +308,7 @@ pub const LATENCY_BOUNDS_US: [u64; LATENCY_BUCKETS] = [
 /// Number of latency buckets.
 pub const LATENCY_BUCKETS: usize = 32;
 
-/// Room for counters; raising it moves the histogram and is a new version.
+/// Capacity for counters. Raising it moves the histogram and requires a new version.
 pub const WORKER_COUNTERS_MAX: usize = 64;
 
 const LATENCY_COUNT_AT: usize = WORKER_COUNTERS_MAX;
@@ -352,21 +352,21 @@ mod tests {
     }
 
     #[test]
-    fn what_a_worker_publishes_is_what_a_reader_gets() {
+    fn published_statistics_round_trip() {
         let words: Vec<_> = (0..WORKER_PAGE_BYTES / 8).map(|_| AtomicU64::new(0)).collect();
-        let mut figures = WorkerFigures::default();
-        figures.add(WorkerCounter::BytesSent, 5);
-        figures.add(WorkerCounter::BytesSent, 6);
-        figures.set(WorkerCounter::Lanes, 9);
+        let mut stats = WorkerFigures::default();
+        stats.add(WorkerCounter::BytesSent, 5);
+        stats.add(WorkerCounter::BytesSent, 6);
+        stats.set(WorkerCounter::Lanes, 9);
         for latency_ns in [0, 50_000, 50_001, 10_000_000_000, 10_000_000_001, u64::MAX] {
-            figures.observe_send_latency_ns(latency_ns);
+            stats.observe_send_latency_ns(latency_ns);
         }
         for &algorithm in Algorithm::ALL {
             let number = algorithm as u64;
             let (blocks, bytes_in, bytes_out, ns) = (1, 10 + number, number, 100 + number);
-            figures.compressed(algorithm, AlgorithmFigures { blocks, bytes_in, bytes_out, ns });
+            stats.compressed(algorithm, AlgorithmFigures { blocks, bytes_in, bytes_out, ns });
         }
-        WorkerStatsWriter::attach(&words[..]).publish(&figures);
+        WorkerStatsWriter::attach(&words[..]).publish(&stats);
 
         let snapshot = WorkerSnapshot::read(&words[..]).unwrap();
         for &algorithm in Algorithm::ALL {

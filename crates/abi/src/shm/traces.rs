@@ -1,14 +1,14 @@
-//! Where the time of a chunk goes: the last chunks that a worker timed, stage by stage. The worker writes them a few times
-//! a second, control reads; the stages of one chunk follow one another, so that they add up to its time.
+//! Per-stage latency traces of a worker's most recent timed chunks. The worker writes them a few times per second, and
+//! control reads them. The stages of a chunk are consecutive, so they add up to its total time.
 //!
 //! ```text
-//! word 0          chunks that were timed since the worker started; the newest TRACES_MAX of them are here
-//!      1 … 1536   per chunk 12 words, chunk number N in place N mod TRACES_MAX:
-//!                 0  bit 0: received (else sent) · bit 1: the job was numbered by the other node
+//! word 0          chunks timed since the worker started; the newest TRACES_MAX of them follow
+//!      1 … 1536   12 words per chunk, chunk number N in slot N mod TRACES_MAX:
+//!                 0  bit 0: received (else sent) · bit 1: the peer owns the job
 //!                 1  CRC-32C of the peer's name
 //!                 2  job
-//!                 3  when it ended, in nanoseconds of the monotonic clock
-//!                 4  plain bytes
+//!                 3  end time, in nanoseconds of the monotonic clock
+//!                 4  uncompressed bytes
 //!                 5  … 11  nanoseconds of each stage, in the order of SENT_STAGES or RECEIVED_STAGES
 //! ```
 use super::atomic::Memory;
@@ -19,7 +19,7 @@ pub const SENT_STAGES: [&str; 6] = ["read", "hash", "queue", "code", "socket", "
 /// Stages of a chunk that is received.
 pub const RECEIVED_STAGES: [&str; 7] = ["buffer", "receive", "check", "decode", "place", "hash", "write"];
 
-/// Most stages of a chunk.
+/// Maximum number of stages of a chunk.
 pub const TRACE_STAGES_MAX: usize = 7;
 /// Chunks that the page holds.
 pub const TRACES_MAX: usize = 128;
@@ -27,23 +27,23 @@ pub const TRACES_MAX: usize = 128;
 /// One timed chunk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TraceRecord {
-    /// It came from the peer; else it went there.
+    /// The chunk was received, not sent.
     pub received: bool,
-    /// The other node numbered the job.
+    /// The peer assigned the job ID.
     pub foreign: bool,
     /// [`crate::wire::checksum`] of the peer's name, which would not fit.
     pub peer_crc: u32,
-    /// Number of its job.
+    /// The job ID.
     pub job: u64,
     /// When its last stage ended, in nanoseconds of the monotonic clock.
     pub ended_ns: u64,
-    /// Plain bytes of it.
+    /// The chunk's uncompressed size.
     pub bytes: u64,
-    /// Nanoseconds of each stage; unused places are 0.
+    /// Nanoseconds of each stage; unused entries are 0.
     pub stages_ns: [u64; TRACE_STAGES_MAX],
 }
 
-/// The chunks that a worker timed, outside the shared memory.
+/// A worker's private copy of its traces.
 #[derive(Debug)]
 pub struct TraceFigures {
     words: [u64; WORDS],
@@ -58,8 +58,8 @@ impl Default for TraceFigures {
 impl TraceFigures {
     /// Adds a chunk in place of the oldest.
     pub fn add(&mut self, record: &TraceRecord) {
-        let place = HEAD_WORDS + self.words[0] as usize % TRACES_MAX * RECORD_WORDS;
-        let words = &mut self.words[place..place + RECORD_WORDS];
+        let offset = HEAD_WORDS + self.words[0] as usize % TRACES_MAX * RECORD_WORDS;
+        let words = &mut self.words[offset..offset + RECORD_WORDS];
         words[0] = u64::from(record.received) | u64::from(record.foreign) << 1;
         words[1] = u64::from(record.peer_crc);
         words[2..5].copy_from_slice(&[record.job, record.ended_ns, record.bytes]);
@@ -68,7 +68,7 @@ impl TraceFigures {
     }
 }
 
-/// The worker's end.
+/// The worker's writer.
 #[derive(Debug)]
 pub struct TracesWriter<M> {
     page: PageWriter<M>,
@@ -81,9 +81,9 @@ impl<M: Memory> TracesWriter<M> {
         Self { page: PageWriter::attach(memory) }
     }
 
-    /// Shows the chunks to readers, all at once.
-    pub fn publish(&mut self, figures: &TraceFigures) {
-        self.page.publish(&figures.words);
+    /// Publishes the traces atomically.
+    pub fn publish(&mut self, traces: &TraceFigures) {
+        self.page.publish(&traces.words);
     }
 }
 
@@ -110,7 +110,7 @@ impl Traces {
         self.words[0]
     }
 
-    /// The chunks, in no order. Every field is the dataplane's word.
+    /// The traces, in no particular order. The values come from the dataplane and are not validated.
     pub fn iter(&self) -> impl Iterator<Item = TraceRecord> {
         let count = usize::try_from(self.words[0]).unwrap_or(usize::MAX).min(TRACES_MAX);
         self.words[HEAD_WORDS..].chunks_exact(RECORD_WORDS).take(count).map(decode)
@@ -163,14 +163,14 @@ mod tests {
     fn the_newest_chunks_come_back() {
         let words: Vec<_> = (0..TRACES_PAGE_BYTES / 8).map(|_| AtomicU64::new(0)).collect();
         assert_eq!(Traces::read(&words[..]).unwrap().iter().count(), 0);
-        let mut figures = TraceFigures::default();
+        let mut traces = TraceFigures::default();
         let count = TRACES_MAX as u64 + 5;
-        (0..3).for_each(|number| figures.add(&record(number)));
-        TracesWriter::attach(&words[..]).publish(&figures);
+        (0..3).for_each(|number| traces.add(&record(number)));
+        TracesWriter::attach(&words[..]).publish(&traces);
         assert!(Traces::read(&words[..]).unwrap().iter().eq((0..3).map(record)));
 
-        (3..count).for_each(|number| figures.add(&record(number)));
-        TracesWriter::attach(&words[..]).publish(&figures);
+        (3..count).for_each(|number| traces.add(&record(number)));
+        TracesWriter::attach(&words[..]).publish(&traces);
         let read = Traces::read(&words[..]).unwrap();
         assert_eq!(read.total(), count);
         let mut numbers: Vec<u64> = read.iter().map(|read| read.job - 1).collect();
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn an_impossible_number_of_chunks_is_no_reason_to_read_beyond_the_page() {
+    fn corrupt_count_does_not_read_beyond_the_page() {
         let words: Vec<_> = (0..TRACES_PAGE_BYTES / 8).map(|_| AtomicU64::new(0)).collect();
         words[PAGE_HEADER_BYTES / 8].store(u64::MAX, Ordering::Relaxed);
         assert_eq!(Traces::read(&words[..]).unwrap().iter().count(), TRACES_MAX);

@@ -1,7 +1,7 @@
-//! Acknowledgements: which tasks of this lane the receiver is done with.
+//! Acknowledgements of the tasks that the receiver has finished on a lane.
 use crate::codec::{CodecError, Encoded, Reader, Writer};
 
-/// Most ranges in one acknowledgement; more go into the next.
+/// Maximum ranges in one acknowledgement. Further ranges go into the next.
 pub const RANGES_MAX: usize = 32;
 
 /// Tasks `start … start + count - 1`.
@@ -9,7 +9,7 @@ pub const RANGES_MAX: usize = 32;
 pub struct SequenceRange {
     /// First task.
     pub start: u64,
-    /// How many.
+    /// The number of tasks.
     pub count: u32,
 }
 
@@ -23,13 +23,13 @@ pub struct Ack {
 }
 
 impl Ack {
-    /// An acknowledgement of nothing yet.
+    /// Creates an empty acknowledgement.
     #[must_use]
     pub fn new(credit: u64) -> Self {
         Self { credit, ranges: [SequenceRange::default(); RANGES_MAX], count: 0 }
     }
 
-    /// Adds a task; false when there is no room for another range.
+    /// Adds a task. Returns false if that needs another range and the acknowledgement is full.
     pub fn add(&mut self, sequence: u64) -> bool {
         if let Some(range) =
             self.ranges[..self.count].iter_mut().find(|r| r.start + u64::from(r.count) == sequence)

@@ -1,4 +1,4 @@
-//! The coded bytes of a [`super::BlockCodec::Archive`] block. Only for peers with [`super::hello::FEATURE_ARCHIVES`].
+//! The payload of a [`super::BlockCodec::Archive`] block. Only for peers with [`super::hello::FEATURE_ARCHIVES`].
 //!
 //! ```text
 //!  0             4               8             12
@@ -6,40 +6,41 @@
 //!  │ list length │ tokens length │ lead length │ list │ the tokens as a delta to those of the list │
 //!  └─────────────┴───────────────┴─────────────┴──────┴────────────────────────────────────────────┘
 //! ```
-//! The list names records of the baseline by three numbers of bits in LEB128: since the end of the one before, of its gap,
-//! of its block of deflate. What records and tokens are is said in `hde` (`crates/hde/src/archive/tokens.rs`).
+//! The list references records of the baseline by three bit counts in LEB128: the distance from the end of the previous
+//! record, the length of its gap, and the length of its deflate block. `hde` defines records and tokens
+//! (`crates/hde/src/archive/tokens.rs`).
 use super::delta::at_most;
 use crate::codec::{CodecError, Reader};
 
-/// The first bytes.
+/// The header of an archive block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ArchiveHead {
     /// Bytes of the list.
     pub list_length: u32,
-    /// Bytes that the delta stands for.
+    /// The decoded size of the delta.
     pub tokens_length: u32,
-    /// Bytes that the tokens stand for before the plain ones: the header of a block of deflate that began earlier.
+    /// Bytes that the tokens decode to before the block's own data: the header of a deflate block that began earlier.
     pub lead_length: u32,
 }
 
-/// Most bytes of the baseline that a list names.
+/// Maximum bytes of the baseline that a list references.
 pub const ARCHIVE_BYTES_MAX: usize = 1 << 20;
 
-/// Most bytes of a block's tokens. Those of the list's records are cut off when there are so many.
+/// Maximum size of a block's tokens. The tokens of the list's records are truncated to this size.
 pub const TOKEN_BYTES_MAX: usize = 2 << 20;
 
 impl ArchiveHead {
-    /// Writes it.
+    /// Encodes the header.
     #[must_use]
     pub fn to_bytes(self) -> [u8; 12] {
         let words = [self.list_length, self.tokens_length, self.lead_length].map(u32::to_le_bytes);
         core::array::from_fn(|at| words[at / 4][at % 4])
     }
 
-    /// Reads it.
+    /// Reads the header.
     ///
     /// # Errors
-    /// More tokens than [`TOKEN_BYTES_MAX`], or a longer lead than any header is.
+    /// The tokens exceed [`TOKEN_BYTES_MAX`], or the lead is longer than any deflate header.
     pub fn read(reader: &mut Reader<'_>) -> Result<Self, CodecError> {
         let head =
             Self { list_length: reader.u32()?, tokens_length: reader.u32()?, lead_length: reader.u32()? };

@@ -1,42 +1,43 @@
-//! The header of a compressed block: what `hde` writes before the coded bytes, and reads back.
+//! The header of a compressed block, which `hde` writes and reads.
 //!
 //! ```text
 //!  0         1       2       3       4              8              12          16           20
 //!  ┌─────────┬───────┬───────┬───────┬──────────────┬──────────────┬───────────┬────────────┐
 //!  │ version │ codec │ flags │ level │ plain length │ coded length │ plain CRC │ header CRC │
 //!  └─────────┴───────┴───────┴───────┴──────────────┴──────────────┴───────────┴────────────┘
-//!  then, where a flag says so, the 16 bytes of a [`ContentId`], then `coded length` bytes.
+//!  then, if a flag is set, the 16 bytes of a [`ContentId`], then `coded length` bytes.
 //!  Integers are little-endian, CRCs are CRC-32C (RFC 3720 B.4).
 //! ```
-//! A block carries its own checksum of the plain bytes: a decoder that is fed the wrong bytes, or bytes that are not what
-//! the encoder had, may succeed. A flag that this version does not know is refused.
+//! A block has a checksum of its decoded bytes, because a decoder may succeed on corrupted input or with the wrong
+//! baseline. Unknown flags are rejected.
 use super::checksum;
 use crate::codec::{CodecError, Encoded, Reader, Writer, codes};
 
 codes! {
-    /// How the bytes of a block are coded.
+    /// The encoding of a block.
     pub enum BlockCodec: u8 {
-        /// As they are.
+        /// Uncompressed.
         Raw = 0,
-        /// LZ4 block format, without a length before it.
+        /// LZ4 block format, without a length prefix.
         Lz4 = 1,
         /// Snappy raw format.
         Snappy = 2,
         /// One Zstandard frame (RFC 8878) with its content size.
         Zstd = 3,
-        /// A part of the baseline as it is: the coded bytes are its offset, a `u64`.
+        /// An unchanged part of the baseline. The payload is its offset, a `u64`.
         Same = 4,
-        /// Differences to parts of the baseline (see [`super::DeltaHead`]).
+        /// A delta against parts of the baseline (see [`super::DeltaHead`]).
         Delta = 5,
         /// One Zstandard frame whose window begins with the whole baseline.
         Reference = 6,
-        /// Differences to parts of the baseline, both without the Huffman coding of deflate (see [`super::ArchiveHead`]).
+        /// A delta against parts of the baseline, with deflate's Huffman coding removed from both (see
+        /// [`super::ArchiveHead`]).
         Archive = 7,
     }
 }
 
 impl BlockCodec {
-    /// Levels that the codec has; 0 where there is no choice.
+    /// The codec's levels; only 0 if it has none.
     #[must_use]
     pub const fn levels(self) -> core::ops::RangeInclusive<u8> {
         match self {
@@ -45,7 +46,8 @@ impl BlockCodec {
         }
     }
 
-    /// Most plain bytes of a block: [`BLOCK_PLAIN_MAX`], but for the codec whose work per block grows with the baseline.
+    /// The maximum decoded size of a block. It is [`BLOCK_PLAIN_MAX`], except for the codec whose cost per block grows
+    /// with the baseline.
     #[must_use]
     pub const fn plain_length_max(self) -> u32 {
         match self {
@@ -56,7 +58,8 @@ impl BlockCodec {
         }
     }
 
-    /// What a block of this codec may name besides its own bytes, and must name unless that is a dictionary.
+    /// The kind of external data that a block of this codec references. A baseline is mandatory, and a dictionary is
+    /// optional.
     #[must_use]
     pub const fn names(self) -> Names {
         match self {
@@ -67,7 +70,7 @@ impl BlockCodec {
     }
 }
 
-/// What a block needs besides its own bytes. The values are the header's flags.
+/// The external data that a block needs. The values are the header's flags.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Names {
     /// Nothing.
@@ -75,12 +78,12 @@ pub enum Names {
     Nothing = 0,
     /// A trained dictionary.
     Dictionary = 1,
-    /// Content that the decoder's side has.
+    /// A baseline that the decoder has.
     Baseline = 2,
 }
 
 impl Names {
-    /// Bytes between the header and the coded bytes.
+    /// Bytes between the header and the payload.
     #[must_use]
     pub const fn length(self) -> usize {
         match self {
@@ -99,7 +102,7 @@ impl Names {
     }
 }
 
-/// Names content by itself: the first half of its BLAKE3 digest.
+/// Identifies content by the first half of its BLAKE3 digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ContentId(pub [u8; CONTENT_ID_BYTES]);
 
@@ -118,32 +121,32 @@ pub const CONTENT_ID_BYTES: usize = 16;
 /// Highest level of Zstandard.
 pub const ZSTD_LEVEL_MAX: u8 = 22;
 
-/// First byte of every block. The low half counts versions.
+/// The first byte of every block. The low four bits are the version.
 pub const BLOCK_VERSION: u8 = 0xb1;
 
 /// Bytes of a [`BlockHeader`].
 pub const BLOCK_HEADER_BYTES: usize = 20;
 
-/// Most plain bytes of a block of most codecs.
+/// The maximum decoded size of a block, for most codecs.
 pub const BLOCK_PLAIN_MAX: u32 = 8 * 1024 * 1024;
 
-/// Most plain bytes of a [`BlockCodec::Reference`] block.
+/// The maximum decoded size of a [`BlockCodec::Reference`] block.
 pub const REFERENCE_PLAIN_MAX: u32 = 64 * 1024 * 1024;
 
-/// A block's first bytes.
+/// The header of a block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BlockHeader {
-    /// How the bytes are coded.
+    /// The encoding.
     pub codec: BlockCodec,
-    /// With which of [`BlockCodec::levels`]; for figures, decoders need it not.
+    /// One of [`BlockCodec::levels`]. It is used only for statistics, not for decoding.
     pub level: u8,
-    /// What is named after the header.
+    /// What the content ID after the header refers to.
     pub names: Names,
-    /// Bytes that it stands for.
+    /// The decoded size.
     pub plain_length: u32,
-    /// Bytes after header and name: as many as plain ones where raw, fewer otherwise.
+    /// The payload size. It equals `plain_length` for a raw block, and is smaller otherwise.
     pub coded_length: u32,
-    /// CRC-32C of the plain bytes.
+    /// CRC-32C of the decoded bytes.
     pub plain_crc: u32,
 }
 
@@ -284,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn checked_headers_still_cannot_lie_about_lengths() {
+    fn invalid_fields_are_refused_despite_a_valid_checksum() {
         let refused = |change: fn(&mut BlockHeader)| {
             let mut header = HEADER;
             change(&mut header);

@@ -1,22 +1,22 @@
-//! What a job has changed at its receiver, or would change: the receiver says it at the job's end, the sender's
-//! dataplane and control hand it on as it is.
+//! The changes that a job made, or would make, at its receiver. The receiver reports them when the job ends, and the
+//! sender's dataplane and control forward them unchanged.
 use crate::codec::{CodecError, Encoded, Reader, SHORT_BYTES_MAX, Writer, codes, records};
 
 codes! {
-    /// What happens to a name at the receiver.
+    /// The change to one destination entry.
     pub enum Change: u8 {
-        /// It was not there.
+        /// The entry did not exist.
         Created = 1,
-        /// Something else was there.
+        /// The entry replaced a different one.
         Replaced = 2,
         /// The source does not have it.
         Deleted = 3,
-        /// It stays, and gets another mode, owner, group, time or other extended attributes.
+        /// Only the mode, owner, group, time or extended attributes changed.
         Metadata = 4,
     }
 }
 
-/// Figures, and the first names.
+/// Change counts, and the first changed names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct JobChanges<'a> {
     /// New entries. Older nodes count them, the next two and `metadata` only in a dry run.
@@ -27,12 +27,12 @@ pub struct JobChanges<'a> {
     pub bytes: u64,
     /// Deleted entries.
     pub deleted: u64,
-    /// Entries that stay and get other metadata. If it is not 0, the number follows the names as a 0 and a `u64`; a node
-    /// that does not know it stops reading names there and reads all other fields.
+    /// Entries of which only the metadata changed. A non-zero count is encoded after the names as a 0 byte and a `u64`.
+    /// An older node stops reading names there and still reads all other fields.
     pub metadata: u64,
-    /// [`ChangedName`]s one after the other, at most [`CHANGED_NAMES_BYTES_MAX`].
+    /// A sequence of [`ChangedName`]s, at most [`CHANGED_NAMES_BYTES_MAX`] bytes.
     pub names: &'a [u8],
-    /// What an operator should know though nothing failed: lines of UTF-8, at most [`NOTES_BYTES_MAX`].
+    /// Warnings for the operator, as lines of UTF-8, at most [`NOTES_BYTES_MAX`] bytes.
     pub notes: &'a [u8],
 }
 
@@ -45,18 +45,18 @@ impl<'a> Encoded<'a> for JobChanges<'a> {
     }
 
     fn write(&self, writer: &mut Writer<'_>) -> Result<(), CodecError> {
-        for figure in [self.created, self.replaced, self.bytes, self.deleted] {
-            writer.u64(figure)?;
+        for count in [self.created, self.replaced, self.bytes, self.deleted] {
+            writer.u64(count)?;
         }
-        let behind = if self.metadata == 0 { 0 } else { NUMBER_BYTES };
-        let length = self.names.len() + behind;
+        let suffix_bytes = if self.metadata == 0 { 0 } else { NUMBER_BYTES };
+        let length = self.names.len() + suffix_bytes;
         if length > SHORT_BYTES_MAX {
             let (value, max) = (length as u64, SHORT_BYTES_MAX as u64);
             return Err(CodecError::TooLarge { field: "names", value, max });
         }
         writer.u16(length as u16)?;
         writer.bytes(self.names)?;
-        if behind > 0 {
+        if suffix_bytes > 0 {
             writer.u8(NUMBER)?;
             writer.u64(self.metadata)?;
         }
@@ -64,7 +64,7 @@ impl<'a> Encoded<'a> for JobChanges<'a> {
     }
 }
 
-/// Takes a list of names apart from [`JobChanges::metadata`].
+/// Splits [`JobChanges::metadata`] off the end of a list of names.
 fn without_number(list: &[u8]) -> (&[u8], u64) {
     let mut reader = Reader::new(list);
     loop {
@@ -80,15 +80,15 @@ fn without_number(list: &[u8]) -> (&[u8], u64) {
     }
 }
 
-/// In front of the number, where a [`Change`] would stand.
+/// The tag that precedes the metadata count, in the position of a [`Change`].
 const NUMBER: u8 = 0;
-/// With that.
+/// The size of the metadata count with its tag.
 const NUMBER_BYTES: usize = 1 + size_of::<u64>();
 
 records! {
     /// One name.
     pub struct ChangedName<'a> {
-        /// What happens to it.
+        /// The kind of change.
         pub change: Change,
         /// Path below the destination.
         pub name: &'a [u8],
@@ -104,10 +104,10 @@ pub const NOTES_BYTES_MAX: usize = 1024;
 /// Longest list of names: it shares a frame, and a record of the ring, with a text about failures.
 pub const CHANGED_NAMES_BYTES_MAX: usize = 8 * 1024 - 64 - NUMBER_BYTES;
 
-/// Walks a list of names; ends after the first error.
+/// Iterates over a list of names, and stops after the first error.
 ///
 /// # Errors
-/// Each item: any [`CodecError`] for a list that is damaged.
+/// An item is a [`CodecError`] if the list is malformed.
 pub fn changed_names(list: &[u8]) -> impl Iterator<Item = Result<ChangedName<'_>, CodecError>> {
     let mut reader = Reader::new(list);
     core::iter::from_fn(move || {
@@ -137,7 +137,7 @@ mod tests {
         assert_eq!(changed_names(&[]).count(), 0);
     }
 
-    /// As a former version has the fields, which reads a list of names up to what it does not know.
+    /// An older version must find its fields unchanged. It reads names up to the first unknown tag.
     #[test]
     fn the_number_of_other_metadata_changes_no_other_field() {
         let mut list = [0; 64];

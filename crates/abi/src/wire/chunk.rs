@@ -1,14 +1,14 @@
-//! What stands before the bytes of a chunk.
+//! The headers of chunks and packs.
 use crate::codec::{codes, records};
 
 codes! {
-    /// How the bytes of a chunk are coded.
+    /// The encoding of a chunk.
     pub enum Codec: u8 {
-        /// As they are.
+        /// Uncompressed.
         Raw = 0,
-        /// Not there at all: the range is a hole of the source and reads as zeros.
+        /// No payload: the range is a hole in the source and reads as zeros.
         Hole = 1,
-        /// A block of `hde`, which names its own codec, lengths and checksum.
+        /// An `hde` block, which has its own codec, lengths and checksum.
         Block = 2,
     }
 }
@@ -17,30 +17,30 @@ codes! {
 pub const CHUNK_HEAD_BYTES: usize = 32;
 
 records! {
-    /// Where a chunk belongs. The chunk's bytes follow.
+    /// The position of a chunk. The chunk's bytes follow.
     pub struct ChunkHead {
-        /// The object, as its announcement in a pack numbered it.
+        /// The object number from the pack that announced it.
         pub object: u64,
         /// Offset of the first byte. A multiple of the full length.
         pub offset: u64,
-        /// Plain bytes that it stands for: [`super::CHUNK_BYTES`], or a half, quarter … of it down to
-        /// [`super::PIECE_BYTES`], or what the object's end leaves of one.
+        /// The decoded size: [`super::CHUNK_BYTES`] or a power-of-two fraction of it down to [`super::PIECE_BYTES`].
+        /// The last chunk of an object may be shorter.
         pub length: u64,
-        /// How they are coded.
+        /// The encoding.
         pub codec: Codec,
         /// Zero.
         pub reserved: [u8; 3],
-        /// The attempt of the job that read it. A chunk of a former attempt is dropped.
+        /// The attempt that read the chunk. A chunk of a previous attempt is dropped.
         pub attempt: u32,
     }
 
-    /// Which pack it is. The pack's entries follow, or a block of `hde` that stands for them.
+    /// Identifies a pack. Its entries follow, either directly or compressed as an `hde` block.
     pub struct PackHead {
         /// From 0, in the order of filling.
         pub number: u64,
         /// The attempt of the job that filled it.
         pub attempt: u32,
-        /// Bytes of the entries where they are coded; 0 where they are there as they are.
+        /// The decoded size of the entries if they are compressed; otherwise 0.
         pub plain_length: u32,
     }
 }

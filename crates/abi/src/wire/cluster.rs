@@ -1,4 +1,4 @@
-//! Frames between the controls of a cluster's members, inside TLS 1.3.
+//! Frames between the control daemons of a cluster, inside TLS 1.3.
 //!
 //! ```text
 //!  0               4        5        8
@@ -6,41 +6,42 @@
 //!  │    length     │  kind  │   0    │   then `length` bytes. Integers are little-endian.
 //!  └───────────────┴────────┴────────┘
 //! ```
-//! A member that dials only sends; the other direction has its own connection. Who asks to be admitted sends one
-//! [`ClusterJoin`] and gets one answer; before, it asks in the same way where members reach the one that it asks.
+//! A member only sends on a connection that it dialled; the other direction uses a separate connection. A joining node
+//! sends one [`ClusterJoin`] and gets one reply. Before that, it uses the same exchange to query the advertised address
+//! of the member that it contacts.
 use crate::codec::{CodecError, Encoded, Reader, codes, records};
 
 codes! {
-    /// What a frame of a cluster carries.
+    /// The type of a cluster frame.
     pub enum ClusterFrameKind: u8 {
         /// A message of the consensus protocol, as `crates/consensus` writes it.
         Message = 0,
         /// A [`ClusterJoin`].
         Join = 1,
-        /// A [`ClusterAdmitted`]; or `host:port`, where that was the question.
+        /// A [`ClusterAdmitted`], or `host:port` in reply to an address query.
         Admitted = 2,
-        /// Why not, as text of at most [`CLUSTER_REASON_BYTES_MAX`] bytes.
+        /// The reason for a refusal, as text of at most [`CLUSTER_REASON_BYTES_MAX`] bytes.
         Refused = 3,
-        /// What members tell each other of themselves, as `crates/crdt` writes it.
+        /// Gossiped node state, as `crates/crdt` writes it.
         State = 4,
     }
 }
 
-/// In front of every frame.
+/// The size of a frame header.
 pub const CLUSTER_FRAME_HEADER_BYTES: usize = 8;
 /// Largest body of a frame.
 pub const CLUSTER_FRAME_BYTES_MAX: usize = 8 << 20;
 /// Longest reason for a refusal.
 pub const CLUSTER_REASON_BYTES_MAX: usize = 1024;
-/// The name that both ends choose in the handshake.
+/// The ALPN protocol ID of cluster connections.
 pub const CLUSTER_ALPN: &[u8] = b"dwcp-cluster/1";
 /// Longest name, region and address of a member.
 pub const CLUSTER_TEXT_BYTES_MAX: usize = 128;
 
-/// The header of a frame.
+/// Encodes a frame header.
 ///
 /// # Errors
-/// [`CodecError::TooLarge`] where the body is longer than any may be.
+/// [`CodecError::TooLarge`] if the body exceeds [`CLUSTER_FRAME_BYTES_MAX`].
 pub fn cluster_frame_header(
     kind: ClusterFrameKind,
     length: usize,
@@ -75,7 +76,7 @@ pub fn read_cluster_frame_header(
 }
 
 records! {
-    /// Asks to become a member.
+    /// A request to join the cluster.
     pub struct ClusterJoin<'a> {
         /// The secret half of the token.
         pub secret: [u8; 16],
@@ -83,30 +84,31 @@ records! {
         pub signing: [u8; 32],
         /// Public key of its verifiable random function, ristretto255.
         pub random: [u8; 32],
-        /// [`ClusterAbout`], encoded. Empty, it only asks where members reach the one that made the token.
+        /// An encoded [`ClusterAbout`]. If it is empty, the request only queries the advertised address of the token's
+        /// issuer.
         pub about: &'a [u8],
-        /// When it asks, in seconds since 1970.
+        /// The time of the request, in seconds since 1970.
         pub asked_at: u64,
-        /// Signature of the node's key under keys, `about` and time: for members that do not hear the node themselves.
+        /// The node key's signature over the keys, `about` and the time, for members that do not receive the request
+        /// directly.
         pub signature: [u8; 64],
     }
 
-    /// What members know of each other beside keys.
+    /// A member's identity and address, in addition to its keys.
     pub struct ClusterAbout<'a> {
         /// SHA-256 of the node's certificate.
         pub fingerprint: [u8; 32],
         /// Its name.
         pub name: &'a [u8],
-        /// Where its control listens for members, `host:port`.
+        /// The `host:port` on which its control daemon listens for members.
         pub address: &'a [u8],
-        /// Where it stands; for people.
+        /// Its region, for display only.
         pub region: &'a [u8],
     }
 
-    /// Admits a new member. Behind it stands, to the end of the frame, where its first epoch begins, as
-    /// `crates/consensus` writes it.
+    /// Admits a new member. The rest of the frame holds the start of its first epoch, as `crates/consensus` writes it.
     pub struct ClusterAdmitted {
-        /// The cluster's name.
+        /// The cluster ID.
         pub cluster: [u8; 32],
         /// The new member's number.
         pub replica: u16,

@@ -1,32 +1,32 @@
-//! The coded bytes of a [`super::BlockCodec::Delta`] block: a head, then seven streams, each in pieces.
+//! The payload of a [`super::BlockCodec::Delta`] block: a header, then seven streams, each split into pieces.
 //!
 //! ```text
 //!  0      1       2   4          8                             36
 //!  ┌──────┬───────┬───┬──────────┬───────────────────────────────┐
-//!  │ kind │ pages │ 0 │ segments │ plain lengths of the streams  │   then, where `pages` is 1:
+//!  │ kind │ pages │ 0 │ segments │ plain lengths of the streams  │   then, if `pages` is 1:
 //!  └──────┴───────┴───┴──────────┴───────────────────────────────┘
 //!  ┌─────────────┬───────────┬──────┐
-//!  │ list length │ pages CRC │ list │   then of each stream its pieces:
+//!  │ list length │ pages CRC │ list │   then the pieces of each stream:
 //!  └─────────────┴───────────┴──────┘
 //!  ┌────────────────────────────────────────┬──────────────┐
-//!  │ length, and in the highest bit: coded? │ that many    │   a Zstandard frame, or the bytes as they are
+//!  │ length; highest bit set if compressed  │ payload      │   a Zstandard frame, or uncompressed bytes
 //!  └────────────────────────────────────────┴──────────────┘
 //! ```
-//! A piece stands for [`DELTA_PIECE_BYTES`] of its stream, the last for what is left; literals are one piece. What the
-//! streams mean is said in `hde` (`crates/hde/src/delta/streams.rs`).
+//! A piece decodes to [`DELTA_PIECE_BYTES`] of its stream, or to the remainder for the last. The literals are a single
+//! piece. `hde` defines the meaning of the streams (`crates/hde/src/delta/streams.rs`).
 use crate::codec::{CodecError, Encoded as _, Reader, codes};
 
 codes! {
-    /// What stands between a segment and its part of the baseline.
+    /// How a segment is derived from its part of the baseline.
     pub enum DeltaKind: u8 {
         /// Runs of bytes to add to those of the baseline.
         Difference = 0,
-        /// Runs of bytes in place of those of the baseline, among the literals.
+        /// Runs of bytes that replace those of the baseline, stored among the literals.
         Exact = 1,
-        /// Differences of all 64-bit words, ordered by their bytes' place.
+        /// Differences of all 64-bit words, transposed by byte position.
         Words = 2,
-        /// Nothing: segments are copies. Literals are compressed with what is copied beside them, and not with what else the
-        /// baseline has there: whoever made the block has never seen that.
+        /// Segments are exact copies. Literals are compressed against the adjacent copied bytes only, because the
+        /// encoder has never seen the rest of the baseline.
         Copies = 3,
     }
 }
@@ -57,27 +57,27 @@ pub const STREAMS: usize = 7;
 /// Bytes of a [`DeltaHead`].
 pub const DELTA_HEAD_BYTES: usize = 8 + 4 * STREAMS;
 
-/// Bytes of a stream that a piece stands for.
+/// The decoded size of a full piece.
 pub const DELTA_PIECE_BYTES: usize = 128 * 1024;
 
-/// Fewest bytes of a segment: shorter ones cost more to name than to send.
+/// The minimum segment length. A shorter one costs more to reference than to send.
 pub const DELTA_SEGMENT_BYTES_MIN: u32 = 16;
 
-/// The first bytes.
+/// The header of a delta block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DeltaHead {
-    /// How differences are written.
+    /// How the differences are encoded.
     pub kind: DeltaKind,
     /// A [`PagesHead`] follows. Only for peers with [`super::hello::FEATURE_REPEATS`].
     pub has_pages: bool,
     /// Number of segments.
     pub segments: u32,
-    /// Plain bytes of each stream.
+    /// The decoded size of each stream.
     pub lengths: [u32; STREAMS],
 }
 
 impl DeltaHead {
-    /// Writes the head.
+    /// Encodes the header.
     #[must_use]
     pub fn to_bytes(&self) -> [u8; DELTA_HEAD_BYTES] {
         let mut bytes = [0; DELTA_HEAD_BYTES];
@@ -90,11 +90,11 @@ impl DeltaHead {
         bytes
     }
 
-    /// Reads the head of a block that stands for `plain_length` bytes, and checks that each stream may be that long.
+    /// Reads the header of a block that decodes to `plain_length` bytes, and validates the stream lengths.
     ///
     /// # Errors
-    /// A kind or a byte without a meaning; more segments than fit the plain bytes; streams that are together longer than twice
-    /// the plain bytes, or literals that are longer than them.
+    /// An unknown kind or flag, more segments than fit the block, streams that total more than twice `plain_length`, or
+    /// literals longer than `plain_length`.
     pub fn read(reader: &mut Reader<'_>, plain_length: u32) -> Result<Self, CodecError> {
         let kind = DeltaKind::decode(&[reader.u8()?])?;
         let has_pages = match reader.array::<3>()? {
@@ -116,34 +116,34 @@ impl DeltaHead {
     }
 }
 
-/// Pages of the block's own object, all before the block, that its literals are compressed with. They stand behind the
-/// parts of the baseline. The list has two numbers for each run of pages: how many lie between it and the one before,
-/// and how many it has.
+/// Describes earlier pages of the block's own object that its literals are compressed against. In the compression
+/// context they follow the parts of the baseline. The list has two numbers per run of pages: the gap after the previous
+/// run, and the run's length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PagesHead {
     /// Bytes of the list.
     pub list_length: u32,
-    /// CRC-32C of all these pages: by it a receiver sees whether they have arrived.
+    /// CRC-32C of all these pages, which lets the receiver check that they have arrived.
     pub pages_crc: u32,
 }
 
 /// Bytes of such a page.
 pub const PAGE_BYTES: usize = 4096;
 
-/// Most pages that a block names.
+/// Maximum number of pages that a block references.
 pub const PAGES_MAX: usize = 256;
 
 impl PagesHead {
-    /// Writes it.
+    /// Encodes the header.
     #[must_use]
     pub const fn to_bytes(self) -> [u8; 8] {
         (self.list_length as u64 | (self.pages_crc as u64) << 32).to_le_bytes()
     }
 
-    /// Reads it.
+    /// Reads the header.
     ///
     /// # Errors
-    /// A list that is longer than that of the most pages can be.
+    /// The list is longer than [`PAGES_MAX`] pages can need.
     pub fn read(reader: &mut Reader<'_>) -> Result<Self, CodecError> {
         let head = Self { list_length: reader.u32()?, pages_crc: reader.u32()? };
         at_most("delta pages", u64::from(head.list_length), 6 * PAGES_MAX as u64)?;
@@ -151,7 +151,7 @@ impl PagesHead {
     }
 }
 
-/// The four bytes before a piece.
+/// The four-byte header of a piece.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PieceHead {
     /// Bytes that follow.
@@ -161,16 +161,16 @@ pub struct PieceHead {
 }
 
 impl PieceHead {
-    /// Writes it.
+    /// Encodes the header.
     #[must_use]
     pub const fn to_bytes(self) -> [u8; 4] {
         (self.length | (self.coded as u32) << 31).to_le_bytes()
     }
 
-    /// Reads it for a piece that stands for `plain_length` bytes.
+    /// Reads the header of a piece that decodes to `plain_length` bytes.
     ///
     /// # Errors
-    /// A length that such a piece cannot have: only a coded one is shorter than its plain bytes.
+    /// An invalid length. A compressed piece must be shorter than `plain_length`, and any other exactly as long.
     pub fn read(reader: &mut Reader<'_>, plain_length: u32) -> Result<Self, CodecError> {
         let word = reader.u32()?;
         let head = Self { length: word & !CODED, coded: word & CODED != 0 };

@@ -1,18 +1,18 @@
-//! Trained dictionaries between nodes: a peer is given one, says that it is there, and only then do packs name it. Only
-//! for peers with [`super::hello::FEATURE_DICTIONARIES`].
+//! The exchange of trained dictionaries. A node sends a dictionary, the peer confirms it, and only then may packs
+//! reference it. Only for peers with [`super::hello::FEATURE_DICTIONARIES`].
 use super::ContentId;
 use crate::codec::records;
 
 records! {
-    /// A dictionary, or the answer that it is here.
+    /// A dictionary, or the confirmation of its receipt.
     pub struct GivenDictionary<'a> {
-        /// Its name.
+        /// The dictionary's content ID.
         pub id: ContentId,
-        /// The whole of it; empty in the answer.
+        /// The dictionary; empty in a confirmation.
         pub bytes: &'a [u8],
     }
 }
 
-/// Dictionaries of one peer that a node keeps: those that it was given last. Whoever gives them relies on half as many,
-/// because others may be on their way.
+/// The number of a peer's most recent dictionaries that a node keeps. The sender relies on only half as many, because
+/// others may be in flight.
 pub const DICTIONARIES_KEPT_MAX: usize = 8;

@@ -1,52 +1,52 @@
-//! Entries of a tree: what stands in a pack for each file, directory or link.
+//! Tree entries: the record in a pack for each file, directory or link.
 //!
 //! ```text
 //!  0      1       2              4      8      12     16         20         28     36       44
 //!  ┌──────┬───────┬──────────────┬──────┬──────┬──────┬──────────┬──────────┬──────┬────────┬──────┬─────────┐
 //!  │ kind │ flags │ name length  │ mode │ uid  │ gid  │ mtime ns │ mtime s  │ size │ object │ name │ content │
 //!  └──────┴───────┴──────────────┴──────┴──────┴──────┴──────────┴──────────┴──────┴────────┴──────┴─────────┘
-//!  Content is `size` bytes where the kind has content. Integers are little-endian. With `FLAG_EXTRA` there is more
-//!  between name and content: a `u32` length of at most `EXTRA_BYTES_MAX`, and so many bytes of records.
+//!  The content has `size` bytes if the kind has content. Integers are little-endian. With `FLAG_EXTRA`, extension
+//!  records come between name and content, prefixed with a `u32` length of at most `EXTRA_BYTES_MAX`.
 //! ```
-//! Names are checked here ([`check_name`]), so that nothing else ever sees one that could leave its root.
+//! Names are validated here ([`check_name`]), so that no other code sees one that could escape its root.
 use super::EXTRA_BYTES_MAX;
 use crate::codec::{CodecError, Encoded, Reader, Writer, codes, records};
 
 codes! {
-    /// What an entry is.
+    /// The type of an entry.
     pub enum EntryKind: u8 {
-        /// A directory, to be made with at least `u+rwx`. The empty name stands for the destination itself, and what is
-        /// told is the folder's whose contents are sent. All further packs begin with that entry, without its records.
+        /// A directory, created with at least `u+rwx`. The empty name is the destination itself, with the metadata of
+        /// the directory whose contents are sent. All later packs start with that entry, without its extension records.
         Directory = 1,
-        /// A regular file, whole in the pack.
+        /// A regular file whose content is in the pack.
         InlineFile = 2,
         /// A regular file whose bytes follow in chunks.
         Object = 3,
-        /// A symbolic link; its target is the content, and means nothing to the receiver.
+        /// A symbolic link. The content is its target, which the receiver does not interpret.
         Symlink = 4,
-        /// All inside a directory has been sent: its final mode and times.
+        /// A directory's final mode and times, sent after all of its contents.
         DirectoryFinal = 5,
-        /// Another name of a regular file; the content is the first one, a path like every entry's. One that leads to
-        /// itself tells the time of a file that was written to between other names of it and its content.
+        /// A hard link to a regular file. The content is the file's first name, as an entry path. A link to itself
+        /// updates the time of a file that was modified between the sending of its other names and of its content.
         HardLink = 6,
-        /// Could not be read by the sender; the content says why.
+        /// An entry that the sender could not read. The content is the reason.
         Failed = 7,
-        /// A named pipe, a socket or a device: a [`super::Node`] among its records says which.
+        /// A named pipe, socket or device, as specified by a [`super::Node`] extension record.
         Special = 8,
-        /// All parts of a stream have been announced: the size, mode and time of the whole.
+        /// The final size, mode and time of a stream, sent after all of its parts have been announced.
         StreamEnd = 9,
-        /// A regular file that the receiver may have: its content follows in another pack if the receiver wants it
-        /// ([`super::Wanted`]). The object is the number of the question, the same for all such entries of a pack. Only for
-        /// peers with [`super::hello::FEATURE_OFFERS`].
+        /// A regular file that the receiver may already have. Its content follows in another pack if the receiver
+        /// requests it ([`super::Wanted`]). `object` is the offer number, which all offered entries of a pack share.
+        /// Only for peers with [`super::hello::FEATURE_OFFERS`].
         Offered = 10,
-        /// A regular file that the receiver makes of its former version: the content is a patch ([`super::PatchHead`]).
-        /// Only of files whose former version the receiver has told of ([`super::FormerFile`]).
+        /// A regular file whose content is a patch ([`super::PatchHead`]) against the receiver's old version. Only for
+        /// files whose old version the receiver has described ([`super::FormerFile`]).
         Patched = 11,
     }
 }
 
 impl EntryKind {
-    /// Whether `size` bytes of content stand behind the name.
+    /// Whether `size` bytes of content follow the name.
     #[must_use]
     pub const fn has_content(self) -> bool {
         match self {
@@ -62,9 +62,9 @@ impl EntryKind {
 }
 
 records! {
-    /// What stands in front of every entry.
+    /// The fixed header of every entry.
     pub struct EntryHeader {
-        /// What it is.
+        /// The entry's type.
         pub kind: EntryKind,
         /// [`FLAG_SOLE`], [`FLAG_LEFT_OUT`], [`FLAG_EXTRA`], [`FLAG_MOUNTED`].
         pub flags: u8,
@@ -76,9 +76,9 @@ records! {
         pub uid: u32,
         /// Group at the sender.
         pub gid: u32,
-        /// Nanoseconds of the time of the last change, below 10⁹.
+        /// Nanoseconds of the modification time, below 10⁹.
         pub mtime_ns: u32,
-        /// Seconds of it since 1970, negative before.
+        /// Seconds of the modification time since 1970; negative for earlier times.
         pub mtime_s: i64,
         /// Bytes of the file, patch, link target or text; 0 for directories.
         pub size: u64,
@@ -88,7 +88,7 @@ records! {
 }
 
 impl EntryHeader {
-    /// A header that tells nothing but what the entry is.
+    /// A header with only its kind set.
     #[must_use]
     pub const fn bare(kind: EntryKind) -> Self {
         Self {
@@ -106,21 +106,21 @@ impl EntryHeader {
     }
 }
 
-/// The job consists of this one entry, which is not a directory: the destination may be its very name.
+/// The job consists of this single non-directory entry, so the destination may be the file's own name.
 pub const FLAG_SOLE: u8 = 1;
 
-/// Of [`EntryKind::Failed`]: nothing went wrong, what is there is of a kind that is not sent.
+/// For [`EntryKind::Failed`]: the entry was skipped because its type is not transferred, which is not a failure.
 pub const FLAG_LEFT_OUT: u8 = 2;
 
-/// Name of an [`EntryKind::Failed`] that stands for no entry: its text is a note at the job's end, and nothing has
-/// failed. It is one of those that incomplete files have, so that no entry has it.
+/// The name of an [`EntryKind::Failed`] entry that carries a warning for the job's result instead of a failure. It has
+/// the form of a partial file's name, so no real entry has it.
 pub const NOTE_NAME: &[u8] = b".dwcp.0000000000000000.0.part";
 
-/// There are records behind the name, as in [`super::extras`]. Of no failed entry.
+/// Extension records follow the name; see [`super::extras`]. Not valid for failed entries.
 pub const FLAG_EXTRA: u8 = 4;
 
-/// Of [`EntryKind::DirectoryFinal`]: another file system is mounted there, of which nothing is sent. Whoever deletes
-/// spares what is in the directory. Only with [`super::TreeOptions::ONE_FILE_SYSTEM`].
+/// For [`EntryKind::DirectoryFinal`]: the directory is a mount point whose contents are not sent, so a deleting
+/// receiver must spare them. Only with [`super::TreeOptions::ONE_FILE_SYSTEM`].
 pub const FLAG_MOUNTED: u8 = 8;
 
 /// Bytes of an [`EntryHeader`].
@@ -132,7 +132,7 @@ pub const NAME_BYTES_MAX: usize = 4095;
 /// Longest component of a path: `NAME_MAX` (limits.h).
 pub const COMPONENT_BYTES_MAX: usize = 255;
 
-/// Most components of a path.
+/// Maximum number of components of a path.
 pub const COMPONENTS_MAX: usize = 512;
 
 /// Longest target of a symbolic link, and longest text of a failed entry.
@@ -185,8 +185,8 @@ impl<'a> Encoded<'a> for Entry<'a> {
     }
 }
 
-/// Demands a path that stays below its root: components of 1 to [`COMPONENT_BYTES_MAX`] bytes other than `.` and
-/// `..`, joined by single slashes, no NUL. The empty name is refused too.
+/// Checks that a path stays below its root. It must consist of components of 1 to [`COMPONENT_BYTES_MAX`] bytes other
+/// than `.` and `..`, joined by single slashes, without NUL. The empty name is rejected too.
 ///
 /// # Errors
 /// [`CodecError::TooLarge`] or [`CodecError::Unknown`].
@@ -240,7 +240,7 @@ pub(super) fn write_extra(
     writer.bytes(extra)
 }
 
-/// Everything about an entry that does not need its content.
+/// Validates an entry's header and name.
 pub(super) fn check(header: &EntryHeader, name: &[u8]) -> Result<(), CodecError> {
     let sole = header.flags & FLAG_SOLE != 0;
     let known = FLAG_SOLE
@@ -282,7 +282,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_header_has_the_length_that_the_drawing_says() {
+    fn header_layout_matches_the_diagram() {
         let header = EntryHeader { mtime_s: -5, object: 1, ..EntryHeader::bare(EntryKind::Object) };
         let mut bytes = [0; 256];
         assert_eq!(header.encode(&mut bytes).unwrap(), ENTRY_HEADER_BYTES);

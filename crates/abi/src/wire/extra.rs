@@ -1,30 +1,30 @@
-//! What an entry tells beside its header, where its [`super::FLAG_EXTRA`] says so: a list of records, each a tag and what it
-//! stands for, at most [`EXTRA_BYTES_MAX`] together. Most entries have none.
+//! The extension records of an entry with [`super::FLAG_EXTRA`]: a list of tagged values, at most [`EXTRA_BYTES_MAX`]
+//! bytes in total. Most entries have none.
 use super::ContentId;
 use crate::codec::{CodecError, Encoded, Reader, codes, messages, records};
 
 messages! {
-    /// One record.
+    /// One extension record.
     pub enum Extra<'a> {
-        /// What is in a file, so that it is not sent where it is already.
+        /// The file's digest, so that content which the receiver has is not sent.
         Digest(ContentDigest) = 1,
         /// An extended attribute.
         Attribute(Attribute<'a>) = 2,
         /// The owner's name at the sender.
         User(OwnerName<'a>) = 3,
-        /// The group's.
+        /// The group's name at the sender.
         Group(OwnerName<'a>) = 4,
-        /// What a special file stands for.
+        /// The type and device number of a special file.
         Node(Node) = 5,
-        /// What the receiver got before and a file is like, whatever that was called; the best first. Stands behind all
-        /// above: a node that does not know it reads no further.
+        /// Previously sent content that resembles the file, under any name; the best match comes first. It follows all
+        /// records above, because a node that does not know it stops reading there.
         Like(ContentId) = 6,
-        /// Bytes that a file takes at the sender, where it has holes; not fewer than its size where room is kept for them.
-        /// Stands behind all above, for the same reason.
+        /// The allocated size of a sparse file at the sender. It is at least the file's size if the holes are
+        /// preallocated. It follows all records above, for the same reason.
         Allocated(u64) = 7,
-        /// What the receiver got before and has parts of the file that the others named like this have not. What is there
-        /// of them serves as one baseline, in this order ([`super::Held`] names it as `crates/hde/src/compound.rs` does).
-        /// Stands last, for the same reason.
+        /// Previously sent content with parts of the file that the other `Part` records lack. Those that the receiver
+        /// has are concatenated in this order into one baseline, which [`super::Held`] identifies as defined in
+        /// `crates/hde/src/compound.rs`. It comes last, for the same reason.
         Part(ContentId) = 8,
     }
 }
@@ -34,7 +34,7 @@ codes! {
     pub enum NodeKind: u8 {
         /// A named pipe.
         Fifo = 1,
-        /// The name of a socket.
+        /// A Unix socket.
         Socket = 2,
         /// A character device.
         Character = 3,
@@ -50,7 +50,7 @@ records! {
         pub digest: [u8; 32],
     }
 
-    /// An extended attribute; an access control list is one, too.
+    /// An extended attribute, which may be an access control list.
     pub struct Attribute<'a> {
         /// Such as `user.comment`; at most [`ATTRIBUTE_NAME_BYTES_MAX`] bytes.
         pub name: &'a [u8],
@@ -58,7 +58,7 @@ records! {
         pub value: &'a [u8],
     }
 
-    /// A name in place of a number.
+    /// The name of a user or group.
     pub struct OwnerName<'a> {
         /// At most [`OWNER_NAME_BYTES_MAX`] bytes.
         pub name: &'a [u8],
@@ -66,11 +66,11 @@ records! {
 
     /// A special file.
     pub struct Node {
-        /// Which kind.
+        /// The type of special file.
         pub kind: NodeKind,
-        /// Of a device: the driver.
+        /// A device's major number.
         pub major: u32,
-        /// Of a device: which of the driver's.
+        /// A device's minor number.
         pub minor: u32,
     }
 }
@@ -89,20 +89,20 @@ impl Attribute<'_> {
     pub const IGNORED_NOTE_MODE: u32 = 1;
 }
 
-/// Most bytes of an entry's records together: as many as one extended attribute may have (linux/limits.h,
+/// Maximum total size of an entry's records. It equals the limit of one extended attribute (linux/limits.h,
 /// `XATTR_SIZE_MAX`).
 pub const EXTRA_BYTES_MAX: usize = 64 * 1024;
 
 /// Longest name of an attribute (linux/limits.h, `XATTR_NAME_MAX`).
 pub const ATTRIBUTE_NAME_BYTES_MAX: usize = 255;
 
-/// Longest name of a user or a group: useradd(8) makes none that is longer.
+/// Maximum length of a user or group name, as in useradd(8).
 pub const OWNER_NAME_BYTES_MAX: usize = 32;
 
-/// Walks an entry's records; ends after the first error.
+/// Iterates over an entry's records, and stops after the first error.
 ///
 /// # Errors
-/// Each item: any [`CodecError`] for a list that is damaged.
+/// An item is a [`CodecError`] if the list is malformed.
 pub fn extras(list: &[u8]) -> impl Iterator<Item = Result<Extra<'_>, CodecError>> {
     let mut reader = Reader::new(list);
     core::iter::from_fn(move || {

@@ -1,25 +1,25 @@
-//! A line about an entry that did not arrive: `PATH: why`. The end of a job has such lines in its text
-//! ([`super::JobDone`], [`crate::link::JobFinished`]). The blank behind the colon is a mark, so that programs can tell the
-//! path from the rest: control characters of a path are escaped, so none has one. Whoever knows no marks shows a blank, as
+//! The line `PATH: reason` for an entry that was not transferred, as used in a job's result text ([`super::JobDone`],
+//! [`crate::link::JobFinished`]). The separator after the colon is a control character, so that parsers can find the
+//! end of the path; control characters in paths are escaped. Readers that do not know the separator show a space, as
 //! for any control character.
 use core::fmt;
 
-/// A line, taken apart.
+/// A parsed line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FailedEntry<'a> {
-    /// As people read it: a backslash belongs to it, or to an escaped byte.
+    /// The path in display form. A backslash is either part of it or starts an escaped byte.
     pub path: &'a str,
-    /// Nothing went wrong, as with [`super::FLAG_LEFT_OUT`].
+    /// The entry was skipped rather than failed, as with [`super::FLAG_LEFT_OUT`].
     pub is_left_out: bool,
-    /// Why, and the way out.
+    /// The cause and the fix.
     pub why: &'a str,
 }
 
 impl<'a> FailedEntry<'a> {
-    /// Of an entry that failed, and of one that was left out.
+    /// The separators of a failed entry and of a skipped entry.
     pub const MARKS: [char; 2] = ['\u{1f}', '\u{1e}'];
 
-    /// Reads a line; none where it has no mark.
+    /// Parses a line. Returns `None` if it has no separator.
     #[must_use]
     pub fn parse(line: &'a str) -> Option<Self> {
         let (path, rest) = line.split_at(line.find(Self::MARKS)?);
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_with_colons_is_told_from_the_reason() {
+    fn path_with_colons_is_separated_from_the_reason() {
         for is_left_out in [false, true] {
             let entry = FailedEntry { path: "in/a: b", is_left_out, why: "cannot write it: No space left" };
             let line = entry.to_string();

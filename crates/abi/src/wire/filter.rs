@@ -1,21 +1,21 @@
-//! What a job leaves out: rules in their order, one after the other. The same list travels in orders to the dataplane, in a
-//! peer's fetch, and lies in control's store.
+//! A job's ordered list of filter rules. The same encoding is used in commands to the dataplane, in a peer's fetch, and
+//! in control's store.
 //!
 //! ```text
 //!  0        1               3
 //!  ┌────────┬───────────────┬─────────┬──
-//!  │ action │ length of it  │ pattern │ next rule …
+//!  │ action │ length        │ pattern │ next rule …
 //!  └────────┴───────────────┴─────────┴──
 //! ```
-//! The meaning of a pattern is the scanner's affair.
+//! The scanner interprets the patterns.
 use crate::codec::{CodecError, Encoded, Reader, codes, records};
 
 codes! {
-    /// What becomes of a name that a rule matches, where no rule before it does.
+    /// The action of the first rule that matches a name.
     pub enum FilterAction: u8 {
         /// It is sent.
         Include = 1,
-        /// It is not sent, nor is anything inside of it.
+        /// Neither the entry nor anything inside it is sent.
         Exclude = 2,
     }
 }
@@ -23,27 +23,27 @@ codes! {
 records! {
     /// One rule.
     pub struct FilterRule<'a> {
-        /// What becomes of a name that it matches.
+        /// The action for a matching name.
         pub action: FilterAction,
         /// 1 to [`FILTER_PATTERN_BYTES_MAX`] bytes.
         pub pattern: &'a [u8],
     }
 }
 
-/// Most rules of a job: each is tried on each name.
+/// Maximum rules per job, because each is tested against each name.
 pub const FILTERS_MAX: usize = 256;
 
-/// Longest pattern, in bytes: what a scanner keeps for each position in it is on its stack.
+/// Maximum pattern length in bytes, because the scanner keeps state for each position on its stack.
 pub const FILTER_PATTERN_BYTES_MAX: usize = 1023;
 
 /// Longest list of a job, in bytes: it shares a frame with the sources of a fetch.
 pub const FILTER_LIST_BYTES_MAX: usize = 8 * 1024;
 
-/// Walks a list; ends after the first error.
+/// Iterates over a list, and stops after the first error.
 ///
 /// # Errors
-/// Each item: [`CodecError::TooLarge`] for a list, a number of rules or a pattern above its bound, others for a list that is
-/// damaged.
+/// An item is [`CodecError::TooLarge`] if the list, the rule count or a pattern exceeds its limit, or another error if
+/// the list is malformed.
 pub fn filter_rules(list: &[u8]) -> impl Iterator<Item = Result<FilterRule<'_>, CodecError>> {
     let (mut reader, mut rules) = (Reader::new(list), 0);
     core::iter::from_fn(move || {

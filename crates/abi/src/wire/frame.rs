@@ -2,54 +2,53 @@
 use crate::codec::{CodecError, Encoded, Reader, Writer, codes};
 
 codes! {
-    /// What a frame is.
+    /// The type of a frame.
     pub enum FrameKind: u8 {
         /// Part of an object (`ChunkHead`, bytes).
         Chunk = 1,
         /// Entries of a tree, many to a frame (`PackHead`, entries).
         Pack = 2,
-        /// Tasks that are done with (`Ack`).
+        /// Acknowledges finished tasks (`Ack`).
         Ack = 3,
         /// A sender asks to start a job (`JobOpen`).
         JobOpen = 4,
-        /// The receiver is ready for it; later, of either end: the job lives here (`JobAccept`).
+        /// The receiver accepts the job. Later, either side uses it as a liveness query or reply (`JobAccept`).
         JobAccept = 5,
-        /// The receiver has made a place for an object (`ObjectOpened`). From the sender: has it?
+        /// The receiver has opened an object's target (`ObjectOpened`). From the sender, it requests a retransmission.
         ObjectOpened = 6,
         /// All of an object was sent (`ObjectEnd`).
         ObjectEnd = 7,
-        /// The receiver is through with an object (`ObjectDone`).
+        /// The receiver has finished an object (`ObjectDone`).
         ObjectDone = 8,
         /// All of a job was sent (`JobEnd`).
         JobEnd = 9,
         /// Everything is durable (`JobDone`).
         JobDone = 10,
-        /// Either side gives up a job (`JobAbort`).
+        /// Either side aborts a job (`JobAbort`).
         JobAbort = 11,
         /// A receiver asks the peer to send (`FetchRequest`).
         Fetch = 12,
-        /// Are you there (`Ping`).
+        /// A liveness check (`Ping`).
         Ping = 13,
-        /// I am (`Ping`, returned).
+        /// The reply to a ping, which echoes its payload (`Ping`).
         Pong = 14,
-        /// The lane ends in good order (`Close`).
+        /// Closes the lane gracefully (`Close`).
         Close = 15,
-        /// Differences to a baseline were of no use to the receiver (`ObjectPlain`).
+        /// The receiver could not decode deltas, and requests the chunks in full (`ObjectPlain`).
         ObjectPlain = 16,
-        /// A sender wants to know what the receiver has of an object, part by part (`SignatureRequest`).
+        /// The sender requests the signature of the receiver's baseline (`SignatureRequest`).
         SignatureRequest = 17,
-        /// Part of the answer (`Signature`).
+        /// A part of that signature (`Signature`).
         Signature = 18,
-        /// How a fetch is to be sent among other jobs (`JobShare`).
+        /// The weight and rate limit of a fetch (`JobShare`).
         JobShare = 19,
-        /// Which files of a pack the receiver wants (`Wanted`). From the sender: which?
+        /// The offered files that the receiver needs (`Wanted`). From the sender, it requests a retransmission.
         Wanted = 20,
-        /// A dictionary that packs will name (`GivenDictionary`). Without its bytes: it is here.
+        /// A dictionary that packs will reference (`GivenDictionary`). Without its bytes, it confirms receipt.
         Dictionary = 21,
-        /// A chunk came before there was a place for its object, was made for something else than is there, or
-        /// repeats parts that have not come: it is to be sent again.
-        /// The payload is its number on the lane, 8 bytes little-endian. With `FEATURE_DEFERRAL`, a ninth byte of 1
-        /// defers a chunk or pack of any kind because the storage of its job is stalled.
+        /// Returns a chunk for retransmission, because its target is not open yet, it uses the wrong baseline, or it
+        /// references parts that have not arrived. The payload is its sequence number, 8 bytes little-endian. With
+        /// `FEATURE_DEFERRAL`, a ninth byte of 1 defers any chunk or pack because the storage of its job is stalled.
         TaskBack = 22,
     }
 }
@@ -62,11 +61,11 @@ impl FrameKind {
     }
 }
 
-/// Set when the sender of the frame is the node that numbered the job.
+/// Set if the frame's sender is the node that assigned the job ID.
 pub const FLAG_OWNER: u8 = 1;
 
-/// Set on a chunk that left before its receiver had answered that there is a place for its object. Only for nodes with
-/// [`super::hello::FEATURE_AHEAD`]. Any other chunk that finds no place is of an object that is over.
+/// Marks a speculative chunk, sent before the receiver confirmed its object's target. Only for peers with
+/// [`super::hello::FEATURE_AHEAD`]. Any other chunk without a target belongs to a finished object.
 pub const FLAG_AHEAD: u8 = 2;
 
 /// Flag of `JobOpen` and `Fetch`: the job has high priority and may use the peer's reserved slots. Sent only to peers
@@ -76,24 +75,24 @@ pub const FLAG_URGENT: u8 = 4;
 /// Bytes of a [`FrameHeader`].
 pub const FRAME_HEADER_BYTES: usize = 32;
 
-/// Most payload of a frame that is not a task.
+/// Maximum payload of a frame that is not a task.
 pub const CONTROL_PAYLOAD_MAX: usize = 16 * 1024;
 
-/// A frame's first bytes.
+/// The header of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FrameHeader {
-    /// What it is.
+    /// The frame's type.
     pub kind: FrameKind,
     /// Any of [`FLAG_OWNER`], [`FLAG_AHEAD`] and [`FLAG_URGENT`].
     pub flags: u8,
     /// Bytes of payload.
     pub length: u32,
-    /// The job that it belongs to, as its owner numbered it; 0 = none.
+    /// The job ID that the job's owner assigned; 0 = none.
     pub job: u64,
-    /// Of a task: its number on this lane in this direction, from 0. Of a job's other frames: the attempt that they
-    /// speak of, because a frame of a former attempt may arrive late on a slow lane. Else 0.
+    /// For a task, its sequence number on this lane and direction, from 0. For other job frames, the attempt, because a
+    /// frame of a previous attempt may arrive late on a slow lane. Otherwise 0.
     pub sequence: u64,
-    /// CRC-32C of the payload. Of a task on an encrypted lane 0: there the records' tags stand for it.
+    /// CRC-32C of the payload. It is 0 for a task on an encrypted lane, which the TLS record tags protect.
     pub payload_crc: u32,
 }
 
@@ -158,13 +157,13 @@ pub fn checksum(bytes: &[u8]) -> u32 {
     crc_fast::crc32_iscsi(bytes)
 }
 
-/// CRC-32C of two pieces of data behind each other, from that of each and the length of the second: about a microsecond,
-/// where the data need not be read again.
+/// Computes the CRC-32C of two concatenated pieces from their CRCs and the second one's length. It takes about a
+/// microsecond and does not read the data.
 ///
-/// The first one's remainder is multiplied by x to the number of bits behind it, as zlib's `crc32_combine` does.
+/// The first CRC is multiplied by x to the power of the number of bits that follow, as in zlib's `crc32_combine`.
 #[must_use]
 pub const fn joined_checksum(first: u32, second: u32, second_length: u64) -> u32 {
-    // Polynomials have their highest power in the lowest bit here: this is 1, and that is x^8.
+    // The lowest bit holds the highest power here, so `shift` starts as 1 and `power` as x^8.
     let (mut shift, mut power, mut bytes) = (1 << 31, 1 << 23, second_length);
     while bytes > 0 {
         if bytes & 1 == 1 {
@@ -190,10 +189,11 @@ const fn product(first: u32, second: u32) -> u32 {
     sum
 }
 
-/// Writes a whole control frame: header and payload. `sequence` is the job's attempt. Says how many bytes it took.
+/// Writes a complete control frame and returns its length. `sequence` is the job's attempt.
 ///
 /// # Errors
-/// [`CodecError::NoRoom`] where `bytes` is too short, [`CodecError::TooLarge`] above [`CONTROL_PAYLOAD_MAX`].
+/// [`CodecError::NoRoom`] if `bytes` is too short, [`CodecError::TooLarge`] if the payload exceeds
+/// [`CONTROL_PAYLOAD_MAX`].
 pub fn frame<'a>(
     kind: FrameKind,
     flags: u8,

@@ -1,32 +1,32 @@
-//! The first words on a lane: one [`Hello`] of the dialler, one [`Welcome`] or [`Refuse`] of the acceptor. Where both
-//! have [`FEATURE_RDMA`], one [`PairEnd`] or [`Unpaired`] of each follows, the dialler's first.
+//! The lane handshake: the dialler sends one [`Hello`], and the acceptor replies with [`Welcome`] or [`Refuse`]. If
+//! both have [`FEATURE_RDMA`], each then sends one [`PairEnd`] or [`Unpaired`], the dialler first.
 //!
 //! ```text
 //! magic "DWCP" │ u16 length of what follows │ u8 kind │ fields …
 //! ```
-//! Spoken by the dataplane's door inside TLS, before any frame. A later version may append fields to a greeting:
-//! what stands behind the known fields is skipped, so that two versions can always agree or refuse by name.
+//! The dataplane's connector runs it inside TLS, before any frame. A later version may append fields to a message.
+//! Unknown trailing fields are skipped, so that any two versions can agree, or refuse with a clear reason.
 use super::rdma::{PairEnd, Unpaired};
 use crate::codec::{CodecError, Encoded, Reader, Writer, messages, records};
 
 messages! {
-    /// One message of the greeting.
+    /// A handshake message.
     pub enum Greeting<'a> {
-        /// Of the dialler.
+        /// From the dialler.
         Hello(Hello) = 1,
-        /// Of the acceptor: the lane stands.
+        /// From the acceptor: the lane is established.
         Welcome(Welcome) = 2,
-        /// Of the acceptor: the lane ends here.
+        /// From the acceptor: the lane is refused.
         Refuse(Refuse<'a>) = 3,
-        /// Of either end: its queue pair.
+        /// From either side: its queue pair.
         Pair(PairEnd) = 4,
-        /// Of either end: there will be none.
+        /// From either side: there will be no queue pair.
         Unpaired(Unpaired<'a>) = 5,
     }
 }
 
 records! {
-    /// Protocol versions that a node speaks, both ends included.
+    /// The inclusive range of protocol versions that a node supports.
     pub struct VersionRange {
         /// Oldest.
         pub min: u16,
@@ -34,92 +34,92 @@ records! {
         pub max: u16,
     }
 
-    /// The dialler's wish.
+    /// The dialler's request.
     pub struct Hello {
-        /// Versions that the dialler speaks.
+        /// Versions that the dialler supports.
         pub versions: VersionRange,
         /// Feature bits that the dialler understands; unknown bits are ignored.
         pub features: u64,
-        /// Random, new at every start of the dialling dataplane.
+        /// The random incarnation ID of the dialling dataplane.
         pub instance: u64,
-        /// Chosen by whoever ordered the dial; means nothing to the handshake.
+        /// An opaque value from the requester of the dial.
         pub token: u64,
-        /// 1 = go on in clear after the greeting, if the acceptor says so too.
+        /// 1 = continue in plaintext after the handshake, if the acceptor agrees.
         pub clear: bool,
-        /// Most payload bytes of a chunk that the dialler takes.
+        /// The maximum chunk payload that the dialler accepts.
         pub chunk_length_max: u32,
     }
 
-    /// The acceptor's answer.
+    /// The acceptor's reply.
     pub struct Welcome {
-        /// The version that both speak from here on.
+        /// The negotiated version.
         pub version: u16,
         /// Feature bits that both understand.
         pub features: u64,
-        /// Random, new at every start of the accepting dataplane.
+        /// The random incarnation ID of the accepting dataplane.
         pub instance: u64,
-        /// 1 = the bytes after this message are in clear; never without the dialler's wish.
+        /// 1 = the bytes after this message are plaintext. It is set only if the dialler requested it.
         pub clear: bool,
-        /// Most payload bytes of a chunk that the acceptor takes.
+        /// The maximum chunk payload that the acceptor accepts.
         pub chunk_length_max: u32,
     }
 
     /// The acceptor's refusal.
     pub struct Refuse<'a> {
-        /// Why, for the program: [`REFUSE_VERSION`], [`REFUSE_COPY`], [`REFUSE_FORMER`], or a code of a later version.
+        /// The reason code: [`REFUSE_VERSION`], [`REFUSE_COPY`], [`REFUSE_FORMER`], or one of a later version.
         pub code: u16,
-        /// Versions that the acceptor speaks.
+        /// Versions that the acceptor supports.
         pub versions: VersionRange,
-        /// Why, for a person. UTF-8, as much as a greeting has room for.
+        /// The reason for the user, in UTF-8, as far as it fits a handshake message.
         pub text: &'a [u8],
     }
 }
 
-/// The versions of this build, as they are greeted with.
+/// The versions that this build advertises.
 pub const VERSIONS: VersionRange =
     VersionRange { min: *super::VERSIONS.start(), max: *super::VERSIONS.end() };
 
-/// Feature bit: what follows the greeting are frames of tunnels ([`super::TunnelFrame`]), not of jobs. The dialler of
-/// such a lane sets it, and goes on only if the acceptor's answer has it, too: a node that knows no tunnels masks it.
+/// Feature bit: the lane carries tunnel frames ([`super::TunnelFrame`]) instead of job frames. The dialler sets it and
+/// continues only if the reply has it too, since a node without tunnels masks it.
 pub const FEATURE_TUNNEL: u64 = 1;
 
-/// Feature bit: this end has an RDMA device for the lane and wants to try it. The dialler says its [`PairEnd`] after a
-/// `Welcome` with this bit, and the acceptor answers with its own; an [`Unpaired`] of either leaves the lane on TCP.
+/// Feature bit: this side has an RDMA device for the lane and wants to use it. After a `Welcome` with this bit, the
+/// dialler sends its [`PairEnd`] and the acceptor replies with its own. An [`Unpaired`] from either side keeps the lane
+/// on TCP.
 pub const FEATURE_RDMA: u64 = 2;
 
-/// Feature bit of a tunnel's lane: coded frames may name their connection's past, the latest plain bytes that coded
-/// frames have carried for it on this lane, by their BLAKE3.
+/// Feature bit of a tunnel lane: compressed frames may reference their connection's history by its BLAKE3 digest. The
+/// history is the most recent data that compressed frames have carried for the connection on this lane.
 pub const FEATURE_PAST: u64 = 4;
 
-/// Feature bit: packs may offer files, and this end says which it wants ([`super::EntryKind::Offered`],
+/// Feature bit: packs may offer files, and this side replies with those that it needs ([`super::EntryKind::Offered`],
 /// [`super::Wanted`]).
 pub const FEATURE_OFFERS: u64 = 8;
 
-/// Feature bit: packs may name dictionaries that this end was given ([`super::GivenDictionary`]).
+/// Feature bit: packs may reference dictionaries that were sent to this side ([`super::GivenDictionary`]).
 pub const FEATURE_DICTIONARIES: u64 = 16;
 
-/// Feature bit: chunks may come before this end has answered that there is a place for their object. What comes too
-/// early goes back ([`super::FrameKind::TaskBack`]).
+/// Feature bit: this side accepts speculative chunks, and returns those that arrive too early
+/// ([`super::FrameKind::TaskBack`]).
 pub const FEATURE_AHEAD: u64 = 32;
 
-/// Feature bit of a tunnel's lane: this end says whether it has a file that is asked for
-/// ([`super::TunnelKind::Seek`]), and coded frames may name that by its content. Means nothing without
-/// [`FEATURE_PAST`].
+/// Feature bit of a tunnel lane: this side answers baseline queries ([`super::TunnelKind::Seek`]), and compressed
+/// frames may reference that baseline by its content ID. It requires [`FEATURE_PAST`].
 pub const FEATURE_SEEK: u64 = 64;
 
-/// Feature bit: this end understands what an answer to offers tells of former versions ([`super::FormerFile`]), and
-/// takes small files as their differences to those ([`super::EntryKind::Patched`]).
+/// Feature bit: this side understands the signatures of old versions in replies to offers ([`super::FormerFile`]), and
+/// accepts small files as patches against them ([`super::EntryKind::Patched`]).
 pub const FEATURE_PATCHES: u64 = 128;
 
-/// Feature bit: this end says that a part of a stream is done when it is durable, and goes on with what former attempts
-/// have left of one ([`super::STREAM_THERE`]).
+/// Feature bit: this side confirms a stream part only once it is durable, and resumes streams from previous attempts
+/// ([`super::STREAM_THERE`]).
 pub const FEATURE_LASTING: u64 = 256;
 
-/// Feature bit: differences may name pages of their own object ([`super::PagesHead`]). Such a chunk waits for those, and
-/// goes back where they do not come ([`super::FrameKind::TaskBack`]).
+/// Feature bit: deltas may reference pages of their own object ([`super::PagesHead`]). Such a chunk waits for those
+/// pages, and is returned if they do not arrive ([`super::FrameKind::TaskBack`]).
 pub const FEATURE_REPEATS: u64 = 512;
 
-/// Feature bit: chunks may be differences between what is in archives ([`super::ArchiveHead`]).
+/// Feature bit: chunks may be deltas between the contents of archives ([`super::ArchiveHead`]).
 pub const FEATURE_ARCHIVES: u64 = 1024;
 
 /// Feature bit: as a receiver, this end honours [`super::Safeguards`].
@@ -132,19 +132,19 @@ pub const FEATURE_URGENT: u64 = 1 << 17;
 /// slows the job down until an acknowledgement arrives ([`super::FrameKind::TaskBack`]).
 pub const FEATURE_DEFERRAL: u64 = 1 << 16;
 
-/// Code of a [`Refuse`] for want of a common version.
+/// [`Refuse`] code: there is no common version.
 pub const REFUSE_VERSION: u16 = 1;
 
-/// Code of a [`Refuse`] for another process that uses the dialler's identity, when both are known to live.
+/// [`Refuse`] code: another process uses the dialler's identity, and both are known to be running.
 pub const REFUSE_COPY: u16 = 2;
 
-/// The same as long as one of the two may be the last that is heard of a process that has ended.
+/// [`Refuse`] code: as [`REFUSE_COPY`], but one of the two may be a previous incarnation that has exited.
 pub const REFUSE_FORMER: u16 = 3;
 
-/// Longest greeting that is read or written, head included.
+/// Maximum size of a handshake message, including its header.
 pub const GREETING_MAX: usize = 1024;
 
-/// First bytes of every greeting.
+/// The first bytes of every handshake message.
 pub const MAGIC: [u8; 4] = *b"DWCP";
 
 const HEAD_LENGTH: usize = MAGIC.len() + 2;
@@ -165,10 +165,10 @@ impl core::fmt::Display for VersionRange {
 }
 
 impl<'a> Greeting<'a> {
-    /// Writes the greeting with its head; says how many bytes it took.
+    /// Writes the message with its header, and returns its length.
     ///
     /// # Errors
-    /// [`CodecError::NoRoom`] where `bytes` is short, [`CodecError::TooLarge`] above [`GREETING_MAX`].
+    /// [`CodecError::NoRoom`] if `bytes` is too short, [`CodecError::TooLarge`] above [`GREETING_MAX`].
     pub fn encode_framed(&self, bytes: &mut [u8]) -> Result<usize, CodecError> {
         let (head, body) = bytes.split_at_mut_checked(HEAD_LENGTH).ok_or(CodecError::NoRoom)?;
         let length = self.encode(body)?;
@@ -182,11 +182,11 @@ impl<'a> Greeting<'a> {
         Ok(framed)
     }
 
-    /// Reads one greeting from the front of `bytes`; `None` while it is incomplete. The number beside it says how
-    /// many bytes it took.
+    /// Reads one message from the front of `bytes`, and returns it with its length. Returns `None` while it is
+    /// incomplete.
     ///
     /// # Errors
-    /// Any [`CodecError`], as soon as the bytes at hand show that no greeting begins with them.
+    /// Any [`CodecError`], as soon as the available bytes cannot be the start of a valid message.
     pub fn decode_framed(bytes: &'a [u8]) -> Result<Option<(Self, usize)>, CodecError> {
         let known = bytes.len().min(MAGIC.len());
         if bytes[..known] != MAGIC[..known] {
@@ -205,7 +205,7 @@ impl<'a> Greeting<'a> {
 }
 
 fn too_large(framed: usize) -> CodecError {
-    CodecError::TooLarge { field: "greeting", value: framed as u64, max: GREETING_MAX as u64 }
+    CodecError::TooLarge { field: "handshake message", value: framed as u64, max: GREETING_MAX as u64 }
 }
 
 fn magic_value(bytes: &[u8]) -> u64 {
@@ -251,7 +251,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn greetings_come_back_as_they_went() {
+    fn handshake_messages_round_trip() {
         let unpaired = Greeting::Unpaired(Unpaired { text: b"no device" });
         let pair = Greeting::Pair(PAIR);
         for greeting in [Greeting::Hello(HELLO), Greeting::Welcome(WELCOME), refuse(), pair, unpaired] {
@@ -288,7 +288,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn every_front_part_is_incomplete() {
+    fn every_prefix_is_incomplete() {
         let bytes = framed(&refuse());
         for end in 0..bytes.len() {
             assert_eq!(Greeting::decode_framed(&bytes[..end]), Ok(None), "first {end} bytes");
@@ -304,7 +304,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_is_no_greeting_is_refused_early() {
+    fn invalid_handshake_is_refused_early() {
         assert!(Greeting::decode_framed(b"G").is_err());
         assert!(Greeting::decode_framed(b"DWCQ").is_err());
         let oversized = [b'D', b'W', b'C', b'P', 0xff, 0xff];
@@ -332,7 +332,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn mutated_greetings_never_panic_and_what_is_read_can_be_written() {
+    fn mutated_messages_never_panic_and_valid_ones_round_trip() {
         let originals = [
             framed(&Greeting::Hello(HELLO)),
             framed(&Greeting::Welcome(WELCOME)),

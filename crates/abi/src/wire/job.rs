@@ -1,13 +1,13 @@
-//! Frames that open, follow and end jobs and objects.
+//! Frames for the lifecycle of jobs and objects.
 use super::{ChunkRanges, ContentId, TreeOptions};
 use crate::codec::{codes, records};
 
 codes! {
-    /// Why something was refused or failed, for programs; the text beside it is for people.
+    /// A machine-readable error code. The accompanying text is for the user.
     pub enum Code: u16 {
-        /// All is well.
+        /// Success.
         Ok = 0,
-        /// No export covers the path, or the peer may not do that there.
+        /// No export covers the path, or the peer lacks the required access.
         Forbidden = 1,
         /// The path does not exist.
         NotFound = 2,
@@ -15,95 +15,97 @@ codes! {
         Busy = 3,
         /// The disk is full or over quota.
         NoSpace = 4,
-        /// The bytes that arrived are not the bytes that were read.
+        /// The received bytes differ from those that were read.
         Integrity = 5,
         /// The source changed or vanished while it was read.
         Changed = 6,
         /// An input or output error.
         Io = 7,
-        /// The peer broke the protocol.
+        /// The peer violated the protocol.
         Protocol = 8,
-        /// As ordered by an operator.
+        /// An operator cancelled the job.
         Cancelled = 9,
-        /// The node begins no job now: it is going down or draining, or has as many as it takes. The job waits.
+        /// The node is not accepting jobs, because it is shutting down, draining or at its job limit. The job waits.
         Draining = 10,
-        /// Nothing came for too long.
+        /// A timeout expired.
         Timeout = 11,
-        /// This attempt cannot end well; the next one may.
+        /// This attempt cannot succeed, but a retry may.
         Again = 12,
     }
 }
 
 records! {
-    /// How a fetch is to be sent among other jobs. From whoever numbered it, at any time; until then [`JobShare::default`].
+    /// A job's weight and rate limit. The owner of a fetch may send it at any time; until then [`JobShare::default`]
+    /// applies.
     pub struct JobShare {
-        /// Bytes that it gets beside others, against theirs: 1 to [`JobShare::WEIGHT_MAX`].
+        /// The job's weight relative to other jobs: 1 to [`JobShare::WEIGHT_MAX`].
         pub weight: u8,
-        /// Its own most, over all lanes; 0 = none.
+        /// The job's rate limit across all lanes; 0 = none.
         pub bytes_per_s: u64,
     }
 
     /// A sender asks to start a job.
     pub struct JobOpen<'a> {
-        /// Attempt of the owner.
+        /// The owner's attempt number.
         pub attempt: u32,
         /// How the tree is treated.
         pub options: TreeOptions,
-        /// 1 = the sender wants to hear what there is under an object's name already, to send differences to it.
+        /// 1 = the sender wants to know the existing content of each object, to send deltas against it.
         pub baselines: bool,
-        /// Early packs that are known to have arrived. A receiver that does not know the job any more has lost them.
+        /// Early packs that are known to have arrived. A receiver that no longer knows the job has lost them.
         pub packs: u64,
-        /// Where it goes at the receiver. Empty in the answer to a `Fetch`: the receiver knows.
+        /// The destination path. It is empty in the reply to a `Fetch`, whose receiver already knows it.
         pub destination: &'a [u8],
-        /// What is left out, as in [`super::filter_rules`]: a receiver that deletes spares it. Empty in the answer to a
-        /// `Fetch`.
+        /// Filter rules, as in [`super::filter_rules`]. A deleting receiver spares excluded entries. It is empty in the
+        /// reply to a `Fetch`.
         pub filters: &'a [u8],
     }
 
-    /// The job lives here.
+    /// Confirms that the job exists on the sending side of this frame.
     pub struct JobAccept {
-        /// 1 = does it there, too? Answered with 0; a sender also says again what may have got lost.
+        /// 1 = a liveness query, which is answered with 0. A job's sender also retransmits frames that may have been
+        /// lost.
         pub question: bool,
     }
 
     /// A receiver asks the peer to send.
     pub struct FetchRequest<'a> {
-        /// Attempt of the owner.
+        /// The owner's attempt number.
         pub attempt: u32,
         /// How the tree is treated.
         pub options: TreeOptions,
-        /// Paths at the peer, each `u16` length and bytes.
+        /// Paths at the peer, each prefixed with a `u16` length.
         pub sources: &'a [u8],
-        /// What is left out, as in [`super::filter_rules`].
+        /// Filter rules, as in [`super::filter_rules`].
         pub filters: &'a [u8],
     }
 
-    /// A place for an object's bytes exists.
+    /// The receiver has opened an object's target.
     pub struct ObjectOpened {
         /// The object.
         pub object: u64,
-        /// 1 = the receiver holds it already: send nothing of it.
+        /// 1 = the receiver already has the file, so nothing must be sent.
         pub held: bool,
-        /// What it holds of it. The sender's digest is of these bytes, too, so it reads them; it does not send them.
+        /// The chunks that the receiver already has. The sender reads them for the digest but does not send them.
         pub chunks: ChunkRanges,
-        /// What there is under the object's name already.
+        /// The existing content at the destination.
         pub baseline: Held,
     }
 
-    /// Content that a receiver has, all of it.
+    /// A reference to content that the receiver has in full.
     pub struct Held {
-        /// Which content.
+        /// The content ID.
         pub content: ContentId,
-        /// Its bytes; 0 = there is none.
+        /// The size in bytes; 0 = there is no content.
         pub length: u64,
     }
 
-    /// Chunks of an object that the receiver could not make from its baseline: send them as they are, and the rest of
-    /// the object as well.
+    /// Requests chunks that the receiver could not decode from its baseline. They and the rest of the object must be
+    /// sent without deltas.
     pub struct ObjectPlain {
         /// The object.
         pub object: u64,
-        /// These were received in vain.
+        /// The chunks that could not be decoded.
         pub chunks: ChunkRanges,
     }
 
@@ -117,46 +119,46 @@ records! {
         pub digest: [u8; 32],
     }
 
-    /// The sender has never had the content that the receiver named: it wants a signature of that.
+    /// Requests the signature of the receiver's baseline, which the sender does not have.
     pub struct SignatureRequest {
         /// The object.
         pub object: u64,
-        /// Of the chunks' hashes; new for each object.
+        /// The seed of the signature's hashes, new for each object.
         pub seed: u64,
     }
 
-    /// Part of a signature, as `hde` makes and reads it (`crates/hde/src/signature.rs`). Parts may come in any order.
+    /// A part of a signature in `hde`'s format (`crates/hde/src/signature.rs`). Parts may arrive in any order.
     pub struct Signature<'a> {
         /// The object.
         pub object: u64,
-        /// What was signed.
+        /// The baseline that the signature describes.
         pub baseline: Held,
-        /// Where in the signature the part begins: at a multiple of [`SIGNATURE_PART_BYTES`].
+        /// The part's offset in the signature, a multiple of [`SIGNATURE_PART_BYTES`].
         pub offset: u32,
         /// Bytes of the whole signature; 0 = there is none.
         pub total: u32,
-        /// The part: [`SIGNATURE_PART_BYTES`], or what is left.
+        /// The part: [`SIGNATURE_PART_BYTES`] bytes, or the remainder.
         pub bytes: &'a [u8],
     }
 
-    /// The receiver is through with an object.
+    /// The receiver has finished an object.
     pub struct ObjectDone<'a> {
         /// The object.
         pub object: u64,
-        /// [`Code::Ok`]: complete and verified under its final name. [`Code::NotFound`], from its sender: the file is
-        /// gone, which is no failure.
+        /// [`Code::Ok`] if the object is complete and verified under its final name. [`Code::NotFound`] from the sender
+        /// means that the source file has vanished, which is not a failure.
         pub code: Code,
-        /// For a person; empty when all is well.
+        /// A message for the user; empty on success.
         pub text: &'a [u8],
     }
 
-    /// The answer to a pack that offers files.
+    /// The reply to a pack that offers files.
     pub struct Wanted<'a> {
-        /// Number of the question, as the pack's entries have it.
+        /// The offer number from the pack's entries.
         pub question: u64,
-        /// A bit for each file that it offers, in their order and from the lowest bit on: 1 = the receiver wants the content.
-        /// Behind these bits, for peers that know them: a [`super::FormerHead`] and [`super::FormerFile`]s, in the same
-        /// order. From the sender, who asks again: empty.
+        /// One bit per offered file, in order from the lowest bit: 1 = the receiver needs the content. For peers that
+        /// support patches, a [`super::FormerHead`] and [`super::FormerFile`]s follow in the same order. It is empty in
+        /// the sender's request for a retransmission.
         pub missing: &'a [u8],
     }
 
@@ -180,25 +182,25 @@ records! {
         pub changes: &'a [u8],
     }
 
-    /// One side gives up a job.
+    /// Either side aborts a job.
     pub struct JobAbort<'a> {
-        /// Why.
+        /// The error code.
         pub code: Code,
-        /// For a person: names the object and the way out.
+        /// A message for the user that names the object and the fix.
         pub text: &'a [u8],
     }
 
-    /// Are you there.
+    /// A liveness check.
     pub struct Ping {
-        /// Comes back as it is.
+        /// Echoed in the reply.
         pub token: u64,
     }
 
-    /// The lane ends in good order.
+    /// Closes a lane gracefully.
     pub struct Close<'a> {
-        /// Why.
+        /// The reason code.
         pub code: Code,
-        /// For a person.
+        /// A message for the user.
         pub text: &'a [u8],
     }
 }
@@ -207,12 +209,12 @@ records! {
 pub const SIGNATURE_PART_BYTES: usize = 15 * 1024;
 
 impl Held {
-    /// None.
+    /// No content.
     pub const NOTHING: Self = Self { content: ContentId([0; super::CONTENT_ID_BYTES]), length: 0 };
 }
 
 impl JobShare {
-    /// The most that a job can be preferred to others.
+    /// The highest weight.
     pub const WEIGHT_MAX: u8 = 16;
 }
 

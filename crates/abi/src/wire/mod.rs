@@ -1,4 +1,4 @@
-//! Frames between peers, after the handshake: what travels on a lane.
+//! The frames that peers exchange on a lane after the handshake.
 //!
 //! ```text
 //!  0       1       2       4        8               16              24           28
@@ -7,9 +7,9 @@
 //!  └───────┴───────┴───────┴────────┴───────────────┴───────────────┴────────────┴────────────┘
 //!  then `length` bytes of payload. Integers are little-endian, CRCs are CRC-32C (RFC 3720 B.4).
 //! ```
-//! A lane is an authenticated byte stream; the CRCs find what slips through hosts, drivers and our own mistakes.
-//! Chunks and packs are *tasks*: they count up in `sequence` per lane and direction and are acknowledged by
-//! [`Ack`]. All other frames are small, and are not acknowledged as such.
+//! A lane is an authenticated byte stream; the CRCs detect corruption by hosts, drivers and our own bugs. Chunks and
+//! packs are *tasks*: they have a `sequence` number per lane and direction, and are acknowledged by [`Ack`]. All other
+//! frames are small and are not acknowledged.
 mod ack;
 mod archive;
 mod block;
@@ -99,22 +99,24 @@ pub use tunnel::{
     TunnelKind, TunnelOpen, TunnelReset, tunnel_frame, tunnel_seal,
 };
 
-/// Protocol versions that this build speaks.
+/// Protocol versions that this build supports.
 pub const VERSIONS: core::ops::RangeInclusive<u16> = 1..=1;
 
-/// Plain bytes in a full chunk. A power of two and a multiple of 1024, so that a chunk is a whole BLAKE3 subtree.
+/// The uncompressed size of a full chunk. It is a power of two and a multiple of 1024, so that a chunk is a complete
+/// BLAKE3 subtree.
 pub const CHUNK_BYTES: u32 = 512 * 1024;
 
-/// The least that a chunk may be cut into, but for an object's end: towards the end of what there is to send, the parts
-/// get smaller, so that all lanes are done at the same time. A power of two and a multiple of 1024.
+/// The smallest piece into which a chunk is split, except at the end of an object. Pieces shrink towards the end of the
+/// work, so that all lanes finish together. It is a power of two and a multiple of 1024.
 pub const PIECE_BYTES: u32 = 64 * 1024;
 
-/// Packs of a job that may come before the receiver has accepted it. It keeps those that overtake [`JobOpen`] until the job
-/// is there. Nodes without [`hello::FEATURE_AHEAD`] keep the first [`EARLY_PACKS_MIN`].
+/// The number of a job's packs that may arrive before the receiver has accepted it. The receiver holds those that
+/// overtake [`JobOpen`] until the job exists. Nodes without [`hello::FEATURE_AHEAD`] hold only the first
+/// [`EARLY_PACKS_MIN`].
 pub const EARLY_PACKS_MAX: u64 = 24;
 
-/// Packs that any node takes so.
+/// The number of early packs that every version accepts.
 pub const EARLY_PACKS_MIN: u64 = 2;
 
-/// Most bytes of a task's payload: a chunk, its head, and room for a codec's worst case.
+/// Maximum payload of a task: a chunk, its header, and a codec's worst-case expansion.
 pub const TASK_PAYLOAD_MAX: u32 = CHUNK_BYTES + 4096 - FRAME_HEADER_BYTES as u32;

@@ -1,5 +1,5 @@
-//! How a job treats a tree: a bit for each option. The same word travels in orders to the dataplane, in a peer's
-//! [`super::JobOpen`] and [`super::FetchRequest`], and lies in control's store. New options are appended.
+//! A job's tree options, one bit each. The same word is used in commands to the dataplane, in [`super::JobOpen`] and
+//! [`super::FetchRequest`], and in control's store. New options are appended.
 use crate::codec::{CodecError, Encoded, Reader, Writer};
 
 /// A set of options.
@@ -7,40 +7,40 @@ use crate::codec::{CodecError, Encoded, Reader, Writer};
 pub struct TreeOptions(u32);
 
 impl TreeOptions {
-    /// Everything is sent, and nothing else happens.
+    /// No options: every file is sent.
     pub const NONE: Self = Self(0);
-    /// The receiver keeps files whose size and time are equal already.
+    /// Skip files whose size and modification time match.
     pub const SKIP_UNCHANGED: Self = Self(1);
-    /// What the source does not have is deleted inside the directories that were sent.
+    /// Delete extraneous entries inside the directories that were sent.
     pub const DELETE: Self = Self(2);
 
-    /// Nothing is written, deleted or sent; what would be is counted and named.
+    /// Count and list the changes without writing, deleting or sending data.
     pub const DRY_RUN: Self = Self(4);
-    /// The receiver keeps files whose content is equal already, whatever their time is.
+    /// Skip files whose content matches, regardless of their time.
     pub const CHECKSUM: Self = Self(8);
-    /// Files with several names have them at the receiver, too.
+    /// Preserve hard links.
     pub const HARD_LINKS: Self = Self(16);
-    /// Extended attributes of users.
+    /// Preserve extended attributes.
     pub const XATTRS: Self = Self(32);
-    /// Access control lists.
+    /// Preserve access control lists.
     pub const ACLS: Self = Self(64);
-    /// Owners, and the bits that let a program run as its owner.
+    /// Preserve owners and set-user-ID bits.
     pub const OWNER: Self = Self(128);
-    /// Groups.
+    /// Preserve groups.
     pub const GROUP: Self = Self(256);
-    /// Owners and groups by number, whatever they are called.
+    /// Map owners and groups by number instead of by name.
     pub const NUMERIC_IDS: Self = Self(512);
-    /// Devices.
+    /// Transfer device files.
     pub const DEVICES: Self = Self(1024);
-    /// Named pipes and sockets.
+    /// Transfer named pipes and sockets.
     pub const SPECIALS: Self = Self(2048);
-    /// What arrived is compared with what was read by the CRC-32C of each chunk and pack, not by BLAKE3. The dataplane of
-    /// the node that starts the job decides this, for lanes in clear: whoever could change bytes there could change a
-    /// digest that travels beside them, so that both find accidents and nothing else.
+    /// Verify data by the CRC-32C of each chunk and pack instead of BLAKE3. The dataplane that starts the job sets this
+    /// for plaintext lanes. An attacker who can modify data there can also modify the digest, so both methods detect
+    /// only accidental corruption.
     pub const CRC32C: Self = Self(4096);
-    /// One file travels in parts ([`super::StreamPart`]), because an end of it is a program and not a file.
+    /// Transfer one file in parts ([`super::StreamPart`]), because its source or destination is a process.
     pub const STREAM: Self = Self(8192);
-    /// Of a file system that is mounted inside a source there is an empty directory, and nothing is sent of it.
+    /// Do not cross mount points in a source. Each is sent as an empty directory.
     pub const ONE_FILE_SYSTEM: Self = Self(16384);
     /// The job's `filters` field starts with [`super::Safeguards`].
     pub const SAFEGUARDS: Self = Self(1 << 15);
@@ -54,33 +54,33 @@ impl TreeOptions {
         self.0 & options.0 == options.0
     }
 
-    /// These options, and those of `options` where `wanted`.
+    /// These options, plus `options` if `wanted`.
     #[must_use]
     pub const fn with(self, options: Self, wanted: bool) -> Self {
         if wanted { Self(self.0 | options.0) } else { self }
     }
 
-    /// These options, but none of `options`.
+    /// These options, minus `options`.
     #[must_use]
     pub const fn without(self, options: Self) -> Self {
         Self(self.0 & !options.0)
     }
 
-    /// The bits, for a store.
+    /// The raw bits, for storage.
     #[must_use]
     pub const fn bits(self) -> u32 {
         self.0
     }
 
-    /// From a store or a message.
+    /// Converts raw bits from the store or a message.
     ///
     /// # Errors
-    /// [`CodecError::Unknown`] where a bit has no meaning: what it would ask for must not be ignored.
+    /// [`CodecError::Unknown`] if an unknown bit is set, because an unknown option must not be ignored.
     pub const fn from_bits(bits: u32) -> Result<Self, CodecError> {
         if bits & !Self::KNOWN == 0 {
             Ok(Self(bits))
         } else {
-            Err(CodecError::Unknown { field: "option of a tree", value: bits as u64 })
+            Err(CodecError::Unknown { field: "tree options", value: bits as u64 })
         }
     }
 }
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_without_a_meaning_are_refused() {
+    fn unknown_options_are_refused() {
         let options = TreeOptions::NONE.with(TreeOptions::SKIP_UNCHANGED, true);
         assert!(options.has(TreeOptions::SKIP_UNCHANGED) && options.has(TreeOptions::NONE));
         assert!(!TreeOptions::NONE.with(TreeOptions::SKIP_UNCHANGED, false).has(TreeOptions::SKIP_UNCHANGED));

@@ -1,15 +1,15 @@
-//! Packs: entries one after the other as the payload of a pack frame.
+//! Packs: a sequence of entries as the payload of a pack frame.
 //!
 //! ```text
 //!  ┌───────────────────────────────────┬───────┬───────┬───
 //!  │ BLAKE3 of all that follows, 32 B  │ entry │ entry │ …
 //!  └───────────────────────────────────┴───────┴───────┴───
 //! ```
-//! One digest covers the pack, made of what was read: for small files BLAKE3 is less than half as fast as for a
-//! pack of them, and names and metadata are covered as well.
+//! One digest covers the whole pack, including names and metadata. Hashing small files one by one would be less than
+//! half as fast.
 //!
-//! The dataplane's scanner writes packs with [`PackWriter`], its receiver reads them with [`open_pack`] and
-//! [`Pack`]. Digests are carried, not computed.
+//! The dataplane's scanner writes packs with [`PackWriter`], and its receiver reads them with [`open_pack`] and
+//! [`Pack`]. This module does not compute digests.
 use super::entry::{check, write_extra};
 use super::{ENTRY_HEADER_BYTES, Entry, EntryHeader, FLAG_EXTRA, NAME_BYTES_MAX};
 use crate::codec::{CodecError, Encoded, Reader, Writer};
@@ -17,7 +17,7 @@ use crate::codec::{CodecError, Encoded, Reader, Writer};
 /// Bytes of the digest that a pack begins with.
 pub const PACK_DIGEST_BYTES: usize = 32;
 
-/// Splits a pack into its digest and its entries, for [`Pack`]. No bytes at all are an empty pack too.
+/// Splits a pack into its digest and its entries, for [`Pack`]. An empty slice is an empty pack.
 ///
 /// # Errors
 /// [`CodecError::Truncated`].
@@ -67,14 +67,13 @@ pub struct PackWriter<'a> {
 }
 
 impl<'a> PackWriter<'a> {
-    /// Starts behind the digest at the front of `bytes`.
+    /// Starts a pack in `bytes`, leaving space for the digest.
     #[must_use]
     pub fn new(bytes: &'a mut [u8]) -> Self {
         Self { bytes, at: PACK_DIGEST_BYTES, entries: 0 }
     }
 
-    /// Puts the digest of all entries, as `digest` computes it, in front of them. The pack's bytes: 0 where there
-    /// is no entry.
+    /// Writes the `digest` of all entries in front of them. Returns the pack's length, or 0 if it has no entries.
     pub fn seal(self, digest: impl FnOnce(&[u8]) -> [u8; PACK_DIGEST_BYTES]) -> usize {
         let written = self.bytes.get_mut(..self.at).filter(|_| self.entries > 0);
         let Some((front, entries)) = written.and_then(|bytes| bytes.split_first_chunk_mut()) else {
@@ -84,16 +83,16 @@ impl<'a> PackWriter<'a> {
         self.at
     }
 
-    /// Appends an entry; `header.name_length` and, for kinds with content, `header.size` are set from the slices.
+    /// Appends an entry. `header.name_length` and, for kinds with content, `header.size` are set from the slices.
     ///
     /// # Errors
-    /// [`CodecError::NoRoom`] where it does not fit, any other for an entry that [`Pack`] would refuse. The pack
-    /// stays as it was.
+    /// [`CodecError::NoRoom`] if the entry does not fit, or another error if [`Pack`] would reject it. The pack is then
+    /// unchanged.
     pub fn append(&mut self, header: EntryHeader, name: &[u8], content: &[u8]) -> Result<(), CodecError> {
         self.append_with(header, (name, &[]), content)
     }
 
-    /// As [`PackWriter::append`], with records behind the name where there are any.
+    /// Like [`PackWriter::append`], with optional extension records after the name.
     ///
     /// # Errors
     /// As [`PackWriter::append`].
@@ -110,14 +109,14 @@ impl<'a> PackWriter<'a> {
         Ok(())
     }
 
-    /// Where the content of an entry with this name and these records would lie: content that is put there
-    /// needs no copy. `None` where not even the name fits.
+    /// The space for the content of an entry with this name and these records, so that it can be read in place. Returns
+    /// `None` if not even the name fits.
     #[must_use]
     pub fn content_room(&mut self, name: &[u8], extra: &[u8]) -> Option<&mut [u8]> {
         self.bytes.get_mut(self.at + ENTRY_HEADER_BYTES + name.len() + extra_bytes(extra)..)
     }
 
-    /// Appends an entry whose content lies in [`PackWriter::content_room`] already.
+    /// Appends an entry whose content is already in [`PackWriter::content_room`].
     ///
     /// # Errors
     /// As [`PackWriter::append`].
@@ -147,7 +146,7 @@ impl<'a> PackWriter<'a> {
     }
 }
 
-/// Bytes that records take in a pack, with the length in front of them.
+/// The size of extension records in a pack, including their length prefix.
 fn extra_bytes(extra: &[u8]) -> usize {
     if extra.is_empty() { 0 } else { 4 + extra.len() }
 }
@@ -185,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_come_back_as_they_were_written() {
+    fn entries_round_trip() {
         let mut bytes = [0; 1024];
         let mut writer = PackWriter::new(&mut bytes);
         writer.append(header(EntryKind::Directory), b"", b"").unwrap();
@@ -244,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_decoder_meets_hostile_fields_with_an_error() {
+    fn decoder_rejects_invalid_fields() {
         let whole = |header: EntryHeader, name: &[u8], content: &[u8]| {
             let mut bytes = [0; 512];
             let flags = header.flags;
@@ -271,7 +270,7 @@ mod tests {
             assert!(whole(header(EntryKind::HardLink), b"a", target).is_err());
         }
         assert!(whole(EntryHeader { flags: FLAG_EXTRA, ..header(EntryKind::Failed) }, b"a", b"").is_err());
-        // Records whose length is a lie.
+        // Extension records with an invalid length.
         assert!(
             whole(EntryHeader { flags: FLAG_EXTRA, ..header(EntryKind::InlineFile) }, b"a", b"").is_err()
         );

@@ -1,54 +1,54 @@
-//! Small files as their differences: what a receiver tells of the versions that it has, and what a sender makes of
-//! that. Only between nodes with [`super::hello::FEATURE_PATCHES`].
+//! rsync-style deltas of small files: the receiver's block signatures of its old versions, and the sender's patches.
+//! Only between nodes with [`super::hello::FEATURE_PATCHES`].
 //!
 //! ```text
-//!  Behind the bits of an answer:  ┌────────────┬────────────┬────────────┬───
+//!  After the bits of a reply:     ┌────────────┬────────────┬────────────┬───
 //!                                 │ FormerHead │ FormerFile │ FormerFile │ …
 //!                                 └────────────┴────────────┴────────────┴───
 //!  Content of a patched entry:  ┌───────────┬───────────┬───────────┬───┬─────────────────────────────┐
 //!                               │ PatchHead │ PatchStep │ PatchStep │ … │ literal bytes of all steps  │
 //!                               └───────────┴───────────┴───────────┴───┴─────────────────────────────┘
-//! ```
-//! Sums and patches are made and read in `hde` (`crates/hde/src/patch.rs`).
+//! ```\n`hde` computes and applies the checksums and patches (`crates/hde/src/patch.rs`).
 use super::ContentId;
 use crate::codec::records;
 
 records! {
-    /// What all sums of an answer are made with.
+    /// The parameters of all block checksums in a reply.
     pub struct FormerHead {
-        /// Any number, drawn for this answer: whoever knew it before could write files whose blocks have equal sums.
+        /// A random multiplier for this reply. An attacker who could predict it could craft blocks with colliding
+        /// checksums.
         pub factor: u64,
     }
 
-    /// What the receiver has under the name of a file that it wants.
+    /// The signature of the receiver's old version of a requested file.
     pub struct FormerFile<'a> {
-        /// Which file of the question, from 0.
+        /// The file's index in the offer, from 0.
         pub place: u16,
-        /// Its bytes. 0 = `sums` are bits for the files from `place` on, 1 = there may be a version of this one, too, for
-        /// which the answer has no room, or which has another name: it may be offered again, with its digest
-        /// ([`super::ContentDigest`]).
+        /// The old version's size. If it is 0, `sums` is instead a bitmap of the files from `place` on. A set bit means
+        /// that an old version may exist that did not fit the reply or has another name, so the file may be offered
+        /// again with its digest ([`super::ContentDigest`]).
         pub length: u32,
-        /// [`BLOCK_SUM_BYTES`] for each block of it.
+        /// [`BLOCK_SUM_BYTES`] bytes per block.
         pub sums: &'a [u8],
     }
 
-    /// What a patch makes.
+    /// Describes the result of a patch.
     pub struct PatchHead {
-        /// The content.
+        /// The result's content ID.
         pub content: ContentId,
-        /// Its bytes, at most [`PATCHED_BYTES_MAX`].
+        /// The result's size, at most [`PATCHED_BYTES_MAX`].
         pub length: u32,
         /// Number of steps.
         pub steps: u32,
     }
 
-    /// The next bytes of the file.
+    /// One step of a patch: literal bytes followed by a copy.
     pub struct PatchStep {
-        /// So many literal bytes come first.
+        /// The number of literal bytes.
         pub literal: u32,
-        /// Where in the former version those begin that follow.
+        /// The offset of the copy in the old version.
         pub start: u32,
-        /// Their number.
+        /// The length of the copy.
         pub copied: u32,
     }
 }
@@ -68,7 +68,7 @@ pub const PATCH_HEAD_BYTES: usize = super::CONTENT_ID_BYTES + 4 + 4;
 /// Bytes of a [`PatchStep`].
 pub const PATCH_STEP_BYTES: usize = 4 + 4 + 4;
 
-/// Largest file that is made by a patch, and largest former version: larger ones do not travel in packs.
+/// Maximum size of a patched file and of its old version. Larger files are not sent in packs.
 pub const PATCHED_BYTES_MAX: usize = 128 * 1024;
 
 #[cfg(test)]

@@ -1,21 +1,21 @@
-//! How a pattern of names is written, which is rsync's way (rsync(1), "PATTERN MATCHING RULES"):
+//! The syntax of filter patterns, which follows rsync (rsync(1), "PATTERN MATCHING RULES"):
 //!
-//! - `*` stands for any bytes but `/`, `**` for any bytes, `?` for one byte but `/`, `[…]` for one byte of a class.
-//! - With any of these, `\` takes the byte behind it literally; in a pattern without them it is a byte like any other.
-//! - A `/` at the start anchors it, a `/` at the end is for directories only.
+//! - `*` matches any bytes except `/`, `**` any bytes, `?` one byte except `/`, and `[…]` one byte of a class.
+//! - In a pattern with any of these, `\` escapes the next byte. In other patterns it is an ordinary byte.
+//! - A leading `/` anchors the pattern, and a trailing `/` restricts it to directories.
 //!
-//! Whoever takes patterns from people checks them here, so that none fails a job later; the dataplane matches names
-//! against the [`PatternToken`]s.
+//! Code that accepts patterns from users validates them here, so that they cannot fail a job later. The dataplane
+//! matches names against the [`PatternToken`]s.
 use core::fmt;
 
 use super::FILTER_PATTERN_BYTES_MAX;
 
-/// A pattern that can be used.
+/// A valid pattern.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PatternText<'a> {
-    /// All of it but the `/` at the end.
+    /// The pattern without a trailing `/`.
     pub text: &'a [u8],
-    /// What its tokens are made of.
+    /// The pattern without leading and trailing `/`, from which the tokens are parsed.
     pub rest: &'a [u8],
     /// It begins with a `/`.
     pub is_anchored: bool,
@@ -24,29 +24,29 @@ pub struct PatternText<'a> {
     is_wild: bool,
 }
 
-/// Why bytes are not a pattern.
+/// Why a pattern is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PatternError {
-    /// Nothing is in it.
+    /// The pattern is empty.
     Empty,
     /// It has more than [`FILTER_PATTERN_BYTES_MAX`] bytes.
     TooLong,
-    /// A class has no end.
+    /// A character class is not closed.
     OpenClass,
-    /// A class names one that there is not.
+    /// A named character class is unknown.
     UnknownClass,
 }
 
 impl fmt::Display for PatternError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Empty => write!(f, "it is empty: leave it away"),
+            Self::Empty => write!(f, "it is empty; remove it"),
             Self::TooLong => {
-                write!(f, "it is longer than {FILTER_PATTERN_BYTES_MAX} bytes: name a directory")
+                write!(f, "it is longer than {FILTER_PATTERN_BYTES_MAX} bytes; match a directory instead")
             }
-            Self::OpenClass => write!(f, "its `[` has no `]`: write `\\[` for the byte itself"),
+            Self::OpenClass => write!(f, "its `[` has no `]`; write `\\[` for a literal bracket"),
             Self::UnknownClass => {
-                write!(f, "it has an unknown class: there are")?;
+                write!(f, "it has an unknown class; the known classes are")?;
                 NAMED.iter().try_for_each(|(name, _)| write!(f, " [:{name}:]"))
             }
         }
@@ -60,22 +60,22 @@ impl core::error::Error for PatternError {}
 pub enum PatternToken {
     /// This byte.
     Byte(u8),
-    /// Any but `/`.
+    /// Any byte except `/`.
     One,
-    /// One of these.
+    /// One byte of this class.
     Class(ByteClass),
-    /// Any number of bytes but `/`.
+    /// Any number of bytes except `/`.
     Within,
     /// Any number of bytes.
     Across,
 }
 
-/// Bytes, a bit each; `/` is in none.
+/// A set of bytes as a bitmap. It never contains `/`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ByteClass([u64; 4]);
 
 impl<'a> PatternText<'a> {
-    /// Understands a pattern.
+    /// Parses a pattern.
     ///
     /// # Errors
     /// [`PatternError`].
@@ -112,7 +112,7 @@ impl<'a> PatternText<'a> {
     }
 }
 
-/// The token that begins with this byte, and what follows it.
+/// Parses the token that starts with `byte`, and returns it with the remaining text.
 fn token(byte: u8, rest: &[u8]) -> Result<(PatternToken, &[u8]), PatternError> {
     Ok(match byte {
         b'*' => {
@@ -140,7 +140,7 @@ impl ByteClass {
         self.0[(byte / 64) as usize] >> (byte % 64) & 1 == 1
     }
 
-    /// Understands what follows a `[`; gives what follows its `]` as well.
+    /// Parses a class after its `[`, and returns it with the text after its `]`.
     fn parse(text: &[u8]) -> Result<(Self, &[u8]), PatternError> {
         let (is_inverted, mut text) = match text {
             [b'!' | b'^', rest @ ..] => (true, rest),
@@ -173,7 +173,7 @@ impl ByteClass {
         Ok(&text[end + 2..])
     }
 
-    /// A byte, or all from one to another.
+    /// Adds a single byte or a range.
     fn add_range<'a>(&mut self, text: &'a [u8]) -> Result<&'a [u8], PatternError> {
         let (first, rest) = literal(text)?;
         let (last, rest) = match rest {
@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_pattern_is_refused() {
+    fn invalid_patterns_are_refused() {
         let long = [b'a'; FILTER_PATTERN_BYTES_MAX + 1];
         for (text, error) in [
             (&b""[..], PatternError::Empty),

@@ -1,11 +1,11 @@
-//! Which chunks of an object its receiver holds already.
+//! Lists of chunk ranges, such as the chunks of an object that the receiver already has.
 use super::CHUNK_BYTES;
 use crate::codec::{CodecError, Encoded, Reader, Writer};
 
-/// Most ranges of one list. What does not fit is sent again.
+/// Maximum ranges in one list. Chunks that do not fit are retransmitted.
 pub const CHUNK_RANGES_MAX: usize = 512;
 
-/// A list of ranges of chunks, ascending and apart from each other.
+/// A list of ascending, non-adjacent chunk ranges.
 ///
 /// ```text
 ///  ┌───────┬──────────────┬──────────────┬───┐
@@ -19,10 +19,10 @@ pub struct ChunkRanges {
 }
 
 impl ChunkRanges {
-    /// No chunk.
+    /// The empty list.
     pub const NONE: Self = Self { ranges: [(0, 0); CHUNK_RANGES_MAX], count: 0 };
 
-    /// The whole chunks of these ranges of bytes, which ascend, as far as there is room. `size` is the object's: its
+    /// The whole chunks within these ascending byte ranges, as many as fit the list. `size` is the object's size; its
     /// last chunk may be short.
     pub fn of_bytes(ranges: impl IntoIterator<Item = (u64, u64)>, size: u64) -> Self {
         let chunk = u64::from(CHUNK_BYTES);
@@ -39,7 +39,7 @@ impl ChunkRanges {
         list
     }
 
-    /// The ranges in bytes of an object of this size; what lies beyond it is left out.
+    /// The ranges in bytes, clipped to an object of `size` bytes.
     pub fn bytes(&self, size: u64) -> impl Iterator<Item = (u64, u64)> {
         let chunk = u64::from(CHUNK_BYTES);
         let ranges = self.ranges[..usize::from(self.count)].iter();
@@ -54,7 +54,7 @@ impl ChunkRanges {
         self.count == 0
     }
 
-    /// False when there is no room. An empty range adds nothing, one that touches the last is joined to it.
+    /// Returns false if the list is full. An empty range is ignored, and one that touches the last is merged with it.
     fn push(&mut self, first: u32, end: u32) -> bool {
         if first >= end {
             return true;
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_beyond_the_object_is_left_out() {
+    fn ranges_are_clipped_to_the_object() {
         let list = ChunkRanges::of_bytes([(0, CHUNK), (3 * CHUNK, 4 * CHUNK)], 9 * CHUNK);
         assert_eq!(list.bytes(CHUNK + 1).collect::<Vec<_>>(), [(0, CHUNK)]);
         assert_eq!(list.bytes(3 * CHUNK + 1).last(), Some((3 * CHUNK, 3 * CHUNK + 1)));

@@ -1,49 +1,50 @@
-//! Lanes over RDMA: what each end says of its queue pair, and what the 32 bits mean that arrive with a write.
+//! Lanes over RDMA: the exchange of queue pair parameters, and the 32-bit immediate value of each write.
 //!
-//! Each end has a ring of slots in registered memory. The other end writes the lane's bytes into them, one slot after
-//! the other from 0 on and round again, at most one slot a write; whoever has taken the bytes out gives slots back.
+//! Each side has a ring of slots in registered memory. The other side writes the lane's bytes into consecutive slots,
+//! starting at 0 and wrapping around, at most one slot per write. The receiver returns slots once it has consumed them.
 //!
 //! ```text
 //! bit 31    30 … 24      23 … 0
-//!     0  │   slot    │   bytes     │  Data: so many bytes are in this slot
-//!     1  │  slots taken out, of all  │  Returned: a running total, modulo 2^31, with a write of no bytes
+//!     0  │   slot    │   bytes     │  Data: this many bytes are in this slot
+//!     1  │  total slots consumed   │  Returned: a running total, modulo 2^31, sent with an empty write
 //! ```
 use crate::codec::{CodecError, records};
 
 records! {
-    /// One end's queue pair, said once by either end inside TLS when both have greeted with
-    /// [`super::hello::FEATURE_RDMA`]. [`PairEnd::check`] before use.
+    /// One side's queue pair parameters. Each side sends them once inside TLS, if both advertised
+    /// [`super::hello::FEATURE_RDMA`]. Call [`PairEnd::check`] before use.
     pub struct PairEnd {
         /// Number of the queue pair, 24 bits.
         pub queue_pair: u32,
-        /// Number of its first packet, 24 bits, random.
+        /// The random initial packet sequence number, 24 bits.
         pub packet_sequence: u32,
-        /// Address of its port.
+        /// The GID of its port.
         pub gid: [u8; 16],
         /// Local identifier of its port; 0 on Ethernet.
         pub lid: u16,
         /// Largest packet that the port carries, in bytes.
         pub mtu: u16,
-        /// Where its slots begin.
+        /// The address of its first slot.
         pub memory_address: u64,
-        /// Key of that memory.
+        /// The remote key of that memory region.
         pub memory_key: u32,
-        /// How many slots it has: a power of two, so that their numbers go round evenly with the running totals.
+        /// The number of slots. It is a power of two, so that slot numbers stay consistent when the running totals
+        /// wrap.
         pub slots: u16,
         /// Size of each in bytes.
         pub slot_bytes: u32,
     }
 
-    /// There will be no queue pair: TCP carries the lane.
+    /// Declines RDMA, so that the lane stays on TCP.
     pub struct Unpaired<'a> {
-        /// Why, for a person. UTF-8, at most [`UNPAIRED_TEXT_MAX`] bytes.
+        /// The reason, for the user. UTF-8, at most [`UNPAIRED_TEXT_MAX`] bytes.
         pub text: &'a [u8],
     }
 }
 
-/// Most slots of an end: their number has seven bits.
+/// Maximum slots per side, since a slot number has seven bits.
 pub const SLOTS_MAX: u16 = 128;
-/// Fewest: one being filled, one being emptied.
+/// Minimum slots: one is filled while another is consumed.
 pub const SLOTS_MIN: u16 = 2;
 /// Largest slot in bytes.
 pub const SLOT_BYTES_MAX: u32 = 1 << 20;
@@ -58,10 +59,10 @@ const NUMBER_24_MAX: u32 = (1 << 24) - 1;
 const RETURNED: u32 = 1 << 31;
 
 impl PairEnd {
-    /// Looks whether the numbers are possible.
+    /// Validates the parameters.
     ///
     /// # Errors
-    /// [`CodecError`], naming the first field that is not.
+    /// A [`CodecError`] that names the first invalid field.
     pub fn check(&self) -> Result<(), CodecError> {
         within("queue pair", self.queue_pair.into(), 1, NUMBER_24_MAX.into())?;
         within("packet sequence", self.packet_sequence.into(), 0, NUMBER_24_MAX.into())?;
@@ -88,25 +89,25 @@ fn within(field: &'static str, value: u64, min: u64, max: u64) -> Result<(), Cod
     Ok(())
 }
 
-/// What a write says. Any 32 bits mean something; whether it is possible is for the receiver to judge.
+/// The immediate value of a write. Any 32 bits decode; the receiver must validate the result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Immediate {
     /// Bytes are in a slot.
     Data {
-        /// Which, below 128.
+        /// The slot number, below 128.
         slot: u16,
-        /// How many, below 2^24.
+        /// The byte count, below 2^24.
         length: u32,
     },
     /// Slots are free again.
     Returned {
-        /// How many were ever taken out, modulo 2^31.
+        /// The total number of consumed slots, modulo 2^31.
         total: u32,
     },
 }
 
 impl Immediate {
-    /// As it travels.
+    /// Encodes the value.
     #[must_use]
     pub const fn to_bits(self) -> u32 {
         match self {
@@ -115,7 +116,7 @@ impl Immediate {
         }
     }
 
-    /// As it arrived.
+    /// Decodes a value.
     #[must_use]
     pub const fn from_bits(bits: u32) -> Self {
         if bits & RETURNED != 0 {

@@ -1,5 +1,5 @@
-//! What the members of a cluster put into their common order, and what they keep of it: commands, and the facts that a
-//! snapshot of the state consists of, one behind the other. The same bytes at every member, so they are pinned.
+//! The commands of the cluster's replicated log, and the records that make up a state snapshot. Every member must
+//! produce identical bytes, so golden files pin them.
 use crate::codec::{messages, records};
 
 /// Longest key of a replicated value.
@@ -8,35 +8,35 @@ pub const REPLICATED_KEY_BYTES_MAX: usize = 128;
 pub const REPLICATED_VALUE_BYTES_MAX: usize = 8 * 1024;
 
 messages! {
-    /// One command. An unknown one has no effect at any member.
+    /// A command. Every member ignores an unknown one.
     pub enum ReplicatedCommand<'a> {
-        /// Changes nothing: whoever sees it applied has seen everything before it.
+        /// A no-op, used as a read barrier: once it is applied, so is everything before it.
         Pass(u8) = 0,
         /// Sets a value.
         Put(ReplicatedPut<'a>) = 1,
         /// Removes a value.
         Delete(&'a [u8]) = 2,
-        /// Admits a node, or admits it anew with other keys.
+        /// Admits a node, or readmits it with new keys.
         Admit(ReplicatedCandidate<'a>) = 3,
-        /// Lets the member of a number go.
+        /// Removes the member with this replica number.
         Remove(u16) = 4,
-        /// Wants another protocol.
+        /// Proposes another consensus protocol.
         Protocol(ReplicatedProtocol) = 5,
-        /// Any of the others, under a name of its own.
+        /// Any other command, with an ID for deduplication.
         Named(ReplicatedNamed<'a>) = 6,
     }
 }
 
 messages! {
-    /// One fact of a state.
+    /// One record of a state snapshot.
     pub enum ReplicatedFact<'a> {
-        /// Which protocol is wanted.
+        /// The selected protocol.
         Protocol(ReplicatedProtocol) = 0,
         /// A member.
         Seat(ReplicatedSeat<'a>) = 1,
         /// A value.
         Value(ReplicatedValue<'a>) = 2,
-        /// What a member wants to change, and not enough others do yet.
+        /// A member's proposal that does not have enough approvals yet.
         Wish(ReplicatedWish<'a>) = 3,
     }
 }
@@ -44,15 +44,15 @@ messages! {
 records! {
     /// Sets a value.
     pub struct ReplicatedPut<'a> {
-        /// Which.
+        /// The key.
         pub key: &'a [u8],
-        /// To what.
+        /// The new value.
         pub value: &'a [u8],
-        /// Only where the present version is this; [`u64::MAX`] = whatever it is, 0 = only where there is none.
+        /// The required current version: [`u64::MAX`] = any, 0 = the key must not exist.
         pub expected: u64,
     }
 
-    /// A node that is to be a member.
+    /// The keys and identity of a member.
     pub struct ReplicatedNode<'a> {
         /// Public key of its signatures.
         pub signing: [u8; 32],
@@ -62,42 +62,41 @@ records! {
         pub about: &'a [u8],
     }
 
-    /// A node that asks to be a member, with the proof that it does: whoever is to vote for it need not believe another
-    /// member.
+    /// A node's signed join request, so that voters need not trust the member that relays it.
     pub struct ReplicatedCandidate<'a> {
-        /// What it is to be.
+        /// The node's keys and identity.
         pub node: ReplicatedNode<'a>,
-        /// When it asked, in seconds since 1970.
+        /// The time of the request, in seconds since 1970.
         pub asked_at: u64,
-        /// Its certificate, of which `about` has the fingerprint.
+        /// The node's certificate, whose fingerprint is in `about`.
         pub certificate: &'a [u8],
-        /// Signature of that certificate's key under the above.
+        /// The signature of the certificate's key over the fields above.
         pub signature: [u8; 64],
     }
 
-    /// A command with a name: what has the same name and says the same is applied once, whoever says it.
+    /// A command with an ID. Identical commands with the same ID are applied once, whichever member submits them.
     pub struct ReplicatedNamed<'a> {
-        /// The name.
+        /// The command ID.
         pub name: [u8; 16],
         /// The command, encoded.
         pub command: &'a [u8],
     }
 
-    /// A protocol and how its committee rotates; both 0 where it does not.
+    /// A consensus protocol and its committee rotation. `positions` and `seats` are 0 without rotation.
     pub struct ReplicatedProtocol {
         /// As `crates/consensus` numbers it.
         pub protocol: u8,
-        /// Positions of an epoch.
+        /// Log positions per epoch.
         pub positions: u64,
-        /// Seats of the committee.
+        /// The committee size.
         pub seats: u16,
     }
 
     /// A member.
     pub struct ReplicatedSeat<'a> {
-        /// Its number.
+        /// Its replica number.
         pub replica: u16,
-        /// What it is.
+        /// Its keys and identity.
         pub node: ReplicatedNode<'a>,
     }
 
@@ -105,19 +104,19 @@ records! {
     pub struct ReplicatedValue<'a> {
         /// Its key.
         pub key: &'a [u8],
-        /// The position that set it last.
+        /// The log position of the last write.
         pub version: u64,
-        /// What it is.
+        /// The value.
         pub value: &'a [u8],
     }
 
-    /// What one member wants.
+    /// One member's proposal.
     pub struct ReplicatedWish<'a> {
         /// The member.
         pub replica: u16,
-        /// The epoch in which it said so.
+        /// The epoch of the proposal.
         pub epoch: u64,
-        /// The command that it wants executed, encoded.
+        /// The proposed command, encoded.
         pub command: &'a [u8],
     }
 }

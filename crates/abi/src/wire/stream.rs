@@ -1,32 +1,32 @@
-//! A stream: one file whose size nobody knows before its end, or that nobody can keep whole. It travels as *parts*, each an
-//! object of its own.
+//! Streams: files whose size is unknown until their end, or that cannot be buffered in full. A stream is sent as
+//! *parts*, each a separate object.
 //!
 //! ```text
 //!  entries of a job with `TreeOptions::STREAM`, in any order:
-//!  Object 1, PART_BYTES    Object 2, PART_BYTES    …    Object n, the rest    StreamEnd, size of all
+//!  Object 1, PART_BYTES    Object 2, PART_BYTES    …    Object n, the rest    StreamEnd, total size
 //! ```
-//! So lanes, acknowledgements, digests and what a lost lane owes are those of any object, each part is verified before
-//! anybody sees it, and both ends need to keep no more than the parts that are under way.
+//! Lanes, acknowledgements, digests and retransmission therefore work as for any object. Each part is verified before
+//! it is delivered, and both sides buffer only the parts in flight.
 //!
-//! An attempt that was interrupted is followed by one that goes on, for peers with [`super::hello::FEATURE_LASTING`]: they
-//! say that a part is done when it is durable. Until then the sender keeps it. Its first pack then has all parts that it
-//! still keeps, and one object that stands for all others:
+//! An interrupted stream can be resumed with peers that have [`super::hello::FEATURE_LASTING`]. They confirm a part
+//! only when it is durable, and the sender buffers it until then. The first pack of the next attempt lists all buffered
+//! parts, and one object that represents all the others:
 //!
 //! ```text
 //!  Object STREAM_THERE, their bytes    Object 7, PART_BYTES    Object 9, PART_BYTES    …
 //! ```
-//! The receiver holds that object, or the job is over. It has an [`super::Extra::Digest`]: for each of those parts the
-//! BLAKE3 of its number (`u64`, little-endian) and of its own BLAKE3, all of them combined by exclusive or. So the order in
-//! which parts came does not matter.
+//! The job fails unless the receiver has that object. Its [`super::Extra::Digest`] is the XOR, over those parts, of the
+//! BLAKE3 of the part's number (`u64`, little-endian) and its own BLAKE3. The order in which the parts arrived thus
+//! does not matter.
 
-/// Bytes of every part but the last. A multiple of a chunk; small enough for a few to wait in memory, large enough that the
-/// round trip of announcing one does not count beside others that are under way.
+/// The size of every part but the last, a multiple of the chunk size. It is small enough to buffer a few parts, and
+/// large enough that the parts in flight hide the RTT of announcing the next.
 pub const PART_BYTES: u64 = 4 << 20;
 
-/// Most parts: 64 TiB.
+/// Maximum number of parts: 64 TiB.
 pub const PARTS_MAX: u64 = 1 << 24;
 
-/// Number of the object that stands for all parts which former attempts have brought.
+/// The number of the object that represents all parts delivered by previous attempts.
 pub const STREAM_THERE: u64 = PARTS_MAX + 1;
 
 /// A part by its number in the job, from 1.
@@ -34,7 +34,7 @@ pub const STREAM_THERE: u64 = PARTS_MAX + 1;
 pub struct StreamPart(u64);
 
 impl StreamPart {
-    /// Of an object's number; none where no part has it.
+    /// The part with this object number, or `None` if it is not a valid part number.
     #[must_use]
     pub const fn new(object: u64) -> Option<Self> {
         if object >= 1 && object <= PARTS_MAX { Some(Self(object)) } else { None }
@@ -46,13 +46,13 @@ impl StreamPart {
         self.0
     }
 
-    /// Where in the stream it begins, in bytes.
+    /// The part's offset in the stream, in bytes.
     #[must_use]
     pub const fn start(self) -> u64 {
         (self.0 - 1) * PART_BYTES
     }
 
-    /// Bytes that it has in a stream of `size` bytes; 0 where that ends before it.
+    /// The part's length in a stream of `size` bytes, or 0 if the stream ends before it.
     #[must_use]
     pub const fn length(self, size: u64) -> u64 {
         let left = size.saturating_sub(self.start());
@@ -75,6 +75,6 @@ mod tests {
             assert_eq!(at, size);
         }
         assert_eq!(StreamPart::new(0), None);
-        assert_eq!(StreamPart::new(STREAM_THERE), None, "it is none of them");
+        assert_eq!(StreamPart::new(STREAM_THERE), None, "the checkpoint object is not a part");
     }
 }

@@ -1,5 +1,5 @@
-//! Frames of tunnelled connections, between two nodes' tunnel drivers. They travel on lanes of their own, which are
-//! greeted with [`super::hello::FEATURE_TUNNEL`], so that no keystroke waits behind a chunk.
+//! The frames of tunnelled connections. They use dedicated lanes, negotiated with [`super::hello::FEATURE_TUNNEL`], so
+//! that interactive traffic never waits behind a chunk.
 //!
 //! ```text
 //!  0       1       2       4            8        16            20           24
@@ -8,43 +8,43 @@
 //!  └───────┴───────┴───────┴────────────┴────────┴─────────────┴────────────┘
 //!  then `length` bytes of payload. Integers are little-endian, CRCs are CRC-32C (RFC 3720 B.4).
 //! ```
-//! A connection has two directions, each a stream of bytes counted from 0, whose end counts as one byte more. What is
-//! not acknowledged when a lane dies is said again on another; offsets tell the receiver what it has.
+//! Each direction of a connection is a byte stream with offsets from 0, and its FIN counts as one more byte. If a lane
+//! fails, unacknowledged data is retransmitted on another lane, and the receiver recognizes duplicates by their offset.
 use super::frame::checksum;
 use super::job::Code;
 use crate::codec::{CodecError, Encoded, Reader, Writer, codes, records};
 
 codes! {
-    /// What a frame is.
+    /// The type of a tunnel frame.
     pub enum TunnelKind: u8 {
         /// Connect to a target ([`TunnelOpen`]); the sender numbers the connection.
         Open = 1,
-        /// The target is connected. One that cannot be is a [`Self::Reset`].
+        /// The target is connected. A failure to connect is reported with [`Self::Reset`].
         Accept = 2,
         /// Bytes of the stream from `offset` on.
         Data = 3,
-        /// The stream ends at `offset`; the other direction goes on.
+        /// The stream ends at `offset`. The other direction continues.
         Fin = 4,
         /// All before `offset` has arrived ([`TunnelAck`]).
         Ack = 5,
-        /// The connection is over in both directions ([`TunnelReset`]).
+        /// Aborts the connection in both directions ([`TunnelReset`]).
         Reset = 6,
-        /// Are you there; `offset` means nothing to the receiver. The first frame on a lane.
+        /// A liveness check, and the first frame on a lane. `offset` is opaque to the receiver.
         Ping = 7,
-        /// I am; `offset` comes back. Everything that came before the ping has been taken.
+        /// The reply to a ping, which echoes `offset`. It confirms that all frames before the ping were processed.
         Pong = 8,
-        /// Do you have this content ([`super::Held`]), which frames on this lane could be coded after? `offset` is
-        /// the number of the question, higher than any before. What was found for former ones is named no more;
-        /// [`super::Held::NOTHING`] says only that.
+        /// Asks whether the peer has a baseline ([`super::Held`]) that frames on this lane could be encoded against.
+        /// `offset` is the query number, which must increase. A query releases the baselines of earlier queries, and
+        /// one for [`super::Held::NOTHING`] does only that.
         Seek = 9,
-        /// I have it ([`super::Held`]), and keep it until the next question; or [`super::Held::NOTHING`]. `offset`
-        /// comes back.
+        /// The reply to `Seek`, which echoes `offset`. It holds the baseline ([`super::Held`]), which stays available
+        /// until the next query, or [`super::Held::NOTHING`].
         Found = 10,
     }
 }
 
 records! {
-    /// Asks for a connection. Data may follow at once, as far as [`TUNNEL_WINDOW_FIRST`].
+    /// Requests a connection. Up to [`TUNNEL_WINDOW_FIRST`] bytes of data may follow immediately.
     pub struct TunnelOpen<'a> {
         /// Bytes that the acceptor may send before the first acknowledgement.
         pub credit: u64,
@@ -52,17 +52,17 @@ records! {
         pub target: &'a [u8],
     }
 
-    /// Credit beside the acknowledgement that stands in the header's offset.
+    /// The credit that accompanies the acknowledged offset in the header.
     pub struct TunnelAck {
         /// Offset that the sender may send up to.
         pub credit: u64,
     }
 
-    /// Why a connection is over.
+    /// The reason for a reset.
     pub struct TunnelReset<'a> {
-        /// For programs. [`Code::Ok`]: both directions had come to their ends, and it was forgotten.
+        /// The error code. [`Code::Ok`] means that the connection closed cleanly and has been removed.
         pub code: Code,
-        /// For a person.
+        /// A message for the user.
         pub text: &'a [u8],
     }
 }
@@ -70,19 +70,19 @@ records! {
 /// Set when the sender of the frame numbered the connection.
 pub const TUNNEL_FLAG_OPENER: u8 = 1;
 
-/// Of data: the sender has more, and no credit for it. A receiver that keeps up gives a larger window.
+/// For data: the sender has more but no credit. A receiver that keeps up grows the window.
 pub const TUNNEL_FLAG_BLOCKED: u8 = 2;
 
-/// Of data: the payload is a block of [`super::BlockHeader`], whose plain bytes belong at the offset.
+/// For data: the payload is a compressed block ([`super::BlockHeader`]), and `offset` refers to its decoded bytes.
 pub const TUNNEL_FLAG_CODED: u8 = 4;
 
 /// Bytes of a [`TunnelHeader`].
 pub const TUNNEL_HEADER_BYTES: usize = 24;
 
-/// Most payload of a frame: with its header it is one full TLS record (RFC 8446 §5.1).
+/// Maximum payload of a frame. With its header, it fills one TLS record (RFC 8446 §5.1).
 pub const TUNNEL_PAYLOAD_MAX: usize = (1 << 14) - TUNNEL_HEADER_BYTES;
 
-/// Bytes that the opener may send before it has heard of the acceptor.
+/// Bytes that the opener may send before the acceptor's first acknowledgement.
 pub const TUNNEL_WINDOW_FIRST: u64 = 64 * 1024;
 
 /// Longest target: the longest name (RFC 1035 §2.3.4), brackets, colon and port.
@@ -91,16 +91,16 @@ pub const TUNNEL_TARGET_MAX: usize = 262;
 /// Longest text of a reset.
 pub const TUNNEL_TEXT_MAX: usize = 512;
 
-/// A frame's first bytes.
+/// The header of a tunnel frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TunnelHeader {
-    /// What it is.
+    /// The frame's type.
     pub kind: TunnelKind,
     /// `TUNNEL_FLAG_*`.
     pub flags: u8,
     /// Bytes of payload.
     pub length: u16,
-    /// The connection, as its opener numbered it; 0 for what concerns a lane.
+    /// The connection number that its opener assigned; 0 for lane frames.
     pub connection: u32,
     /// See [`TunnelKind`].
     pub offset: u64,
@@ -157,20 +157,20 @@ impl TunnelHeader {
     }
 }
 
-/// One frame as it lies in received bytes.
+/// A frame, borrowed from received bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TunnelFrame<'a> {
     /// Its header.
     pub header: TunnelHeader,
-    /// Its payload, compared with the header's checksum.
+    /// Its payload, verified against the header's checksum.
     pub payload: &'a [u8],
 }
 
 impl<'a> TunnelFrame<'a> {
-    /// The frame at the front of `bytes`; `None` while it is incomplete.
+    /// Decodes the frame at the front of `bytes`. Returns `None` while it is incomplete.
     ///
     /// # Errors
-    /// Any [`CodecError`], as soon as the bytes at hand show that no frame begins with them.
+    /// Any [`CodecError`], as soon as the available bytes cannot be the start of a valid frame.
     pub fn decode_front(bytes: &'a [u8]) -> Result<Option<Self>, CodecError> {
         let Some((head, rest)) = bytes.split_first_chunk() else { return Ok(None) };
         let header = TunnelHeader::from_bytes(head)?;
@@ -188,11 +188,11 @@ impl<'a> TunnelFrame<'a> {
     }
 }
 
-/// Puts the header before a payload of `length` bytes that stands in `bytes` already, behind the header's place. Says
-/// how many bytes the frame takes.
+/// Writes the header in front of a payload of `length` bytes that is already in `bytes`, after the space for the
+/// header. Returns the frame's length.
 ///
 /// # Errors
-/// [`CodecError::NoRoom`] where `bytes` is too short, [`CodecError::TooLarge`] above [`TUNNEL_PAYLOAD_MAX`].
+/// [`CodecError::NoRoom`] if `bytes` is too short, [`CodecError::TooLarge`] above [`TUNNEL_PAYLOAD_MAX`].
 pub fn tunnel_seal(
     kind: TunnelKind,
     flags: u8,
@@ -210,13 +210,13 @@ pub fn tunnel_seal(
     }
     let (head, body) = bytes.split_first_chunk_mut().ok_or(CodecError::NoRoom)?;
     let payload_crc = checksum(body.get(..length).ok_or(CodecError::NoRoom)?);
-    // Bounded above, by less than a u16 holds.
+    // The check above ensures that the length fits a `u16`.
     let header = TunnelHeader { kind, flags, length: length as u16, connection, offset, payload_crc };
     *head = header.to_bytes();
     Ok(TUNNEL_HEADER_BYTES + length)
 }
 
-/// Writes a whole frame with a payload of fields. Says how many bytes it took.
+/// Writes a complete frame with an encoded payload, and returns its length.
 ///
 /// # Errors
 /// As [`tunnel_seal`].
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_come_back_as_they_went_and_front_parts_are_incomplete() {
+    fn frames_round_trip_and_prefixes_are_incomplete() {
         for bytes in samples() {
             let frame = TunnelFrame::decode_front(&bytes).expect("sound").expect("whole");
             assert_eq!(frame.length(), bytes.len());
@@ -295,15 +295,15 @@ mod tests {
             for bit in 0..original.len() * 8 {
                 let mut bytes = original.clone();
                 bytes[bit / 8] ^= 1 << (bit % 8);
-                // A length that grew may only ask for more bytes once its header is believed, which it is not.
+                // A corrupted length fails the header checksum, so the decoder never waits for more bytes.
                 assert!(TunnelFrame::decode_front(&bytes).is_err(), "bit {bit}");
             }
         }
     }
 
     #[test]
-    fn what_no_sender_writes_is_refused() {
-        let sound = TunnelHeader {
+    fn invalid_headers_are_refused() {
+        let valid = TunnelHeader {
             kind: TunnelKind::Data,
             flags: 0,
             length: 0,
@@ -311,11 +311,11 @@ mod tests {
             offset: 0,
             payload_crc: 0,
         };
-        let flags = TunnelHeader { flags: 8, ..sound };
+        let flags = TunnelHeader { flags: 8, ..valid };
         assert!(matches!(TunnelHeader::from_bytes(&flags.to_bytes()), Err(CodecError::Unknown { .. })));
-        let long = TunnelHeader { length: TUNNEL_PAYLOAD_MAX as u16 + 1, ..sound };
+        let long = TunnelHeader { length: TUNNEL_PAYLOAD_MAX as u16 + 1, ..valid };
         assert!(matches!(TunnelHeader::from_bytes(&long.to_bytes()), Err(CodecError::TooLarge { .. })));
-        let mut kind = sound.to_bytes();
+        let mut kind = valid.to_bytes();
         kind[0] = 99;
         let crc = checksum(&kind[..20]);
         kind[20..].copy_from_slice(&crc.to_le_bytes());
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn payloads_of_any_bytes_never_panic_and_what_is_read_can_be_written() {
+    fn mutated_payloads_never_panic_and_valid_ones_round_trip() {
         let samples = samples();
         for seed in 1..=20_000_u64 {
             let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;

@@ -1,10 +1,10 @@
-//! Memory that both processes have: regions, rings and pages.
+//! The shared-memory layouts: regions, rings and pages.
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use dwcp_abi::shm::*;
 
-use super::demand;
+use super::assert_golden;
 
 #[test]
 fn regions() {
@@ -18,7 +18,7 @@ fn regions() {
         write_header(&words, kind, 0x1122_3344_5566_7788).unwrap();
         text += &dump(&words);
     }
-    demand("regions.txt", &text);
+    assert_golden("regions.txt", &text);
 }
 
 #[test]
@@ -38,7 +38,7 @@ fn ring() {
     producer.push(b"third wraps around").unwrap();
     words[RING_SLEEPING_WORD].store(1, Ordering::Relaxed);
     text += &dump(&words);
-    demand("ring.txt", &text);
+    assert_golden("ring.txt", &text);
 }
 
 #[test]
@@ -49,27 +49,27 @@ fn worker_statistics() {
     }
     writeln!(text, "latency bounds in us {LATENCY_BOUNDS_US:?}").unwrap();
     let words: Vec<_> = (0..WORKER_PAGE_BYTES / 8).map(|_| AtomicU64::new(0)).collect();
-    let mut figures = WorkerFigures::default();
-    WorkerCounter::ALL.iter().for_each(|counter| figures.set(*counter, 0x100 + counter.index() as u64));
-    LATENCY_BOUNDS_US.iter().for_each(|bound| figures.observe_send_latency_ns(bound * 1_000));
-    figures.observe_send_latency_ns(11_000_000_000);
+    let mut stats = WorkerFigures::default();
+    WorkerCounter::ALL.iter().for_each(|counter| stats.set(*counter, 0x100 + counter.index() as u64));
+    LATENCY_BOUNDS_US.iter().for_each(|bound| stats.observe_send_latency_ns(bound * 1_000));
+    stats.observe_send_latency_ns(11_000_000_000);
     for &algorithm in Algorithm::ALL {
         writeln!(text, "{} {}", algorithm as u8, algorithm.name()).unwrap();
         let number = 0x200 + algorithm as u64;
         let (blocks, bytes_in, bytes_out, ns) = (number, number + 8, number + 16, number + 24);
-        figures.compressed(algorithm, AlgorithmFigures { blocks, bytes_in, bytes_out, ns });
+        stats.compressed(algorithm, AlgorithmFigures { blocks, bytes_in, bytes_out, ns });
     }
-    WorkerStatsWriter::attach(&words[..]).publish(&figures);
+    WorkerStatsWriter::attach(&words[..]).publish(&stats);
     text += &dump(&words);
-    demand("worker_statistics.txt", &text);
+    assert_golden("worker_statistics.txt", &text);
 }
 
 #[test]
 fn timed_chunks() {
     let mut text = format!("page {TRACES_PAGE_BYTES}\nsent {SENT_STAGES:?}\nreceived {RECEIVED_STAGES:?}\n");
     let words: Vec<_> = (0..TRACES_PAGE_BYTES / 8).map(|_| AtomicU64::new(0)).collect();
-    let mut figures = TraceFigures::default();
-    figures.add(&TraceRecord {
+    let mut stats = TraceFigures::default();
+    stats.add(&TraceRecord {
         received: true,
         foreign: true,
         peer_crc: 1,
@@ -78,9 +78,9 @@ fn timed_chunks() {
         bytes: 4,
         stages_ns: [5, 6, 7, 8, 9, 10, 11],
     });
-    TracesWriter::attach(&words[..]).publish(&figures);
+    TracesWriter::attach(&words[..]).publish(&stats);
     text += &dump(&words);
-    demand("timed_chunks.txt", &text);
+    assert_golden("timed_chunks.txt", &text);
 }
 
 #[test]
@@ -94,23 +94,23 @@ fn node_statistics() {
         writeln!(text, "program {:#x} {}", program.bit(), program.name()).unwrap();
     }
     let words: Vec<_> = (0..NODE_PAGE_BYTES / 8).map(|_| AtomicU64::new(0)).collect();
-    let mut figures = NodeFigures::default();
-    NodeCounter::ALL.iter().for_each(|counter| figures.set(*counter, 0x100 + counter.index() as u64));
+    let mut stats = NodeFigures::default();
+    NodeCounter::ALL.iter().for_each(|counter| stats.set(*counter, 0x100 + counter.index() as u64));
     for core in [0, 1, FLOW_CORES_MAX - 1] {
         for direction in Direction::ALL {
             for class in Class::ALL {
                 let packets = (core as u64) << 16 | (direction as u64) << 8 | u64::from(class.number());
-                figures.set_flow(core, direction, class, Counter { packets, bytes: packets | 1 << 32 });
+                stats.set_flow(core, direction, class, Counter { packets, bytes: packets | 1 << 32 });
             }
         }
     }
-    NodeStatsWriter::attach(&words[..]).publish(&figures);
+    NodeStatsWriter::attach(&words[..]).publish(&stats);
     text += &dump(&words);
     writeln!(text, "\nfeatures page {FEATURES_PAGE_BYTES}").unwrap();
     let words: Vec<_> = (0..FEATURES_PAGE_BYTES / 8).map(|_| AtomicU64::new(0)).collect();
     FeaturesWriter::attach(&words[..]).publish("io_uring\ton\t\nhugepages\toff\tnone reserved\n");
     text += &dump(&words);
-    demand("node_statistics.txt", &text);
+    assert_golden("node_statistics.txt", &text);
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn flows() {
     };
     FlowsWriter::attach(&words[..]).publish([1, 2].into_iter().map(record), 3, 4);
     text += &dump(&words);
-    demand("flows.txt", &text);
+    assert_golden("flows.txt", &text);
 }
 
 /// Every word that is not zero, with its byte offset.

@@ -91,10 +91,10 @@ impl Engine {
         }
     }
 
-    /// Records whether a peer accepts the urgent flag. A job's home may have no lane of its own, so all workers are told.
+    /// Records whether a peer accepts the urgent flag. All workers are notified, because a job's home may have no lane.
     pub(super) fn peer_greeted(&mut self, peer: PeerId, accepts_urgent: bool) {
         self.peers.entry(peer).or_default().accepts_urgent = accepts_urgent;
-        self.tell_others(&Tell::Greeted { peer, accepts_urgent });
+        self.broadcast(&Tell::Greeted { peer, accepts_urgent });
     }
 
     /// Whether the frame that opens this job at its peer carries the urgent flag.

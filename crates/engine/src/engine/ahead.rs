@@ -1,10 +1,11 @@
-//! What is sent of a job before its receiver has answered. A job costs one round trip beside its bytes then: its
-//! opening, its first packs, the first parts of what they announce and its end leave together.
+//! Speculative sends: the part of a job that is sent before the receiver has replied. The job's `JobOpen`, its first
+//! packs, the first parts of its objects and its `JobEnd` leave together, so that the job costs only one RTT in
+//! addition to its transfer time.
 //!
-//! On the sender's side all small frames of a job that is not accepted follow its `JobOpen` on the same lane, so that
-//! none overtakes it. At the receiver the first parts of objects may come before there is a place for them. Their lanes
-//! wait a moment before the payload is read; what comes too early all the same goes back and is sent when the receiver
-//! has opened the object.
+//! Until a job is accepted, the sender puts all its small frames on the lane that carried `JobOpen`, so that none
+//! overtakes it. At the receiver, a chunk may arrive before its object's target is open. Its lane then waits briefly
+//! before it reads the payload. A chunk that is still too early is returned, and is retransmitted once the receiver has
+//! opened the object.
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
@@ -21,44 +22,44 @@ use super::task::Task;
 use super::work::Extent;
 use crate::io::{JobKey, LaneId, Owner, PeerId, TaskId, Tell, Time};
 
-/// Bytes of a job's objects that may go ahead as they are.
-const AHEAD_BYTES_MAX: u64 = 16 << 20;
-/// The same of those of which hardly anything is left as differences: at most a sixteenth, so that as little is sent in
-/// vain where the receiver has something else, or no place yet.
-const DIFFERENCES_AHEAD_MAX: u64 = 16 * AHEAD_BYTES_MAX;
-/// How long a lane waits for a place for what it brings. A tree is opened and a pack unpacked within milliseconds.
-const PATIENCE: Time = 200_000_000;
+/// Maximum bytes of a job's objects that are sent speculatively in full.
+const SPECULATIVE_BYTES_MAX: u64 = 16 << 20;
+/// The same limit for objects whose delta is at most a sixteenth of their size. No more is then wasted on the wire if
+/// the receiver has a different baseline or no target yet.
+const SPECULATIVE_DELTA_BYTES_MAX: u64 = 16 * SPECULATIVE_BYTES_MAX;
+/// How long a lane waits for a chunk's target. Opening a tree and unpacking a pack take milliseconds.
+const TARGET_TIMEOUT: Time = 200_000_000;
 
 impl Engine {
-    /// Packs of a job that leave before its receiver has answered: as many as the path carries meanwhile.
-    pub(super) fn packs_ahead(&self, peer: PeerId) -> u64 {
-        let packs = self.window_ahead(peer) / u64::from(CHUNK_BYTES);
+    /// The number of a job's packs to send before the receiver replies: as many as the path carries in that time.
+    pub(super) fn speculative_packs_max(&self, peer: PeerId) -> u64 {
+        let packs = self.speculative_window(peer) / u64::from(CHUNK_BYTES);
         (EARLY_PACKS_MIN + packs).min(EARLY_PACKS_MAX)
     }
 
-    /// Bytes that are under way when an answer comes, and a little more.
-    fn window_ahead(&self, peer: PeerId) -> u64 {
+    /// The bandwidth-delay product plus a margin.
+    fn speculative_window(&self, peer: PeerId) -> u64 {
         let window = self.peers.get(&peer).map_or(0, |peer| peer.window);
-        window.saturating_add(window / 4).min(AHEAD_BYTES_MAX)
+        window.saturating_add(window / 4).min(SPECULATIVE_BYTES_MAX)
     }
 
-    /// Gives the first parts of an object to the lanes, where its driver says what the receiver has of it. What goes as
-    /// it is may be there after all: so it is no more than the path carries while the answer is under way. On a short
-    /// path an answer costs nothing.
-    pub(super) fn go_ahead(&mut self, job: JobKey, number: u64) {
-        let is_far = self.peers.get(&job.peer).is_some_and(|peer| peer.enough.is_some());
-        let window = self.window_ahead(job.peer);
+    /// Queues the first parts of an object, if the driver has guessed the receiver's baseline. Full content may turn
+    /// out to be unnecessary, so it is limited to what the path carries in one RTT. On a short path, waiting for the
+    /// reply costs nothing.
+    pub(super) fn speculate(&mut self, job: JobKey, number: u64) {
+        let is_far = self.peers.get(&job.peer).is_some_and(|peer| peer.target_lanes.is_some());
+        let window = self.speculative_window(job.peer);
         let Some(send) = self.sends.get_mut(&job) else { return };
         if !is_far || send.attempt > 1 || job.owner == Owner::Remote || send.accepted {
             return;
         }
         let Some(object) = send.objects.get_mut(&number).filter(|object| object.begun == 0) else { return };
-        let Some(former) = object.ahead.filter(|_| window > 0) else { return };
-        let allowed = match former.length {
+        let Some(guess) = object.ahead.filter(|_| window > 0) else { return };
+        let allowed = match guess.length {
             0 => window,
-            // So the driver says that next to nothing is left.
-            _ if object.whole => DIFFERENCES_AHEAD_MAX,
-            _ => AHEAD_BYTES_MAX,
+            // The driver expects a very small delta.
+            _ if object.whole => SPECULATIVE_DELTA_BYTES_MAX,
+            _ => SPECULATIVE_BYTES_MAX,
         };
         let left = allowed.saturating_sub(send.ahead);
         let (whole, file, size) = (object.whole, object.file, object.size);
@@ -78,18 +79,18 @@ impl Engine {
         }
     }
 
-    /// The peer was met only now: does so for what was found before.
-    pub(super) fn go_ahead_to(&mut self, peer: PeerId) {
+    /// Starts speculative sends for the objects that were found before the path to the peer was known.
+    pub(super) fn speculate_for_peer(&mut self, peer: PeerId) {
         let to_peer = self.sends.iter().filter(|(job, send)| job.peer == peer && !send.accepted);
         let found = to_peer.flat_map(|(&job, send)| send.objects.keys().map(move |&number| (job, number)));
         let found: Vec<(JobKey, u64)> = found.collect();
         for (job, number) in found {
-            self.go_ahead(job, number);
+            self.speculate(job, number);
         }
     }
 
-    /// What was to go ahead to a process that is gone waits until more is known of the one that follows it.
-    pub(super) fn recall_ahead(&mut self, peer: PeerId) {
+    /// Withdraws the speculative work for a peer that has restarted, until the new incarnation's features are known.
+    pub(super) fn cancel_speculation(&mut self, peer: PeerId) {
         let to_peer = self.sends.iter_mut().filter(|(job, send)| job.peer == peer && !send.accepted);
         for (_, send) in to_peer {
             send.work.extents.clear();
@@ -98,9 +99,9 @@ impl Engine {
         }
     }
 
-    /// Says a small frame of a job that may not have been accepted: then behind its opening, or not at all. It is said
-    /// again when the receiver answers.
-    pub(super) fn say_behind_open<'a>(&mut self, job: JobKey, kind: FrameKind, payload: &impl Encoded<'a>) {
+    /// Sends a small frame of a job. If the job is not accepted yet, the frame goes on the lane of `JobOpen` or is
+    /// dropped. It is repeated when the receiver replies.
+    pub(super) fn send_after_open<'a>(&mut self, job: JobKey, kind: FrameKind, payload: &impl Encoded<'a>) {
         let Some(send) = self.sends.get(&job) else { return };
         let attempt = send.attempt;
         if send.accepted {
@@ -112,7 +113,8 @@ impl Engine {
         }
     }
 
-    /// The receiver speaks of the job for the first time. What went ahead of its answer may have got lost.
+    /// Marks a job as accepted on the receiver's first frame. A speculative `JobEnd` may have been lost, and is
+    /// repeated.
     pub(super) fn accepted_now(&mut self, job: JobKey) {
         let Some(send) = self.sends.get_mut(&job) else { return };
         if !core::mem::replace(&mut send.accepted, true) && send.stage == super::sending::Stage::Ending {
@@ -125,22 +127,26 @@ impl Engine {
     pub(super) fn task_back(&mut self, id: LaneId, payload: &[u8]) {
         let sequence = payload.first_chunk().map_or(u64::MAX, |bytes| u64::from_le_bytes(*bytes));
         let Some(lane) = self.lane_mut(id) else { return };
-        let place = lane.unacknowledged.binary_search_by_key(&sequence, |owed| owed.sequence);
-        let Ok(place) = place else { return };
-        let task = lane.unacknowledged[place].task;
+        let index = lane.unacknowledged.binary_search_by_key(&sequence, |unacked| unacked.sequence);
+        let Ok(index) = index else { return };
+        let task = lane.unacknowledged[index].task;
         if lane.sending == Sending::Task(task) {
-            // The peer has it all, and the kernel has not said so: its buffer is in use.
-            return self.close_lane(id, Code::Again, "gave back what was being sent");
+            // The peer has received the task, but the send has not completed, so its buffer is still in use.
+            return self.close_lane(id, Code::Again, "the peer returned a task that was still being sent");
         }
         let known = self.tasks.get(task.0);
         let deferred = known.filter(|_| payload.get(8) == Some(&DEFERRED)).map(|task| task.bytes().0);
         if deferred.is_none()
             && !matches!(known, Some(Task::Chunk { piece, wire, .. }) if piece.ahead || *wire < piece.bytes())
         {
-            return self.close_lane(id, Code::Protocol, "gave back what did not go ahead");
+            return self.close_lane(
+                id,
+                Code::Protocol,
+                "the peer returned a task that was neither speculative nor a delta",
+            );
         }
         if let Some(lane) = self.lane_mut(id) {
-            lane.unacknowledged.remove(place);
+            lane.unacknowledged.remove(index);
         }
         match deferred {
             Some(job) => {
@@ -167,23 +173,23 @@ impl Engine {
         }
     }
 
-    /// Whether a job is only beginning here, as far as this worker knows.
-    fn is_beginning(&self, job: JobKey) -> bool {
+    /// Whether a job is still starting on this node, as far as this worker knows.
+    fn is_starting(&self, job: JobKey) -> bool {
         !self.ended.contains(&job)
             && !self.sends.contains_key(&job)
             && self.targets.range((job, 0)..=(job, u64::MAX)).next().is_none()
             && self.receives.get(&job).is_none_or(|receive| receive.packs.covered() == 0)
     }
 
-    /// The job's chunks have somewhere to go, or are not wanted any more: its lanes go on.
+    /// Resumes the lanes that wait for a job, because its chunks now have a target or are no longer needed.
     pub(super) fn resume_lanes(&mut self, job: JobKey) {
         self.resume_where(|waits, _| waits == job);
     }
 
-    /// Lanes that have waited long enough go on.
+    /// Resumes the lanes whose wait for a target has timed out.
     pub(super) fn resume_late(&mut self) {
         let now = self.now;
-        self.resume_where(|_, since| now.saturating_sub(since) > PATIENCE);
+        self.resume_where(|_, since| now.saturating_sub(since) > TARGET_TIMEOUT);
     }
 
     fn resume_where(&mut self, is_due: impl Fn(JobKey, Time) -> bool) {
@@ -203,8 +209,15 @@ impl Engine {
         }
     }
 
-    /// A chunk has no place. If its object is over nobody needs it; if there was none yet, it goes back.
-    pub(super) fn no_place(&mut self, lane: LaneRef, job: JobKey, header: &FrameHeader, head: &ChunkHead) {
+    /// Handles a chunk without a target. It is dropped if its object is finished, and returned if the object is not
+    /// open yet.
+    pub(super) fn handle_missing_target(
+        &mut self,
+        lane: LaneRef,
+        job: JobKey,
+        header: &FrameHeader,
+        head: &ChunkHead,
+    ) {
         let sequence = header.sequence;
         if header.flags & FLAG_AHEAD == 0 || !self.is_awaited(job, head) {
             return self.acknowledge((lane, sequence));
@@ -212,7 +225,7 @@ impl Engine {
         self.give_back(lane, sequence);
     }
 
-    /// A chunk is of no use yet: its sender sends it again once it has heard what is here.
+    /// Returns a chunk that cannot be used yet. The sender retransmits it once it knows the receiver's state.
     pub(super) fn give_back(&mut self, lane: LaneRef, sequence: u64) {
         self.send_task_back(lane, &sequence.to_le_bytes());
     }
@@ -237,26 +250,26 @@ impl Engine {
             return target.attempt < head.attempt;
         }
         if !self.is_home(job) {
-            // Only its home knows: the job may live again under its number.
+            // Only the home worker can tell, because the job may have restarted with the same ID.
             return true;
         }
         match self.receives.get(&job) {
             Some(receive) => {
-                let is_known =
-                    receive.objects.contains_key(&head.object) || receive.over.contains(head.object);
+                let is_known = receive.objects.contains_key(&head.object)
+                    || receive.finished_objects.contains(head.object);
                 receive.attempt == head.attempt && !is_known
             }
-            None => self.last_word_of(job).is_none_or(|past| past < head.attempt),
+            None => self.finished_attempt(job).is_none_or(|past| past < head.attempt),
         }
     }
 
-    /// The home of a job says that it is over. Its chunks may still be under way.
+    /// The home worker reports that a job has ended. Its chunks may still be in flight.
     pub(super) fn job_gone(&mut self, job: JobKey) {
-        self.drop_carried(job);
+        self.drop_delegated(job);
         self.receive_gone(job);
     }
 
-    /// What comes of a job is not wanted here any more, and waits for nothing.
+    /// Stops accepting a job's chunks, and resumes the lanes that wait for it.
     pub(super) fn receive_gone(&mut self, job: JobKey) {
         self.targets.retain(|&(other, _), _| other != job);
         if self.ended.len() == ENDED_MAX {
@@ -266,8 +279,8 @@ impl Engine {
         self.resume_lanes(job);
     }
 
-    /// An object went ahead, and the receiver has something else than was thought that it may have much in common with:
-    /// what no lane has taken yet waits until that is known, and so does what comes back.
+    /// Holds back an object whose guessed baseline was wrong, while the actual baseline is looked up. This applies to
+    /// its queued parts and to those that the receiver returns.
     pub(super) fn take_back_object(&mut self, job: JobKey, number: u64) {
         let Some(send) = self.sends.get_mut(&job) else { return };
         let Some(object) = send.objects.get_mut(&number) else { return };
@@ -278,17 +291,18 @@ impl Engine {
         object.waiting.extend(taken);
     }
 
-    /// Whether a lane waits for a job that is only beginning.
+    /// Whether any lane waits for a job that is still starting.
     pub(super) fn has_early(&self) -> bool {
         self.lanes.iter().flatten().any(|lane| matches!(lane.incoming, Incoming::Early { .. }))
     }
 
-    /// The header of a chunk that went ahead, and whose job is only beginning here: true = its lane waits.
+    /// Pauses the lane if the header announces a speculative chunk of a job that is still starting. Returns whether it
+    /// did.
     pub(super) fn holds_back(&mut self, id: LaneId, header: &FrameHeader) -> bool {
-        let went_ahead = header.kind == FrameKind::Chunk && header.flags & FLAG_AHEAD != 0;
-        let Some(job) = self.key_of(id, header).filter(|_| went_ahead) else { return false };
+        let is_speculative = header.kind == FrameKind::Chunk && header.flags & FLAG_AHEAD != 0;
+        let Some(job) = self.key_of(id, header).filter(|_| is_speculative) else { return false };
         let since = self.now;
-        let is_early = self.is_beginning(job);
+        let is_early = self.is_starting(job);
         if let Some(lane) = self.lane_mut(id).filter(|_| is_early) {
             lane.incoming = Incoming::Early { job, since };
         }
@@ -296,5 +310,5 @@ impl Engine {
     }
 }
 
-/// Jobs that are remembered as over. Lanes may still bring chunks of them.
+/// Number of ended jobs to remember, because lanes may still deliver their chunks.
 const ENDED_MAX: usize = 64;

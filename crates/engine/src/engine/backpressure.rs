@@ -121,7 +121,7 @@ impl Engine {
         match self.tasks.remove(task.0)? {
             Task::Write { job, attempt, object, from, buffer, .. } => {
                 self.release_receive(job.peer, buffer);
-                self.write_over(job, attempt, object);
+                self.write_finished(job, attempt, object);
                 Some(from)
             }
             Task::Unpack { job, from, buffer, .. } => {

@@ -1,7 +1,9 @@
-//! Jobs that their operator gives up. A receiver drops what it has kept of former attempts when it hears of the end,
-//! and who does not know a job drops nothing: so it hears of a later attempt first, and only then that it is over.
-//! Nothing is sent for that. Without a lane to a receiver that had accepted the job, nobody knows whether it still
-//! knows of it: the attempt is interrupted, and control follows it with one that is cancelled in this way.
+//! Cancellation of jobs by the operator.
+//!
+//! A receiver removes the partial files of previous attempts only if it knows the job when the abort arrives. A later
+//! attempt is therefore opened first, without sending data, and then aborted. If there is no lane to a receiver that
+//! had accepted the job, it may or may not still know the job. The attempt is then interrupted, and control starts
+//! another one that is cancelled in this way.
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -20,13 +22,13 @@ impl Engine {
         let is_cut_off = self.peers.get(&job.peer).is_none_or(|peer| peer.lanes_everywhere() == 0);
         if let Some(send) = self.sends.get(&job).filter(|send| send.accepted && is_cut_off) {
             let (attempt, text) = (send.attempt, CANCELLED.as_bytes());
-            // For a receiver that comes back and asks.
-            self.say_last((job, attempt), FrameKind::JobAbort, &JobAbort { code: Code::Cancelled, text });
+            // Store the abort for a receiver that reconnects and asks about the job.
+            self.send_final((job, attempt), FrameKind::JobAbort, &JobAbort { code: Code::Cancelled, text });
             return self.end_send(job, Outcome::Interrupted, String::from(CANCELLED));
         }
         let fetch = self.receives.get_mut(&job).filter(|fetch| fetch.attempt > 1);
-        if let Some(fetch) = fetch.filter(|fetch| fetch.stage == receiving::Stage::Asking) {
-            // What it has left lies here: its peer is not needed.
+        if let Some(fetch) = fetch.filter(|fetch| fetch.stage == receiving::Stage::Requesting) {
+            // A fetch's partial files are local, so removing them does not need the peer.
             fetch.stage = receiving::Stage::Opening;
             let (attempt, options) = (fetch.attempt, fetch.options);
             let (offered, baselines) = (None, false);
@@ -35,16 +37,16 @@ impl Engine {
         self.stop(job, Code::Cancelled, CANCELLED);
     }
 
-    /// Who does not answer this job, whatever else it does, is told of its end and not waited for.
+    /// Ends a cancelled job that the peer has not answered in time, even if the peer is otherwise active.
     pub(super) fn give_up_unanswered(&mut self, job: JobKey) {
-        let (now, patience) = (self.now, self.config.patience);
+        let (now, timeout) = (self.now, self.config.patience);
         let Some(send) = self.sends.get(&job) else { return };
-        if send.is_cancelled && now.saturating_sub(send.heard) > patience {
+        if send.is_cancelled && now.saturating_sub(send.last_seen) > timeout {
             self.stop(job, Code::Cancelled, CANCELLED);
         }
     }
 
-    /// No lane leads to a peer, and none can be made: what it keeps of cancelled jobs goes by its age.
+    /// Ends the cancelled jobs of an unreachable peer. Their partial files at the peer expire by age.
     pub(super) fn give_up_cancelled(&mut self, peer: PeerId) {
         let sends = self.sends.iter().filter(|(job, send)| job.peer == peer && send.is_cancelled);
         let cancelled: Vec<JobKey> = sends.map(|(&job, _)| job).collect();

@@ -1,22 +1,23 @@
-//! How the work of a job gets from its home to the lanes of other workers, and back when those die.
+//! Delegates a job's work from its home worker to the lanes of other workers (carriers), and returns it if those lanes
+//! fail.
 use dwcp_abi::wire::Code;
 
 use super::Engine;
-use super::work::{Extent, FullPack, Given, Piece, Work};
+use super::work::{DelegatedWork, Extent, FullPack, Piece, SendQueue};
 use crate::io::{Hash, JobKey, Output, PeerId, Tell};
 
-/// What this worker carries of a job with another home.
+/// The work that this worker carries for a job with another home.
 #[derive(Debug, Default)]
-pub(super) struct Carried {
+pub(super) struct DelegatedJob {
     pub(super) attempt: u32,
-    /// Lanes that the job asks for, as its home says.
+    /// The lane count that the job requests.
     pub(super) streams: u16,
-    pub(super) work: Work,
+    pub(super) work: SendQueue,
     pub(super) asked: bool,
 }
 
 impl Engine {
-    /// Work has come up where no lane is: the other workers hear of it, or it goes home.
+    /// Hands off work for which this worker has no lane: a home announces it, and a carrier returns it.
     pub(super) fn pass_on(&mut self, job: JobKey) {
         if self.is_home(job) {
             self.announce_work(job);
@@ -25,17 +26,17 @@ impl Engine {
         }
     }
 
-    /// Tells the other workers that a job has something for their lanes.
+    /// Notifies the other workers that a job has work for their lanes.
     pub(super) fn announce_work(&mut self, job: JobKey) {
         if self.stays_home(job) {
             return;
         }
         let Some(send) = self.sends.get(&job) else { return };
         let (attempt, streams) = (send.attempt, send.streams);
-        self.tell_others(&Tell::Work { job, attempt, streams });
+        self.broadcast(&Tell::Work { job, attempt, streams });
     }
 
-    /// What a peer's jobs have left is for the others, too.
+    /// Announces the remaining work of all jobs to a peer.
     pub(super) fn announce_all_work(&mut self, peer: PeerId) {
         let jobs: alloc::vec::Vec<JobKey> = (self.sends.iter())
             .filter(|(job, send)| job.peer == peer && !send.work.is_empty())
@@ -46,41 +47,41 @@ impl Engine {
         }
     }
 
-    /// A home has something to carry.
+    /// Handles a home worker's announcement of work.
     pub(super) fn work_announced(&mut self, job: JobKey, attempt: u32, streams: u16) {
-        if self.carried.get(&job).is_some_and(|carried| carried.attempt != attempt) {
-            self.drop_carried(job);
+        if self.delegated.get(&job).is_some_and(|delegated| delegated.attempt != attempt) {
+            self.drop_delegated(job);
         }
-        let is_new = !self.carried.contains_key(&job);
-        let carried = self.carried.entry(job).or_default();
-        (carried.attempt, carried.streams) = (attempt, streams);
+        let is_new = !self.delegated.contains_key(&job);
+        let delegated = self.delegated.entry(job).or_default();
+        (delegated.attempt, delegated.streams) = (attempt, streams);
         if is_new {
-            self.rest_lanes(job.peer);
+            self.update_standby_lanes(job.peer);
         }
         let peer = self.peers.entry(job.peer).or_default();
-        if !peer.turns.contains(&job) {
-            peer.turns.push_back(job);
+        if !peer.run_queue.contains(&job) {
+            peer.run_queue.push_back(job);
         }
         self.pump(job.peer);
     }
 
-    /// There are lanes to the peer again: its jobs are asked for work.
-    pub(super) fn turn_to_carried(&mut self, peer: PeerId) {
+    /// Puts a peer's delegated jobs back into the run queue, because lanes are available again.
+    pub(super) fn requeue_delegated(&mut self, peer: PeerId) {
         let Some(state) = self.peers.get_mut(&peer) else { return };
-        for &job in self.carried.keys().filter(|job| job.peer == peer) {
-            if !state.turns.contains(&job) {
-                state.turns.push_back(job);
+        for &job in self.delegated.keys().filter(|job| job.peer == peer) {
+            if !state.run_queue.contains(&job) {
+                state.run_queue.push_back(job);
             }
         }
     }
 
-    /// A carrier's lanes ran dry.
-    pub(super) fn ask_for_work(&mut self, job: JobKey) {
+    /// Requests more work from a job's home worker.
+    pub(super) fn request_work(&mut self, job: JobKey) {
         let home = self.home(job);
-        let Some(carried) = self.carried.get_mut(&job) else { return };
-        if !carried.asked {
-            carried.asked = true;
-            let attempt = carried.attempt;
+        let Some(delegated) = self.delegated.get_mut(&job) else { return };
+        if !delegated.asked {
+            delegated.asked = true;
+            let attempt = delegated.attempt;
             self.tell(home, Tell::Want { job, attempt });
         }
     }
@@ -93,7 +94,7 @@ impl Engine {
         let given = send.and_then(|send| {
             let given = match (is_limited, have_lanes) {
                 (true, _) => send.work.take_one(),
-                (false, true) => send.work.split().map(|part| (Given::Part(part), 0)),
+                (false, true) => send.work.split().map(|part| (DelegatedWork::Part(part), 0)),
                 (false, false) => send.work.take().map(|given| (given, 0)),
             };
             send.work.is_begun |= given.is_some();
@@ -106,10 +107,10 @@ impl Engine {
             given
         });
         let tell = match given {
-            Some(Given::Part(Extent { whole, ahead, object, file, size, start, end, source })) => {
+            Some(DelegatedWork::Part(Extent { whole, ahead, object, file, size, start, end, source })) => {
                 Tell::Part { job, attempt, whole, ahead, object, file, size, start, end, source }
             }
-            Some(Given::Pack(FullPack { pack, number, entries, bytes, weight })) => {
+            Some(DelegatedWork::Pack(FullPack { pack, number, entries, bytes, weight })) => {
                 Tell::Pack { job, attempt, pack, number, entries, bytes, weight }
             }
             None => Tell::NoWork { job, attempt },
@@ -118,20 +119,21 @@ impl Engine {
     }
 
     pub(super) fn part_given(&mut self, job: JobKey, attempt: u32, extent: Extent) {
-        // Without the job it was over before this came: nobody waits for the part.
-        let Some(carried) = self.carried.get_mut(&job).filter(|carried| carried.attempt == attempt) else {
+        // If the job is unknown, it has already ended and the part is not needed.
+        let Some(delegated) = self.delegated.get_mut(&job).filter(|delegated| delegated.attempt == attempt)
+        else {
             return;
         };
-        carried.asked = false;
-        carried.work.extents.push_back(extent);
+        delegated.asked = false;
+        delegated.work.extents.push_back(extent);
         self.has_work(job);
     }
 
     pub(super) fn pack_given(&mut self, job: JobKey, attempt: u32, pack: FullPack) {
-        match self.carried.get_mut(&job).filter(|carried| carried.attempt == attempt) {
-            Some(carried) => {
-                carried.asked = false;
-                carried.work.packs.push_back(pack);
+        match self.delegated.get_mut(&job).filter(|delegated| delegated.attempt == attempt) {
+            Some(delegated) => {
+                delegated.asked = false;
+                delegated.work.packs.push_back(pack);
                 self.has_work(job);
             }
             None => self.outputs.push_back(Output::DropPack { pack: pack.pack }),
@@ -139,8 +141,9 @@ impl Engine {
     }
 
     pub(super) fn nothing_given(&mut self, job: JobKey, attempt: u32) {
-        if let Some(carried) = self.carried.get_mut(&job).filter(|carried| carried.attempt == attempt) {
-            carried.asked = false;
+        if let Some(delegated) = self.delegated.get_mut(&job).filter(|delegated| delegated.attempt == attempt)
+        {
+            delegated.asked = false;
         }
     }
 
@@ -157,7 +160,7 @@ impl Engine {
         let (whole, file, size, end) = (known.whole, known.file, known.size, start + length);
         let extent = Extent { whole, ahead: false, object, file, size, start, end, source };
         if !known.opened || known.preparing {
-            // It went ahead, and came back.
+            // A returned speculative part waits until the object is open and prepared.
             return known.waiting.push(extent);
         }
         send.work.extents.push_front(extent);
@@ -165,10 +168,10 @@ impl Engine {
         self.announce_work(job);
     }
 
-    /// No lane of this worker is to send what others' jobs have for a peer: it goes home, where there may be some.
-    pub(super) fn give_back_carried(&mut self, peer: PeerId) {
+    /// Returns all delegated work for a peer to its home workers, which may have usable lanes.
+    pub(super) fn return_delegated(&mut self, peer: PeerId) {
         let jobs: alloc::vec::Vec<JobKey> =
-            self.carried.keys().filter(|job| job.peer == peer).copied().collect();
+            self.delegated.keys().filter(|job| job.peer == peer).copied().collect();
         for job in jobs {
             self.send_home(job);
         }
@@ -176,9 +179,9 @@ impl Engine {
 
     pub(super) fn send_home(&mut self, job: JobKey) {
         let home = self.home(job);
-        let Some(carried) = self.carried.get_mut(&job) else { return };
-        let (attempt, work) = (carried.attempt, core::mem::take(&mut carried.work));
-        for Piece { object, offset, length, source, .. } in work.returned.into_iter().chain(work.raced) {
+        let Some(delegated) = self.delegated.get_mut(&job) else { return };
+        let (attempt, work) = (delegated.attempt, core::mem::take(&mut delegated.work));
+        for Piece { object, offset, length, source, .. } in work.returned.into_iter().chain(work.hedged) {
             self.tell(home, Tell::PartBack { job, attempt, object, offset, length, source });
         }
         for Extent { object, start, end, source, .. } in work.extents {
@@ -190,20 +193,20 @@ impl Engine {
         }
     }
 
-    /// A job is over at its home.
-    pub(super) fn drop_carried(&mut self, job: JobKey) {
-        self.end_turns(job);
-        let Some(carried) = self.carried.remove(&job) else { return };
-        for pack in carried.work.packs {
+    /// Drops the delegated work of a job that has ended.
+    pub(super) fn drop_delegated(&mut self, job: JobKey) {
+        self.remove_from_run_queue(job);
+        let Some(delegated) = self.delegated.remove(&job) else { return };
+        for pack in delegated.work.packs {
             self.outputs.push_back(Output::DropPack { pack: pack.pack });
         }
-        self.rest_lanes(job.peer);
+        self.update_standby_lanes(job.peer);
     }
 
-    pub(super) fn end_turns(&mut self, job: JobKey) {
-        self.turns.remove(&job);
+    pub(super) fn remove_from_run_queue(&mut self, job: JobKey) {
+        self.fair_queue.remove(&job);
         if let Some(peer) = self.peers.get_mut(&job.peer) {
-            peer.turns.retain(|&other| other != job);
+            peer.run_queue.retain(|&other| other != job);
         }
     }
 

@@ -1,11 +1,11 @@
-//! Acknowledgements and credit: what a lane's other end has got through, and how much it may yet send.
+//! Acknowledgements and credit-based flow control of the tasks on a lane.
 use alloc::vec::Vec;
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{Ack, Code, FrameHeader, FrameKind};
 
 use super::Engine;
-use super::lanes::{Incoming, LaneRef, Owed, Sending};
+use super::lanes::{Incoming, LaneRef, Sending, UnackedTask};
 use crate::io::LaneId;
 
 impl Engine {
@@ -16,19 +16,19 @@ impl Engine {
         for range in ack.ranges() {
             let end = range.start.saturating_add(u64::from(range.count));
             if end > sent {
-                return self.close_lane(id, Code::Protocol, "acknowledged what was never sent");
+                return self.close_lane(id, Code::Protocol, "acknowledged a task that was never sent");
             }
-            // Never a loop over what the peer claims: only over what waits. It is sorted.
+            // Iterate over our sorted list of unacknowledged tasks, never over the peer's untrusted range.
             let Some(lane) = self.lane_mut(id) else { return };
-            let first = lane.unacknowledged.partition_point(|owed| owed.sequence < range.start);
-            let last = lane.unacknowledged.partition_point(|owed| owed.sequence < end);
-            let covered: Vec<Owed> =
+            let first = lane.unacknowledged.partition_point(|unacked| unacked.sequence < range.start);
+            let last = lane.unacknowledged.partition_point(|unacked| unacked.sequence < end);
+            let covered: Vec<UnackedTask> =
                 if first < last { lane.unacknowledged.drain(first..last).collect() } else { Vec::new() };
-            for Owed { task, since, .. } in covered {
-                self.time_taken(peer, task, since);
+            for UnackedTask { task, since, .. } in covered {
+                self.sample_latency(peer, task, since);
                 let Some(lane) = self.lane_mut(id) else { return };
                 if lane.sending == Sending::Task(task) {
-                    // The peer has it all, but the kernel has not yet told us that it let go of the buffer.
+                    // The peer has received the task, but the kernel has not released the buffer yet.
                     lane.acknowledged_early = true;
                 } else {
                     self.task_acknowledged(task);
@@ -43,7 +43,7 @@ impl Engine {
         self.pump(peer);
     }
 
-    /// Notes that a received task is done with. The acknowledgement leaves at the next flush.
+    /// Acknowledges a received task. The frame is sent at the next flush.
     pub(super) fn acknowledge(&mut self, (lane, sequence): (LaneRef, u64)) {
         let id = lane.id;
         let Some(lane) = self.lane_at(lane) else { return };
@@ -56,7 +56,7 @@ impl Engine {
             if let Some(lane) = self.lane_mut(id) {
                 let ack = lane.ack.insert(Ack::new(granted));
                 let fits = ack.add(sequence);
-                debug_assert!(fits, "an empty acknowledgement has room");
+                debug_assert!(fits, "an empty acknowledgement fits one task");
             }
         }
     }
@@ -68,7 +68,7 @@ impl Engine {
         self.append_frame(id, FrameKind::Ack, 0, 0, &payload[..length]);
     }
 
-    /// A task is announced: checks order and credit, then finds it a buffer.
+    /// Handles a task header: checks its sequence number and credit, then requests a buffer.
     pub(super) fn task_header(&mut self, id: LaneId, header: FrameHeader) {
         let Some(lane) = self.lane_mut(id) else { return };
         if lane.closing {
@@ -81,7 +81,7 @@ impl Engine {
             return self.close_lane(id, Code::Protocol, "sent more tasks than its credit");
         }
         lane.expected_sequence += 1;
-        self.heard(id);
+        self.on_lane_activity(id);
         if self.holds_back(id, &header) {
             return;
         }

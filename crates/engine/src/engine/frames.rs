@@ -1,4 +1,5 @@
-//! What the peer says. Frames of a lane are handled where they arrive; frames of a job at the job's home.
+//! Dispatches received frames. Lane frames are handled by the receiving worker, and job frames by the job's home
+//! worker.
 use dwcp_abi::codec::{CodecError, Encoded};
 use dwcp_abi::wire::{
     Ack, Close, Code, FLAG_OWNER, FLAG_URGENT, FetchRequest, FrameHeader, FrameKind, JobAbort, JobAccept,
@@ -17,7 +18,7 @@ impl Engine {
         if self.lane_mut(lane).is_none_or(|lane| lane.closing) {
             return;
         }
-        self.heard(lane);
+        self.on_lane_activity(lane);
         let result = match header.kind {
             FrameKind::Ack => Ack::decode(payload).map(|ack| self.acknowledged(lane, &ack)),
             FrameKind::Ping => {
@@ -25,7 +26,7 @@ impl Engine {
                 Ok(())
             }
             FrameKind::Pong => {
-                self.answered(lane, payload);
+                self.handle_pong(lane, payload);
                 Ok(())
             }
             FrameKind::TaskBack => {
@@ -35,7 +36,7 @@ impl Engine {
             FrameKind::Close => {
                 Close::decode(payload).map(|_| self.close_lane(lane, Code::Ok, "closed by the peer"))
             }
-            // The driver's.
+            // The driver handles this frame.
             FrameKind::Dictionary => Ok(()),
             FrameKind::Chunk | FrameKind::Pack => Err(CodecError::Unknown { field: "small frame", value: 0 }),
             FrameKind::JobOpen
@@ -65,18 +66,18 @@ impl Engine {
             }
         };
         if result.is_err() {
-            self.close_lane(lane, Code::Protocol, "sent a frame that cannot be read");
+            self.close_lane(lane, Code::Protocol, "sent a malformed frame");
         }
     }
 
-    /// The job of a frame that came on a lane.
+    /// The job that a frame received on `lane` belongs to.
     pub(super) fn key_of(&self, lane: LaneId, header: &FrameHeader) -> Option<JobKey> {
         let peer = self.lanes.get(lane.0 as usize)?.as_ref()?.peer;
         let owner = if header.flags & FLAG_OWNER != 0 { Owner::Remote } else { Owner::Local };
         Some(JobKey { peer, owner, id: header.job })
     }
 
-    /// A frame of a job whose home this is. One that cannot be read ends the job: its peer speaks another language.
+    /// Handles a job frame on the job's home worker. A malformed frame aborts the job, since the peer is incompatible.
     pub(super) fn job_frame(&mut self, job: JobKey, header: FrameHeader, payload: &[u8]) {
         let opens = matches!(header.kind, FrameKind::JobOpen | FrameKind::Fetch);
         if !opens && !self.is_current(job, &header) {
@@ -86,27 +87,26 @@ impl Engine {
             self.set_urgent(job, header.flags & FLAG_URGENT != 0);
         }
         if self.try_job_frame(job, header.kind, payload).is_err() {
-            let text =
-                "the peer sent a frame of this job that cannot be read: compare the versions of both nodes";
+            let text = "the peer sent a malformed frame for this job; compare the versions of both nodes";
             if self.sends.contains_key(&job) {
                 self.abort_send(job, Code::Protocol, text);
             } else if self.receives.contains_key(&job) {
                 self.abort_receive(job, Code::Protocol, text);
             } else if let Ok(attempt) = u32::try_from(header.sequence) {
-                // A later version may ask for what this one does not know.
+                // A newer version may request an option that this version does not know.
                 self.refuse_job((job, attempt), Code::Protocol, UNKNOWN);
             }
         }
     }
 
-    /// Whether a frame speaks of the attempt that lives here. A former one's frames may be late; one that nobody
-    /// knows here is answered, so that its other end need not wait.
+    /// Whether a frame belongs to the current attempt; frames of a previous attempt may arrive late. A frame for an
+    /// unknown job gets a reply, so that the peer does not wait.
     fn is_current(&mut self, job: JobKey, header: &FrameHeader) -> bool {
         let Ok(attempt) = u32::try_from(header.sequence) else { return false };
         let send = self.sends.get(&job).map(|send| send.attempt);
         let current = send.or_else(|| self.receives.get(&job).map(|receive| receive.attempt));
-        let last_word = matches!(header.kind, FrameKind::JobAbort | FrameKind::JobDone);
-        if current.is_none() && !last_word {
+        let is_final = matches!(header.kind, FrameKind::JobAbort | FrameKind::JobDone);
+        if current.is_none() && !is_final {
             self.answer_unknown(job, attempt);
         }
         current == Some(attempt)
@@ -128,7 +128,7 @@ impl Engine {
                 if self.sends.contains_key(&job) {
                     self.object_opened(job, opened);
                 } else {
-                    self.object_asked(job, opened);
+                    self.object_queried(job, opened);
                 }
             }
             FrameKind::ObjectEnd => self.object_ended(job, ObjectEnd::decode(payload)?),
@@ -146,11 +146,11 @@ impl Engine {
                 let object = Signature::decode(payload)?.object;
                 self.signature_part(job, object, payload);
             }
-            FrameKind::Wanted => self.wanted_said(job, &Wanted::decode(payload)?),
+            FrameKind::Wanted => self.handle_wanted(job, &Wanted::decode(payload)?),
             FrameKind::JobEnd => self.job_ended(job, JobEnd::decode(payload)?),
             FrameKind::JobDone => self.job_done(job, JobDone::decode(payload)?),
             FrameKind::JobAbort => self.job_aborted(job, JobAbort::decode(payload)?),
-            // Whoever numbered a fetch has it sent as it likes.
+            // The owner of a fetch decides its share.
             FrameKind::JobShare if job.owner == Owner::Remote => {
                 let share = JobShare::decode(payload)?;
                 if self.sends.contains_key(&job) {
@@ -181,13 +181,13 @@ impl Engine {
         let outcome = outcome_of(abort.code);
         if self.sends.contains_key(&job) {
             self.end_send(job, outcome, text.into_owned());
-        } else if self.receives.get(&job).is_some_and(|receive| !receive.needs_nobody(job)) {
+        } else if self.receives.get(&job).is_some_and(|receive| !receive.can_finish_alone(job)) {
             self.close_receiver(job, outcome);
             self.end_receive(job, outcome, text.into_owned());
         }
     }
 
-    /// Ends a job as its operator wants it.
+    /// Aborts a job on the operator's request.
     pub(super) fn stop(&mut self, job: JobKey, code: Code, text: &str) {
         if self.sends.contains_key(&job) {
             self.abort_send(job, code, text);
@@ -197,6 +197,6 @@ impl Engine {
     }
 }
 
-/// Of a job that begins with what cannot be read here.
+/// The reason for refusing a job whose opening frame cannot be decoded.
 const UNKNOWN: &str =
-    "the other node does not know something that this job asks for: compare the versions of both nodes";
+    "the other node does not support an option of this job; compare the versions of both nodes";

@@ -1,5 +1,5 @@
-//! Parts of objects that the receiver holds of a former attempt. They are read and hashed at their job's home, because
-//! the digest is of the whole object, and beside the lanes, which meanwhile send the rest.
+//! Hashes the parts of objects that the receiver has from a previous attempt, because the digest covers the whole
+//! object. The home worker reads them while the lanes send the rest.
 use dwcp_abi::wire::{CHUNK_BYTES, Code};
 
 use super::Engine;
@@ -7,12 +7,12 @@ use super::task::Task;
 use super::work::Piece;
 use crate::io::{Hash, JobKey, Source, TaskId};
 
-/// Reads of a worker at once: enough to keep a disk busy. They leave half of the buffers to the lanes.
+/// Concurrent reads per worker: enough to keep a disk busy. At least half of the buffers remain for the lanes.
 const HASHING_MAX: u32 = 4;
 
 impl Engine {
-    /// Starts reading what is known, as far as there is room for it. Goes first when a buffer is free: otherwise lanes
-    /// that always have something to send would keep it from ever ending.
+    /// Starts reads of resumed parts, up to the limit. They get free buffers first, because busy lanes would otherwise
+    /// starve them.
     pub(super) fn hash_known(&mut self) {
         let most = (self.config.send_buffers.len() as u32 / 2).clamp(1, HASHING_MAX);
         // Stalled reads must not keep the other jobs from hashing.
@@ -36,7 +36,7 @@ impl Engine {
     }
 
     fn hash_piece(&mut self, job: JobKey, attempt: u32, piece: Piece) {
-        // It counts for no peer: the disk gives it back, however slow the peer is.
+        // The buffer is not charged to a peer, because its release depends only on the disk.
         let buffer = if piece.source == Source::File { self.free_send.pop() } else { None };
         self.hashing += 1;
         let task = self.tasks.insert(Task::Known { job, attempt, piece, buffer });
@@ -54,7 +54,7 @@ impl Engine {
         }
     }
 
-    /// A known part was read and hashed.
+    /// A resumed part was read and hashed.
     pub(super) fn known_read(&mut self, task: TaskId, result: Result<Hash, Code>) {
         let Some(Task::Known { job, attempt, piece, buffer }) = self.tasks.remove(task.0) else { return };
         self.hashing -= 1;

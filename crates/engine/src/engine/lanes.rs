@@ -1,4 +1,4 @@
-//! Lanes: their state, how they come and go, and what each sends next.
+//! The state and lifecycle of lanes, and the order in which each sends.
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
@@ -6,13 +6,13 @@ use dwcp_abi::wire::{Ack, Code};
 
 use super::Engine;
 use super::retirement::Retirement;
-use super::stall::FOLLOWED;
+use super::stall::TAIL_PINGS;
 use crate::io::{BufferId, JobKey, LaneEnd, LaneId, Output, PeerId, TaskId, Time};
 
 #[derive(Debug)]
 pub(super) struct Lane {
     pub(super) peer: PeerId,
-    /// Tells it from former lanes of the same id, whose reads and writes may still be under way.
+    /// Distinguishes this lane from previous ones with the same ID, whose reads and writes may still be in flight.
     generation: u64,
     pub(super) instance: u64,
     pub(super) closing: bool,
@@ -23,35 +23,35 @@ pub(super) struct Lane {
     pub(super) silent: bool,
     pub(super) outbox: Vec<u8>,
     pub(super) sending: Sending,
-    /// Tasks that are read and wait for their turn on the wire.
+    /// Tasks that have been read and wait to be sent.
     pub(super) ready: VecDeque<TaskId>,
     /// Tasks being read, ready, or being sent.
     pub(super) assigned: u8,
-    /// When it last began to send a task, or got one while it had none.
-    pub(super) got_on: Time,
+    /// When the lane last started sending a task, or was assigned one while idle.
+    pub(super) last_progress: Time,
     /// In the peer's list of lanes that can take a task.
     pub(super) listed: bool,
-    /// The path has lanes enough without it: it takes no task.
-    pub(super) resting: bool,
+    /// The lane is on standby: the path has enough active lanes, so it takes no tasks.
+    pub(super) standby: bool,
     pub(super) next_sequence: u64,
     pub(super) credit: u64,
-    pub(super) unacknowledged: VecDeque<Owed>,
-    /// Its oldest task is unacknowledged for longer than is usual: it gets no more.
+    pub(super) unacknowledged: VecDeque<UnackedTask>,
+    /// The oldest unacknowledged task is overdue, so the lane takes no more.
     pub(super) late: bool,
-    /// Something was sent since it was last asked.
+    /// Something was sent since the last ping.
     pub(super) used: bool,
-    /// Questions that are to follow what was said last.
-    pub(super) to_follow: u8,
-    /// Since when it is asked whether it carries anything.
-    pub(super) asked: Option<Time>,
-    /// When it last answered.
-    pub(super) answered: Time,
-    /// What was sent before that has arrived: the peer has answered what was asked then.
+    /// Remaining tail-loss pings to send after the last frame.
+    pub(super) tail_pings: u8,
+    /// When the outstanding liveness ping was sent.
+    pub(super) ping_sent: Option<Time>,
+    /// When the last pong arrived.
+    pub(super) last_pong: Time,
+    /// Everything sent before this time has arrived, because the peer answered a ping sent then.
     pub(super) arrived: Time,
-    /// When anything came on it last, or there was a buffer for what is to come.
-    pub(super) heard: Time,
-    /// It did not answer: what is said on it may be lost.
-    pub(super) deaf: bool,
+    /// When the lane last received anything, or got a receive buffer.
+    pub(super) last_seen: Time,
+    /// A ping timed out, so frames sent on this lane may be lost.
+    pub(super) unresponsive: bool,
     /// The peer closed it.
     pub(super) left: bool,
     /// The task being sent was acknowledged before its send completed.
@@ -76,20 +76,20 @@ impl Lane {
             sending: Sending::Nothing,
             ready: VecDeque::new(),
             assigned: 0,
-            got_on: 0,
+            last_progress: 0,
             listed: false,
-            resting: false,
+            standby: false,
             next_sequence: 0,
             credit: CREDIT_INITIAL,
             unacknowledged: VecDeque::new(),
             late: false,
             used: false,
-            to_follow: 0,
-            asked: None,
-            answered: 0,
+            tail_pings: 0,
+            ping_sent: None,
+            last_pong: 0,
             arrived: 0,
-            heard: 0,
-            deaf: false,
+            last_seen: 0,
+            unresponsive: false,
             left: false,
             acknowledged_early: false,
             incoming: Incoming::Nothing,
@@ -99,7 +99,7 @@ impl Lane {
         }
     }
 
-    /// Tasks that it has yet to send.
+    /// The number of tasks that the lane has yet to send.
     pub(super) fn load(&self) -> u8 {
         self.assigned + u8::from(matches!(self.sending, Sending::Task(_)))
     }
@@ -113,7 +113,7 @@ impl Lane {
         !self.closing
             && self.retirement.is_none()
             && !self.silent
-            && !self.resting
+            && !self.standby
             && !self.late
             && self.assigned < LANE_TASKS_MAX
             && self.next_sequence + u64::from(self.assigned) < self.credit
@@ -123,14 +123,14 @@ impl Lane {
 
 /// A task that the peer has not acknowledged.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Owed {
+pub(super) struct UnackedTask {
     pub(super) sequence: u64,
     pub(super) task: TaskId,
     /// When its sending began.
     pub(super) since: Time,
 }
 
-/// A lane that may be gone.
+/// A reference to a lane that may have been closed since.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct LaneRef {
     pub(super) id: LaneId,
@@ -153,7 +153,7 @@ pub(super) enum Sending {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Incoming {
     Nothing,
-    /// A chunk of a job that is only beginning here: its payload is not read yet.
+    /// A chunk of a job that is still starting. Its payload has not been read yet.
     Early {
         job: JobKey,
         since: Time,
@@ -172,25 +172,25 @@ impl Engine {
         }
         self.next_generation += 1;
         let state = Lane::new(peer, self.next_generation, instance, end);
-        self.lanes[index] = Some(Lane { heard: self.now, ..state });
+        self.lanes[index] = Some(Lane { last_seen: self.now, ..state });
         let state = self.peers.entry(peer).or_default();
-        state.trouble.clear();
+        state.dial_error.clear();
         state.has_left = false;
-        let was_met = state.is_met();
+        let had_multiple_lanes = state.has_multiple_lanes();
         state.resync |= state.lanes_everywhere() == 0;
         state.lanes.push(lane);
-        let is_new = !was_met && state.is_met();
-        self.rest_lanes(peer);
-        self.tell_lanes(peer, false);
+        let is_new = !had_multiple_lanes && state.has_multiple_lanes();
+        self.update_standby_lanes(peer);
+        self.broadcast_lanes(peer, false);
         if !current {
-            return self.close_lane(lane, Code::Ok, "it leads to a process that is gone");
+            return self.close_lane(lane, Code::Ok, "the peer has restarted since the lane was opened");
         }
-        // The other end stays silent until it hears something.
-        self.greet(lane);
+        // The accepting side sends nothing until it has received a frame.
+        self.send_first_ping(lane);
         if is_new {
             self.want_lanes_to(peer);
         }
-        self.turn_to_carried(peer);
+        self.requeue_delegated(peer);
         self.offer(lane);
         self.pump(peer);
     }
@@ -202,10 +202,10 @@ impl Engine {
     }
 
     /// Something was received on a lane.
-    pub(super) fn heard(&mut self, id: LaneId) {
+    pub(super) fn on_lane_activity(&mut self, id: LaneId) {
         let now = self.now;
         let Some(lane) = self.lane_mut(id) else { return };
-        lane.heard = now;
+        lane.last_seen = now;
         if core::mem::replace(&mut lane.silent, false) {
             let peer = lane.peer;
             self.send_next(id);
@@ -214,7 +214,7 @@ impl Engine {
         }
     }
 
-    /// The other end of a lane is closed. Where this end was closed first, that says nothing of the peer.
+    /// The peer closed a lane. This is not recorded if we closed the lane first.
     pub(super) fn peer_left(&mut self, lane: LaneId) {
         if let Some(lane) = self.lane_mut(lane) {
             lane.left |= !lane.closing;
@@ -230,7 +230,7 @@ impl Engine {
     pub(super) fn lane_down(&mut self, id: LaneId) {
         let Some(lane) = self.lanes.get_mut(id.0 as usize).and_then(Option::take) else { return };
         self.starving.retain(|&starving| starving != id);
-        // The driver may use the id again before it comes to what was said about this lane.
+        // The driver may reuse the ID before it executes the queued outputs for this lane.
         self.outputs.retain(|output| output.lane() != Some(id));
         if let Incoming::Into(buffer) = lane.incoming {
             self.release_receive(lane.peer, buffer);
@@ -244,18 +244,18 @@ impl Engine {
         peer.idle.retain(|&other| other != id);
         peer.resync = true;
         peer.has_left = lane.left;
-        // Whoever is alone now may have all buffers.
+        // A peer that is now the only one may take all buffers.
         self.feed_starving();
         for task in lane.ready {
             self.return_task(task);
         }
-        for owed in lane.unacknowledged {
-            self.return_task(owed.task);
+        for unacked in lane.unacknowledged {
+            self.return_task(unacked.task);
         }
-        self.rest_lanes(lane.peer);
-        self.tell_lanes(lane.peer, true);
+        self.update_standby_lanes(lane.peer);
+        self.broadcast_lanes(lane.peer, true);
         if !self.has_lanes(lane.peer) {
-            self.give_back_carried(lane.peer);
+            self.return_delegated(lane.peer);
             self.announce_all_work(lane.peer);
         }
         self.pump_all();
@@ -270,7 +270,7 @@ impl Engine {
         }
     }
 
-    /// Puts a lane onto its peer's list if it can take a task.
+    /// Adds a lane to its peer's idle list if it can take a task.
     pub(super) fn offer(&mut self, id: LaneId) {
         let Some(lane) = self.lane_mut(id) else { return };
         if lane.listed || !lane.can_take() {
@@ -281,7 +281,7 @@ impl Engine {
         self.peers.entry(peer).or_default().idle.push_back(id);
     }
 
-    /// Starts the next send of a lane that sends nothing: small frames first, then tasks.
+    /// Starts the next send on an idle lane: small frames first, then tasks.
     pub(super) fn send_next(&mut self, id: LaneId) {
         let since = self.now;
         let Some(lane) = self.lane_mut(id) else { return };
@@ -294,11 +294,11 @@ impl Engine {
             return;
         }
         let Some(task) = lane.ready.pop_front() else { return };
-        (lane.sending, lane.got_on) = (Sending::Task(task), since);
-        (lane.used, lane.to_follow) = (true, FOLLOWED);
+        (lane.sending, lane.last_progress) = (Sending::Task(task), since);
+        (lane.used, lane.tail_pings) = (true, TAIL_PINGS);
         let sequence = lane.next_sequence;
         lane.next_sequence += 1;
-        lane.unacknowledged.push_back(Owed { sequence, task, since });
+        lane.unacknowledged.push_back(UnackedTask { sequence, task, since });
         self.send_task(id, task, sequence);
     }
 
@@ -315,7 +315,7 @@ impl Engine {
             self.offer(id);
         }
         self.send_next(id);
-        // Its buffer may be what lanes to other peers wait for.
+        // Lanes to other peers may be waiting for the freed buffer.
         self.pump_all();
     }
 
@@ -332,15 +332,15 @@ impl Engine {
         Some(LaneRef { id, generation })
     }
 
-    /// The lane, if it is still that one.
+    /// The referenced lane, if it still exists.
     pub(super) fn lane_at(&mut self, lane: LaneRef) -> Option<&mut Lane> {
         self.lane_mut(lane.id).filter(|state| state.generation == lane.generation)
     }
 }
 
-/// Tasks that a lane may have beyond the one being sent: the next is read while one is sent.
+/// Maximum tasks assigned to a lane, so that the next one is read while one is being sent.
 pub(super) const LANE_TASKS_MAX: u8 = 2;
-/// Tasks that a sender may have unacknowledged on a lane before the first acknowledgement.
+/// A lane's initial credit, in tasks.
 const CREDIT_INITIAL: u64 = 64;
-/// Tasks that a lane may have unacknowledged, whatever credit the peer gives.
+/// Maximum unacknowledged tasks per lane, regardless of the peer's credit.
 const UNACKNOWLEDGED_MAX: usize = 1024;

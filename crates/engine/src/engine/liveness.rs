@@ -1,8 +1,8 @@
-//! What is said again because a lane may have swallowed it, and when to give a job up.
+//! Resynchronization after lost frames, and job timeouts.
 //!
-//! Nothing but tasks is acknowledged on the wire. So whenever a lane comes or goes, and whenever the other end has been
-//! silent for a while, each end of a job asks whether the job lives there, and the sender says again what it waits for
-//! an answer to. An end that does not know the job says so, and the job is over or tried again.
+//! Only tasks are acknowledged on the wire. Whenever a lane comes up or fails, or the peer has been silent for a while,
+//! each side of a job therefore asks whether the other still has the job, and the sender retransmits its unanswered
+//! frames. A side that does not know the job reports that, and the job ends or is retried.
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -14,13 +14,13 @@ use super::{Engine, receiving, sending};
 use crate::io::{JobKey, Output, Owner, PeerId, Time};
 use crate::range::RangeSet;
 
-/// Questions that a silent peer gets before a job is given up.
-const QUESTIONS: Time = 4;
-/// How long a stream outlives its link, in nanoseconds: what a program writes can be read only once.
-const STREAM_PATIENCE: Time = 3_600_000_000_000;
+/// Number of liveness queries sent to a silent peer before a job times out.
+const QUERIES_PER_TIMEOUT: Time = 4;
+/// How long a stream survives a network outage, in nanoseconds. It is long because a stream can be read only once.
+const STREAM_TIMEOUT: Time = 3_600_000_000_000;
 
 impl Engine {
-    /// Says again what lanes that came or went, and peers that asked, call for: once for a batch, however many.
+    /// Performs the resynchronizations that lane changes and peer queries have requested, once per batch.
     pub(super) fn resync_all(&mut self) {
         let sends: Vec<JobKey> = self.sends.keys().copied().collect();
         let receives: Vec<JobKey> = self.receives.keys().copied().collect();
@@ -28,11 +28,11 @@ impl Engine {
         for job in sends {
             let due = is_due(self, job.peer);
             let Some(send) = self.sends.get_mut(&job) else { continue };
-            let asked = core::mem::take(&mut send.restate);
+            let requested = core::mem::take(&mut send.needs_resync);
             if due {
                 self.resync_send(job);
-            } else if asked {
-                self.restate(job);
+            } else if requested {
+                self.resend_unanswered(job);
             }
         }
         for job in receives {
@@ -49,8 +49,8 @@ impl Engine {
         let Some(send) = self.sends.get(&job) else { return };
         match send.stage {
             _ if send.accepted => {
-                self.ask((job, send.attempt));
-                self.restate(job);
+                self.query_liveness((job, send.attempt));
+                self.resend_unanswered(job);
             }
             sending::Stage::Opening if job.owner == Owner::Remote => {}
             sending::Stage::Opening
@@ -63,25 +63,25 @@ impl Engine {
     fn resync_receive(&mut self, job: JobKey) {
         let Some(receive) = self.receives.get(&job) else { return };
         match receive.stage {
-            receiving::Stage::Asking => self.send_fetch(job),
+            receiving::Stage::Requesting => self.send_fetch(job),
             receiving::Stage::Opening => {}
             receiving::Stage::Running | receiving::Stage::Finishing => {
-                self.ask((job, receive.attempt));
-                self.say_share(job);
+                self.query_liveness((job, receive.attempt));
+                self.send_share(job);
             }
         }
     }
 
-    fn ask(&mut self, job: (JobKey, u32)) {
+    fn query_liveness(&mut self, job: (JobKey, u32)) {
         self.send_frame(job, FrameKind::JobAccept, &JobAccept { question: true });
     }
 
-    /// Says again what the receiver may not have heard, or may have answered in vain.
-    fn restate(&mut self, job: JobKey) {
+    /// Retransmits the frames that the receiver may have missed, or whose reply may have been lost.
+    fn resend_unanswered(&mut self, job: JobKey) {
         let Some(send) = self.sends.get_mut(&job) else { return };
         let is_out = |task: &Task| matches!(*task, Task::Chunk { job: of, .. } if of == job);
         if send.work.is_empty() && !self.tasks.iter().any(is_out) {
-            // What the receiver asks for once more is not on its way.
+            // Nothing is in flight, so honour the receiver's next request for any chunk.
             send.objects.values_mut().for_each(|object| object.plain = RangeSet::new());
         }
         let (attempt, ending) = (send.attempt, send.stage == sending::Stage::Ending);
@@ -89,7 +89,7 @@ impl Engine {
             send.objects.iter().map(|(&object, state)| (object, state.opened)).collect();
         for (object, opened) in objects {
             if opened {
-                self.say_question(job, object);
+                self.send_signature_request(job, object);
                 self.send_object_end(job, object);
             } else {
                 let (chunks, baseline) = (ChunkRanges::NONE, Held::NOTHING);
@@ -97,23 +97,23 @@ impl Engine {
                 self.send_frame((job, attempt), FrameKind::ObjectOpened, &question);
             }
         }
-        self.say_questions(job);
+        self.resend_offer_queries(job);
         if ending {
             self.send_job_end(job);
         }
     }
 
-    /// The peer's process is another one: it knows none of the jobs that the former one had accepted.
+    /// Handles a peer restart. The new incarnation knows none of the jobs that the previous one accepted.
     pub(super) fn peer_restarted(&mut self, peer: PeerId) {
-        let text = "the peer was started anew";
-        // Its numbers may begin anew as well: what a former process was told is not for this one.
+        let text = "the peer restarted";
+        // The peer's job IDs may restart too, so stored final frames no longer apply.
         self.past.retain(|(job, _, _)| job.peer != peer);
-        // What goes ahead may be here before their home has said that they are over.
+        // Speculative chunks of new jobs may arrive before the home worker has ended the old ones.
         self.targets.retain(|&(job, _), _| job.peer != peer);
-        self.recall_ahead(peer);
+        self.cancel_speculation(peer);
         let sends: Vec<JobKey> = (self.sends.iter())
             .filter(|(job, send)| {
-                // What went ahead is lost with the process that took it.
+                // Speculatively sent data is lost with the previous incarnation.
                 let waits = !send.accepted && !send.work.is_begun;
                 job.peer == peer && !(waits && job.owner == Owner::Local)
             })
@@ -123,8 +123,8 @@ impl Engine {
             self.end_send(job, Outcome::Interrupted, String::from(text));
         }
         let receives: Vec<JobKey> = (self.receives.iter())
-            .filter(|(job, receive)| job.peer == peer && !receive.needs_nobody(**job))
-            .filter(|(_, receive)| receive.stage != receiving::Stage::Asking)
+            .filter(|(job, receive)| job.peer == peer && !receive.can_finish_alone(**job))
+            .filter(|(_, receive)| receive.stage != receiving::Stage::Requesting)
             .map(|(&job, _)| job)
             .collect();
         for job in receives {
@@ -132,8 +132,8 @@ impl Engine {
         }
     }
 
-    /// The process that a job came from has ended. What a program had brought it of a stream is gone with it: nobody comes
-    /// back for the rest.
+    /// Ends a job whose sending process has exited. A stream's buffered data is lost with it, so the stream cannot be
+    /// resumed.
     fn lose_sender(&mut self, job: JobKey, text: String) {
         let receive = self.receives.get(&job).filter(|_| job.owner == Owner::Remote);
         let is_stream = receive.is_some_and(|receive| receive.options.has(TreeOptions::STREAM));
@@ -141,22 +141,24 @@ impl Engine {
         self.end_receive(job, Outcome::Interrupted, text);
     }
 
-    /// Why nothing is heard of a job's other end, for a person.
+    /// The error message for a job whose peer is silent.
     fn silence(&self, peer: PeerId) -> String {
         if self.lanes_of(peer) > 0 {
-            return String::from("the peer is connected but says nothing about this job; see the peer's log");
+            return String::from(
+                "the peer is connected but does not respond about this job; see the peer's log",
+            );
         }
-        self.trouble(peer)
+        self.unreachable_reason(peer)
     }
 
-    /// When bytes moved between here and there last. It puts off giving up, and no question: only the peer's answer
-    /// says whether a job still lives there.
+    /// When bytes were last exchanged with a peer. This postpones job timeouts but not liveness queries, because only a
+    /// reply shows that the peer still has the job.
     fn alive(&self, peer: PeerId) -> Time {
         self.peers.get(&peer).map_or(0, |peer| peer.alive)
     }
 
-    /// Whether no lane leads to a peer because it has closed them. Then it comes back soon, or was started anew and knows
-    /// no job any more.
+    /// Whether there is no lane because the peer closed them. It will then reconnect soon, or has restarted and lost
+    /// its jobs.
     fn has_left(&self, peer: PeerId) -> bool {
         self.peers.get(&peer).is_some_and(|peer| peer.has_left && peer.lanes_everywhere() == 0)
     }
@@ -165,23 +167,25 @@ impl Engine {
         let jobs: Vec<JobKey> = self.sends.keys().copied().collect();
         for job in jobs {
             self.give_up_unanswered(job);
-            self.give_up_questions(job);
+            self.expire_signature_requests(job);
             let lanes = self.lanes_of(job.peer);
-            let (now, patience) = (self.now, self.config.patience);
+            let (now, timeout) = (self.now, self.config.patience);
             let (alive, has_left) = (self.alive(job.peer), self.has_left(job.peer));
             let streams = self.sends.get(&job).map_or(0, |send| send.streams);
             let carrying = self.lanes_for(job.peer, streams);
             let Some(send) = self.sends.get_mut(&job) else { continue };
             send.lanes_most = send.lanes_most.max(carrying);
             let is_running = send.accepted && !has_left;
-            if now.saturating_sub(send.heard.max(alive)) > lasting(patience, is_running, send.options) {
+            if now.saturating_sub(send.last_seen.max(alive)) > job_timeout(timeout, is_running, send.options)
+            {
                 let text = self.silence(job.peer);
                 self.end_send(job, Outcome::Interrupted, text);
                 continue;
             }
-            let ask = now.saturating_sub(send.heard.max(send.asked)) > patience / QUESTIONS;
-            if ask {
-                send.asked = now;
+            let is_query_due =
+                now.saturating_sub(send.last_seen.max(send.last_query)) > timeout / QUERIES_PER_TIMEOUT;
+            if is_query_due {
+                send.last_query = now;
             }
             let is_sent = send.objects.is_empty() && send.packs_open == 0;
             let state = match send.stage {
@@ -198,7 +202,7 @@ impl Engine {
                 lanes: carrying,
                 counts,
             });
-            if ask {
+            if is_query_due {
                 self.resync_send(job);
             }
             self.want_lanes_again(job.peer, lanes);
@@ -209,32 +213,35 @@ impl Engine {
         let jobs: Vec<JobKey> = self.receives.keys().copied().collect();
         for job in jobs {
             let lanes = self.lanes_of(job.peer);
-            let (now, patience) = (self.now, self.config.patience);
+            let (now, timeout) = (self.now, self.config.patience);
             let (alive, has_left) = (self.alive(job.peer), self.has_left(job.peer));
             let Some(receive) = self.receives.get_mut(&job) else { continue };
             receive.lanes_most = receive.lanes_most.max(lanes);
-            // Its tree is being made here: the peer is not to blame.
-            if receive.stage == receiving::Stage::Opening || receive.needs_nobody(job) {
-                receive.heard = now;
+            // The job is waiting for local storage, not for the peer.
+            if receive.stage == receiving::Stage::Opening || receive.can_finish_alone(job) {
+                receive.last_seen = now;
             }
             let is_running = receive.stage == receiving::Stage::Running && !has_left;
-            if now.saturating_sub(receive.heard.max(alive)) > lasting(patience, is_running, receive.options) {
+            if now.saturating_sub(receive.last_seen.max(alive))
+                > job_timeout(timeout, is_running, receive.options)
+            {
                 let (attempt, text) = (receive.attempt, self.silence(job.peer));
                 if has_left {
                     self.lose_sender(job, text);
                 } else {
                     self.interrupt_receive(job, text);
                 }
-                // What has arrived of this attempt is not sent again: it must not begin anew.
+                // Data that has arrived will not be retransmitted, so this attempt must not be reopened.
                 self.remember(job, attempt, Vec::new());
                 continue;
             }
-            let ask = now.saturating_sub(receive.heard.max(receive.asked)) > patience / QUESTIONS;
-            if ask {
-                receive.asked = now;
+            let is_query_due =
+                now.saturating_sub(receive.last_seen.max(receive.last_query)) > timeout / QUERIES_PER_TIMEOUT;
+            if is_query_due {
+                receive.last_query = now;
             }
             let state = match receive.stage {
-                receiving::Stage::Asking | receiving::Stage::Opening => JobState::Connecting,
+                receiving::Stage::Requesting | receiving::Stage::Opening => JobState::Connecting,
                 receiving::Stage::Running => JobState::Running,
                 receiving::Stage::Finishing => JobState::Finishing,
             };
@@ -243,7 +250,7 @@ impl Engine {
             if job.owner == Owner::Local {
                 self.want_lanes_again(job.peer, lanes);
             }
-            if ask {
+            if is_query_due {
                 self.resync_receive(job);
             }
         }
@@ -251,6 +258,6 @@ impl Engine {
 }
 
 /// How long a job waits for a silent peer.
-fn lasting(patience: Time, is_running: bool, options: TreeOptions) -> Time {
-    if is_running && options.has(TreeOptions::STREAM) { patience.max(STREAM_PATIENCE) } else { patience }
+fn job_timeout(timeout: Time, is_running: bool, options: TreeOptions) -> Time {
+    if is_running && options.has(TreeOptions::STREAM) { timeout.max(STREAM_TIMEOUT) } else { timeout }
 }

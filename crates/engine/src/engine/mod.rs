@@ -1,21 +1,21 @@
-//! The engine: state of one worker's lanes, tasks and jobs. [`Engine::handle`] is the only mutation.
+//! The engine: the state of one worker's lanes, tasks and jobs. All events enter through [`Engine::handle`].
 //!
-//! | files | what they decide |
+//! | Modules | Responsibility |
 //! |---|---|
-//! | `peers`, `lanes`, `lane_count` | what is known of a peer; its lanes come, send and go; how many there are to be |
-//! | `credit`, `outbox`, `frames` | acknowledgements; small frames that leave; what those of the peer say |
-//! | `buffers` | who gets the next buffer, for what it announces and for what it is sent |
-//! | `storage_queue`, `backpressure` | which operations go to storage; what happens if storage stalls |
+//! | `peers`, `lanes`, `lane_count` | peer state; lane lifecycle; the number of lanes |
+//! | `credit`, `outbox`, `frames` | acknowledgements and flow control; sending and receiving small frames |
+//! | `buffers` | sharing send and receive buffers among peers |
+//! | `storage_queue`, `backpressure` | admission of operations to storage; handling of stalled storage |
 //! | `retirement` | the graceful close of a lane whose key is used up |
-//! | `stall`, `liveness` | lanes that others wait for; what is said again, and when to give up |
-//! | `work`, `share`, `pump`, `task` | what there is to send; whose turn it is; which lane takes it; until it is done |
-//! | `slow`, `ceiling` | how much lies on the lanes of a slow path; what the operator's ceiling means for lanes |
-//! | `sending`, `packs`, `objects` | the sender's end of a job, its packs and its objects |
-//! | `ahead`, `offers`, `known`, `signatures` | what is sent before the answer; what need not be sent |
-//! | `receiving`, `storing`, `targets` | the receiver's end of a job and its objects; where their chunks go |
+//! | `stall`, `liveness` | stalled lanes and hedged sends; resynchronization and timeouts |
+//! | `work`, `share`, `pump`, `task` | send queues; fair queueing; scheduling onto lanes; tasks in flight |
+//! | `slow`, `ceiling` | the in-flight limit of slow paths; lanes under a rate limit |
+//! | `sending`, `packs`, `objects` | the sender's side of a job, its packs and its objects |
+//! | `ahead`, `offers`, `known`, `signatures` | speculative sends; skipping data that the receiver has |
+//! | `receiving`, `storing`, `targets` | the receiver's side of a job and its objects; write targets |
 //! | `admission` | whether there is a slot for another job |
-//! | `past` | last words of jobs that are over |
-//! | `team`, `carry` | what the workers tell each other; work that goes to the lanes of others |
+//! | `past` | the final frames of finished jobs |
+//! | `team`, `carry` | messages between workers; delegation of work to their lanes |
 mod admission;
 mod ahead;
 mod backpressure;
@@ -58,44 +58,45 @@ use dwcp_abi::wire::Code;
 use crate::io::{Asked, BufferId, Input, JobKey, LaneId, Offered, Output, Owner, PackId, PeerId, Tell, Time};
 use crate::slab::Slab;
 use crate::trouble::Troubles;
-use carry::Carried;
+use carry::DelegatedJob;
 pub use ceiling::{BURST_BYTES_PER_S, LONG_RTT_NS};
 use lanes::Lane;
 use peers::Peer;
 use receiving::ReceiveJob;
 use sending::SendJob;
-use share::Turn;
+use share::FairQueueEntry;
 use storage_queue::StorageQueue;
 use targets::Target;
 use task::Task;
 
-/// What an engine may use.
+/// The resources and limits of an engine.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Which worker this is, from 0.
+    /// This worker's index, from 0.
     pub worker: u16,
-    /// How many there are.
+    /// The number of workers.
     pub workers: u16,
-    /// Buffers for what is sent. A pack lies elsewhere, and takes one all the same: so no more tasks are on their way to
-    /// the kernel than there are of them.
+    /// Send buffers. A pack is stored elsewhere but also takes one, so their number bounds the tasks on their way to
+    /// the kernel.
     pub send_buffers: Vec<BufferId>,
-    /// Buffers for what is received. Apart from the others, so that two nodes sending to each other both get on.
+    /// Receive buffers. They are separate from the send buffers, so that two nodes that send to each other cannot
+    /// deadlock.
     pub receive_buffers: Vec<BufferId>,
-    /// Lanes for a large job that does not say.
+    /// The default lane count of a large job.
     pub initial_streams: u16,
-    /// Most lanes of a session.
+    /// The maximum lane count of a session.
     pub max_streams: u16,
-    /// Packs of all jobs that are filled and not yet acknowledged; a job may have four whatever the others have.
+    /// Maximum filled but unacknowledged packs of all jobs. Each job may have four regardless of the others.
     pub packs_max: u32,
-    /// Objects of one job that are announced and not yet done.
+    /// Maximum announced but unfinished objects per job.
     pub objects_max: u32,
     /// Slots for jobs of this worker, in both directions; `admission.rs` divides them.
     pub jobs_max: usize,
-    /// How long a job waits for a lane or for the peer's answer, in nanoseconds.
+    /// How long a job waits for a lane or for the peer's reply, in nanoseconds.
     pub patience: Time,
 }
 
-/// The decisions of one worker.
+/// The transfer state machine of one worker.
 #[derive(Debug)]
 pub struct Engine {
     config: Config,
@@ -110,18 +111,18 @@ pub struct Engine {
     /// Those of them with high priority. Entries of ended jobs remain until the next job starts.
     urgent: BTreeSet<JobKey>,
     /// Jobs with another home that this worker carries chunks for.
-    carried: BTreeMap<JobKey, Carried>,
-    /// Packs that two lanes carry, and whether one of them has got it through.
-    raced_packs: BTreeMap<PackId, bool>,
-    /// Where chunks of incoming objects go, whatever their job's home.
+    delegated: BTreeMap<JobKey, DelegatedJob>,
+    /// Packs that are hedged on two lanes, and whether one copy has been acknowledged.
+    hedged_packs: BTreeMap<PackId, bool>,
+    /// The write targets of incoming objects, for jobs of any home worker.
     targets: BTreeMap<(JobKey, u64), Target>,
-    /// Jobs that are over: no lane waits for their beginning.
+    /// Recently ended jobs. Lanes do not wait for these to start.
     ended: VecDeque<JobKey>,
-    /// What was said at the end of past jobs, by attempt, to be said again if it got lost.
+    /// The final frame of each recently finished attempt, kept for retransmission.
     past: VecDeque<(JobKey, u32, Vec<u8>)>,
-    /// How jobs that send something share the lanes.
-    turns: BTreeMap<JobKey, Turn>,
-    /// When a job may go on that its own rate holds back.
+    /// The fair-queueing state of the sending jobs.
+    fair_queue: BTreeMap<JobKey, FairQueueEntry>,
+    /// When the next rate-limited job may send.
     due: Option<Time>,
     free_send: Vec<BufferId>,
     free_receive: Vec<BufferId>,
@@ -132,24 +133,24 @@ pub struct Engine {
     /// Lanes whose task waits for a buffer.
     starving: VecDeque<LaneId>,
     next_generation: u64,
-    /// Who got a task last when buffers were short.
+    /// The peer that was last given a task, for round-robin when buffers are scarce.
     served: Option<PeerId>,
     next_report: Time,
-    /// Reads under way of what receivers hold already.
+    /// Reads in flight for resumed parts.
     hashing: u32,
-    /// Signatures that go to peers as their lanes take them.
-    answers: VecDeque<signatures::Answer>,
-    /// How often a last word was said again: each time another lane gets it, if several are as good.
-    said_again: usize,
+    /// Signatures that wait for space on the lanes.
+    answers: VecDeque<signatures::SignatureReply>,
+    /// Counts retransmitted final frames, to rotate them among equally good lanes.
+    resend_count: usize,
     passed_on: u64,
     troubles: Troubles,
 }
 
 impl Engine {
-    /// An engine with nothing to do.
+    /// Creates an idle engine.
     #[must_use]
     pub fn new(config: Config) -> Self {
-        // The last buffer that came back is the next to go out: it is still in the cache.
+        // Buffers are reused last-in, first-out, because the last one is still in the CPU cache.
         let (free_send, free_receive) = (config.send_buffers.clone(), config.receive_buffers.clone());
         Self {
             config,
@@ -161,12 +162,12 @@ impl Engine {
             sends: BTreeMap::new(),
             receives: BTreeMap::new(),
             urgent: BTreeSet::new(),
-            carried: BTreeMap::new(),
-            raced_packs: BTreeMap::new(),
+            delegated: BTreeMap::new(),
+            hedged_packs: BTreeMap::new(),
             targets: BTreeMap::new(),
             ended: VecDeque::new(),
             past: VecDeque::new(),
-            turns: BTreeMap::new(),
+            fair_queue: BTreeMap::new(),
             due: None,
             reads: StorageQueue::new(free_send.len()),
             stores: StorageQueue::new(free_receive.len()),
@@ -178,13 +179,13 @@ impl Engine {
             next_report: 0,
             hashing: 0,
             answers: VecDeque::new(),
-            said_again: 0,
+            resend_count: 0,
             passed_on: 0,
             troubles: Troubles::default(),
         }
     }
 
-    /// Takes one input in. Call [`Engine::poll_output`] until it is empty afterwards, and [`Engine::flush`] before
+    /// Handles one input. Afterwards, call [`Engine::poll_output`] until it is empty, and [`Engine::flush`] before
     /// sleeping.
     pub fn handle(&mut self, now: Time, input: Input<'_>) {
         self.now = self.now.max(now);
@@ -200,7 +201,7 @@ impl Engine {
             Input::Priority { job, is_urgent } => self.set_urgent(job, is_urgent),
             Input::Greeted { peer, accepts_urgent } => self.peer_greeted(peer, accepts_urgent),
             Input::Cancel { job } => self.cancel(job),
-            // The code of an attempt that another one follows: every peer keeps what it has.
+            // `Again` signals that another attempt follows, so peers of every version keep their partial files.
             Input::Pause { job } => self.stop(job, Code::Again, "paused by the operator"),
             Input::Share { job, share } => self.set_share(job, share),
             Input::Settings { initial_streams, max_streams, patience } => {
@@ -227,7 +228,7 @@ impl Engine {
             Input::TaskHeader { lane, header } => self.task_header(lane, header),
             Input::Chunk { lane, header, head, buffer } => self.chunk(lane, header, head, buffer),
             Input::Unmade { lane, header, head, buffer, lack } => {
-                self.unmade(lane, header, head, buffer, lack);
+                self.handle_undecodable(lane, header, head, buffer, lack);
             }
             Input::Pack { lane, header, head, buffer } => self.pack(lane, header, head, buffer),
             Input::Read { task, result } => self.read(task, result),
@@ -240,7 +241,7 @@ impl Engine {
             Input::Wanted { job, question, missing, held } => self.wanted(job, question, missing, held),
             Input::FinalsFilled { job, pack, entries, end } => self.finals_filled(job, pack, entries, end),
             Input::Prepared { job, object, whole } => self.object_prepared(job, object, whole),
-            Input::AskSignature { job, object, seed } => self.ask_signature(job, object, seed),
+            Input::AskSignature { job, object, seed } => self.request_signature(job, object, seed),
             Input::Signed { job, object, signature } => self.signed(job, object, signature),
             Input::SourceChecked { job, object, check } => self.source_checked(job, object, check),
             Input::ReceiverOpened { job, result } => self.receiver_opened(job, result),
@@ -253,42 +254,42 @@ impl Engine {
             Input::Finished { job, result, failures, text, changes } => {
                 self.finished(job, result, (failures, text, changes));
             }
-            Input::Told { worker, tell } => self.told(worker, tell),
+            Input::Told { worker, tell } => self.handle_worker_message(worker, tell),
             Input::Tick => self.tick(),
         }
     }
 
-    /// The next thing to do.
+    /// Returns the next action for the driver.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
-    /// Whether more of what peers say is to be taken in. They may say thousands of small frames at once, each worth an
-    /// output for every worker: what comes meanwhile waits until those are carried out.
+    /// Whether the driver may feed more frames (backpressure). Peers can send thousands of small frames at once, and
+    /// each can cause an output per worker. Further input must wait until those outputs are executed.
     #[must_use]
     pub fn takes_more(&self) -> bool {
         self.outputs.len() < OUTPUTS_MAX
     }
 
-    /// Bytes of all frames that came here and went on to another worker, as [`Tell::frame_of`] counts them.
+    /// Total bytes of the frames forwarded to other workers, as counted by [`Tell::frame_of`].
     #[must_use]
     pub fn passed_on(&self) -> u64 {
         self.passed_on
     }
 
-    /// When `Tick` is due at the latest; none while nothing can time out.
+    /// The deadline for the next `Tick`, or `None` while nothing can time out.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Time> {
         let next = self.due.map_or(self.next_report, |due| due.min(self.next_report));
         (self.jobs_here().next().is_some() || self.has_early()).then(|| next.max(self.now))
     }
 
-    /// Puts what was gathered while handling a batch into the lanes' outboxes: what jobs say again after lanes came or
-    /// went, and acknowledgements, one per lane and batch however many chunks it covers.
+    /// Moves the frames accumulated during a batch into the lanes' outboxes: resynchronization frames, and one
+    /// acknowledgement per lane however many chunks it covers.
     pub fn flush(&mut self) {
         self.resync_all();
         if !self.answers.is_empty() {
-            self.say_signatures();
+            self.send_signatures();
         }
         for index in 0..self.lanes.len() {
             let lane = LaneId(index as u32);
@@ -299,37 +300,37 @@ impl Engine {
         }
     }
 
-    /// Lanes of a peer over all workers, as far as known here.
+    /// A peer's lane count across all workers, as known to this worker.
     #[must_use]
     pub fn lanes_of(&self, peer: PeerId) -> u16 {
         self.peers.get(&peer).map_or(0, Peer::lanes_everywhere)
     }
 
-    /// Jobs of this worker that are not over.
+    /// The number of active jobs whose home is this worker.
     #[must_use]
     pub fn jobs(&self) -> usize {
         self.sends.len() + self.receives.len()
     }
 
-    /// Those of them that peers ordered.
+    /// The number of those jobs that peers started.
     #[must_use]
     pub fn jobs_of_peers(&self) -> usize {
         self.sends.keys().chain(self.receives.keys()).filter(|job| job.owner == Owner::Remote).count()
     }
 
-    /// Jobs that live here, or that this worker carries something of.
+    /// Jobs whose home is this worker, or for which it sends or receives chunks.
     fn jobs_here(&self) -> impl Iterator<Item = &JobKey> {
         let at_home = self.sends.keys().chain(self.receives.keys());
-        at_home.chain(self.carried.keys()).chain(self.targets.keys().map(|(job, _)| job))
+        at_home.chain(self.delegated.keys()).chain(self.targets.keys().map(|(job, _)| job))
     }
 
-    /// Buffers that are free: sending, receiving.
+    /// The numbers of free send buffers and free receive buffers.
     #[must_use]
     pub fn buffers_free(&self) -> (usize, usize) {
         (self.free_send.len(), self.free_receive.len())
     }
 
-    /// What was sent again, and what was refused.
+    /// The retransmission and integrity counters.
     #[must_use]
     pub fn troubles(&self) -> Troubles {
         self.troubles
@@ -341,14 +342,14 @@ impl Engine {
         self.tasks.len()
     }
 
-    /// Whether nothing is left of any job, lane or operation.
+    /// Whether no job, lane or operation remains.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.jobs() == 0
             && self.tasks.len() == 0
-            && self.carried.is_empty()
-            && self.raced_packs.is_empty()
-            && self.turns.is_empty()
+            && self.delegated.is_empty()
+            && self.hedged_packs.is_empty()
+            && self.fair_queue.is_empty()
             && self.targets.is_empty()
             && self.starving.is_empty()
             && self.lanes.iter().all(Option::is_none)
@@ -366,7 +367,7 @@ impl Engine {
         self.outputs.push_back(Output::Tell { worker, tell });
     }
 
-    fn tell_others(&mut self, tell: &Tell) {
+    fn broadcast(&mut self, tell: &Tell) {
         for worker in (0..self.config.workers).filter(|&worker| worker != self.config.worker) {
             self.outputs.push_back(Output::Tell { worker, tell: tell.clone() });
         }
@@ -374,7 +375,7 @@ impl Engine {
 
     fn tick(&mut self) {
         self.wake_limited();
-        self.follow_up();
+        self.send_tail_pings();
         if self.now < self.next_report {
             return;
         }
@@ -390,14 +391,14 @@ impl Engine {
     }
 }
 
-/// Between two progress reports.
+/// The interval between progress reports.
 const REPORT_INTERVAL: Time = 200_000_000;
-/// Outputs that may wait before no more input is taken: a few turns' of a driver, and some megabytes.
+/// Maximum queued outputs before input is paused: a few iterations of the driver's loop, and a few megabytes.
 const OUTPUTS_MAX: usize = 16_384;
 
 #[cfg(test)]
 impl Config {
-    /// For unit tests: of the only worker, which has so many lanes at most and no buffers.
+    /// A test configuration for a single worker with at most `lanes` lanes and no buffers.
     fn for_lanes(lanes: u16) -> Self {
         Self {
             worker: 0,

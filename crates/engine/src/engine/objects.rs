@@ -1,4 +1,4 @@
-//! The sender's end of an object: from the receiver's place for it to the receiver's word that it is stored.
+//! The sender's side of an object, from the receiver's `ObjectOpened` to its `ObjectDone`.
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -6,7 +6,7 @@ use dwcp_abi::wire::{Code, FrameKind, Held, ObjectDone, ObjectEnd, ObjectOpened,
 
 use super::Engine;
 use super::receiving::FRAGMENTS_MAX;
-use super::signatures::Question;
+use super::signatures::PendingSignature;
 use super::work::Extent;
 use crate::digest::SubtreeDigests;
 use crate::io::{FileId, FinalCheck, FoundObject, Hash, JobKey, Output, Source};
@@ -18,33 +18,32 @@ pub(super) struct SendObject {
     pub(super) size: u64,
     pub(super) extents: Vec<(u64, u64)>,
     pub(super) opened: bool,
-    /// Bytes of what the receiver has to read where it is asked for a signature.
-    pub(super) there: u64,
-    /// What the receiver most likely has, where it may be sent before that is heard.
+    /// The size of the receiver's baseline, which it must read to compute a signature.
+    pub(super) baseline_bytes: u64,
+    /// The receiver's probable baseline, if the object may be sent speculatively.
     pub(super) ahead: Option<Held>,
-    /// Up to here it was given to the lanes before the receiver had a place for it.
+    /// The offset up to which the object was queued speculatively.
     pub(super) begun: u64,
-    /// Nothing smaller than a chunk is cut of it.
+    /// The object is not split into pieces smaller than a chunk.
     pub(super) whole: bool,
-    /// Parts to send once it is known whether differences of them can be sent.
+    /// Parts that wait until it is known whether they can be sent as deltas.
     pub(super) waiting: Vec<Extent>,
-    /// That is being found out.
+    /// The baseline is being looked up.
     pub(super) preparing: bool,
-    /// What they wait for, where the receiver is asked.
-    pub(super) question: Option<Question>,
+    /// The pending signature request, if any.
+    pub(super) question: Option<PendingSignature>,
     pub(super) digests: SubtreeDigests,
     pub(super) read: RangeSet,
-    /// Parts that were sent as differences, and are sent once more as they are. The receiver asks for them until they
-    /// have come.
+    /// Parts whose delta failed and that are being resent in full. The receiver repeats its request until they arrive.
     pub(super) plain: RangeSet,
-    /// Bytes of it that are counted as done.
+    /// Bytes counted as done.
     pub(super) done: u64,
-    /// What was last said about its end; said again when a lane is lost.
+    /// The state of the object's final frame, which is retransmitted if a lane is lost.
     pub(super) end: Option<End>,
 }
 
 impl SendObject {
-    /// As the scanner found it.
+    /// Creates the state of an object that the scanner found.
     pub(super) fn new(found: FoundObject, options: TreeOptions) -> Self {
         let FoundObject { file, size, extents, ahead, whole, .. } = found;
         Self {
@@ -52,10 +51,10 @@ impl SendObject {
             size,
             extents,
             opened: false,
-            there: 0,
+            baseline_bytes: 0,
             ahead,
             begun: 0,
-            // The digest of checksums is one of whole chunks.
+            // A checksum-based digest is defined over whole chunks.
             whole: whole || options.has(TreeOptions::CRC32C),
             waiting: Vec::new(),
             preparing: false,
@@ -77,12 +76,12 @@ pub(super) enum End {
 }
 
 impl Engine {
-    /// The receiver has made a place for an object, or holds it already.
+    /// The receiver has opened an object's target, or already has the file.
     pub(super) fn object_opened(&mut self, job: JobKey, opened: ObjectOpened) {
         let Some(send) = self.sends.get_mut(&job) else { return };
-        send.heard = self.now;
+        send.last_seen = self.now;
         if !send.accepted {
-            // It says so, too, but that may come on a slower lane.
+            // `JobAccept` may still be in flight on a slower lane.
             self.accepted_now(job);
             if self.sends.get(&job).is_some_and(|send| send.is_cancelled) {
                 return self.cancel(job);
@@ -94,15 +93,15 @@ impl Engine {
         if object.opened {
             return;
         }
-        (object.opened, object.there) = (true, opened.baseline.length);
+        (object.opened, object.baseline_bytes) = (true, opened.baseline.length);
         if opened.held {
             let held = object.size - object.done;
             send.counts.bytes_done += held;
             send.counts.bytes_resumed += held;
-            return self.object_over(job, opened.object, None);
+            return self.finish_send_object(job, opened.object, None);
         }
         if matches!(object.end, Some(End::GivenUp(_))) {
-            // That showed in what went ahead of it: nothing more of it is read.
+            // A speculative read failed, so nothing more is read.
             return self.send_object_end(job, opened.object);
         }
         let (whole, file, size, begun) = (object.whole, object.file, object.size, object.begun);
@@ -112,7 +111,7 @@ impl Engine {
         for (start, end) in opened.chunks.bytes(size).filter(|&(_, end)| end > begun) {
             held.insert(start.max(begun), end);
         }
-        // What went ahead on two lanes has counted twice.
+        // A speculative chunk that was sent on two lanes has been counted twice.
         let resumed = held.covered().min(size - object.done);
         object.done += resumed;
         send.counts.bytes_done += resumed;
@@ -129,10 +128,10 @@ impl Engine {
         }
         self.hash_known();
         let (object, baseline) = (opened.object, opened.baseline);
-        // What was said of its end before there was a place for it may have got lost.
+        // A speculative `ObjectEnd` may have been lost.
         self.send_object_end(job, object);
         if expected.is_some_and(|held| held != baseline && held.length > 0) {
-            // It was to become differences to something else.
+            // The guessed baseline was wrong.
             self.outputs.push_back(Output::SendPlain { file });
         }
         if baseline.length > 0 && expected != Some(baseline) {
@@ -142,7 +141,7 @@ impl Engine {
         self.object_prepared(job, object, false);
     }
 
-    /// It is known what an object's chunks are sent as, and whether in nothing smaller.
+    /// Queues an object's waiting parts, now that their encoding is known. `whole` forbids pieces smaller than a chunk.
     pub(super) fn object_prepared(&mut self, job: JobKey, object: u64, whole: bool) {
         let Some(send) = self.sends.get_mut(&job) else { return };
         let Some(state) = send.objects.get_mut(&object) else { return };
@@ -154,10 +153,10 @@ impl Engine {
         self.announce_work(job);
     }
 
-    /// The receiver could not make these chunks from what it has: they are sent as they are, like all that follow.
+    /// The receiver could not decode these chunks. They and all later chunks are sent without deltas.
     pub(super) fn object_plain(&mut self, job: JobKey, plain: ObjectPlain) {
         let Some(send) = self.sends.get_mut(&job) else { return };
-        send.heard = self.now;
+        send.last_seen = self.now;
         let Some(state) = send.objects.get_mut(&plain.object) else { return };
         if !state.opened || matches!(state.end, Some(End::GivenUp(_))) {
             return;
@@ -166,17 +165,17 @@ impl Engine {
         let (whole, ahead) = (true, false);
         self.outputs.push_back(Output::SendPlain { file });
         let SendObject { read, plain: again, done, .. } = state;
-        // Those of which parts are still to be read are asked for again at the end, as is what there is no room for
-        // now.
+        // Skip chunks that are not fully read yet or that exceed the queue's capacity. The receiver requests them again
+        // at the end.
         let room = FRAGMENTS_MAX.saturating_sub(send.work.extents.len().max(again.fragments()));
         let wanted = plain.chunks.bytes(size).filter(|&(start, end)| read.covers(start, end));
         let parts = wanted.flat_map(|(start, end)| cut(start, end, again));
-        let new: Vec<_> = parts.filter(|&(_, _, is_under_way)| !is_under_way).take(room).collect();
+        let new: Vec<_> = parts.filter(|&(_, _, is_in_flight)| !is_in_flight).take(room).collect();
         for (start, end, _) in new {
             again.insert(start, end);
-            let in_vain = (end - start).min(*done);
-            *done -= in_vain;
-            send.counts.bytes_done = send.counts.bytes_done.saturating_sub(in_vain);
+            let wasted = (end - start).min(*done);
+            *done -= wasted;
+            send.counts.bytes_done = send.counts.bytes_done.saturating_sub(wasted);
             send.work.extents.push_front(Extent { whole, ahead, object, file, size, start, end, source });
         }
         self.has_work(job);
@@ -198,7 +197,8 @@ impl Engine {
             Ok(hash) => {
                 let new = state.read.insert(offset, offset + length);
                 if new > 0 && new < length {
-                    // What is read again is cut into no larger parts, unless the peer asks for what it needs not.
+                    // A repeated read never covers more than the first one, unless the peer requested data that it does
+                    // not need.
                     return self.give_up_object(job, object, Code::Protocol);
                 }
                 if new > 0 {
@@ -238,7 +238,7 @@ impl Engine {
         }
     }
 
-    /// The object cannot be sent: the receiver shall forget what it has of it, and say so.
+    /// Abandons an object that cannot be sent, and asks the receiver to discard it and confirm.
     fn give_up_object(&mut self, job: JobKey, object: u64, code: Code) {
         let Some(send) = self.sends.get_mut(&job) else { return };
         let Some(state) = send.objects.get_mut(&object) else { return };
@@ -248,7 +248,7 @@ impl Engine {
         state.end = Some(End::GivenUp(code));
         state.waiting.clear();
         send.known.retain(|extent| extent.object != object);
-        send.work.forget(object);
+        send.work.remove_object(object);
         self.send_object_end(job, object);
     }
 
@@ -259,13 +259,13 @@ impl Engine {
         match state.end {
             Some(End::Sent(digest)) => {
                 let end = ObjectEnd { object, size: state.size, digest };
-                self.say_behind_open(job, FrameKind::ObjectEnd, &end);
+                self.send_after_open(job, FrameKind::ObjectEnd, &end);
             }
-            // It is said when the receiver knows of the object.
+            // The failure is sent once the receiver has opened the object.
             Some(End::GivenUp(_)) if !state.opened => {}
             Some(End::GivenUp(code)) => {
                 let text: &[u8] = match code {
-                    Code::Changed => b"it changed while it was read: send it again when it is at rest",
+                    Code::Changed => b"it changed while it was read; send it again when nothing writes to it",
                     Code::NotFound => b"it was removed while it was read",
                     _ => b"it could not be read at the sender",
                 };
@@ -275,10 +275,10 @@ impl Engine {
         }
     }
 
-    /// A chunk is written at the receiver.
+    /// The receiver has written a chunk.
     pub(super) fn part_done(&mut self, job: JobKey, attempt: u32, object: u64, length: u64, wire: u64) {
         let Some(send) = self.sends.get_mut(&job).filter(|send| send.attempt == attempt) else { return };
-        send.heard = self.now;
+        send.last_seen = self.now;
         send.counts.bytes_wire += wire;
         if let Some(state) = send.objects.get_mut(&object) {
             let length = length.min(state.size - state.done);
@@ -294,43 +294,43 @@ impl Engine {
         }
     }
 
-    /// The receiver is through with an object.
+    /// The receiver has finished an object.
     pub(super) fn object_done(&mut self, job: JobKey, done: ObjectDone<'_>) {
         let Some(send) = self.sends.get_mut(&job) else { return };
-        send.heard = self.now;
+        send.last_seen = self.now;
         let Some(object) = send.objects.get(&done.object) else { return };
         let end = object.end;
         if done.code != Code::Ok && send.options.has(TreeOptions::STREAM) {
-            // Nothing becomes of a stream that lacks a part.
+            // A stream is useless without one of its parts.
             return self.abort_send(job, done.code, &String::from_utf8_lossy(done.text));
         }
         if done.code == Code::Ok {
-            // The acknowledgements of its last chunks may be under way on other lanes.
+            // The acknowledgements of its last chunks may still be in flight on other lanes.
             send.counts.bytes_done += object.size - object.done;
             send.counts.entries_done += 1;
         } else {
             send.counts.failures += 1;
         }
-        // What the receiver has of a stream is told always: another attempt may go on with it.
-        let is_kept = send.options.has(TreeOptions::STREAM) || self.deltas_pay(job.peer);
+        // A stream's delivered parts are always reported, because another attempt may resume from them.
+        let is_kept = send.options.has(TreeOptions::STREAM) || self.deltas_are_worthwhile(job.peer);
         let keep = match end {
             Some(End::Sent(digest)) if done.code == Code::Ok && is_kept => Some(digest),
             _ => None,
         };
-        self.object_over(job, done.object, keep);
+        self.finish_send_object(job, done.object, keep);
     }
 
-    fn object_over(&mut self, job: JobKey, object: u64, keep: Option<Hash>) {
+    fn finish_send_object(&mut self, job: JobKey, object: u64, keep: Option<Hash>) {
         let Some(send) = self.sends.get_mut(&job) else { return };
         let Some(state) = send.objects.remove(&object) else { return };
         send.known.retain(|extent| extent.object != object);
-        send.work.forget(object);
+        send.work.remove_object(object);
         self.outputs.push_back(Output::CloseFile { job, object, file: state.file, keep });
         self.fill(job);
     }
 }
 
-/// The object from start to end: its extents, and the holes between them.
+/// Covers the whole object with its extents and the holes between them.
 pub(super) fn with_holes(extents: &[(u64, u64)], size: u64) -> Vec<(u64, u64, Source)> {
     let mut parts = Vec::with_capacity(extents.len() * 2 + 1);
     let mut at = 0;
@@ -350,7 +350,7 @@ pub(super) fn with_holes(extents: &[(u64, u64)], size: u64) -> Vec<(u64, u64, So
     parts
 }
 
-/// A part of an object, cut where what the receiver holds, or is about to get, begins and ends.
+/// Splits a range at the boundaries of `held`, and flags the parts that are in `held`.
 fn cut(start: u64, end: u64, held: &RangeSet) -> Vec<(u64, u64, bool)> {
     let (mut parts, mut at) = (Vec::new(), start);
     for (held_start, held_end) in

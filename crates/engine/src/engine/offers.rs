@@ -1,6 +1,6 @@
-//! Files that the receiver may have already. Packs offer them under the number of a question; the receiver's tree
-//! answers with a bit for each that it wants, and the scanner sends those. The engine counts, and says again what a
-//! lane may have swallowed.
+//! Offers of files that the receiver may already have. A pack lists them under an offer number (`question`). The
+//! receiver replies with one bit per file that it needs, and the scanner sends those. The engine keeps the counts and
+//! retransmits lost requests and replies.
 use alloc::vec::Vec;
 
 use dwcp_abi::wire::{Code, FrameKind, Wanted};
@@ -9,16 +9,16 @@ use super::Engine;
 use super::receiving::FRAGMENTS_MAX;
 use crate::io::{Files, JobKey, Offers, Output};
 
-/// Answers that are remembered: more than a scanner has open questions.
+/// Number of replies to remember. It exceeds the number of a scanner's open offers.
 const ANSWERS_MAX: usize = 64;
 
 impl Engine {
-    /// The scanner says what the next pack asks, and what came of former questions.
+    /// Records the next pack's offers and the results of earlier ones.
     pub(super) fn offers(&mut self, job: JobKey, offers: Offers) {
         let Some(send) = self.sends.get_mut(&job) else { return };
         let Offers { question, offered, wanted, held, pack_bytes } = offers;
         let counts = &mut send.counts;
-        // What is sent after all counts again with its pack.
+        // Files that the receiver needs are counted again with their pack.
         counts.entries_total = counts.entries_total.saturating_sub(wanted.files);
         counts.bytes_total = (counts.bytes_total + offered.bytes).saturating_sub(wanted.bytes);
         counts.entries_done += held.files;
@@ -31,23 +31,23 @@ impl Engine {
         }
     }
 
-    /// The receiver has answered, or the sender asks again.
-    pub(super) fn wanted_said(&mut self, job: JobKey, wanted: &Wanted<'_>) {
+    /// Handles a `Wanted` frame: the receiver's reply, or the sender's repeated request.
+    pub(super) fn handle_wanted(&mut self, job: JobKey, wanted: &Wanted<'_>) {
         let question = wanted.question;
         if let Some(send) = self.sends.get_mut(&job) {
-            send.heard = self.now;
+            send.last_seen = self.now;
             if send.questions.remove(&question) {
                 let missing = wanted.missing.to_vec();
                 self.outputs.push_back(Output::HearWanted { job, question, missing });
             }
         } else if let Some(receive) = self.receives.get_mut(&job) {
-            receive.heard = self.now;
-            self.say_wanted(job, question);
+            receive.last_seen = self.now;
+            self.send_offer_reply(job, question);
         }
     }
 
-    /// Asks again what is not answered.
-    pub(super) fn say_questions(&mut self, job: JobKey) {
+    /// Repeats the requests for all unanswered offers.
+    pub(super) fn resend_offer_queries(&mut self, job: JobKey) {
         let Some(send) = self.sends.get(&job) else { return };
         let (attempt, questions) = (send.attempt, send.questions.iter().copied().collect::<Vec<u64>>());
         for question in questions {
@@ -55,7 +55,7 @@ impl Engine {
         }
     }
 
-    /// The receiver's tree has looked.
+    /// The destination tree has checked a pack's offers.
     pub(super) fn wanted(&mut self, job: JobKey, question: u64, missing: Vec<u8>, held: Files) {
         let Some(receive) = self.receives.get_mut(&job) else { return };
         if receive.answered.insert(question, question.saturating_add(1)) > 0 {
@@ -69,22 +69,22 @@ impl Engine {
             return self.abort_receive(
                 job,
                 Code::Protocol,
-                "the questions of this job have too wild numbers",
+                "the offer numbers of this job have too many gaps",
             );
         }
-        // A pack that came twice is answered twice, and the later answer is as good.
+        // A duplicate pack is answered twice, and the later reply is equally valid.
         receive.answers.retain(|(answered, _)| *answered != question);
         if receive.answers.len() == ANSWERS_MAX {
             receive.answers.pop_front();
         }
         receive.answers.push_back((question, missing));
-        self.say_wanted(job, question);
+        self.send_offer_reply(job, question);
     }
 
-    fn say_wanted(&mut self, job: JobKey, question: u64) {
+    fn send_offer_reply(&mut self, job: JobKey, question: u64) {
         let Some(receive) = self.receives.get(&job) else { return };
         let answer = receive.answers.iter().find(|(answered, _)| *answered == question);
-        // Its pack has not come yet, and will be answered then.
+        // The pack has not arrived yet, and will be answered when it does.
         let Some((_, missing)) = answer.cloned() else { return };
         let attempt = receive.attempt;
         self.send_frame((job, attempt), FrameKind::Wanted, &Wanted { question, missing: &missing });

@@ -1,5 +1,4 @@
-//! Small frames that leave: which lane they go on, and the outbox in which they wait for it. Those of the peer are
-//! understood in `frames`.
+//! Sends small frames: chooses their lane and queues them in its outbox. `frames` handles the received ones.
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
     CONTROL_PAYLOAD_MAX, Code, FLAG_OWNER, FLAG_URGENT, FRAME_HEADER_BYTES, FrameHeader, FrameKind, checksum,
@@ -8,11 +7,11 @@ use dwcp_abi::wire::{
 use super::Engine;
 use super::lanes::{LaneRef, Sending};
 use super::sending::SendJob;
-use super::stall::FOLLOWED;
+use super::stall::TAIL_PINGS;
 use crate::io::{JobKey, LaneId, Owner, PeerId, Tell, Time};
 
 impl Engine {
-    /// Takes the small frames that wait for a lane. `SendOutbox` asks for them.
+    /// Moves a lane's queued small frames into `bytes` and returns their length. Call it in response to `SendOutbox`.
     pub fn outbox(&mut self, lane: LaneId, bytes: &mut [u8]) -> usize {
         let Some(lane) = self.lane_mut(lane) else { return 0 };
         let length = lane.outbox.len().min(bytes.len());
@@ -21,28 +20,28 @@ impl Engine {
         length
     }
 
-    /// Sends a small frame of an attempt on whatever lane leads to its peer. Where there is none, or where it gets
-    /// lost, `liveness` has it said again.
+    /// Sends a small job frame on any lane to the peer. If there is no lane or the frame is lost, `liveness`
+    /// retransmits it.
     pub(super) fn send_frame<'a>(
         &mut self,
         (job, attempt): (JobKey, u32),
         kind: FrameKind,
         payload: &impl Encoded<'a>,
     ) {
-        self.say((job, attempt), kind, payload);
+        self.send_on_any_lane((job, attempt), kind, payload);
     }
 
-    /// The same; and on which lane it goes, if that is one of this worker's.
-    pub(super) fn say<'a>(
+    /// Like `send_frame`, but returns the lane if it belongs to this worker.
+    pub(super) fn send_on_any_lane<'a>(
         &mut self,
         job: (JobKey, u32),
         kind: FrameKind,
         payload: &impl Encoded<'a>,
     ) -> Option<LaneRef> {
-        self.frame_bytes(job, kind, payload, |engine, bytes| engine.say_frame(job.0.peer, bytes))?
+        self.frame_bytes(job, kind, payload, |engine, bytes| engine.send_encoded(job.0.peer, bytes))?
     }
 
-    /// Has something done with the bytes of a frame.
+    /// Encodes a frame and passes its bytes to `then`.
     pub(super) fn frame_bytes<'a, T>(
         &mut self,
         (job, attempt): (JobKey, u32),
@@ -61,13 +60,14 @@ impl Engine {
         Some(then(self, &bytes[..length]))
     }
 
-    /// Sends a whole frame likewise.
-    pub(super) fn say_frame(&mut self, peer: PeerId, frame: &[u8]) -> Option<LaneRef> {
+    /// Sends an encoded frame on any lane to the peer.
+    pub(super) fn send_encoded(&mut self, peer: PeerId, frame: &[u8]) -> Option<LaneRef> {
         let state = self.peers.get(&peer)?;
         let elsewhere = state.elsewhere.iter().find(|&(_, &lanes)| lanes > 0).map(|(&worker, _)| worker);
-        // Where all lanes of this worker stand still, another's carry it.
-        let is_heard = || self.any_lane(peer, |lane| !lane.late && !lane.deaf && !lane.is_retired());
-        if elsewhere.is_none() || is_heard() {
+        // If all of this worker's lanes are stalled, use another worker's.
+        let has_responsive_lane =
+            || self.any_lane(peer, |lane| !lane.late && !lane.unresponsive && !lane.is_retired());
+        if elsewhere.is_none() || has_responsive_lane() {
             let lane = self.send_here(peer, frame);
             if lane.is_some() {
                 return lane;
@@ -79,29 +79,29 @@ impl Engine {
         None
     }
 
-    /// Sends a frame on a lane of this worker. None when there is none: a frame that came from another worker is
-    /// lost then, because two workers whose lanes are closing would hand it to each other without end.
+    /// Sends a frame on a lane of this worker, or returns `None` if there is none. A frame from another worker is then
+    /// dropped, because two workers with closing lanes would otherwise forward it to each other forever.
     pub(super) fn send_here(&mut self, peer: PeerId, frame: &[u8]) -> Option<LaneRef> {
         let state = self.peers.get(&peer)?;
         let count = state.lanes.len().max(1);
-        let turned = (0..count).filter_map(|place| state.lanes.get((place + self.said_again) % count));
-        let shortest = turned
+        let rotated = (0..count).filter_map(|offset| state.lanes.get((offset + self.resend_count) % count));
+        let shortest = rotated
             .filter_map(|&id| Some((id, self.lanes.get(id.0 as usize)?.as_ref()?)))
             .filter(|(_, lane)| !lane.closing && !lane.is_retired())
             .min_by_key(|(_, lane)| {
                 let busy = usize::from(lane.sending != Sending::Nothing);
-                // After a peer has moved, all its former lanes look idle from there, and lead nowhere.
-                let is_fresh = self.now - lane.heard <= FRESH;
-                (lane.late || lane.deaf, lane.outbox.len() + busy, !is_fresh)
+                // After a peer changes its address, its old lanes look idle but are dead.
+                let is_fresh = self.now - lane.last_seen <= FRESH;
+                (lane.late || lane.unresponsive, lane.outbox.len() + busy, !is_fresh)
             })
             .map(|(id, _)| id);
         let lane = shortest?;
         if let Some(state) = self.lane_mut(lane) {
-            (state.used, state.to_follow) = (true, FOLLOWED);
+            (state.used, state.tail_pings) = (true, TAIL_PINGS);
         }
-        let said = self.lane_ref(lane);
+        let chosen = self.lane_ref(lane);
         self.append(lane, frame);
-        said
+        chosen
     }
 
     pub(super) fn append_frame(
@@ -130,12 +130,12 @@ impl Engine {
         let Some(lane) = self.lane_mut(id) else { return };
         lane.outbox.extend_from_slice(bytes);
         if lane.outbox.len() > OUTBOX_BYTES_MAX {
-            return self.close_lane(id, Code::Timeout, "the peer reads none of what it is sent");
+            return self.close_lane(id, Code::Timeout, "the peer is not reading from the lane");
         }
         self.send_next(id);
     }
 
-    /// Asks whether anything arrives. The answer brings the time back at which it was asked.
+    /// Sends a ping. The pong echoes its send time.
     pub(super) fn ping(&mut self, lane: LaneId) {
         let now = self.now.to_le_bytes();
         self.append_frame(lane, FrameKind::Ping, 0, 0, &now);
@@ -145,19 +145,19 @@ impl Engine {
         self.append_frame(lane, FrameKind::Pong, 0, 0, payload);
     }
 
-    /// The first words on a lane. A new connection may send ten segments and twice as many after each round trip (RFC
-    /// 6928, RFC 5681). While a large job still waits for its receiver to open the first object, they are as many as
-    /// that, so that its chunks find the window doubled. Never on the lane that came first: it carries what is waited
+    /// Sends the first frame on a lane. A new connection may send ten segments, doubling each RTT (RFC 6928, RFC 5681).
+    /// While a large job waits for the receiver's first reply, the ping is padded to that size, so that the job's
+    /// chunks find a doubled window. The first lane is never padded, because it carries the frames that the job waits
     /// for.
-    pub(super) fn greet(&mut self, id: LaneId) {
-        let Some(peer) = self.lane_mut(id).filter(|lane| !lane.resting).map(|lane| lane.peer) else {
+    pub(super) fn send_first_ping(&mut self, id: LaneId) {
+        let Some(peer) = self.lane_mut(id).filter(|lane| !lane.standby).map(|lane| lane.peer) else {
             return self.ping(id);
         };
         let waits = |(job, send): (&JobKey, &SendJob)| {
             job.peer == peer && !send.accepted && send.counts.bytes_total >= WARM_FROM_BYTES
         };
         let state = self.peers.get(&peer);
-        let is_next = state.is_some_and(|state| state.enough.is_some() && state.lanes.len() > 1);
+        let is_next = state.is_some_and(|state| state.target_lanes.is_some() && state.lanes.len() > 1);
         if is_next && self.sends.iter().any(waits) {
             self.append_frame(id, FrameKind::Ping, 0, 0, &[0; WARM_BYTES]);
         } else {
@@ -171,11 +171,11 @@ pub(super) fn flags_of(job: JobKey) -> u8 {
     if job.owner == Owner::Local { FLAG_OWNER } else { 0 }
 }
 
-/// Small frames that may wait on a lane. A peer that reads none of them loses the lane.
+/// Maximum bytes of small frames queued on a lane. A peer that does not read them loses the lane.
 const OUTBOX_BYTES_MAX: usize = 1 << 20;
-/// A lane on which something came within a second leads to the peer.
+/// A lane that received something within this time is assumed to work.
 const FRESH: Time = 1_000_000_000;
-/// What a lane is warmed with: nine full segments.
+/// The padding that warms up a lane: nine full segments.
 const WARM_BYTES: usize = 9 * 1400;
-/// Bytes of a job from which on that is worth it: with sixteen lanes it costs a fifth of a megabyte.
+/// The job size from which warming up is worthwhile. With sixteen lanes it costs 0.2 MB.
 const WARM_FROM_BYTES: u64 = 8 << 20;

@@ -1,5 +1,5 @@
-//! Packs of a job that is sent: the scanner is asked for one when there is room, its entries and objects are counted,
-//! and it waits for a lane.
+//! The packs of a sending job: requests them from the scanner, counts their entries and objects, and queues them for a
+//! lane.
 use alloc::vec::Vec;
 
 use dwcp_abi::wire::TreeOptions;
@@ -10,26 +10,27 @@ use super::sending::Stage;
 use super::work::FullPack;
 use crate::io::{FoundObject, JobKey, Output, Owner, PackId};
 
-/// Packs that a job may have whatever the others have. When one is acknowledged, it looks for room again.
+/// Packs that a job may have regardless of the other jobs. Each acknowledgement lets it try to fill another.
 const PACKS_OWN: u32 = 4;
 
 impl Engine {
-    /// Asks the scanner for the next pack, if there is room for one.
+    /// Requests the next pack from the scanner, if the limits allow it.
     pub(super) fn fill(&mut self, job: JobKey) {
         let is_full = self.sends.values().map(|send| send.packs_open).sum::<u32>() >= self.config.packs_max;
         let packs_max = if is_full { PACKS_OWN.min(self.config.packs_max) } else { self.config.packs_max };
         let limits = (packs_max, self.config.objects_max as usize);
-        let packs_ahead = self.packs_ahead(job.peer);
+        let speculative_packs_max = self.speculative_packs_max(job.peer);
         let Some(send) = self.sends.get_mut(&job) else { return };
-        // A peer's fetch may begin twice under one number; its packs must not be taken for each other.
+        // A peer's fetch may start twice with the same ID, and the packs of the two runs must not be confused.
         let first = send.attempt == 1 && job.owner == Owner::Local;
-        // Whether files may be offered shows when the peer is met.
+        // Whether the peer supports offers is known only after the handshake.
         let may_offer =
             send.options.has(TreeOptions::SKIP_UNCHANGED) || send.options.has(TreeOptions::CHECKSUM);
-        let is_met = self.peers.get(&job.peer).is_some_and(|peer| peer.lanes_everywhere() > 0);
-        let early = first && send.packs_filled < packs_ahead && (is_met || !may_offer);
-        let room = send.packs_open < limits.0 && send.objects.len() < limits.1 && (send.accepted || early);
-        if send.filling || !room {
+        let has_multiple_lanes = self.peers.get(&job.peer).is_some_and(|peer| peer.lanes_everywhere() > 0);
+        let early = first && send.packs_filled < speculative_packs_max && (has_multiple_lanes || !may_offer);
+        let has_capacity =
+            send.packs_open < limits.0 && send.objects.len() < limits.1 && (send.accepted || early);
+        if send.filling || !has_capacity {
             return;
         }
         match send.stage {
@@ -78,13 +79,13 @@ impl Engine {
         };
         self.queue_pack(job, pack, (entries, announced + offered), (bytes, weight));
         for object in numbers {
-            self.go_ahead(job, object);
+            self.speculate(job, object);
         }
         self.want_lanes_for(job);
         self.fill(job);
     }
 
-    /// Gives a pack its number, and to the lanes.
+    /// Numbers a pack and queues it for the lanes.
     fn queue_pack(
         &mut self,
         job: JobKey,
@@ -109,7 +110,7 @@ impl Engine {
         if !self.sends.contains_key(&job) {
             return self.outputs.push_back(Output::DropPack { pack });
         }
-        // They close entries that are counted already.
+        // Final directory metadata belongs to entries that are already counted.
         self.queue_pack(job, pack, (entries, entries), (0, 0));
         let Some(send) = self.sends.get_mut(&job) else { return };
         send.filling = false;
@@ -121,7 +122,7 @@ impl Engine {
         }
     }
 
-    /// A pack is unpacked at the receiver, whoever carried it.
+    /// The receiver has unpacked a pack that any worker sent.
     pub(super) fn pack_counted(
         &mut self,
         job: JobKey,
@@ -130,7 +131,7 @@ impl Engine {
         wire: u64,
     ) {
         let Some(send) = self.sends.get_mut(&job).filter(|send| send.attempt == attempt) else { return };
-        send.heard = self.now;
+        send.last_seen = self.now;
         send.packs_open -= 1;
         send.counts.bytes_done += bytes;
         send.counts.entries_done += entries;

@@ -1,5 +1,4 @@
-//! What is known of a peer: which of its processes speaks, its lanes at all workers, how long things take there, and
-//! why it cannot be reached.
+//! The state of a peer: its incarnation, its lanes on all workers, its task latencies and its last dial error.
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -7,62 +6,62 @@ use alloc::vec::Vec;
 use dwcp_abi::wire::Code;
 
 use super::Engine;
-use super::ceiling::HeldBack;
+use super::ceiling::PacingDelay;
 use super::lanes::Lane;
-use super::slow::Slow;
-use super::stall::Usual;
+use super::slow::InflightLimit;
+use super::stall::LatencyEstimator;
 use crate::io::{JobKey, LaneId, PeerId, Tell, Time};
 
 #[derive(Debug, Default)]
 pub(super) struct Peer {
-    /// Of the process that the lanes lead to.
+    /// The incarnation that the lanes are connected to.
     pub(super) instance: Option<u64>,
-    /// Lanes came or went: the jobs shall say again what may have got lost.
+    /// Lanes came up or failed, so the jobs must retransmit frames that may have been lost.
     pub(super) resync: bool,
     pub(super) lanes: Vec<LaneId>,
     /// Lanes that can take a task, longest idle first.
     pub(super) idle: VecDeque<LaneId>,
-    /// Buffers for what it sends, until that is written or unpacked.
+    /// Receive buffers held by its tasks until they are written or unpacked.
     pub(super) receive_buffers: usize,
-    /// Buffers for what it is sent, until the kernel has that.
+    /// Send buffers held for it until the kernel has accepted their data.
     pub(super) send_buffers: usize,
     /// Lanes on the other workers.
     pub(super) elsewhere: BTreeMap<u16, u16>,
     pub(super) wanted: u16,
-    /// Lanes that are enough for the path; none = it is not known yet, or short.
-    pub(super) enough: Option<u16>,
-    /// Lanes that the ceiling of a short path is worth; none = there is no ceiling.
-    pub(super) worth: Option<u16>,
-    /// How long a ceiling may hold back what its lanes carry.
-    pub(super) held_back: HeldBack,
-    /// What the path carries in a round trip, in bytes; 0 = not known.
+    /// The lane count that fills the path, or `None` if the path is short or not yet known.
+    pub(super) target_lanes: Option<u16>,
+    /// The lane count that the rate limit of a short path can keep busy, or `None` without a limit.
+    pub(super) useful_lanes: Option<u16>,
+    /// How long the rate limit can delay a task.
+    pub(super) pacing_delay: PacingDelay,
+    /// The bandwidth-delay product in bytes, or 0 if unknown.
     pub(super) window: u64,
-    /// Its path is slow, and how much may lie on the lanes.
-    pub(super) slow: Option<Slow>,
-    /// How long a chunk takes from its sending to its acknowledgement.
-    pub(super) usual: Usual,
-    /// The same of a full pack, which has to be durable before.
-    pub(super) usual_pack: Usual,
-    /// When the sending of the youngest task began that is acknowledged.
+    /// The in-flight limit, if the path is slow.
+    pub(super) inflight_limit: Option<InflightLimit>,
+    /// The time from sending a chunk to its acknowledgement.
+    pub(super) latency: LatencyEstimator,
+    /// The same for a full pack, which is acknowledged only once it is durable.
+    pub(super) pack_latency: LatencyEstimator,
+    /// The send time of the most recently sent task that has been acknowledged.
     pub(super) youngest: Time,
-    /// Differences to what it has are worth looking for.
+    /// Computing deltas for this peer is worthwhile.
     pub(super) deltas: bool,
     /// Its latest handshake offered the urgent flag.
     pub(super) accepts_urgent: bool,
-    /// When bytes went to it or came from it last.
+    /// When bytes were last exchanged with the peer.
     pub(super) alive: Time,
     /// Jobs with chunks or packs to send.
-    pub(super) turns: VecDeque<JobKey>,
-    /// Where the last task started, in bytes by weight.
+    pub(super) run_queue: VecDeque<JobKey>,
+    /// The virtual time of fair queueing: the start tag of the last task.
     pub(super) clock: u64,
-    /// It closed the lane itself that went last: no link is down.
+    /// The peer itself closed the most recently closed lane, so the network is not down.
     pub(super) has_left: bool,
     /// Why the last dial failed.
-    pub(super) trouble: String,
+    pub(super) dial_error: String,
 }
 
 impl Peer {
-    /// Workers that have lanes to it.
+    /// The number of workers that have lanes to the peer.
     pub(super) fn workers(&self) -> u16 {
         let elsewhere = self.elsewhere.values().filter(|&&lanes| lanes > 0).count();
         elsewhere as u16 + u16::from(!self.lanes.is_empty())
@@ -73,15 +72,15 @@ impl Peer {
         elsewhere.saturating_add(self.lanes.len() as u16)
     }
 
-    /// Lanes that came up together may all be another worker's: what counts is that there are more than one.
-    pub(super) fn is_met(&self) -> bool {
+    /// Whether there are at least two lanes. Lanes that came up together may all belong to other workers.
+    pub(super) fn has_multiple_lanes(&self) -> bool {
         self.lanes_everywhere() > 1
     }
 }
 
 impl Engine {
-    /// Notes which process of the peer speaks. False when it is one that another has followed. When it is a new one,
-    /// what the former one left on the wire is void, and so is what it knew of the jobs.
+    /// Records the peer's incarnation, and returns false if it is stale. A new incarnation invalidates the previous
+    /// one's lanes and jobs.
     pub(super) fn peer_instance(&mut self, peer: PeerId, instance: u64) -> bool {
         let state = self.peers.entry(peer).or_default();
         if let Some(known) = state.instance
@@ -93,22 +92,22 @@ impl Engine {
             return true;
         }
         state.resync = true;
-        // It may be an older version, which takes nothing ahead: that is heard with the first lane to it.
+        // The new incarnation may be an older version without speculative sends. Its first lane will show that.
         state.window = 0;
         for lane in state.lanes.clone() {
             if self.lane_mut(lane).is_some_and(|lane| lane.instance != instance) {
-                self.close_lane(lane, Code::Ok, "the peer was started anew");
+                self.close_lane(lane, Code::Ok, "the peer restarted");
             }
         }
         self.peer_restarted(peer);
         true
     }
 
-    pub(super) fn tell_lanes(&mut self, peer: PeerId, lost: bool) {
+    pub(super) fn broadcast_lanes(&mut self, peer: PeerId, lost: bool) {
         let Some(state) = self.peers.get(&peer) else { return };
         let (lanes, instance) = (state.lanes.len() as u16, state.instance.unwrap_or(0));
         let has_left = state.has_left;
-        self.tell_others(&Tell::Lanes { peer, instance, lanes, lost, has_left });
+        self.broadcast(&Tell::Lanes { peer, instance, lanes, lost, has_left });
     }
 
     /// Another worker's lanes changed.
@@ -121,18 +120,18 @@ impl Engine {
     ) {
         self.peer_instance(peer, instance);
         let state = self.peers.entry(peer).or_default();
-        let was_met = state.is_met();
+        let had_multiple_lanes = state.has_multiple_lanes();
         state.resync |= lost || state.lanes_everywhere() == 0;
         state.elsewhere.insert(worker, lanes);
         state.has_left = has_left;
-        let is_new = !was_met && state.is_met();
-        self.rest_lanes(peer);
+        let is_new = !had_multiple_lanes && state.has_multiple_lanes();
+        self.update_standby_lanes(peer);
         if is_new {
             self.want_lanes_to(peer);
         }
     }
 
-    /// Whether a lane of this worker leads to the peer and gets on.
+    /// Whether this worker has a lane to the peer that is not late.
     pub(super) fn has_lanes(&self, peer: PeerId) -> bool {
         self.any_lane(peer, |lane| !lane.late)
     }
@@ -142,22 +141,22 @@ impl Engine {
         self.peers.get(&peer).is_some_and(|peer| peer.lanes.iter().any(is))
     }
 
-    pub(super) fn deltas_pay(&self, peer: PeerId) -> bool {
+    pub(super) fn deltas_are_worthwhile(&self, peer: PeerId) -> bool {
         self.peers.get(&peer).is_some_and(|peer| peer.deltas)
     }
 
     pub(super) fn dial_failed(&mut self, peer: PeerId, text: &str) {
         let state = self.peers.entry(peer).or_default();
-        state.trouble.clear();
-        state.trouble.push_str(text);
+        state.dial_error.clear();
+        state.dial_error.push_str(text);
         if state.lanes_everywhere() == 0 {
             self.give_up_cancelled(peer);
         }
     }
 
-    /// Why there is no lane to the peer, for a person.
-    pub(super) fn trouble(&self, peer: PeerId) -> String {
-        match self.peers.get(&peer).map(|peer| peer.trouble.as_str()) {
+    /// The error message for a peer without lanes.
+    pub(super) fn unreachable_reason(&self, peer: PeerId) -> String {
+        match self.peers.get(&peer).map(|peer| peer.dial_error.as_str()) {
             Some(text) if !text.is_empty() => String::from(text),
             _ => String::from("the peer does not answer; see `dwcp peers` and the peer's log"),
         }

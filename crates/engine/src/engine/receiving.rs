@@ -1,5 +1,5 @@
-//! The receiving end of a job, at its home: from the peer's `JobOpen` (or our fetch) to `JobDone`. Chunks and packs
-//! may arrive on any worker's lanes, in any order, and more than once.
+//! The receiver's side of a job on its home worker, from the peer's `JobOpen` (or our fetch) to `JobDone`. Chunks and
+//! packs may arrive on any worker's lanes, in any order, and more than once.
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -25,37 +25,37 @@ pub(super) struct ReceiveJob {
     pub(super) attempt: u32,
     pub(super) stage: Stage,
     started: Time,
-    /// When the peer was last heard of.
-    pub(super) heard: Time,
-    /// When it was last asked whether the job lives there.
-    pub(super) asked: Time,
+    /// When the peer last showed activity for this job.
+    pub(super) last_seen: Time,
+    /// When the last liveness query was sent.
+    pub(super) last_query: Time,
     pub(super) options: TreeOptions,
-    /// How the sender shall treat it among others.
+    /// The weight and rate limit that the sender must apply.
     pub(super) share: Option<JobShare>,
-    /// What a local fetch asks for; empty when the peer started the job.
+    /// The parameters of a local fetch. They are empty if the peer started the job.
     wanted: Asked,
     pub(super) packs: RangeSet,
-    /// What was said last of files that packs offered.
+    /// The most recent replies to offers.
     pub(super) answers: VecDeque<(u64, Vec<u8>)>,
-    /// Questions that were answered.
+    /// The numbers of the answered offers.
     pub(super) answered: RangeSet,
     pub(super) objects: BTreeMap<u64, ReceiveObject>,
-    /// What was said of objects before there was a place for them.
+    /// `ObjectEnd` frames that arrived before their object's target was open.
     pub(super) ends: BTreeMap<u64, ObjectEnd>,
-    /// Objects that need nothing more, whatever became of them.
-    pub(super) over: RangeSet,
-    /// Those of them that failed.
+    /// Finished objects, whether they succeeded or failed.
+    pub(super) finished_objects: RangeSet,
+    /// The finished objects that failed.
     pub(super) failed: RangeSet,
-    /// The first failure in words.
-    pub(super) trouble: String,
+    /// The message of the first failure.
+    pub(super) first_error: String,
     pub(super) end: Option<JobEnd>,
     pub(super) counts: Counts,
     pub(super) lanes_most: u16,
 }
 
 impl ReceiveJob {
-    /// All of a fetch is here: it ends well without its peer.
-    pub(super) fn needs_nobody(&self, job: JobKey) -> bool {
+    /// Whether this is a fetch that has received everything, and so can succeed without its peer.
+    pub(super) fn can_finish_alone(&self, job: JobKey) -> bool {
         job.owner == Owner::Local && self.stage == Stage::Finishing
     }
 
@@ -73,8 +73,8 @@ impl ReceiveJob {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
     /// A fetch that the peer has not answered.
-    Asking,
-    /// The tree is being made.
+    Requesting,
+    /// The destination tree is being opened.
     Opening,
     Running,
     Finishing,
@@ -85,14 +85,14 @@ impl Engine {
         &mut self,
         job: JobKey,
         attempt: u32,
-        asked: Asked,
+        request: Asked,
         streams: u16,
         options: TreeOptions,
     ) {
-        if self.refuse_start(job, attempt, asked.sources.len() + asked.filters.len()) {
+        if self.refuse_start(job, attempt, request.sources.len() + request.filters.len()) {
             return;
         }
-        self.add_receive(job, attempt, Stage::Asking, options, asked);
+        self.add_receive(job, attempt, Stage::Requesting, options, request);
         let want = self.streams(job.peer, streams);
         self.want_lanes(job, want);
         self.send_fetch(job);
@@ -111,8 +111,8 @@ impl Engine {
             attempt,
             stage,
             started: self.now,
-            heard: self.now,
-            asked: self.now,
+            last_seen: self.now,
+            last_query: self.now,
             options,
             share: None,
             wanted,
@@ -121,9 +121,9 @@ impl Engine {
             answered: RangeSet::new(),
             ends: BTreeMap::new(),
             objects: BTreeMap::new(),
-            over: RangeSet::new(),
+            finished_objects: RangeSet::new(),
             failed: RangeSet::new(),
-            trouble: String::new(),
+            first_error: String::new(),
             end: None,
             counts: Counts::NOTHING,
             lanes_most: 0,
@@ -131,11 +131,11 @@ impl Engine {
         self.receives.insert(job, receive);
     }
 
-    /// The sender asks to start.
+    /// Handles the sender's `JobOpen`.
     pub(super) fn job_open(&mut self, job: JobKey, open: JobOpen<'_>) {
         let attempt = open.attempt;
         match self.receives.get(&job).map(|receive| receive.attempt) {
-            // A new attempt of its owner: what is left of the former one goes first.
+            // The owner has started a new attempt, so end the previous one first.
             Some(current) if job.owner == Owner::Remote && attempt > current => {
                 self.interrupt_receive(job, String::new());
             }
@@ -143,7 +143,7 @@ impl Engine {
             Some(_) => return,
             None => {}
         }
-        if job.owner == Owner::Local || self.last_word_of(job).is_some_and(|past| past >= attempt) {
+        if job.owner == Owner::Local || self.finished_attempt(job).is_some_and(|past| past >= attempt) {
             return self.answer_unknown(job, attempt);
         }
         if self.sends.contains_key(&job) {
@@ -164,18 +164,18 @@ impl Engine {
         self.outputs.push_back(Output::OpenReceiver { job, attempt, offered, options, baselines });
     }
 
-    /// The sender answers a fetch, or asks again.
+    /// Handles a `JobOpen` that answers a fetch or is a retransmission.
     fn job_open_known(&mut self, job: JobKey, open: &JobOpen<'_>) {
         let Some(receive) = self.receives.get_mut(&job) else { return };
-        receive.heard = self.now;
+        receive.last_seen = self.now;
         let (attempt, options) = (receive.attempt, receive.options);
         match receive.stage {
-            Stage::Asking if open.packs > 0 => self.abort_receive(job, Code::Again, PACKS_LOST),
-            Stage::Asking => {
+            Stage::Requesting if open.packs > 0 => self.abort_receive(job, Code::Again, PACKS_LOST),
+            Stage::Requesting => {
                 receive.stage = Stage::Opening;
                 let (offered, baselines) = (None, open.baselines);
                 self.outputs.push_back(Output::OpenReceiver { job, attempt, offered, options, baselines });
-                self.say_share(job);
+                self.send_share(job);
             }
             Stage::Opening => {}
             Stage::Running | Stage::Finishing => {
@@ -184,13 +184,13 @@ impl Engine {
         }
     }
 
-    /// What went ahead of the answer must not hold up its lanes. Its packs are lost with that: the attempt must not
-    /// begin after all when it is offered again.
+    /// Refuses a job and releases the lanes that wait for it. Its speculative packs are dropped, so a retransmitted
+    /// `JobOpen` must not start this attempt.
     pub(super) fn refuse_job(&mut self, (job, attempt): (JobKey, u32), code: Code, text: &str) {
         self.receive_gone(job);
-        self.tell_others(&Tell::JobGone { job });
+        self.broadcast(&Tell::JobGone { job });
         self.outputs.push_back(Output::CloseReceiver { job, leftovers: Leftovers::Keep });
-        self.say_last((job, attempt), FrameKind::JobAbort, &JobAbort { code, text: text.as_bytes() });
+        self.send_final((job, attempt), FrameKind::JobAbort, &JobAbort { code, text: text.as_bytes() });
     }
 
     pub(super) fn receiver_opened(&mut self, job: JobKey, result: Result<(), (Code, &str)>) {
@@ -206,13 +206,13 @@ impl Engine {
         }
     }
 
-    /// The sender asks whether the job lives here, or answers.
+    /// Handles the sender's liveness query or reply.
     pub(super) fn receive_accepted(&mut self, job: JobKey, accept: JobAccept) {
         let Some(receive) = self.receives.get_mut(&job) else { return };
-        receive.heard = self.now;
+        receive.last_seen = self.now;
         let attempt = receive.attempt;
         match receive.stage {
-            Stage::Asking | Stage::Opening => {}
+            Stage::Requesting | Stage::Opening => {}
             Stage::Running | Stage::Finishing => {
                 if accept.question {
                     self.send_frame((job, attempt), FrameKind::JobAccept, &JobAccept { question: false });
@@ -243,7 +243,7 @@ impl Engine {
     pub(super) fn unpacked(
         &mut self,
         task: TaskId,
-        figures: (u64, u64, u64),
+        totals: (u64, u64, u64),
         opened: Vec<OpenedObject>,
         fatal: Option<(Code, &str)>,
     ) {
@@ -254,22 +254,22 @@ impl Engine {
         self.acknowledge(from);
         self.troubles.refused += u64::from(matches!(fatal, Some((Code::Integrity, _))));
         if self.is_home(job) {
-            return self.pack_unpacked(job, head, wire, figures, opened, fatal);
+            return self.pack_unpacked(job, head, wire, totals, opened, fatal);
         }
-        let (entries, bytes, failures) = figures;
+        let (entries, bytes, failures) = totals;
         let fatal = fatal.map(|(code, text)| (code, String::from(text)));
         let tell = Tell::Unpacked { job, head, wire, entries, bytes, opened, failures, fatal };
         self.tell(self.home(job), tell);
     }
 
-    /// An early pack whose job did not come: its lane goes, and the sender sends it again.
+    /// The job of an early pack never arrived. Closing the lane makes the sender retransmit the pack.
     pub(super) fn pack_unclaimed(&mut self, task: TaskId) {
         let Some(Task::Unpack { job, from, buffer, .. }) = self.tasks.remove(task.0) else { return };
         self.stores.completed(job, self.now);
         self.start_stores();
         self.release_receive(job.peer, buffer);
         if self.lane_at(from.0).is_some_and(|lane| !lane.closing) {
-            self.close_lane(from.0.id, Code::Again, "a pack came and its job did not");
+            self.close_lane(from.0.id, Code::Again, "timed out waiting for the job of an early pack");
         }
     }
 
@@ -283,7 +283,7 @@ impl Engine {
         fatal: Option<(Code, &str)>,
     ) {
         let Some(receive) = self.receives.get_mut(&job) else {
-            // One that went ahead of a job that was refused: the sender hears why.
+            // An early pack may belong to a refused job, whose sender gets the reason separately.
             if head.number >= EARLY_PACKS_MAX {
                 self.answer_unknown(job, head.attempt);
             }
@@ -292,7 +292,7 @@ impl Engine {
         if receive.attempt != head.attempt || !matches!(receive.stage, Stage::Opening | Stage::Running) {
             return;
         }
-        receive.heard = self.now;
+        receive.last_seen = self.now;
         receive.counts.bytes_wire = receive.counts.bytes_wire.saturating_add(wire);
         if receive.packs.insert(head.number, head.number.saturating_add(1)) > 0 {
             let counts = &mut receive.counts;
@@ -305,7 +305,7 @@ impl Engine {
             return self.abort_receive(
                 job,
                 Code::Protocol,
-                "the packs of this job arrive in too wild an order",
+                "the received packs of this job have too many gaps",
             );
         }
         if let Some((code, text)) = fatal {
@@ -320,7 +320,7 @@ impl Engine {
 
     pub(super) fn job_ended(&mut self, job: JobKey, end: JobEnd) {
         let Some(receive) = self.receives.get_mut(&job) else { return };
-        receive.heard = self.now;
+        receive.last_seen = self.now;
         receive.end = Some(end);
         self.maybe_finish(job);
     }
@@ -330,7 +330,7 @@ impl Engine {
         let Some(end) = receive.end else { return };
         if receive.stage != Stage::Running
             || receive.packs.covered() < end.packs
-            || receive.over.covered() < end.objects
+            || receive.finished_objects.covered() < end.objects
             || !receive.objects.is_empty()
         {
             return;
@@ -352,40 +352,40 @@ impl Engine {
         receive.counts.failures = receive.counts.failures.max(failures);
         let failures = receive.counts.failures;
         receive.counts.entries_done = receive.counts.entries_total.saturating_sub(failures);
-        let trouble = core::mem::take(&mut receive.trouble);
-        let text = match (failures, text, trouble.as_str()) {
+        let first_error = core::mem::take(&mut receive.first_error);
+        let text = match (failures, text, first_error.as_str()) {
             (0, _, _) => "",
             (_, "", "") => UNNAMED_FAILURES,
-            (_, "", trouble) => trouble,
+            (_, "", first_error) => first_error,
             (_, text, _) => text,
         };
         let attempt = receive.attempt;
         let done = JobDone { failures, text: bounded(text), changes };
-        self.say_last((job, attempt), FrameKind::JobDone, &done);
+        self.send_final((job, attempt), FrameKind::JobDone, &done);
         let outcome = if failures == 0 { Outcome::Done } else { Outcome::Partial };
         self.end_receive_with(job, outcome, String::from(text), changes.to_vec());
     }
 
     pub(super) fn abort_receive(&mut self, job: JobKey, code: Code, text: &str) {
         let Some(attempt) = self.receives.get(&job).map(|receive| receive.attempt) else { return };
-        self.say_last((job, attempt), FrameKind::JobAbort, &JobAbort { code, text: bounded(text) });
+        self.send_final((job, attempt), FrameKind::JobAbort, &JobAbort { code, text: bounded(text) });
         let outcome = outcome_of(code);
         self.close_receiver(job, outcome);
         self.end_receive(job, outcome, String::from(text));
     }
 
-    /// What is incomplete stays for the next attempt, if there will be one.
+    /// Closes the destination tree. Partial files are kept if there will be another attempt.
     pub(super) fn close_receiver(&mut self, job: JobKey, outcome: Outcome) {
         let leftovers = match outcome {
             Outcome::Interrupted | Outcome::Postponed | Outcome::NoSpace => Leftovers::Keep,
             Outcome::Done | Outcome::Partial | Outcome::Failed | Outcome::Cancelled => Leftovers::Remove,
         };
-        if self.receives.get(&job).is_some_and(|receive| receive.stage != Stage::Asking) {
+        if self.receives.get(&job).is_some_and(|receive| receive.stage != Stage::Requesting) {
             self.outputs.push_back(Output::CloseReceiver { job, leftovers });
         }
     }
 
-    /// Gives a job up that may be tried again.
+    /// Ends a job so that it can be retried.
     pub(super) fn interrupt_receive(&mut self, job: JobKey, text: String) {
         self.close_receiver(job, Outcome::Interrupted);
         self.end_receive(job, Outcome::Interrupted, text);
@@ -398,7 +398,7 @@ impl Engine {
     fn end_receive_with(&mut self, job: JobKey, outcome: Outcome, text: String, changes: Vec<u8>) {
         let Some(receive) = self.receives.remove(&job) else { return };
         self.receive_gone(job);
-        self.tell_others(&Tell::JobGone { job });
+        self.broadcast(&Tell::JobGone { job });
         let lanes = receive.lanes_most.max(self.lanes_of(job.peer));
         let (attempt, counts, elapsed_ns) =
             (receive.attempt, receive.reported(job), self.now - receive.started);
@@ -416,12 +416,12 @@ impl Engine {
     }
 }
 
-/// Bytes of a frame as it came.
+/// The size of a frame on the wire.
 pub(super) fn wire_bytes(header: &FrameHeader) -> u64 {
     FRAME_HEADER_BYTES as u64 + u64::from(header.length)
 }
 
-/// How a job ends that either end gives up with this code.
+/// The outcome of a job that either side aborts with this code.
 pub(super) fn outcome_of(code: Code) -> Outcome {
     match code {
         Code::Busy | Code::Timeout | Code::Again => Outcome::Interrupted,
@@ -438,8 +438,9 @@ pub(super) fn outcome_of(code: Code) -> Outcome {
     }
 }
 
-/// The receiver gave the job up after it took packs, and the sender has not heard of that.
-const PACKS_LOST: &str = "the receiver has lost the beginning of the job: it is tried again";
+/// The receiver dropped the job after it had acknowledged packs, and the sender missed the abort.
+const PACKS_LOST: &str = "the receiver lost the start of the job; it will be retried";
 
-/// Gaps in what a job has brought that are remembered. An honest sender leaves as many as it has lanes and objects.
+/// Maximum number of gaps tracked in a job's received data. An honest sender leaves no more gaps than it has lanes and
+/// objects.
 pub(super) const FRAGMENTS_MAX: usize = 16_384;

@@ -35,7 +35,7 @@ impl Engine {
     }
 
     pub(super) fn advance_retirement(&mut self, id: LaneId) {
-        let (now, patience) = (self.now, self.config.patience);
+        let (now, timeout) = (self.now, self.config.patience);
         let Some(lane) = self.lane_mut(id).filter(|lane| !lane.closing) else { return };
         if lane.retirement == Some(Retirement::Draining)
             && lane.assigned == 0
@@ -45,7 +45,7 @@ impl Engine {
         }
         match lane.retirement {
             Some(Retirement::Storing) => self.send_close_once_stored(id),
-            Some(Retirement::CloseSent(since)) if now.saturating_sub(since) > patience => {
+            Some(Retirement::CloseSent(since)) if now.saturating_sub(since) > timeout => {
                 self.close_lane(id, Code::Timeout, "the peer did not close a retired lane");
             }
             Some(Retirement::Draining | Retirement::CloseSent(_)) | None => {}

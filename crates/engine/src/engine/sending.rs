@@ -1,11 +1,11 @@
-//! The sending end of a job, at its home: from the command (or a peer's fetch) to the receiver's `JobDone`.
+//! The sender's side of a job on its home worker, from the command (or a peer's fetch) to the receiver's `JobDone`.
 //!
 //! ```text
-//! Opening ── scanner ready ─► Running ── accepted, scanned ─► Finals ─► Ending ── JobDone ─► over
+//! Opening ── scanner ready ─► Running ── accepted, scanned ─► Finals ─► Ending ── JobDone ─► finished
 //! ```
-//! A job costs two round trips beside its bytes, or one: its first packs go with `JobOpen`, and on a long path so does
-//! the beginning of what they announce (see `ahead`). Its end is said as soon as all is scanned. The receiver waits for
-//! what is still under way.
+//! A job costs one or two RTTs in addition to its transfer time. Its first packs are sent with `JobOpen`, and on a long
+//! path so are the first parts of its objects (see `ahead`). `JobEnd` is sent as soon as the scan is complete, and the
+//! receiver waits for the data that is still in flight.
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -20,7 +20,7 @@ use super::lanes::LaneRef;
 use super::objects::{End, SendObject};
 use super::receiving::outcome_of;
 use super::task::Task;
-use super::work::{Extent, Work};
+use super::work::{Extent, SendQueue};
 use crate::io::{Asked, JobKey, Offered, Output, Owner, Tell, Time};
 
 #[derive(Debug)]
@@ -30,23 +30,23 @@ pub(super) struct SendJob {
     pub(super) options: TreeOptions,
     pub(super) streams: u16,
     started: Time,
-    /// When the peer was last heard of.
-    pub(super) heard: Time,
-    /// When it was last asked whether the job lives there.
-    pub(super) asked: Time,
-    /// It wants to hear again what may have got lost.
-    pub(super) restate: bool,
+    /// When the peer last showed activity for this job.
+    pub(super) last_seen: Time,
+    /// When the last liveness query was sent.
+    pub(super) last_query: Time,
+    /// The receiver has requested a retransmission of frames that may have been lost.
+    pub(super) needs_resync: bool,
     pub(super) stage: Stage,
-    /// The receiver knows of the job.
+    /// The receiver has accepted the job.
     pub(super) accepted: bool,
-    /// It ends as soon as the receiver knows of it.
+    /// The job is aborted as soon as the receiver has accepted it.
     pub(super) is_cancelled: bool,
-    /// The lane that its opening went on.
+    /// The lane that carried `JobOpen`.
     pub(super) opening: Option<LaneRef>,
-    /// Bytes of its objects that were given to the lanes before the receiver had answered.
+    /// Bytes of objects that were queued speculatively.
     pub(super) ahead: u64,
-    pub(super) work: Work,
-    /// Parts that the receiver holds already, and that are not hashed yet.
+    pub(super) work: SendQueue,
+    /// Parts that the receiver already has and that remain to be hashed.
     pub(super) known: VecDeque<Extent>,
     pub(super) filling: bool,
     pub(super) scanned: bool,
@@ -54,11 +54,11 @@ pub(super) struct SendJob {
     pub(super) packs_open: u32,
     pub(super) entries_sent: u64,
     pub(super) objects_found: u64,
-    /// Questions that the receiver has not answered.
+    /// The numbers of the unanswered offers.
     pub(super) questions: BTreeSet<u64>,
-    /// Files that the next pack only offers.
+    /// The number of files that the next pack offers without content.
     pub(super) only_offered: u64,
-    /// What the next pack weighs; 0 = as much as its files.
+    /// The size of the next pack, or 0 if it equals the size of its files.
     pub(super) pack_bytes: u64,
     pub(super) objects: BTreeMap<u64, SendObject>,
     pub(super) counts: Counts,
@@ -75,11 +75,11 @@ pub(super) enum Stage {
 
 /// Lanes to open before the size of a job is known.
 const LANES_AT_FIRST: u16 = 4;
-/// Most bytes of the paths and filters that a frame names to the peer.
+/// Maximum bytes of paths and filters in one frame.
 const PATHS_BYTES_MAX: usize = 15 * 1024;
-/// For a job whose failures nobody put into words.
+/// The message for a job whose failures have no text.
 pub(super) const UNNAMED_FAILURES: &str =
-    "some entries could not be transferred: the logs of both nodes name them";
+    "some entries could not be transferred; the logs of both nodes list them";
 
 impl Engine {
     pub(super) fn start_send(
@@ -100,21 +100,21 @@ impl Engine {
         self.send_job_open(job);
     }
 
-    /// A peer's fetch: it numbered the job, and it knows where everything goes.
+    /// Serves a peer's fetch. The peer owns the job ID and knows the destination.
     pub(super) fn serve_fetch(&mut self, job: JobKey, fetch: FetchRequest<'_>) {
         let attempt = fetch.attempt;
-        // Only the node that numbered a job may ask for it.
+        // Only a job's owner may request it.
         if job.owner == Owner::Local {
             return;
         }
         match self.sends.get(&job) {
             Some(send) if send.attempt == attempt => return self.send_job_open(job),
             Some(send) if send.attempt > attempt => return,
-            // A new attempt of its owner: nobody waits for the former one.
+            // The owner has started a new attempt, so the previous one is obsolete.
             Some(_) => self.end_send(job, Outcome::Interrupted, String::new()),
             None if self.receives.contains_key(&job) => return,
-            // It was over under this number when the peer asked last, or the peer has not heard why it was given up.
-            None if self.last_word_of(job).is_some_and(|past| past >= attempt) => {
+            // This is a late retransmission for a finished attempt, or the peer has missed the abort.
+            None if self.finished_attempt(job).is_some_and(|past| past >= attempt) => {
                 return self.answer_unknown(job, attempt);
             }
             None => {}
@@ -136,15 +136,15 @@ impl Engine {
             options,
             streams,
             started: self.now,
-            heard: self.now,
-            asked: self.now,
-            restate: false,
+            last_seen: self.now,
+            last_query: self.now,
+            needs_resync: false,
             stage: Stage::Opening,
             accepted: false,
             is_cancelled: false,
             opening: None,
             ahead: 0,
-            work: Work::default(),
+            work: SendQueue::default(),
             known: VecDeque::new(),
             filling: false,
             scanned: false,
@@ -160,10 +160,10 @@ impl Engine {
             lanes_most: 0,
         };
         self.sends.insert(job, send);
-        self.rest_lanes(job.peer);
+        self.update_standby_lanes(job.peer);
     }
 
-    /// True when the job cannot start: it runs already, there are too many, or its paths fit no frame.
+    /// Returns true if the job cannot start: it is already running, there is no slot, or its paths do not fit a frame.
     pub(super) fn refuse_start(&mut self, job: JobKey, attempt: u32, paths_bytes: usize) -> bool {
         if self.sends.contains_key(&job) || self.receives.contains_key(&job) {
             return true;
@@ -196,12 +196,12 @@ impl Engine {
         let Some(send) = self.sends.get(&job) else { return };
         let Offered { destination, filters } = send.offered.clone();
         let (attempt, options) = (send.attempt, send.options);
-        let baselines = self.deltas_pay(job.peer);
-        // A chunk that has arrived says that the pack did which announced it.
+        let baselines = self.deltas_are_worthwhile(job.peer);
+        // An acknowledged chunk implies that the pack which announced it has arrived.
         let packs = (send.packs_filled - u64::from(send.packs_open)).max(send.counts.bytes_done.min(1));
         let (destination, filters) = (&destination[..], &filters[..]);
         let open = JobOpen { attempt, options, baselines, packs, destination, filters };
-        let lane = self.say((job, attempt), FrameKind::JobOpen, &open);
+        let lane = self.send_on_any_lane((job, attempt), FrameKind::JobOpen, &open);
         if let Some(send) = self.sends.get_mut(&job) {
             send.opening = lane;
         }
@@ -210,7 +210,7 @@ impl Engine {
     pub(super) fn scanner_opened(&mut self, job: JobKey, result: Result<(), (Code, &str)>) {
         let Some(send) = self.sends.get_mut(&job) else { return };
         if send.is_cancelled {
-            // Its source does not matter any more.
+            // The source of a cancelled job is irrelevant.
             return;
         }
         if let Err((code, text)) = result {
@@ -225,12 +225,12 @@ impl Engine {
         self.fill(job);
     }
 
-    /// The receiver is ready, or asks whether the job lives here, or answers.
+    /// Handles `JobAccept`: the receiver's acceptance, liveness query or reply.
     pub(super) fn job_accepted(&mut self, job: JobKey, accept: JobAccept) {
         let Some(send) = self.sends.get_mut(&job) else { return };
-        send.heard = self.now;
+        send.last_seen = self.now;
         if accept.question {
-            send.restate = true;
+            send.needs_resync = true;
             let attempt = send.attempt;
             self.send_frame((job, attempt), FrameKind::JobAccept, &JobAccept { question: false });
         }
@@ -244,7 +244,7 @@ impl Engine {
     pub(super) fn send_job_end(&mut self, job: JobKey) {
         let Some(send) = self.sends.get(&job) else { return };
         let (packs, entries, objects) = (send.packs_filled, send.entries_sent, send.objects_found);
-        self.say_behind_open(job, FrameKind::JobEnd, &JobEnd { packs, entries, objects });
+        self.send_after_open(job, FrameKind::JobEnd, &JobEnd { packs, entries, objects });
     }
 
     pub(super) fn job_done(&mut self, job: JobKey, done: JobDone<'_>) {
@@ -256,7 +256,7 @@ impl Engine {
         send.counts.entries_done = send.counts.entries_total.saturating_sub(send.counts.failures);
         let outcome = if send.counts.failures == 0 { Outcome::Done } else { Outcome::Partial };
         if outcome == Outcome::Done {
-            // What other lanes acknowledge of it may still be on its way.
+            // Acknowledgements may still be in flight on other lanes.
             send.counts.bytes_done = send.counts.bytes_total;
         }
         let mut text = String::from_utf8_lossy(done.text).into_owned();
@@ -266,18 +266,18 @@ impl Engine {
         self.end_send_with(job, outcome, text, done.changes.to_vec());
     }
 
-    /// Bytes of a job that nobody has acknowledged, and those of them that are second copies of packs. The word of its
-    /// end may be faster than what other lanes say of it.
+    /// A job's unacknowledged bytes, and the part of them that duplicates hedged packs. `JobDone` can overtake the
+    /// acknowledgements on other lanes.
     fn unacknowledged_of(&self, job: JobKey) -> (u64, u64) {
         let (mut bytes, mut again) = (0u64, 0u64);
-        let mut raced = self.raced_packs.clone();
+        let mut hedged = self.hedged_packs.clone();
         for task in self.tasks.iter() {
             match *task {
                 Task::Chunk { job: of, wire, .. } if of == job => bytes += wire,
                 Task::Pack { job: of, pack, wire, .. } if of == job => {
                     bytes += wire;
-                    // Where both are under way, one of them is the first.
-                    let other = raced.get_mut(&pack.pack);
+                    // If both copies are in flight, only one counts as a retransmission.
+                    let other = hedged.get_mut(&pack.pack);
                     if other.is_some_and(|has_arrived| core::mem::replace(has_arrived, true)) {
                         again += wire;
                     }
@@ -288,10 +288,10 @@ impl Engine {
         (bytes, again)
     }
 
-    /// Ends a job that cannot go on, and tells the peer.
+    /// Aborts a job and notifies the peer.
     pub(super) fn abort_send(&mut self, job: JobKey, code: Code, text: &str) {
         let Some(attempt) = self.sends.get(&job).map(|send| send.attempt) else { return };
-        self.say_last((job, attempt), FrameKind::JobAbort, &JobAbort { code, text: bounded(text) });
+        self.send_final((job, attempt), FrameKind::JobAbort, &JobAbort { code, text: bounded(text) });
         self.end_send(job, outcome_of(code), String::from(text));
     }
 
@@ -301,13 +301,13 @@ impl Engine {
 
     fn end_send_with(&mut self, job: JobKey, outcome: Outcome, text: String, changes: Vec<u8>) {
         let Some(mut send) = self.sends.remove(&job) else { return };
-        // Whatever came in between.
+        // Cancellation overrides any later outcome.
         let outcome = if send.is_cancelled { Outcome::Cancelled } else { outcome };
         for pack in send.work.packs.drain(..) {
             self.outputs.push_back(Output::DropPack { pack: pack.pack });
         }
-        // The word about an object may be on a slower lane than that about the whole job.
-        let arrived = outcome == Outcome::Done && self.deltas_pay(job.peer);
+        // `JobDone` may have overtaken an `ObjectDone` on a slower lane.
+        let arrived = outcome == Outcome::Done && self.deltas_are_worthwhile(job.peer);
         for (&object, state) in &send.objects {
             let keep = match state.end {
                 Some(End::Sent(digest)) if arrived => Some(digest),
@@ -316,12 +316,12 @@ impl Engine {
             self.outputs.push_back(Output::CloseFile { job, object, file: state.file, keep });
         }
         self.outputs.push_back(Output::CloseScanner { job });
-        if job.owner == Owner::Remote && self.last_word_of(job) != Some(send.attempt) {
-            // Its acknowledgements may still be under way: a question for it that is late must not begin it anew.
+        if job.owner == Owner::Remote && self.finished_attempt(job) != Some(send.attempt) {
+            // Frames may still be in flight, and a late `Fetch` must not restart this attempt.
             self.remember(job, send.attempt, Vec::new());
         }
-        self.tell_others(&Tell::JobGone { job });
-        self.end_turns(job);
+        self.broadcast(&Tell::JobGone { job });
+        self.remove_from_run_queue(job);
         let elapsed_ns = self.now - send.started;
         let lanes = send.lanes_most.max(self.lanes_for(job.peer, send.streams));
         let (attempt, counts) = (send.attempt, send.counts);
@@ -339,7 +339,7 @@ impl Engine {
     }
 }
 
-/// The first part of a text that surely fits a frame.
+/// Truncates a text so that it fits a frame.
 pub(super) fn bounded(text: &str) -> &[u8] {
     &text.as_bytes()[..text.len().min(4096)]
 }
@@ -351,9 +351,9 @@ mod tests {
     use super::*;
     use crate::io::{Input, PackId, PeerId};
 
-    /// As the node counts them when their acknowledgements come.
+    /// The job's counts must match those that the node records when the acknowledgements arrive.
     #[test]
-    fn second_copies_that_are_under_way_at_the_end_count_as_sent_again() {
+    fn hedged_copies_in_flight_at_the_end_count_as_retransmitted() {
         let (job, attempt, buffer) = (JobKey { peer: PeerId(1), owner: Owner::Local, id: 5 }, 1, None);
         let (destination, filters, options) = (&b"there"[..], &b""[..], TreeOptions::NONE);
         for (first_has_arrived, copies, expected) in [(true, 1, (9, 9)), (false, 2, (18, 9))] {
@@ -363,7 +363,7 @@ mod tests {
             for _ in 0..copies {
                 engine.tasks.insert(Task::Pack { job, attempt, pack, buffer, wire: 9 });
             }
-            engine.raced_packs.insert(pack.pack, first_has_arrived);
+            engine.hedged_packs.insert(pack.pack, first_has_arrived);
             engine.job_done(job, JobDone { failures: 0, text: b"", changes: b"" });
             let counts = core::iter::from_fn(|| engine.poll_output()).find_map(|output| match output {
                 Output::Ended { counts, .. } => Some((counts.bytes_wire, counts.bytes_resent)),

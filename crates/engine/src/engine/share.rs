@@ -1,10 +1,9 @@
-//! How the jobs of a peer share its lanes: each gets as much as its weight says beside the others', and none more than
-//! its own rate.
+//! Shares a peer's lanes among its jobs in proportion to their weights, and enforces each job's rate limit.
 //!
-//! Start-time fair queueing (P. Goyal, H. Vin, H. Cheng, SIGCOMM 1996): in a time that counts bytes by weight, a job's
-//! next task starts where its last one finished, and the earliest goes first. Who had nothing to send has saved nothing
-//! up. Every worker does so for its own lanes. A job with a rate is sent by its home alone, where there are lanes, so
-//! that one place counts.
+//! This is start-time fair queueing (P. Goyal, H. Vin, H. Cheng, SIGCOMM 1996). Virtual time counts bytes divided by
+//! weight. A job's next task starts at the finish tag of its last one, and the earliest start tag goes first. An idle
+//! job accumulates no credit. Each worker schedules its own lanes. A rate-limited job is sent only by its home worker,
+//! if that has lanes, so that one token bucket enforces the limit.
 use alloc::vec::Vec;
 
 use dwcp_abi::wire::{CHUNK_BYTES, FrameKind, JobShare};
@@ -13,35 +12,35 @@ use super::backpressure::ProbeTimer;
 use super::{Engine, receiving};
 use crate::io::{JobKey, Owner, PeerId, Tell, Time};
 
-/// Where a job stands against the others.
+/// A job's fair-queueing and token bucket state.
 #[derive(Debug, Default)]
-pub(super) struct Turn {
+pub(super) struct FairQueueEntry {
     share: JobShare,
-    /// Where its last task finished, in bytes by weight.
+    /// The finish tag of the job's last task.
     finish: u64,
-    /// Bytes that it may send now; below 0 it waits.
+    /// The token bucket, in bytes. The job waits while it is negative.
     allowance: i64,
-    /// When that was counted.
+    /// When the bucket was last refilled.
     counted: Time,
-    /// Bytes of it that lie on the lanes.
-    laid: u64,
+    /// The job's bytes that are queued on the lanes.
+    queued_bytes: u64,
     /// Set from the receiver's deferral of a task until the next acknowledgement.
     probe: Option<ProbeTimer>,
 }
 
-impl Turn {
-    /// When it may send the next task: now, or later.
+impl FairQueueEntry {
+    /// The earliest time at which the job may send its next task.
     fn ready_at(&mut self, now: Time) -> Time {
         let rate = self.share.bytes_per_s;
         if rate == 0 {
             return now;
         }
         let earned = u128::from(now - self.counted) * u128::from(rate) / NS_PER_S;
-        // What was not used lately is not made up for, but for the time that a worker may be late.
-        let most = (rate / SPARE).max(1) as i64;
+        // The bucket holds only enough to compensate for a worker that runs late.
+        let most = (rate / BURST_DIVISOR).max(1) as i64;
         if earned > 0 {
             self.allowance = self.allowance.saturating_add(i64::try_from(earned).unwrap_or(most)).min(most);
-            // Only the time that those bytes took: what is left of a nanosecond's look adds up over many.
+            // Advance only by the time of the whole bytes earned. Otherwise frequent calls would lose the fractions.
             self.counted += (earned * NS_PER_S / u128::from(rate)) as Time;
         }
         let missing = u128::from((-self.allowance).max(0).unsigned_abs());
@@ -52,21 +51,21 @@ impl Turn {
 }
 
 impl Engine {
-    /// A job's weight and rate from now on. What the peer sends for it, the peer is told of.
+    /// Sets a job's weight and rate limit. For a fetch, they are forwarded to the peer.
     pub(super) fn set_share(&mut self, job: JobKey, share: JobShare) {
         if let Some(receive) = self.receives.get_mut(&job) {
             receive.share = Some(share);
-            return self.say_share(job);
+            return self.send_share(job);
         }
         if self.sends.contains_key(&job) {
             self.take_share(job, share);
-            self.tell_others(&Tell::Share { job, share });
+            self.broadcast(&Tell::Share { job, share });
             self.has_work(job);
             self.announce_work(job);
         }
     }
 
-    /// The time that a job waited for has come. Where its home has no lanes, the others may ask again.
+    /// Wakes the rate-limited jobs. If a job's home has no lanes, the other workers may request work again.
     pub(super) fn wake_limited(&mut self) {
         if self.due.is_none_or(|due| due > self.now) {
             return;
@@ -84,17 +83,18 @@ impl Engine {
         }
     }
 
-    /// Tells the sender of a fetch what share it has, once it knows the job.
-    pub(super) fn say_share(&mut self, job: JobKey) {
+    /// Sends a fetch's share to the peer, once the peer knows the job.
+    pub(super) fn send_share(&mut self, job: JobKey) {
         let Some(receive) = self.receives.get(&job) else { return };
-        let is_known = job.owner == Owner::Local && receive.stage != receiving::Stage::Asking;
+        let is_known = job.owner == Owner::Local && receive.stage != receiving::Stage::Requesting;
         if let (Some(share), true, attempt) = (receive.share, is_known, receive.attempt) {
             self.send_frame((job, attempt), FrameKind::JobShare, &share);
         }
     }
 
-    /// A home says what share its job has. What is limited goes back to where it is counted.
-    pub(super) fn share_told(&mut self, job: JobKey, share: JobShare) {
+    /// Applies a share from the job's home worker. The work of a rate-limited job returns to the home, which enforces
+    /// the limit.
+    pub(super) fn apply_home_share(&mut self, job: JobKey, share: JobShare) {
         self.take_share(job, share);
         if share.bytes_per_s > 0 {
             self.send_home(job);
@@ -103,64 +103,64 @@ impl Engine {
 
     fn take_share(&mut self, job: JobKey, share: JobShare) {
         let now = self.now;
-        let turn = self.turns.entry(job).or_default();
-        if turn.share.bytes_per_s != share.bytes_per_s {
-            (turn.allowance, turn.counted) = (0, now);
+        let entry = self.fair_queue.entry(job).or_default();
+        if entry.share.bytes_per_s != share.bytes_per_s {
+            (entry.allowance, entry.counted) = (0, now);
         }
-        // A peer may say anything of its fetches, and they share the lanes with our own jobs.
-        turn.share = JobShare { weight: share.weight.clamp(1, JobShare::WEIGHT_MAX), ..share };
+        // A peer's weight is untrusted, and its fetches share the lanes with our own jobs.
+        entry.share = JobShare { weight: share.weight.clamp(1, JobShare::WEIGHT_MAX), ..share };
     }
 
-    /// What a job is worth beside others.
+    /// A job's scheduling weight.
     pub(super) fn weight(&self, job: JobKey) -> u8 {
-        self.turns.get(&job).map_or_else(JobShare::default, |turn| turn.share).weight
+        self.fair_queue.get(&job).map_or_else(JobShare::default, |entry| entry.share).weight
     }
 
-    /// What a task has on the lanes has changed, in bytes.
-    pub(super) fn lay(&mut self, job: JobKey, before: u64, now: u64) {
-        if let Some(turn) = self.turns.get_mut(&job) {
-            // Tasks of a former attempt may still be there, and were not counted for this one.
-            turn.laid = (turn.laid + now).saturating_sub(before);
+    /// Updates a job's queued bytes after a task's contribution has changed from `before` to `now`.
+    pub(super) fn update_queued_bytes(&mut self, job: JobKey, before: u64, now: u64) {
+        if let Some(entry) = self.fair_queue.get_mut(&job) {
+            // Tasks of a previous attempt may remain, and were not counted for this one.
+            entry.queued_bytes = (entry.queued_bytes + now).saturating_sub(before);
         }
     }
 
-    /// Bytes on the lanes to a job's peer of all jobs that are worth as much, itself included.
-    pub(super) fn laid_beside(&self, job: JobKey) -> u64 {
+    /// The queued bytes of all jobs to the same peer whose weight is at least this job's, including its own.
+    pub(super) fn competing_queued_bytes(&self, job: JobKey) -> u64 {
         let (weight, of_peer) = (self.weight(job), |owner, id| JobKey { peer: job.peer, owner, id });
-        let turns = self.turns.range(of_peer(Owner::Local, 0)..=of_peer(Owner::Remote, u64::MAX));
-        turns.filter(|(_, turn)| turn.share.weight >= weight).map(|(_, turn)| turn.laid).sum()
+        let turns = self.fair_queue.range(of_peer(Owner::Local, 0)..=of_peer(Owner::Remote, u64::MAX));
+        turns.filter(|(_, entry)| entry.share.weight >= weight).map(|(_, entry)| entry.queued_bytes).sum()
     }
 
-    /// Whether a job's own rate keeps it from being handed to other workers.
+    /// Whether a job has its own rate limit, which keeps it on its home worker.
     pub(super) fn is_limited(&self, job: JobKey) -> bool {
-        self.turns.get(&job).is_some_and(|turn| turn.share.bytes_per_s > 0)
+        self.fair_queue.get(&job).is_some_and(|entry| entry.share.bytes_per_s > 0)
     }
 
-    /// Whether all that there is to send to a peer waits for the jobs' own rates.
+    /// Whether all work for a peer is waiting for the jobs' own rate limits.
     #[must_use]
     pub fn waits_for_rates(&self, peer: PeerId) -> bool {
-        let all = self.sends.keys().chain(self.carried.keys());
+        let all = self.sends.keys().chain(self.delegated.keys());
         let mut jobs = all.filter(|job| job.peer == peer).peekable();
         self.due.is_some() && jobs.peek().is_some() && jobs.all(|&job| self.is_limited(job))
     }
 
-    /// Whether there is more to send to the peer than its lanes have taken, or may be at another worker.
+    /// Whether work for the peer is queued here, or may be queued on another worker.
     #[must_use]
     pub fn has_more_for(&self, peer: PeerId) -> bool {
-        self.peers.get(&peer).is_some_and(|peer| !peer.turns.is_empty())
-            || self.carried.keys().any(|job| job.peer == peer)
+        self.peers.get(&peer).is_some_and(|peer| !peer.run_queue.is_empty())
+            || self.delegated.keys().any(|job| job.peer == peer)
     }
 
     /// The receiver has deferred a task of this job: only probes are sent from here on.
     pub(super) fn start_probing(&mut self, job: JobKey) {
-        if let Some(turn) = self.turns.get_mut(&job) {
-            turn.probe.get_or_insert(ProbeTimer::new(self.now));
+        if let Some(entry) = self.fair_queue.get_mut(&job) {
+            entry.probe.get_or_insert(ProbeTimer::new(self.now));
         }
     }
 
     pub(super) fn stop_probing(&mut self, job: JobKey) {
-        if let Some(turn) = self.turns.get_mut(&job) {
-            turn.probe = None;
+        if let Some(entry) = self.fair_queue.get_mut(&job) {
+            entry.probe = None;
         }
     }
 
@@ -170,48 +170,49 @@ impl Engine {
             return false;
         }
         let now = self.now;
-        let ready_at = |turn: &mut Turn| turn.ready_at(now).max(turn.probe.map_or(now, |probe| probe.due));
-        let at = self.turns.get_mut(&job).map_or(now, ready_at);
+        let ready_at =
+            |entry: &mut FairQueueEntry| entry.ready_at(now).max(entry.probe.map_or(now, |probe| probe.due));
+        let at = self.fair_queue.get_mut(&job).map_or(now, ready_at);
         if at > now {
             self.due = Some(self.due.map_or(at, |due| due.min(at)));
         }
         at <= now
     }
 
-    /// Where the next task of a job starts.
+    /// The start tag of a job's next task.
     pub(super) fn start_of(&self, peer: PeerId, job: JobKey) -> u64 {
         let clock = self.peers.get(&peer).map_or(0, |peer| peer.clock);
-        self.turns.get(&job).map_or(clock, |turn| turn.finish.max(clock))
+        self.fair_queue.get(&job).map_or(clock, |entry| entry.finish.max(clock))
     }
 
-    /// A job got a task of so many bytes.
+    /// Charges a job for a task of `bytes`.
     pub(super) fn charge(&mut self, job: JobKey, bytes: u64) {
         let start = self.start_of(job.peer, job);
         if let Some(peer) = self.peers.get_mut(&job.peer) {
             peer.clock = start;
         }
-        let turn = self.turns.entry(job).or_default();
-        if let Some(probe) = &mut turn.probe {
+        let entry = self.fair_queue.entry(job).or_default();
+        if let Some(probe) = &mut entry.probe {
             probe.restart(self.now);
         }
-        let weight = u64::from(turn.share.weight);
-        // A hole costs its frame: a sparse file must not stand before all others.
-        turn.finish = start + bytes.max(FRAME_COST) * WEIGHT_SCALE / weight;
-        turn.allowance = turn.allowance.saturating_sub(bytes as i64);
+        let weight = u64::from(entry.share.weight);
+        // A hole costs at least its frame, so that a sparse file cannot starve the other jobs.
+        entry.finish = start + bytes.max(FRAME_COST) * WEIGHT_SCALE / weight;
+        entry.allowance = entry.allowance.saturating_sub(bytes as i64);
     }
 
-    /// Fewer bytes than that went over the wire.
+    /// Refunds tokens for bytes that did not go over the wire.
     pub(super) fn refund(&mut self, job: JobKey, bytes: u64) {
-        if let Some(turn) = self.turns.get_mut(&job) {
-            turn.allowance = turn.allowance.saturating_add(bytes as i64);
+        if let Some(entry) = self.fair_queue.get_mut(&job) {
+            entry.allowance = entry.allowance.saturating_add(bytes as i64);
         }
     }
 }
 
 const NS_PER_S: u128 = 1_000_000_000;
-/// A tenth of a second's bytes may be sent at once.
-const SPARE: u64 = 10;
-/// Keeps small tasks of heavy jobs from costing nothing.
+/// The bucket holds a tenth of a second's bytes.
+const BURST_DIVISOR: u64 = 10;
+/// Scales virtual time, so that small tasks of high-weight jobs do not round to zero.
 const WEIGHT_SCALE: u64 = 16;
 const FRAME_COST: u64 = CHUNK_BYTES as u64 / 512;
 
@@ -220,13 +221,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn looking_often_costs_nothing() {
+    fn frequent_refills_lose_no_tokens() {
         let share = JobShare { bytes_per_s: 1_000_000, ..JobShare::default() };
-        let mut turn = Turn { share, ..Turn::default() };
-        turn.allowance = -900_000;
+        let mut entry = FairQueueEntry { share, ..FairQueueEntry::default() };
+        entry.allowance = -900_000;
         for now in (0..900_000_000).step_by(1_700) {
-            turn.ready_at(now);
+            entry.ready_at(now);
         }
-        assert_eq!(turn.ready_at(900_000_000), 900_000_000);
+        assert_eq!(entry.ready_at(900_000_000), 900_000_000);
     }
 }

@@ -1,6 +1,6 @@
-//! What a receiver has of an object, part by part, where the sender never had that version itself: the sender asks, the
-//! receiver's tree signs its file, and the signature goes back in small frames, as fast as lanes take them. What is in
-//! it is the drivers' business. The object's chunks wait for the answer, though not for long.
+//! Exchanges the signature of a baseline that the sender does not have. The sender requests it, the receiver computes
+//! it from its file, and it returns in small frames as fast as the lanes accept them. Only the drivers interpret its
+//! content. The object's chunks wait for it, with a timeout.
 use alloc::vec::Vec;
 
 use dwcp_abi::wire::{FrameKind, Held, SIGNATURE_PART_BYTES, Signature, SignatureRequest};
@@ -8,16 +8,16 @@ use dwcp_abi::wire::{FrameKind, Held, SIGNATURE_PART_BYTES, Signature, Signature
 use super::Engine;
 use crate::io::{JobKey, LaneId, Output, Time};
 
-/// A question that has not been answered.
+/// An unanswered signature request.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Question {
+pub(super) struct PendingSignature {
     seed: u64,
     since: Time,
 }
 
-/// A signature on its way to the peer.
+/// A signature that is being sent to the peer.
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct SignatureReply {
     job: JobKey,
     attempt: u32,
     object: u64,
@@ -26,58 +26,59 @@ pub(super) struct Answer {
     sent: usize,
 }
 
-/// An answer is waited for during this part of the time after which a silent peer is given up, and as long as it may
-/// take to read what there is to be read: the object here, and what the receiver has there, which may be several files.
-const PATIENCE_SHARE: Time = 2;
-/// What the receiver has counts up to so many times the object: to send that takes less time than to wait for more.
-const THERE_TIMES: u64 = 8;
-/// Nanoseconds for a byte that is read: 200 MB/s, as a slow disk does it.
+/// The signature timeout is the peer timeout divided by this, plus the time to read the object or the receiver's
+/// baseline, which may consist of several files.
+const TIMEOUT_DIVISOR: Time = 2;
+/// The baseline counts up to this multiple of the object's size. Beyond that, sending the object is faster than
+/// waiting.
+const BASELINE_RATIO_MAX: u64 = 8;
+/// Assumed read time per byte in nanoseconds: 200 MB/s, like a slow disk.
 const READ_NS: Time = 5;
-/// Times that an object's signature is made: what got lost may be asked for again.
+/// Maximum number of times that an object's signature is computed. A lost one may be requested again.
 const SIGNED_MAX: u8 = 3;
-/// Bytes of signatures that may wait for lanes. Beyond them peers hear that there is nothing.
+/// Maximum bytes of signatures that wait for lanes. Beyond that, peers get an empty signature.
 const ANSWERS_BYTES_MAX: usize = 32 << 20;
-/// A part goes to a lane where less than this waits before it.
+/// A part is queued only on a lane whose outbox holds less than this.
 const OUTBOX_BYTES_FREE: usize = 64 << 10;
 
 impl Engine {
-    /// The driver has not got what the receiver has, and asks for its signature.
-    pub(super) fn ask_signature(&mut self, job: JobKey, object: u64, seed: u64) {
+    /// Requests the signature of a baseline that the driver does not have.
+    pub(super) fn request_signature(&mut self, job: JobKey, object: u64, seed: u64) {
         let since = self.now;
         let state = self.sends.get_mut(&job).and_then(|send| send.objects.get_mut(&object));
         if let Some(state) = state {
-            state.question = Some(Question { seed, since });
-            self.say_question(job, object);
+            state.question = Some(PendingSignature { seed, since });
+            self.send_signature_request(job, object);
         }
     }
 
-    /// Asks, or asks again, what is not answered.
-    pub(super) fn say_question(&mut self, job: JobKey, object: u64) {
+    /// Sends or repeats an object's pending signature request.
+    pub(super) fn send_signature_request(&mut self, job: JobKey, object: u64) {
         let Some(send) = self.sends.get(&job) else { return };
         let question = send.objects.get(&object).and_then(|state| state.question);
-        if let Some(Question { seed, .. }) = question {
+        if let Some(PendingSignature { seed, .. }) = question {
             let request = SignatureRequest { object, seed };
             self.send_frame((job, send.attempt), FrameKind::SignatureRequest, &request);
         }
     }
 
-    /// A part of a signature has come.
+    /// A part of a signature has arrived.
     pub(super) fn signature_part(&mut self, job: JobKey, object: u64, part: &[u8]) {
         let Some(send) = self.sends.get_mut(&job) else { return };
-        send.heard = self.now;
+        send.last_seen = self.now;
         if send.objects.get(&object).is_some_and(|state| state.question.is_some()) {
             self.outputs.push_back(Output::HearSignature { job, object, part: part.to_vec() });
         }
     }
 
-    /// Objects whose question has been open for too long are sent without an answer.
-    pub(super) fn give_up_questions(&mut self, job: JobKey) {
-        let (now, patience) = (self.now, self.config.patience / PATIENCE_SHARE);
+    /// Sends the objects whose signature request has timed out without a signature.
+    pub(super) fn expire_signature_requests(&mut self, job: JobKey) {
+        let (now, timeout) = (self.now, self.config.patience / TIMEOUT_DIVISOR);
         let Some(send) = self.sends.get(&job) else { return };
         let objects = send.objects.iter().filter(|(_, state)| {
-            let read = state.there.clamp(state.size, state.size.saturating_mul(THERE_TIMES));
-            let patience = patience.saturating_add(read.saturating_mul(READ_NS));
-            state.question.is_some_and(|question| now.saturating_sub(question.since) > patience)
+            let read = state.baseline_bytes.clamp(state.size, state.size.saturating_mul(BASELINE_RATIO_MAX));
+            let timeout = timeout.saturating_add(read.saturating_mul(READ_NS));
+            state.question.is_some_and(|question| now.saturating_sub(question.since) > timeout)
         });
         let late: Vec<u64> = objects.map(|(&object, _)| object).collect();
         for object in late {
@@ -85,10 +86,10 @@ impl Engine {
         }
     }
 
-    /// The sender wants a signature of what there is under an object's name.
+    /// Handles the sender's request for the signature of an object's baseline.
     pub(super) fn signature_wanted(&mut self, job: JobKey, request: SignatureRequest) {
         let Some(receive) = self.receives.get_mut(&job) else { return };
-        receive.heard = self.now;
+        receive.last_seen = self.now;
         let SignatureRequest { object, seed } = request;
         let Some(state) = receive.objects.get_mut(&object) else { return };
         if state.signed < SIGNED_MAX && state.baseline.length > 0 && !state.signing {
@@ -98,60 +99,60 @@ impl Engine {
         }
     }
 
-    /// The receiver's tree has signed what there is; empty where it could not.
+    /// Queues a computed signature, which is empty if computing it failed.
     pub(super) fn signed(&mut self, job: JobKey, object: u64, mut signature: Vec<u8>) {
         let Some(receive) = self.receives.get_mut(&job) else { return };
         let Some(state) = receive.objects.get_mut(&object) else { return };
         state.signing = false;
-        let waiting: usize = self.answers.iter().map(|answer| answer.signature.len()).sum();
+        let waiting: usize = self.answers.iter().map(|reply| reply.signature.len()).sum();
         if waiting + signature.len() > ANSWERS_BYTES_MAX {
             signature.clear();
         }
         let (attempt, baseline) = (receive.attempt, state.baseline);
-        self.answers.push_back(Answer { job, attempt, object, baseline, signature, sent: 0 });
+        self.answers.push_back(SignatureReply { job, attempt, object, baseline, signature, sent: 0 });
     }
 
-    /// Sends as much of signatures as lanes take now.
-    pub(super) fn say_signatures(&mut self) {
+    /// Sends as much of the queued signatures as the lanes accept now.
+    pub(super) fn send_signatures(&mut self) {
         for _ in 0..self.answers.len() {
-            let Some(mut answer) = self.answers.pop_front() else { return };
-            let current = self.receives.get(&answer.job).map(|receive| receive.attempt);
-            if current == Some(answer.attempt) && !self.say_signature(&mut answer) {
-                self.answers.push_back(answer);
+            let Some(mut reply) = self.answers.pop_front() else { return };
+            let current = self.receives.get(&reply.job).map(|receive| receive.attempt);
+            if current == Some(reply.attempt) && !self.send_signature(&mut reply) {
+                self.answers.push_back(reply);
             }
         }
     }
 
-    /// True where all of it is said.
-    fn say_signature(&mut self, answer: &mut Answer) -> bool {
-        let peer = answer.job.peer;
+    /// Returns true once the whole signature is sent.
+    fn send_signature(&mut self, reply: &mut SignatureReply) -> bool {
+        let peer = reply.job.peer;
         let is_elsewhere = self.peers.get(&peer).is_some_and(|peer| peer.lanes.is_empty());
-        while is_elsewhere || self.has_room(peer) {
-            // Other workers' lanes cannot be looked at: they get no more than an empty answer.
+        while is_elsewhere || self.has_outbox_space(peer) {
+            // The outboxes of other workers' lanes cannot be checked, so send only an empty signature through them.
             let end =
-                if is_elsewhere { 0 } else { answer.signature.len().min(answer.sent + SIGNATURE_PART_BYTES) };
+                if is_elsewhere { 0 } else { reply.signature.len().min(reply.sent + SIGNATURE_PART_BYTES) };
             let part = Signature {
-                object: answer.object,
-                baseline: answer.baseline,
-                offset: answer.sent as u32,
-                total: if is_elsewhere { 0 } else { answer.signature.len() as u32 },
-                bytes: answer.signature.get(answer.sent..end).unwrap_or_default(),
+                object: reply.object,
+                baseline: reply.baseline,
+                offset: reply.sent as u32,
+                total: if is_elsewhere { 0 } else { reply.signature.len() as u32 },
+                bytes: reply.signature.get(reply.sent..end).unwrap_or_default(),
             };
-            self.send_frame((answer.job, answer.attempt), FrameKind::Signature, &part);
-            answer.sent = end;
-            if is_elsewhere || end == answer.signature.len() {
+            self.send_frame((reply.job, reply.attempt), FrameKind::Signature, &part);
+            reply.sent = end;
+            if is_elsewhere || end == reply.signature.len() {
                 return true;
             }
         }
         false
     }
 
-    fn has_room(&self, peer: crate::io::PeerId) -> bool {
-        let has_room = |id: &LaneId| {
+    fn has_outbox_space(&self, peer: crate::io::PeerId) -> bool {
+        let has_outbox_space = |id: &LaneId| {
             self.lane(*id).is_some_and(|lane| {
-                !lane.closing && !lane.late && !lane.deaf && lane.outbox.len() < OUTBOX_BYTES_FREE
+                !lane.closing && !lane.late && !lane.unresponsive && lane.outbox.len() < OUTBOX_BYTES_FREE
             })
         };
-        self.peers.get(&peer).is_some_and(|peer| peer.lanes.iter().any(has_room))
+        self.peers.get(&peer).is_some_and(|peer| peer.lanes.iter().any(has_outbox_space))
     }
 }

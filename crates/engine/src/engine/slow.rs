@@ -1,7 +1,9 @@
-//! How much lies on the lanes of a slow path. Nothing overtakes what a lane has taken, so a job that is worth more
-//! would wait for it: at 2 Mbit/s, three chunks on each of sixteen lanes take a minute and a half. So a worker's lanes
-//! get what the path carries in half a second, or in a round trip where that is longer, beside what is on its way; in
-//! pieces that leave something for each of them. Paths that are soon through with whole chunks are left alone.
+//! Limits the bytes queued on the lanes of a slow path.
+//!
+//! Nothing can overtake a task that a lane has taken, so a high-priority job would wait behind it: at 2 Mbit/s, three
+//! chunks on each of sixteen lanes take a minute and a half. A worker's lanes therefore get one bandwidth-delay
+//! product, plus what the path carries in half a second or in one RTT, whichever is longer. Pieces are small enough for
+//! every lane to get one. Paths that drain whole chunks quickly have no limit.
 use dwcp_abi::wire::{CHUNK_BYTES, PIECE_BYTES};
 
 use super::Engine;
@@ -10,63 +12,64 @@ use super::peers::Peer;
 use super::work::floor_power_of_two;
 use crate::io::{JobKey, LaneId, PeerId, Time};
 
-/// What is known of a slow path.
+/// The in-flight limit of a slow path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Slow {
+pub(super) struct InflightLimit {
     bytes_per_s: u64,
-    /// Bytes that may lie on this worker's lanes when they get another task.
-    room: u64,
-    /// Most bytes of a piece: something for each lane.
+    /// Maximum bytes queued on this worker's lanes when another task is assigned.
+    bytes_max: u64,
+    /// Maximum piece size, chosen so that every lane gets one.
     pub(super) piece: u64,
 }
 
-impl Slow {
+impl InflightLimit {
     fn new(bytes_per_s: u64, round_trip: Time, lanes: u16) -> Self {
         let bytes_per_s = bytes_per_s.max(1);
-        let lasting = round_trip.saturating_add(round_trip.max(WAITING));
-        let room = (bytes_per_s.saturating_mul(lasting) / NS_PER_S).max(PIECE);
-        let piece = floor_power_of_two(room / u64::from(lanes.max(2))).clamp(PIECE, CHUNK);
-        Self { bytes_per_s, room, piece }
+        let duration = round_trip.saturating_add(round_trip.max(DRAIN_TIME));
+        let bytes_max = (bytes_per_s.saturating_mul(duration) / NS_PER_S).max(PIECE);
+        let piece = floor_power_of_two(bytes_max / u64::from(lanes.max(2))).clamp(PIECE, CHUNK);
+        Self { bytes_per_s, bytes_max, piece }
     }
 
-    /// After so long a task is not through because its lane is slower than the path, or waits for the peer's disk.
+    /// The time after which a pending task must be held up by a slow lane or by the peer's disk, not by the path.
     fn overdue_after(self, bytes: u64) -> Time {
-        (self.room + bytes).saturating_mul(OVERDUE_TIMES * NS_PER_S) / self.bytes_per_s
+        (self.bytes_max + bytes).saturating_mul(OVERDUE_TIMES * NS_PER_S) / self.bytes_per_s
     }
 }
 
 impl Engine {
-    /// What all lanes to a peer carry together, where the path or the operator allows no more; none = not known.
+    /// Sets the total rate of the lanes to a peer, as capped by the path or the operator; `None` means unknown.
     pub(super) fn path_rate(&mut self, peer: PeerId, bytes_per_s: Option<u64>, round_trip: Time) {
         self.fit_lanes(peer, bytes_per_s, round_trip);
         let (most, lanes) = (self.most_lanes(peer), self.lanes_of(peer));
-        // Each worker uses one at least, however few the path needs.
+        // Each worker uses at least one lane, however few the path needs.
         let workers = self.peers.get(&peer).map_or(0, Peer::workers);
-        // The first lanes hear of it before the others come.
+        // The rate may be known before all lanes are up.
         let expected = lanes.max(self.config.initial_streams).min(most).max(workers);
-        self.peers.entry(peer).or_default().slow = bytes_per_s
-            .filter(|&rate| rate.saturating_mul(LEFT_ALONE_S) < full(expected))
-            .map(|rate| Slow::new(rate, round_trip, lanes.min(most)));
+        self.peers.entry(peer).or_default().inflight_limit = bytes_per_s
+            .filter(|&rate| rate.saturating_mul(UNLIMITED_DRAIN_S) < full(expected))
+            .map(|rate| InflightLimit::new(rate, round_trip, lanes.min(most)));
         self.pump(peer);
     }
 
-    /// Whether the lanes to its peer may get the next task of a job. What is worth less does not hold it up: the two
-    /// share the path.
+    /// Whether the in-flight limit admits a job's next task. Bytes of lower-weight jobs do not count, so that they
+    /// cannot block it.
     pub(super) fn may_commit(&self, job: JobKey) -> bool {
         let Some(state) = self.peers.get(&job.peer) else { return true };
-        let Some(slow) = state.slow else { return true };
-        self.laid_beside(job) <= slow.room || state.lanes.iter().any(|&id| self.is_overdue(id, slow))
+        let Some(inflight_limit) = state.inflight_limit else { return true };
+        self.competing_queued_bytes(job) <= inflight_limit.bytes_max
+            || state.lanes.iter().any(|&id| self.is_overdue(id, inflight_limit))
     }
 
-    fn is_overdue(&self, id: LaneId, slow: Slow) -> bool {
-        self.lane(id).and_then(|lane| lane.unacknowledged.front()).is_some_and(|owed| {
-            let bytes = self.tasks.get(owed.task.0).map_or(0, |task| task.bytes().1);
-            self.now.saturating_sub(owed.since) > slow.overdue_after(bytes)
+    fn is_overdue(&self, id: LaneId, inflight_limit: InflightLimit) -> bool {
+        self.lane(id).and_then(|lane| lane.unacknowledged.front()).is_some_and(|unacked| {
+            let bytes = self.tasks.get(unacked.task.0).map_or(0, |task| task.bytes().1);
+            self.now.saturating_sub(unacked.since) > inflight_limit.overdue_after(bytes)
         })
     }
 }
 
-/// Bytes that lie on so many lanes where nothing bounds them.
+/// The bytes queued on `lanes` lanes without a limit.
 fn full(lanes: u16) -> u64 {
     u64::from(lanes) * u64::from(LANE_TASKS_MAX) * CHUNK
 }
@@ -74,19 +77,18 @@ fn full(lanes: u16) -> u64 {
 const CHUNK: u64 = CHUNK_BYTES as u64;
 const PIECE: u64 = PIECE_BYTES as u64;
 const NS_PER_S: Time = 1_000_000_000;
-/// What waits on a worker's lanes is through in that time.
-const WAITING: Time = NS_PER_S / 2;
-/// Jobs of three priorities may each have as much on the lanes.
+/// The target time to drain a worker's lanes.
+const DRAIN_TIME: Time = NS_PER_S / 2;
+/// Jobs of three priorities may each fill the limit.
 const OVERDUE_TIMES: u64 = 4;
-/// A path that is through with full lanes in so many seconds is left alone: one of 100 Mbit/s with sixteen lanes takes
-/// 1.3.
-const LEFT_ALONE_S: u64 = 2;
+/// A path that drains full lanes within this many seconds has no limit. At 100 Mbit/s, sixteen lanes take 1.3 s.
+const UNLIMITED_DRAIN_S: u64 = 2;
 
 #[cfg(test)]
 mod tests {
     use super::super::Config;
-    use super::super::carry::Carried;
-    use super::super::work::{FullPack, Work};
+    use super::super::carry::DelegatedJob;
+    use super::super::work::{FullPack, SendQueue};
     use super::*;
     use crate::io::{BufferId, Input, LaneEnd, Output, Owner, PackId, Tell};
 
@@ -95,19 +97,19 @@ mod tests {
     const JOB: JobKey = JobKey { peer: PEER, owner: Owner::Local, id: 5 };
 
     #[test]
-    fn what_waits_follows_rate_and_round_trip_and_leaves_each_lane_a_piece() {
-        let slow = |bytes_per_s, round_trip, lanes| {
-            let Slow { room, piece, .. } = Slow::new(bytes_per_s, round_trip, lanes);
-            (room, piece)
+    fn limit_follows_rate_and_rtt_and_leaves_each_lane_a_piece() {
+        let inflight_limit = |bytes_per_s, round_trip, lanes| {
+            let InflightLimit { bytes_max, piece, .. } = InflightLimit::new(bytes_per_s, round_trip, lanes);
+            (bytes_max, piece)
         };
-        assert_eq!(slow(250_000, 50 * MS, 16), (137_500, PIECE));
-        assert_eq!(slow(250_000, 600 * MS, 1), (300_000, 2 * PIECE));
-        assert_eq!(slow(10_000, 0, 2), (PIECE, PIECE));
-        assert_eq!(slow(4_800_000, 100 * MS, 16), (2_880_000, 2 * PIECE));
-        assert_eq!(slow(4_800_000, 100 * MS, 4), (2_880_000, CHUNK));
+        assert_eq!(inflight_limit(250_000, 50 * MS, 16), (137_500, PIECE));
+        assert_eq!(inflight_limit(250_000, 600 * MS, 1), (300_000, 2 * PIECE));
+        assert_eq!(inflight_limit(10_000, 0, 2), (PIECE, PIECE));
+        assert_eq!(inflight_limit(4_800_000, 100 * MS, 16), (2_880_000, 2 * PIECE));
+        assert_eq!(inflight_limit(4_800_000, 100 * MS, 4), (2_880_000, CHUNK));
     }
 
-    /// So many lanes of the only worker lead to the peer.
+    /// A single worker with `lanes` lanes to the peer.
     fn engine(lanes: u16) -> Engine {
         let send_buffers = (0..8).map(BufferId).collect();
         let mut engine = Engine::new(Config { send_buffers, ..Config::for_lanes(lanes) });
@@ -120,21 +122,25 @@ mod tests {
         engine
     }
 
-    /// Whatever the rate is: what is worth more waits for all of that.
+    /// This applies at any rate, because a high-priority job waits for all queued bytes.
     #[test]
-    fn a_path_is_bounded_that_takes_long_for_full_lanes() {
+    fn path_that_drains_full_lanes_slowly_is_limited() {
         let cases = [(32, 45, true), (32, 100, true), (16, 45, true), (16, 100, false), (32, 1000, false)];
         for (lanes, mbit, is_bounded) in cases {
             let mut engine = engine(lanes);
             let bytes_per_s = Some(mbit * 125_000);
             engine.handle(MS, Input::PathRate { peer: PEER, bytes_per_s, round_trip: 80 * MS });
-            assert_eq!(engine.peers[&PEER].slow.is_some(), is_bounded, "{lanes} lanes, {mbit} Mbit/s");
+            assert_eq!(
+                engine.peers[&PEER].inflight_limit.is_some(),
+                is_bounded,
+                "{lanes} lanes, {mbit} Mbit/s"
+            );
         }
     }
 
-    /// One lane is enough for it, and each worker that has one fills its own.
+    /// One lane is enough for the path, but each worker fills its own.
     #[test]
-    fn a_path_for_one_lane_is_bounded_where_several_workers_use_one() {
+    fn single_lane_path_is_limited_if_several_workers_use_it() {
         for (workers, is_bounded) in [(1, false), (4, true)] {
             let mut engine = engine(1);
             for worker in 1..workers {
@@ -143,31 +149,31 @@ mod tests {
             }
             let bytes_per_s = Some(1_000_000);
             engine.handle(MS, Input::PathRate { peer: PEER, bytes_per_s, round_trip: 80 * MS });
-            assert_eq!(engine.peers[&PEER].slow.is_some(), is_bounded, "{workers} workers");
+            assert_eq!(engine.peers[&PEER].inflight_limit.is_some(), is_bounded, "{workers} workers");
         }
     }
 
-    /// A peer acknowledges a pack when its files are on disk.
+    /// A peer acknowledges a pack only when its files are on disk.
     #[test]
-    fn packs_go_on_while_the_peer_stores_those_before() {
+    fn packs_flow_while_the_peer_stores_earlier_ones() {
         let mut engine = engine(4);
         engine.handle(MS, Input::PathRate { peer: PEER, bytes_per_s: Some(1_000_000), round_trip: 50 * MS });
         let (entries, bytes, weight) = (1, CHUNK, CHUNK);
         let packs = (0..6).map(|number| FullPack { pack: PackId(number), number, entries, bytes, weight });
-        let work = Work { packs: packs.collect(), ..Work::default() };
-        engine.carried.insert(JOB, Carried { attempt: 1, work, ..Carried::default() });
+        let work = SendQueue { packs: packs.collect(), ..SendQueue::default() };
+        engine.delegated.insert(JOB, DelegatedJob { attempt: 1, work, ..DelegatedJob::default() });
         engine.has_work(JOB);
         let (mut sent, mut most) = (0, 0);
         while let Some(output) = engine.poll_output() {
-            most = most.max(engine.laid_beside(JOB));
+            most = most.max(engine.competing_queued_bytes(JOB));
             if let Output::SendPack { lane, .. } = output {
                 sent += 1;
                 engine.handle(MS, Input::Sent { lane, bytes: CHUNK });
             }
         }
-        assert_eq!((sent, engine.laid_beside(JOB)), (6, 6 * PIECE));
+        assert_eq!((sent, engine.competing_queued_bytes(JOB)), (6, 6 * PIECE));
         assert!(most <= 2 * CHUNK, "{most} bytes at once");
         (0..4).map(LaneId).for_each(|lane| engine.handle(MS, Input::LaneDown { lane }));
-        assert_eq!(engine.laid_beside(JOB), 0);
+        assert_eq!(engine.competing_queued_bytes(JOB), 0);
     }
 }

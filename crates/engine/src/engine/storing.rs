@@ -1,4 +1,4 @@
-//! The receiver's end of an object: its place, its chunks from all lanes and workers, its commit.
+//! The receiver's side of an object: its target, its chunks from all lanes and workers, and its commit.
 use alloc::string::String;
 
 use dwcp_abi::wire::{
@@ -17,34 +17,34 @@ use crate::io::{
 };
 use crate::range::RangeSet;
 
-/// Objects of one job that may be open at once, whatever the sender announces: each is an open file.
+/// Maximum open objects per job, whatever the sender announces. Each holds an open file.
 const OBJECTS_OPEN_MAX: usize = 8192;
-/// Ends of objects that wait for their places.
+/// Maximum `ObjectEnd` frames that wait for their object's target.
 const ENDS_MAX: usize = 1024;
-/// Most bytes of what is said about one object.
+/// Maximum length of the message about one object.
 const OBJECT_TEXT_MAX: usize = 1024;
-const WILD_PARTS: &str = "the parts of an object arrive in too wild an order";
+const TOO_FRAGMENTED: &str = "the received parts of an object have too many gaps";
 
 #[derive(Debug)]
 pub(super) struct ReceiveObject {
     size: u64,
-    /// What there was under its name when it was announced.
+    /// The content at the destination when the object was announced.
     pub(super) baseline: Held,
-    /// How often that was signed.
+    /// How often the baseline's signature has been computed.
     pub(super) signed: u8,
-    /// It is being signed: who asks again gets that answer.
+    /// A signature is being computed, and a repeated request shares its result.
     pub(super) signing: bool,
     written: RangeSet,
-    /// Parts that came as differences and could not be made.
-    unmade: RangeSet,
+    /// Parts whose delta could not be decoded.
+    undecoded: RangeSet,
     digests: SubtreeDigests,
     end: Option<Hash>,
     committing: bool,
-    /// Workers that have no write of it under way, once it is being committed.
+    /// During the commit: the number of workers that have no more writes in flight.
     quiet: u16,
-    /// Some part was written twice, or is of a former attempt: what lies on disk may not be what was hashed.
-    unsure: bool,
-    /// Some part is of a former attempt, or came in parts that overlap: its digest is not known here.
+    /// A part was written twice or comes from a previous attempt, so the file may differ from what was hashed.
+    needs_verification: bool,
+    /// A part comes from a previous attempt or arrived in overlapping pieces, so the digest is not known here.
     resumed: bool,
 }
 
@@ -61,12 +61,12 @@ impl ReceiveObject {
             signed: 0,
             signing: false,
             written,
-            unmade: RangeSet::new(),
+            undecoded: RangeSet::new(),
             digests: SubtreeDigests::new(size),
             end: None,
             committing: false,
             quiet: 0,
-            unsure: resumed,
+            needs_verification: resumed,
             resumed,
         }
     }
@@ -85,7 +85,7 @@ impl Engine {
         let wanted = target.filter(|target| !target.closed && target.attempt == head.attempt);
         let Some(&Target { attempt, file, size, writes, .. }) = wanted else {
             self.release_receive(job.peer, buffer);
-            return self.no_place(from, job, &header, &head);
+            return self.handle_missing_target(from, job, &header, &head);
         };
         let from = (from, header.sequence);
         let part = (head.offset, head.offset.saturating_add(head.length));
@@ -132,8 +132,8 @@ impl Engine {
         self.store(job, TaskId(task), write);
     }
 
-    /// A chunk came as differences to something that is not here, or not any more what it was.
-    pub(super) fn unmade(
+    /// A chunk arrived as a delta whose baseline is missing or has changed.
+    pub(super) fn handle_undecodable(
         &mut self,
         lane: LaneId,
         header: FrameHeader,
@@ -151,35 +151,35 @@ impl Engine {
         let ChunkHead { object, offset, length, attempt, .. } = head;
         let target = self.targets.get(&(job, object)).filter(|target| !target.closed);
         if target.is_none_or(|target| target.attempt != attempt) {
-            return self.no_place(from, job, &header, &head);
+            return self.handle_missing_target(from, job, &header, &head);
         }
         if lack == Lack::Stalled {
             return self.defer(from, header.sequence);
         }
         if lack == Lack::Parts || lack == Lack::Baseline && header.flags & FLAG_AHEAD != 0 {
-            // It comes again as differences to what is here, not to what its sender thought to be.
+            // The sender retransmits it as a delta against the actual baseline.
             return self.give_back(from, header.sequence);
         }
         self.acknowledge((from, header.sequence));
         if self.is_home(job) {
-            self.chunk_unmade(job, attempt, object, (offset, length));
+            self.chunk_undecodable(job, attempt, object, (offset, length));
         } else {
             self.tell(self.home(job), Tell::Unmade { job, attempt, object, offset, length });
         }
     }
 
-    pub(super) fn chunk_unmade(&mut self, job: JobKey, attempt: u32, object: u64, part: (u64, u64)) {
+    pub(super) fn chunk_undecodable(&mut self, job: JobKey, attempt: u32, object: u64, part: (u64, u64)) {
         let Some(receive) = self.receive_of(job, attempt) else { return };
         let Some(state) = receive.objects.get_mut(&object) else { return };
         let (start, end) = (part.0, part.0.saturating_add(part.1).min(state.size));
         if start >= end || state.written.contains(start) {
             return;
         }
-        state.unmade.insert(start, end);
-        if state.unmade.fragments() > FRAGMENTS_MAX {
-            return self.abort_receive(job, Code::Protocol, WILD_PARTS);
+        state.undecoded.insert(start, end);
+        if state.undecoded.fragments() > FRAGMENTS_MAX {
+            return self.abort_receive(job, Code::Protocol, TOO_FRAGMENTED);
         }
-        // Only whole chunks can be asked for. Those of which parts came are, once the sender has said all.
+        // Only whole chunks can be requested. Partly received chunks are requested after `ObjectEnd`.
         let chunk = u64::from(CHUNK_BYTES);
         let part = if state.end.is_some() {
             (start / chunk * chunk, end.div_ceil(chunk).saturating_mul(chunk))
@@ -190,13 +190,13 @@ impl Engine {
         self.send_frame((job, attempt), FrameKind::ObjectPlain, &ObjectPlain { object, chunks });
     }
 
-    /// Asks again for what could not be made and has not come since.
-    fn say_unmade(&mut self, job: JobKey, object: u64) {
+    /// Repeats the request for undecodable chunks that have not arrived since.
+    fn request_undecoded(&mut self, job: JobKey, object: u64) {
         let Some(receive) = self.receives.get(&job) else { return };
         let Some(state) = receive.objects.get(&object) else { return };
         let attempt = receive.attempt;
         let chunk = u64::from(CHUNK_BYTES);
-        let ranges = state.unmade.iter().flat_map(|(start, end)| {
+        let ranges = state.undecoded.iter().flat_map(|(start, end)| {
             let chunks = (start / chunk..end.div_ceil(chunk)).map(move |index| index * chunk);
             chunks.map(|start| (start, (start + chunk).min(state.size)))
         });
@@ -226,7 +226,7 @@ impl Engine {
                 Err(code) => self.write_failed(job, attempt, object, code, text),
             }
         }
-        self.write_over(job, attempt, object);
+        self.write_finished(job, attempt, object);
     }
 
     fn is_written(&self, job: JobKey, object: u64, (start, end): (u64, u64)) -> bool {
@@ -252,15 +252,15 @@ impl Engine {
         self.receives.get_mut(&job).filter(|receive| receive.attempt == attempt)
     }
 
-    /// One more worker has no write of the object under way. After the last one it gets its name: a late duplicate
-    /// of a chunk must not be written into a file that was verified already.
+    /// One more worker has finished its writes of the object. The commit waits for all workers, so that a late
+    /// duplicate chunk cannot be written into a verified file.
     pub(super) fn object_quiet(&mut self, job: JobKey, attempt: u32, object: u64) {
         let workers = self.config.workers;
         let state = self.receive_of(job, attempt).and_then(|receive| receive.objects.get_mut(&object));
         let Some(state) = state else { return };
         state.quiet += 1;
         if let Some(digest) = state.end.filter(|_| state.quiet == workers && state.committing) {
-            let verify = state.unsure;
+            let verify = state.needs_verification;
             self.outputs.push_back(Output::Commit { job, object, digest, verify });
         }
     }
@@ -276,18 +276,18 @@ impl Engine {
     ) {
         let now = self.now;
         let Some(receive) = self.receive_of(job, attempt) else { return };
-        receive.heard = now;
+        receive.last_seen = now;
         let Some(state) = receive.objects.get_mut(&object) else { return };
         let new = state.written.insert(offset, offset + length);
         if state.written.fragments() > FRAGMENTS_MAX {
-            return self.abort_receive(job, Code::Protocol, WILD_PARTS);
+            return self.abort_receive(job, Code::Protocol, TOO_FRAGMENTED);
         }
         receive.counts.bytes_done = receive.counts.bytes_done.saturating_add(new);
         receive.counts.bytes_wire = receive.counts.bytes_wire.saturating_add(wire);
         if new == length {
             state.digests.insert(offset, length, hash);
         } else {
-            state.unsure = true;
+            state.needs_verification = true;
             state.resumed |= new > 0;
         }
         self.check_object(job, object);
@@ -305,63 +305,66 @@ impl Engine {
 
     pub(super) fn object_ended(&mut self, job: JobKey, end: ObjectEnd) {
         let Some(receive) = self.receives.get_mut(&job) else { return };
-        receive.heard = self.now;
-        if receive.over.contains(end.object) {
-            return self.answer_over(job, end.object);
+        receive.last_seen = self.now;
+        if receive.finished_objects.contains(end.object) {
+            return self.resend_object_done(job, end.object);
         }
         let Some(state) = receive.objects.get_mut(&end.object) else {
-            // It came ahead, and there is no place for the object yet. A sender says it again.
+            // The frame is speculative and the target is not open yet. If it cannot be stored, the sender retransmits
+            // it.
             if receive.ends.len() < ENDS_MAX {
                 receive.ends.insert(end.object, end);
             }
             return;
         };
         if state.committing {
-            // It was compared with the first one.
+            // The first `ObjectEnd` has already been verified.
             return;
         }
         if state.size != end.size {
             return self.refuse_object(job, end.object, Code::Changed, b"its size changed while it was sent");
         }
         state.end = Some(end.digest);
-        self.say_unmade(job, end.object);
+        self.request_undecoded(job, end.object);
         self.check_object(job, end.object);
     }
 
-    /// The sender cannot send an object after all.
+    /// The sender has abandoned an object.
     pub(super) fn object_given_up(&mut self, job: JobKey, done: ObjectDone<'_>) {
         let Some(receive) = self.receives.get_mut(&job) else { return };
-        receive.heard = self.now;
+        receive.last_seen = self.now;
         match receive.objects.get(&done.object) {
-            // All of it is here: it will be over in a moment.
+            // The object is complete and about to be committed.
             Some(state) if state.committing => {}
             Some(_) => {
                 let code = if done.code == Code::Ok { Code::Io } else { done.code };
                 self.refuse_object(job, done.object, code, done.text);
             }
-            None if receive.over.contains(done.object) => self.answer_over(job, done.object),
+            None if receive.finished_objects.contains(done.object) => {
+                self.resend_object_done(job, done.object)
+            }
             None => {}
         }
     }
 
-    /// The sender has not heard that there is a place for an object.
-    pub(super) fn object_asked(&mut self, job: JobKey, asked: ObjectOpened) {
+    /// The sender has not received an object's `ObjectOpened`.
+    pub(super) fn object_queried(&mut self, job: JobKey, query: ObjectOpened) {
         let Some(receive) = self.receives.get_mut(&job) else { return };
-        receive.heard = self.now;
-        let (attempt, object) = (receive.attempt, asked.object);
+        receive.last_seen = self.now;
+        let (attempt, object) = (receive.attempt, query.object);
         if receive.objects.contains_key(&object) {
-            self.say_opened(job, object);
-            self.say_unmade(job, object);
+            self.send_opened(job, object);
+            self.request_undecoded(job, object);
         } else if receive.failed.contains(object) {
-            self.answer_over(job, object);
-        } else if receive.over.contains(object) {
-            // Nothing of it was sent, and yet it is over: it was held.
-            self.say_held((job, attempt), object);
+            self.resend_object_done(job, object);
+        } else if receive.finished_objects.contains(object) {
+            // The object finished without any data, so the file was already up to date.
+            self.send_already_present((job, attempt), object);
         }
     }
 
-    /// Tells the sender that there is a place for an object, and what is in it already.
-    fn say_opened(&mut self, job: JobKey, object: u64) {
+    /// Sends `ObjectOpened` with the chunks that the target already contains.
+    fn send_opened(&mut self, job: JobKey, object: u64) {
         let Some(receive) = self.receives.get(&job) else { return };
         let Some(state) = receive.objects.get(&object) else { return };
         let chunks = ChunkRanges::of_bytes(state.written.iter(), state.size);
@@ -370,17 +373,17 @@ impl Engine {
         self.send_frame((job, attempt), FrameKind::ObjectOpened, &opened);
     }
 
-    fn say_held(&mut self, job: (JobKey, u32), object: u64) {
+    fn send_already_present(&mut self, job: (JobKey, u32), object: u64) {
         let (chunks, baseline) = (ChunkRanges::NONE, Held::NOTHING);
         let opened = ObjectOpened { object, held: true, chunks, baseline };
         self.send_frame(job, FrameKind::ObjectOpened, &opened);
     }
 
-    /// Says again what became of an object.
-    fn answer_over(&mut self, job: JobKey, object: u64) {
+    /// Retransmits an object's `ObjectDone`.
+    fn resend_object_done(&mut self, job: JobKey, object: u64) {
         let Some(receive) = self.receives.get(&job) else { return };
         let done = if receive.failed.contains(object) {
-            ObjectDone { object, code: Code::Io, text: b"it could not be stored: see the end of the job" }
+            ObjectDone { object, code: Code::Io, text: b"it could not be stored; see the job's result" }
         } else {
             ObjectDone { object, code: Code::Ok, text: b"" }
         };
@@ -388,7 +391,7 @@ impl Engine {
         self.send_frame((job, attempt), FrameKind::ObjectDone, &done);
     }
 
-    /// Commits an object that is complete: every byte written, and their digest is the sender's.
+    /// Commits an object once every byte is written and the digest matches the sender's.
     fn check_object(&mut self, job: JobKey, object: u64) {
         let Some(receive) = self.receives.get_mut(&job) else { return };
         let attempt = receive.attempt;
@@ -397,14 +400,14 @@ impl Engine {
         if state.written.covered() < state.size {
             return;
         }
-        // What is of a former attempt is read again before it gets its name.
+        // A resumed object is verified by reading it back during the commit.
         if !state.resumed && state.digests.root() != Some(expected) {
             self.troubles.refused += 1;
-            let text = b"what arrived is not what was read: send it again, and look for failing memory or a changing source";
+            let text = b"the received data differs from the source; send it again, and check for faulty memory or a changing source";
             return self.refuse_object(job, object, Code::Integrity, text);
         }
         state.committing = true;
-        self.tell_others(&Tell::ObjectGone { job, attempt, object });
+        self.broadcast(&Tell::ObjectGone { job, attempt, object });
         self.close_target(job, attempt, object);
     }
 
@@ -415,32 +418,34 @@ impl Engine {
         };
         self.troubles.refused += u64::from(code == Code::Integrity);
         if code == Code::NoSpace {
-            // It is complete and stays under its temporary name: the next attempt finds it there.
+            // The complete file keeps its temporary name, and the next attempt resumes from it.
             return self.abort_receive(job, code, text);
         }
         let receive = self.receives.get(&job);
         let resumed =
             receive.and_then(|receive| receive.objects.get(&object)).is_some_and(|state| state.resumed);
         if code == Code::Integrity && resumed {
-            // What lay here was not of this source. It is gone: the next attempt sends the object from its start.
-            let text = alloc::format!("{text}: nothing of it is kept, and it is sent again from its start");
+            // The partial file came from a different source and has been removed. The next attempt starts from the
+            // beginning.
+            let text =
+                alloc::format!("{text}: the partial file was discarded and will be sent from the start");
             return self.abort_receive(job, Code::Again, &text);
         }
-        self.object_over_here(job, object, code, text.as_bytes());
+        self.finish_receive_object(job, object, code, text.as_bytes());
     }
 
     fn refuse_object(&mut self, job: JobKey, object: u64, code: Code, text: &[u8]) {
         let Some(receive) = self.receives.get_mut(&job) else { return };
         if receive.objects.contains_key(&object) {
             let text = String::from_utf8_lossy(&text[..text.len().min(OBJECT_TEXT_MAX)]).into_owned();
-            // Only a sender says that there is no such file.
+            // Only the sender reports `NotFound`.
             let left_out = code == Code::NotFound;
             self.outputs.push_back(Output::Discard { job, object, text, left_out });
         }
-        self.object_over_here(job, object, code, text);
+        self.finish_receive_object(job, object, code, text);
     }
 
-    fn object_over_here(&mut self, job: JobKey, object: u64, code: Code, text: &[u8]) {
+    fn finish_receive_object(&mut self, job: JobKey, object: u64, code: Code, text: &[u8]) {
         let Some(receive) = self.receives.get_mut(&job) else { return };
         let (attempt, end) = (receive.attempt, object.saturating_add(1));
         let text = &text[..text.len().min(OBJECT_TEXT_MAX)];
@@ -449,16 +454,20 @@ impl Engine {
         }
         if code != Code::Ok {
             receive.failed.insert(object, end);
-            if receive.trouble.is_empty() {
-                receive.trouble = String::from_utf8_lossy(text).into_owned();
+            if receive.first_error.is_empty() {
+                receive.first_error = String::from_utf8_lossy(text).into_owned();
             }
         }
-        receive.over.insert(object, end);
-        if receive.over.fragments() > FRAGMENTS_MAX {
-            return self.abort_receive(job, Code::Protocol, "the objects of this job have too wild numbers");
+        receive.finished_objects.insert(object, end);
+        if receive.finished_objects.fragments() > FRAGMENTS_MAX {
+            return self.abort_receive(
+                job,
+                Code::Protocol,
+                "the object numbers of this job have too many gaps",
+            );
         }
         self.targets.remove(&(job, object));
-        self.tell_others(&Tell::ObjectGone { job, attempt, object });
+        self.broadcast(&Tell::ObjectGone { job, attempt, object });
         self.send_frame((job, attempt), FrameKind::ObjectDone, &ObjectDone { object, code, text });
         self.maybe_finish(job);
     }
@@ -466,21 +475,21 @@ impl Engine {
     pub(super) fn object_placed(&mut self, job: JobKey, placed: OpenedObject) {
         let OpenedObject { object, place, size, held, baseline } = placed;
         let Some(receive) = self.receives.get_mut(&job) else { return };
-        if receive.over.contains(object) {
+        if receive.finished_objects.contains(object) {
             return;
         }
         let attempt = receive.attempt;
         match place {
             Place::Held => {
-                receive.over.insert(object, object.saturating_add(1));
+                receive.finished_objects.insert(object, object.saturating_add(1));
                 receive.counts.bytes_total = receive.counts.bytes_total.saturating_add(size);
                 receive.counts.bytes_done = receive.counts.bytes_done.saturating_add(size);
                 receive.counts.bytes_resumed = receive.counts.bytes_resumed.saturating_add(size);
-                self.tell_others(&Tell::ObjectGone { job, attempt, object });
-                self.say_held((job, attempt), object);
+                self.broadcast(&Tell::ObjectGone { job, attempt, object });
+                self.send_already_present((job, attempt), object);
             }
             Place::Refused(code) => {
-                self.object_over_here(job, object, code, b"it cannot be stored: see the job's report")
+                self.finish_receive_object(job, object, code, b"it cannot be stored; see the job's result")
             }
             Place::Open(file) => {
                 if !receive.objects.contains_key(&object) {
@@ -496,9 +505,9 @@ impl Engine {
                     receive.objects.insert(object, state);
                     let target = Target { attempt, file, size, writes: 0, closed: false };
                     self.targets.insert((job, object), target);
-                    self.tell_others(&Tell::Object { job, attempt, object, file, size });
+                    self.broadcast(&Tell::Object { job, attempt, object, file, size });
                 }
-                self.say_opened(job, object);
+                self.send_opened(job, object);
             }
         }
         let end = self.receives.get_mut(&job).and_then(|receive| receive.ends.remove(&object));

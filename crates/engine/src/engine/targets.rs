@@ -1,5 +1,5 @@
-//! Where chunks of incoming objects go at this worker, whatever their job's home. A home opens a target at all workers,
-//! and hears when the last write of each is over.
+//! The files into which this worker writes the chunks of incoming objects. A job's home worker opens a target on all
+//! workers, and each reports when its last write has finished.
 use dwcp_abi::wire::FrameHeader;
 
 use super::Engine;
@@ -10,21 +10,21 @@ pub(super) struct Target {
     pub(super) attempt: u32,
     pub(super) file: FileId,
     pub(super) size: u64,
-    /// Writes under way on this worker.
+    /// Writes in flight on this worker.
     pub(super) writes: u32,
-    /// No more chunks are taken.
+    /// No more chunks are accepted.
     pub(super) closed: bool,
 }
 
 impl Engine {
-    /// The file that a chunk of this object on this lane is for, while it is welcome.
+    /// The target file for a chunk of this object on this lane, while the target is open.
     #[must_use]
     pub fn target_file(&self, lane: LaneId, header: &FrameHeader, object: u64) -> Option<FileId> {
         let job = self.key_of(lane, header)?;
         self.targets.get(&(job, object)).filter(|target| !target.closed).map(|target| target.file)
     }
 
-    /// Takes no more chunks of an object, and says so to its home once no write is under way.
+    /// Stops accepting an object's chunks, and notifies its home worker once no write is in flight.
     pub(super) fn close_target(&mut self, job: JobKey, attempt: u32, object: u64) {
         let target = self.targets.get_mut(&(job, object)).filter(|target| target.attempt == attempt);
         let Some(target) = target else { return };
@@ -34,8 +34,8 @@ impl Engine {
         }
     }
 
-    /// One write less is under way.
-    pub(super) fn write_over(&mut self, job: JobKey, attempt: u32, object: u64) {
+    /// Records the completion of a write.
+    pub(super) fn write_finished(&mut self, job: JobKey, attempt: u32, object: u64) {
         let target = self.targets.get_mut(&(job, object)).filter(|target| target.attempt == attempt);
         let Some(target) = target else { return };
         target.writes = target.writes.saturating_sub(1);

@@ -1,5 +1,5 @@
-//! What is under way: chunks and packs that are sent, from the lane that takes one to its acknowledgement, and those
-//! that have arrived, until they are written or unpacked.
+//! Tasks in flight: outgoing chunks and packs from their assignment to a lane until their acknowledgement, and incoming
+//! ones until they are written or unpacked.
 use dwcp_abi::wire::{ChunkHead, Code, Codec, FLAG_AHEAD, PIECE_BYTES, PackHead};
 
 use super::Engine;
@@ -17,11 +17,11 @@ pub(super) enum Task {
         lane: LaneRef,
         buffer: Option<BufferId>,
         read: bool,
-        /// It is on another lane too.
-        raced: bool,
+        /// The chunk is also being sent on another lane.
+        hedged: bool,
         wire: u64,
     },
-    /// A part that the receiver holds already: read for the digest, and not sent.
+    /// A part that the receiver already has. It is read for the digest but not sent.
     Known {
         job: JobKey,
         attempt: u32,
@@ -32,7 +32,7 @@ pub(super) enum Task {
         job: JobKey,
         attempt: u32,
         pack: FullPack,
-        /// The pack lies elsewhere; but until it is sent it takes as much room in the driver as a chunk.
+        /// The pack is stored elsewhere, but until it is sent it uses as much of the driver's capacity as a chunk.
         buffer: Option<BufferId>,
         wire: u64,
     },
@@ -56,7 +56,7 @@ pub(super) enum Task {
 }
 
 impl Task {
-    /// Whose it is, and how many bytes it has for a lane.
+    /// The task's job, and its size on a lane.
     pub(super) fn bytes(&self) -> (JobKey, u64) {
         match self {
             Self::Chunk { job, piece, .. } => (*job, piece.bytes()),
@@ -73,14 +73,15 @@ impl Task {
         }
     }
 
-    /// Whose it is, and how many bytes of it may yet be before others on its lane.
-    fn laid(&self) -> (JobKey, u64) {
+    /// The task's job, and the bytes with which it can still delay later tasks on its lane.
+    fn queued_bytes(&self) -> (JobKey, u64) {
         match *self {
-            // Of what the kernel has taken only the end is still here: the rest is on its way, or waits for a disk.
+            // Once the kernel has accepted a task, only its tail is still local. The rest is in flight or waits for the
+            // peer's disk.
             Self::Chunk { job, wire, .. } | Self::Pack { job, wire, .. } if wire > 0 => {
                 (job, wire.min(u64::from(PIECE_BYTES)))
             }
-            // Most of it is in a former version, or it would have been cut.
+            // Most of an unsplit chunk is in the baseline, so its delta is small.
             Self::Chunk { job, ref piece, .. } if piece.whole => {
                 (job, piece.bytes().min(u64::from(PIECE_BYTES)))
             }
@@ -90,39 +91,39 @@ impl Task {
 }
 
 impl Engine {
-    /// Gives a task to a lane.
+    /// Registers an outgoing task and counts its queued bytes.
     fn add_task(&mut self, task: Task) -> TaskId {
-        let (job, bytes) = task.laid();
-        self.lay(job, 0, bytes);
+        let (job, bytes) = task.queued_bytes();
+        self.update_queued_bytes(job, 0, bytes);
         TaskId(self.tasks.insert(task))
     }
 
-    /// Takes a task from its lane.
+    /// Removes an outgoing task and its queued bytes.
     pub(super) fn remove_task(&mut self, task: TaskId) -> Option<Task> {
         let task = self.tasks.remove(task.0)?;
-        let (job, bytes) = task.laid();
-        self.lay(job, bytes, 0);
+        let (job, bytes) = task.queued_bytes();
+        self.update_queued_bytes(job, bytes, 0);
         Some(task)
     }
 
-    /// Has a piece read, to be sent on a lane.
+    /// Starts reading a piece for a lane.
     pub(super) fn read_for(
         &mut self,
         (job, attempt): (JobKey, u32),
         piece: Piece,
-        raced: bool,
+        hedged: bool,
         lane: LaneRef,
     ) {
         let buffer = self.buffer_for(job.peer, &piece);
         let task =
-            self.add_task(Task::Chunk { job, attempt, piece, lane, buffer, read: false, raced, wire: 0 });
+            self.add_task(Task::Chunk { job, attempt, piece, lane, buffer, read: false, hedged, wire: 0 });
         if let Some(state) = self.lane_at(lane) {
             state.assigned += 1;
         }
         self.read_piece(job, task, &piece, buffer);
     }
 
-    /// A hole is not read into anything.
+    /// Takes a send buffer for a piece. A hole needs none.
     fn buffer_for(&mut self, peer: PeerId, piece: &Piece) -> Option<BufferId> {
         match piece.source {
             Source::File => self.take_send(peer),
@@ -130,7 +131,7 @@ impl Engine {
         }
     }
 
-    /// Has a piece read and hashed. A hole needs no storage and bypasses the queue.
+    /// Requests that a piece is read and hashed. A hole needs no storage and bypasses the queue.
     pub(super) fn read_piece(&mut self, job: JobKey, task: TaskId, piece: &Piece, buffer: Option<BufferId>) {
         let read = Output::Read {
             task,
@@ -148,7 +149,7 @@ impl Engine {
         self.start_reads();
     }
 
-    /// Puts a pack behind what a lane has to send.
+    /// Queues a pack on a lane.
     pub(super) fn pack_for(&mut self, job: JobKey, attempt: u32, pack: FullPack, lane: LaneRef) {
         let buffer = self.take_send(job.peer);
         let task = self.add_task(Task::Pack { job, attempt, pack, buffer, wire: 0 });
@@ -235,10 +236,10 @@ impl Engine {
         self.outputs.push_back(output);
     }
 
-    /// The kernel has all bytes of a task: its buffer is free again. The source is read once more if they get lost.
+    /// The kernel has accepted all of a task, so its buffer is freed. If the data is lost, the source is read again.
     pub(super) fn task_sent(&mut self, task: TaskId, bytes: u64) {
         let Some(task) = self.tasks.get_mut(task.0) else { return };
-        let (job, before) = task.laid();
+        let (job, before) = task.queued_bytes();
         let mut freed = None;
         match task {
             Task::Chunk { buffer, wire, .. } | Task::Pack { buffer, wire, .. } => {
@@ -246,8 +247,8 @@ impl Engine {
             }
             Task::Known { .. } | Task::Write { .. } | Task::Unpack { .. } => {}
         }
-        let (_, now) = task.laid();
-        self.lay(job, before, now);
+        let (_, now) = task.queued_bytes();
+        self.update_queued_bytes(job, before, now);
         self.release_send(job.peer, freed);
     }
 
@@ -266,14 +267,14 @@ impl Engine {
                 }
             }
             Some(Task::Pack { job, attempt, pack, wire, .. }) => {
-                let raced = self.raced_packs.remove(&pack.pack);
-                if raced == Some(false) {
-                    // The other lane may have yet to send it.
-                    self.raced_packs.insert(pack.pack, true);
+                let hedged = self.hedged_packs.remove(&pack.pack);
+                if hedged == Some(false) {
+                    // The other lane may still need the pack.
+                    self.hedged_packs.insert(pack.pack, true);
                 } else {
                     self.outputs.push_back(Output::DropPack { pack: pack.pack });
                 }
-                if raced == Some(true) {
+                if hedged == Some(true) {
                     self.resent_anywhere(job, attempt, wire);
                 } else if self.is_home(job) {
                     self.refund(job, pack.weight.saturating_sub(wire));
@@ -298,9 +299,9 @@ impl Engine {
             Some(Task::Pack { job, attempt, pack, buffer, wire }) => {
                 self.release_send(job.peer, buffer);
                 self.resent_anywhere(job, attempt, wire);
-                match self.raced_packs.remove(&pack.pack) {
+                match self.hedged_packs.remove(&pack.pack) {
                     None => self.return_pack(job, attempt, pack),
-                    // Another lane goes on with it.
+                    // The other copy is still in flight.
                     Some(false) => {}
                     Some(true) => self.outputs.push_back(Output::DropPack { pack: pack.pack }),
                 }

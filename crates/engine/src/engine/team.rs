@@ -1,12 +1,12 @@
-//! What the workers of a node tell each other. A job's decisions are made at its home; the other workers carry
-//! parts of its objects on their lanes, and hand over what arrives on them.
+//! Dispatches messages from the node's other workers. A job's home worker makes its decisions; the other workers send
+//! parts of its objects on their lanes and forward what they receive.
 use super::Engine;
 use super::targets::Target;
 use super::work::{Extent, FullPack};
 use crate::io::Tell;
 
 impl Engine {
-    pub(super) fn told(&mut self, worker: u16, tell: Tell) {
+    pub(super) fn handle_worker_message(&mut self, worker: u16, tell: Tell) {
         match tell {
             Tell::Frame { job, header, payload } => self.job_frame(job, header, &payload),
             Tell::Send { peer, frame } => {
@@ -19,7 +19,7 @@ impl Engine {
                 self.peers.entry(peer).or_default().accepts_urgent = accepts_urgent;
             }
             Tell::Work { job, attempt, streams } => self.work_announced(job, attempt, streams),
-            Tell::Share { job, share } => self.share_told(job, share),
+            Tell::Share { job, share } => self.apply_home_share(job, share),
             Tell::Want { job, attempt } => self.give(worker, job, attempt),
             Tell::Part { job, attempt, whole, ahead, object, file, size, start, end, source } => {
                 let extent = Extent { whole, ahead, object, file, size, start, end, source };
@@ -60,7 +60,7 @@ impl Engine {
                 Err((code, text)) => self.write_failed(job, attempt, object, code, &text),
             },
             Tell::Unmade { job, attempt, object, offset, length } => {
-                self.chunk_unmade(job, attempt, object, (offset, length));
+                self.chunk_undecodable(job, attempt, object, (offset, length));
             }
             Tell::Unpacked { job, head, wire, entries, bytes, opened, failures, fatal } => {
                 let fatal = fatal.as_ref().map(|(code, text)| (*code, text.as_str()));

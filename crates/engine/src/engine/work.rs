@@ -1,43 +1,43 @@
-//! What a job has to send, at its home or where it is carried: packs, and parts of objects, which are cut into what a
-//! lane takes at a time. `pump` gives them to the lanes.
+//! A job's send queue, on its home worker or a carrier. It holds packs and extents of objects, and splits the extents
+//! into pieces. The scheduler assigns them to lanes.
 use alloc::collections::VecDeque;
 
 use dwcp_abi::wire::{CHUNK_BYTES, PIECE_BYTES};
 
 use crate::io::{FileId, PackId, Source};
 
-/// What a job has for lanes to take.
+/// A job's queued work.
 #[derive(Debug, Default)]
-pub(super) struct Work {
-    /// Came back from a lane that died. First, because the receiver waits for it longest.
+pub(super) struct SendQueue {
+    /// Pieces from a failed lane. They go first, because the receiver has waited longest for them.
     pub(super) returned: VecDeque<Piece>,
-    /// Sent already, on a lane that is late.
-    pub(super) raced: VecDeque<Piece>,
+    /// Second copies of pieces that are in flight on a late lane.
+    pub(super) hedged: VecDeque<Piece>,
     pub(super) packs: VecDeque<FullPack>,
     pub(super) extents: VecDeque<Extent>,
-    /// A lane has taken some of it, here or at a carrier.
+    /// A lane has taken some of the work, here or on a carrier.
     pub(super) is_begun: bool,
 }
 
-impl Work {
+impl SendQueue {
     pub(super) fn is_empty(&self) -> bool {
-        self.returned.is_empty() && self.raced.is_empty() && self.packs.is_empty() && self.extents.is_empty()
+        self.returned.is_empty() && self.hedged.is_empty() && self.packs.is_empty() && self.extents.is_empty()
     }
 
-    /// An object is over: nothing of it is to be sent any more.
-    pub(super) fn forget(&mut self, object: u64) {
+    /// Removes all work of a finished object.
+    pub(super) fn remove_object(&mut self, object: u64) {
         self.extents.retain(|extent| extent.object != object);
         self.returned.retain(|piece| piece.object != object);
-        self.raced.retain(|piece| piece.object != object);
+        self.hedged.retain(|piece| piece.object != object);
     }
 
-    /// The next task, of at most so many bytes where it is cut only now.
+    /// Dequeues the next task. A newly split piece has at most `bytes_max` bytes.
     pub(super) fn next(&mut self, bytes_max: u64) -> Option<Next> {
         if let Some(piece) = self.returned.pop_front() {
-            return Some(Next::Piece { piece, raced: false });
+            return Some(Next::Piece { piece, hedged: false });
         }
-        if let Some(piece) = self.raced.pop_front() {
-            return Some(Next::Piece { piece, raced: true });
+        if let Some(piece) = self.hedged.pop_front() {
+            return Some(Next::Piece { piece, hedged: true });
         }
         if let Some(pack) = self.packs.pop_front() {
             return Some(Next::Pack(pack));
@@ -47,29 +47,29 @@ impl Work {
         if extent.start >= extent.end {
             self.extents.pop_front();
         }
-        Some(Next::Piece { piece, raced: false })
+        Some(Next::Piece { piece, hedged: false })
     }
 
-    /// How much a lane shall take at a time while so many share the work. Towards its end less and less, so that all
-    /// are done at the same time: guided self-scheduling (Polychronopoulos and Kuck 1987, doi:10.1109/TC.1987.5009495).
+    /// The piece size if `lanes` lanes share the work. It shrinks towards the end, so that all lanes finish together:
+    /// guided self-scheduling (Polychronopoulos and Kuck 1987, doi:10.1109/TC.1987.5009495).
     pub(super) fn share(&self, lanes: u64) -> u64 {
-        let (chunk, turns) = (u64::from(CHUNK_BYTES), 2 * lanes);
-        let is_cut = self.returned.is_empty() && self.raced.is_empty() && self.packs.is_empty();
+        let (chunk, rounds) = (u64::from(CHUNK_BYTES), 2 * lanes);
+        let is_cut = self.returned.is_empty() && self.hedged.is_empty() && self.packs.is_empty();
         let mut left = 0;
         for extent in self.extents.iter().take_while(|_| is_cut) {
             left += extent.end - extent.start;
-            if left >= turns * chunk {
+            if left >= rounds * chunk {
                 break;
             }
         }
-        if left == 0 || left >= turns * chunk {
+        if left == 0 || left >= rounds * chunk {
             return chunk;
         }
-        floor_power_of_two(left / turns).clamp(u64::from(PIECE_BYTES), chunk)
+        floor_power_of_two(left / rounds).clamp(u64::from(PIECE_BYTES), chunk)
     }
 
     pub(super) fn needs_buffer(&self) -> bool {
-        let piece = self.returned.front().or(self.raced.front());
+        let piece = self.returned.front().or(self.hedged.front());
         match (piece, self.packs.front(), self.extents.front()) {
             (Some(piece), _, _) => piece.source == Source::File,
             (None, Some(_), _) => true,
@@ -78,26 +78,27 @@ impl Work {
         }
     }
 
-    /// Gives whatever there is away, for a home without lanes.
-    pub(super) fn take(&mut self) -> Option<Given> {
-        let piece = self.returned.pop_front().or_else(|| self.raced.pop_front());
+    /// Dequeues any work to delegate, for a home worker without lanes.
+    pub(super) fn take(&mut self) -> Option<DelegatedWork> {
+        let piece = self.returned.pop_front().or_else(|| self.hedged.pop_front());
         if let Some(piece) = piece {
-            return Some(Given::Part(piece.into()));
+            return Some(DelegatedWork::Part(piece.into()));
         }
         if let Some(pack) = self.packs.pop_front() {
-            return Some(Given::Pack(pack));
+            return Some(DelegatedWork::Pack(pack));
         }
-        self.split().or_else(|| self.extents.pop_front()).map(Given::Part)
+        self.split().or_else(|| self.extents.pop_front()).map(DelegatedWork::Part)
     }
 
-    /// Gives the next task away, and no more.
-    pub(super) fn take_one(&mut self) -> Option<(Given, u64)> {
+    /// Dequeues exactly one task to delegate.
+    pub(super) fn take_one(&mut self) -> Option<(DelegatedWork, u64)> {
         let next = self.next(u64::from(CHUNK_BYTES))?;
         let bytes = next.bytes();
         Some((next.into(), bytes))
     }
 
-    /// Gives the second half of the longest extent away, on a chunk border; the whole of it when there are others.
+    /// Splits off the second half of the longest extent at a chunk boundary. A single-chunk extent is taken whole if
+    /// there are others.
     pub(super) fn split(&mut self) -> Option<Extent> {
         let longest = self.extents.iter().enumerate().max_by_key(|(_, extent)| extent.end - extent.start)?.0;
         let chunk = u64::from(CHUNK_BYTES);
@@ -113,7 +114,7 @@ impl Work {
     }
 }
 
-/// Part of an object that is not cut into pieces yet.
+/// A part of an object that has not been split into pieces yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Extent {
     pub(super) whole: bool,
@@ -127,7 +128,8 @@ pub(super) struct Extent {
 }
 
 impl Extent {
-    /// Takes the first part off: a whole subtree of the object's digest, of at most so many bytes (a power of two).
+    /// Splits off the first piece: a complete subtree of the object's digest, of at most `bytes_max` bytes (a power of
+    /// two).
     pub(super) fn cut(&mut self, bytes_max: u64) -> Piece {
         let aligned = if self.start == 0 { u64::MAX } else { 1 << self.start.trailing_zeros() };
         let most = aligned.min(if self.whole { u64::from(CHUNK_BYTES) } else { bytes_max });
@@ -156,12 +158,12 @@ impl Extent {
     }
 }
 
-/// Part of an object that one task carries.
+/// The part of an object that one task carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Piece {
-    /// Nothing smaller than a chunk is cut of its object.
+    /// The object is not split into pieces smaller than a chunk.
     pub(super) whole: bool,
-    /// The receiver may have no place for it yet.
+    /// The piece is speculative: the receiver may not have opened its target yet.
     pub(super) ahead: bool,
     pub(super) object: u64,
     pub(super) file: FileId,
@@ -172,7 +174,7 @@ pub(super) struct Piece {
 }
 
 impl Piece {
-    /// What it costs the wire, as far as that is known.
+    /// The estimated size on the wire.
     pub(super) fn bytes(&self) -> u64 {
         match self.source {
             Source::File => self.length,
@@ -194,20 +196,20 @@ pub(super) struct FullPack {
     pub(super) number: u64,
     /// Entries that are complete once the pack is unpacked: all but announced objects.
     pub(super) entries: u64,
-    /// Of the files that it brings.
+    /// The total size of the pack's files.
     pub(super) bytes: u64,
-    /// Its own bytes, as far as they are known: what it costs the wire at most.
+    /// The pack's own size as far as it is known: an upper bound of its size on the wire.
     pub(super) weight: u64,
 }
 
-/// What a lane takes next.
+/// The next task for a lane.
 pub(super) enum Next {
-    Piece { piece: Piece, raced: bool },
+    Piece { piece: Piece, hedged: bool },
     Pack(FullPack),
 }
 
 impl Next {
-    /// What it costs the wire, as far as that is known.
+    /// The estimated size on the wire.
     pub(super) fn bytes(&self) -> u64 {
         match self {
             Self::Piece { piece, .. } => piece.bytes(),
@@ -216,13 +218,13 @@ impl Next {
     }
 }
 
-/// What a home gives a carrier.
-pub(super) enum Given {
+/// SendQueue that a home worker delegates to a carrier.
+pub(super) enum DelegatedWork {
     Part(Extent),
     Pack(FullPack),
 }
 
-impl From<Next> for Given {
+impl From<Next> for DelegatedWork {
     fn from(next: Next) -> Self {
         match next {
             Next::Piece { piece, .. } => Self::Part(piece.into()),

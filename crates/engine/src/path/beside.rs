@@ -173,7 +173,8 @@ fn share_against_cubic(scenario: Scenario) -> f64 {
     world.arrived[1] / 20.0 / scenario.0
 }
 
-const SCENARIOS: [Scenario; 4] = [(12.5e6, 0.08, 1.0), (12.5e6, 0.03, 1.0), (125e6, 0.04, 1.0), (2.5e6, 0.15, 1.0)];
+const SCENARIOS: [Scenario; 4] =
+    [(12.5e6, 0.08, 1.0), (12.5e6, 0.03, 1.0), (125e6, 0.04, 1.0), (2.5e6, 0.15, 1.0)];
 
 #[test]
 fn cross_traffic_share_follows_the_fairness_policy() {
@@ -201,7 +202,8 @@ fn fair_mode_is_as_friendly_as_cubic() {
                 let scenario = (capacity, rtt, products);
                 let alike = share_against_cubic(scenario);
                 let [ours, theirs] = shares(scenario, Fairness::Fair);
-                let name = format!("{scenario:?}: {alike} against CUBIC, {theirs} against us; our share is {ours}");
+                let name =
+                    format!("{scenario:?}: {alike} against CUBIC, {theirs} against us; our share is {ours}");
                 assert!(ours > 0.45, "{name}");
                 assert!(theirs > alike * 0.9 || KNOWN_EXCEPTIONS.contains(&scenario), "{name}");
             }

@@ -59,7 +59,13 @@ enum Queue {
 
 impl PathControl {
     /// Sets the rate if cross traffic is present, and returns whether it is.
-    pub(super) fn share_with_cross_traffic(&mut self, span_ns: Time, delivered: f64, queue_delay_ns: Time, loss: f64) -> bool {
+    pub(super) fn share_with_cross_traffic(
+        &mut self,
+        span_ns: Time,
+        delivered: f64,
+        queue_delay_ns: Time,
+        loss: f64,
+    ) -> bool {
         if self.fairness != Fairness::Fair {
             return false;
         }
@@ -90,7 +96,8 @@ impl PathControl {
 
     fn measure_interval(&self, span_ns: Time, delivered: f64, queue_delay_ns: Time, loss: f64) -> Interval {
         // Ambient delay learned since the detection may be the other flow's queue, so use the earlier value.
-        let ambient_delay_ns = if self.cross_traffic.is_present() { self.cross_traffic.ambient_delay_ns } else { 0 };
+        let ambient_delay_ns =
+            if self.cross_traffic.is_present() { self.cross_traffic.ambient_delay_ns } else { 0 };
         let Bounds { low_ns, high_ns } = Bounds::new(self.fairness, self.rtt_min_ns, (ambient_delay_ns, 0));
         let queue = if queue_delay_ns > high_ns {
             Queue::Large
@@ -179,7 +186,10 @@ impl CrossTraffic {
         let competing = self.competing.as_mut()?;
         competing.clean = if interval.lost > 0.0 { 0 } else { competing.clean + 1 };
         competing.lossy = if interval.loss > HEAVY_LOSS { competing.lossy + 1 } else { 0 };
-        if competing.clean >= CLEAN_INTERVALS || competing.lossy >= LOSSY_INTERVALS || interval.rate > capacity * UNCONTENDED_FRACTION {
+        if competing.clean >= CLEAN_INTERVALS
+            || competing.lossy >= LOSSY_INTERVALS
+            || interval.rate > capacity * UNCONTENDED_FRACTION
+        {
             self.reset();
             return None;
         }
@@ -257,7 +267,9 @@ mod tests {
         let mut cross_traffic = CrossTraffic::default();
         after(&mut cross_traffic, &UNCONTENDED);
         after(&mut cross_traffic, &CONTENDED);
-        assert!((1..CLEAN_INTERVALS).all(|_| cross_traffic.on_idle().is_none()) && cross_traffic.is_present());
+        assert!(
+            (1..CLEAN_INTERVALS).all(|_| cross_traffic.on_idle().is_none()) && cross_traffic.is_present()
+        );
         assert_eq!(cross_traffic.on_idle(), Some(1e6));
         assert!(!cross_traffic.is_present());
     }

@@ -32,7 +32,8 @@ impl Drain {
         self.intervals += 1;
         let is_even = most < least * 1.1 && delivered > least * 0.9 && delivered < most * 1.05;
         if is_even {
-            self.expected_drop_ns += (1.0 - delivered / self.bottleneck_rate.max(1.0)).max(0.0) * span_ns as f64;
+            self.expected_drop_ns +=
+                (1.0 - delivered / self.bottleneck_rate.max(1.0)).max(0.0) * span_ns as f64;
         }
     }
 

@@ -15,7 +15,11 @@ pub(super) struct Bounds {
 impl Bounds {
     /// Computes the range for a path. `ambient_delay_ns` is delay that our queue does not cause. `ack_delay_ns` is the
     /// delayed-ACK time of our own lanes at a low rate.
-    pub(super) fn new(fairness: Fairness, rtt_min_ns: Time, (ambient_delay_ns, ack_delay_ns): (Time, Time)) -> Self {
+    pub(super) fn new(
+        fairness: Fairness,
+        rtt_min_ns: Time,
+        (ambient_delay_ns, ack_delay_ns): (Time, Time),
+    ) -> Self {
         let least = (rtt_min_ns / 16).max(QUEUE_NOISE_NS / 4);
         let width = (rtt_min_ns / 12).max(QUEUE_NOISE_NS);
         let low_ns = match fairness {

@@ -33,7 +33,8 @@ impl Jitter {
         let fallen_ns = self.rtt_ns.saturating_sub(sample.rtt_ns);
         self.rtt_ns = sample.rtt_ns;
         let least = self.sent.iter().copied().fold(f64::MAX, f64::min);
-        let drainable_ns = (1.0 - least / capacity.max(1.0)).max(0.0) * sample.span_ns as f64 * SMOOTHING_LAG_FACTOR;
+        let drainable_ns =
+            (1.0 - least / capacity.max(1.0)).max(0.0) * sample.span_ns as f64 * SMOOTHING_LAG_FACTOR;
         let error_ns = (sample.rtt_min_ns / 32).max(MEASURABLE_NS) as f64;
         let is_falling = is_backlogged && fallen_ns as f64 > drainable_ns + error_ns;
         self.fallen_ns = if is_falling { self.fallen_ns + fallen_ns as f64 - drainable_ns } else { 0.0 };

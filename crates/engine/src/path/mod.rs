@@ -181,7 +181,8 @@ impl PathControl {
             self.now += sample.span_ns;
             return;
         }
-        self.backlogged_intervals = if sample.demand == Demand::Enough { self.backlogged_intervals.saturating_add(1) } else { 0 };
+        self.backlogged_intervals =
+            if sample.demand == Demand::Enough { self.backlogged_intervals.saturating_add(1) } else { 0 };
         self.check_jitter(sample);
         // With cross traffic, the delay varies because of the other flow's queue.
         let is_ours = self.fairness != Fairness::Background && !self.cross_traffic.is_present();
@@ -197,8 +198,12 @@ impl PathControl {
     fn check_jitter(&mut self, sample: &PathSample) {
         let is_steady = self.phase == Phase::Steady;
         let capacity = if is_steady { self.bottleneck_rate } else { self.startup.peak() };
-        let has_fallen = self.jitter.record(sample, capacity, self.backlogged_intervals >= BACKLOGGED_INTERVALS);
-        self.since_startup_end = self.since_startup_end.filter(|intervals| *intervals < RESUME_STARTUP_INTERVALS).map(|intervals| intervals + 1);
+        let has_fallen =
+            self.jitter.record(sample, capacity, self.backlogged_intervals >= BACKLOGGED_INTERVALS);
+        self.since_startup_end = self
+            .since_startup_end
+            .filter(|intervals| *intervals < RESUME_STARTUP_INTERVALS)
+            .map(|intervals| intervals + 1);
         if !has_fallen || !is_steady || self.cross_traffic.is_present() {
             return;
         }
@@ -243,7 +248,9 @@ impl PathControl {
         match (self.mode, self.phase) {
             (PathMode::Datacenter, _) => (self.phase, self.reason) = (Phase::Starting, Reason::Short),
             (PathMode::Internet, Phase::Starting) => self.step_startup(arrived, queue_delay_ns, loss),
-            (PathMode::Internet, Phase::Steady) => self.steer(sample.span_ns, delivered, queue_delay_ns, loss),
+            (PathMode::Internet, Phase::Steady) => {
+                self.steer(sample.span_ns, delivered, queue_delay_ns, loss)
+            }
         }
         self.rate = self.rate.max(RATE_MIN_BYTES_PER_S as f64);
         self.loss += (loss - self.loss) * LOSS_WEIGHT;
@@ -312,12 +319,21 @@ impl PathControl {
     fn step_startup(&mut self, arrived: f64, queue_delay_ns: Time, loss: f64) {
         self.reason = Reason::Searching;
         self.queue_delay_ns = queue_delay_ns;
-        let (rtt_min_ns, backlogged_intervals, lanes) = (self.rtt_min_ns, self.backlogged_intervals, self.config.lanes_min);
+        let (rtt_min_ns, backlogged_intervals, lanes) =
+            (self.rtt_min_ns, self.backlogged_intervals, self.config.lanes_min);
         // With jitter, the path must look full for several intervals.
         let has_jitter = self.jitter.is_seen() && self.fairness != Fairness::Background;
         let full_intervals_min = if has_jitter { JITTER_FULL_INTERVALS } else { 1 };
         let queue_delay_ns = queue_delay_ns.saturating_sub(self.ambient_delay_ns);
-        let interval = search::Interval { arrived, loss, queue_delay_ns, rtt_min_ns, backlogged_intervals, lanes, full_intervals_min };
+        let interval = search::Interval {
+            arrived,
+            loss,
+            queue_delay_ns,
+            rtt_min_ns,
+            backlogged_intervals,
+            lanes,
+            full_intervals_min,
+        };
         let Some(found) = self.startup.step(&interval) else { return };
         self.phase = Phase::Steady;
         self.since_startup_end = (!self.startup_resumed && !self.jitter.is_seen()).then_some(0);

@@ -31,16 +31,27 @@ impl Probe {
     }
 
     /// Records an interval's pacing and delivery rates, in bytes per second.
-    pub(super) fn step(&mut self, rate: f64, delivered: f64, queue_delay_ns: Time, rtt_min_ns: Time) -> ProbeDecision {
+    pub(super) fn step(
+        &mut self,
+        rate: f64,
+        delivered: f64,
+        queue_delay_ns: Time,
+        rtt_min_ns: Time,
+    ) -> ProbeDecision {
         self.intervals += 1;
         if let Some(before) = self.before {
             if self.intervals < FEEDBACK_INTERVALS {
                 return ProbeDecision::Wait;
             }
             *self = Self::default();
-            return if delivered > before * (1.0 + STEP / 2.0) { ProbeDecision::Delivered } else { ProbeDecision::Full };
+            return if delivered > before * (1.0 + STEP / 2.0) {
+                ProbeDecision::Delivered
+            } else {
+                ProbeDecision::Full
+            };
         }
-        let is_steady = delivered > rate * DELIVERED_FRACTION && queue_delay_ns < self.queue_delay_ns + rtt_min_ns / 32;
+        let is_steady =
+            delivered > rate * DELIVERED_FRACTION && queue_delay_ns < self.queue_delay_ns + rtt_min_ns / 32;
         if self.intervals == 1 || !is_steady {
             *self = Self { intervals: 1, queue_delay_ns, before: None };
         } else if self.intervals >= STANDING_INTERVALS {

@@ -1,6 +1,6 @@
 //! Chooses the number of lanes for a path. It starts from the bandwidth-delay product, and adds lanes (50 % per trial
 //! by default) for as long as they raise the delivery rate.
-use super::{LOSSY, PathControl, Phase, BACKLOGGED_INTERVALS, USED};
+use super::{BACKLOGGED_INTERVALS, LOSSY, PathControl, Phase, USED};
 use crate::io::Time;
 
 /// The lane count, and the current trial of a higher one.
@@ -104,11 +104,21 @@ impl PathControl {
             Phase::Starting => !self.startup.is_growing(),
             Phase::Steady => delivered < self.rate * USED,
         };
-        let is_lane_limited = self.backlogged_intervals >= BACKLOGGED_INTERVALS && has_less && queue_delay_ns < self.rtt_min_ns / 16;
+        let is_lane_limited = self.backlogged_intervals >= BACKLOGGED_INTERVALS
+            && has_less
+            && queue_delay_ns < self.rtt_min_ns / 16;
         let ((least, wanted), most) = (self.target_lanes(), self.config.lanes_max.into());
         let is_idle = self.backlogged_intervals == 0;
         let scaling_thousandths = self.config.scaling_thousandths.into();
-        self.scaling.step(&Interval { wanted, least, most, scaling_thousandths, delivered, is_lane_limited, is_idle });
+        self.scaling.step(&Interval {
+            wanted,
+            least,
+            most,
+            scaling_thousandths,
+            delivered,
+            is_lane_limited,
+            is_idle,
+        });
     }
 
     /// Returns the minimum and the target lane count.
@@ -188,8 +198,11 @@ mod tests {
     #[test]
     fn added_lanes_stay_if_throughput_rises() {
         let mut scaling = Scaling::new(16);
-        let thin =
-            |lanes: u64, most: f64| Interval { delivered: (lanes as f64 * 1e5).min(most), is_lane_limited: true, ..INTERVAL };
+        let thin = |lanes: u64, most: f64| Interval {
+            delivered: (lanes as f64 * 1e5).min(most),
+            is_lane_limited: true,
+            ..INTERVAL
+        };
         (0..100).for_each(|_| scaling.step(&thin(scaling.lanes(), 3.5e6)));
         assert_eq!(scaling.lanes(), 36, "the third step, from 36 to 54, gained nothing");
         (0..PAUSE_INTERVALS / 2).for_each(|_| scaling.step(&thin(scaling.lanes(), 3.5e6)));
@@ -203,7 +216,12 @@ mod tests {
             let mut most = scaling.lanes();
             for interval in 1..=2000 {
                 let delivered = delivered(scaling.lanes(), interval);
-                scaling.step(&Interval { delivered, is_lane_limited: true, scaling_thousandths: 1050, ..INTERVAL });
+                scaling.step(&Interval {
+                    delivered,
+                    is_lane_limited: true,
+                    scaling_thousandths: 1050,
+                    ..INTERVAL
+                });
                 most = most.max(scaling.lanes());
             }
             (most, scaling.lanes())

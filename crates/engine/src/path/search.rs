@@ -74,7 +74,15 @@ impl Startup {
 
     /// Records an interval. Returns the path's capacity in bytes per second once it is found.
     pub(super) fn step(&mut self, interval: &Interval) -> Option<f64> {
-        let &Interval { arrived, loss, queue_delay_ns, rtt_min_ns, backlogged_intervals, full_intervals_min, .. } = interval;
+        let &Interval {
+            arrived,
+            loss,
+            queue_delay_ns,
+            rtt_min_ns,
+            backlogged_intervals,
+            full_intervals_min,
+            ..
+        } = interval;
         self.is_growing = arrived > self.peak * GROWING;
         if backlogged_intervals == 0 && self.backlogged_intervals >= BACKLOGGED_INTERVALS {
             self.previous = Some(self.peak);
@@ -86,7 +94,9 @@ impl Startup {
         let is_queued = queue_delay_ns > (rtt_min_ns / 4).max(QUEUE_NOISE_NS);
         let is_full = is_queued && !self.is_growing || queue_delay_ns > rtt_min_ns * 2;
         self.full = if is_full { self.full + 1 } else { 0 };
-        if backlogged_intervals >= BACKLOGGED_INTERVALS && (self.full >= full_intervals_min || loss > LOSS_CERTAIN) {
+        if backlogged_intervals >= BACKLOGGED_INTERVALS
+            && (self.full >= full_intervals_min || loss > LOSS_CERTAIN)
+        {
             return Some(self.peak);
         }
         let next = if backlogged_intervals == 0 { self.previous.unwrap_or(0.0) } else { self.next(interval) };

@@ -5,7 +5,7 @@ use dwcp_abi::link::Fairness;
 use super::drain::{Drain, EFFECT_INTERVALS};
 use super::fairness::{Bounds, GAIN_MODEST};
 use super::probe::{self, Probe, ProbeDecision};
-use super::{DRAIN, LOSS_JUMP, PathControl, Reason, BACKLOGGED_INTERVALS, USED};
+use super::{BACKLOGGED_INTERVALS, DRAIN, LOSS_JUMP, PathControl, Reason, USED};
 use crate::io::Time;
 
 impl PathControl {
@@ -32,7 +32,8 @@ impl PathControl {
         let before_ns = self.queue_delay_ns;
         self.update_ambient_delay(delivered, queue_delay_ns);
         // Cap the allowance for jitter, so that a real queue cannot persist forever.
-        let ambient_delay_ns = self.ambient_delay_ns.max(self.jitter.ambient_delay_ns().min(self.rtt_min_ns / 2));
+        let ambient_delay_ns =
+            self.ambient_delay_ns.max(self.jitter.ambient_delay_ns().min(self.rtt_min_ns / 2));
         let Bounds { low_ns: low, high_ns: high } =
             Bounds::new(self.fairness, self.rtt_min_ns, (ambient_delay_ns, ack_delay_ns));
         if is_contended && queue_delay_ns > high {

@@ -60,8 +60,8 @@ impl Lane {
 
     /// Whether the ping, or the wait for the first frame, has timed out.
     pub(super) fn is_silent(&self, now: Time, silence_max: Time) -> bool {
-        let waits =
-            self.awaits_first_frame || self.ping.is_some_and(|(_, since)| now.saturating_sub(since) > silence_max);
+        let waits = self.awaits_first_frame
+            || self.ping.is_some_and(|(_, since)| now.saturating_sub(since) > silence_max);
         waits && now.saturating_sub(self.last_received) > silence_max
     }
 

@@ -103,7 +103,7 @@ impl Mux {
     /// Handles a restart of the peer. Connections that have only sent `Open` repeat it, with their remaining timeout.
     fn handle_peer_restart(&mut self, now: Time) {
         for key in self.keys(|connection| !connection.may_reopen()) {
-            self.end(key, Code::Again, "the peer's dataplane was started again");
+            self.end(key, Code::Again, "the peer's dataplane restarted");
         }
         let stale: Vec<TunnelLane> = self.lanes.keys().copied().collect();
         for lane in stale {
@@ -297,13 +297,13 @@ impl Mux {
             let alone_max = self.limits.alone_max;
             let since = |connection: &Connection| connection.requested_at().max(alone);
             for key in self.keys(|connection| now.saturating_sub(since(connection)) > alone_max) {
-                self.end(key, Code::Timeout, "no lane to the peer stood for too long");
+                self.end(key, Code::Timeout, "timed out with no lane to the peer");
             }
         }
         let late = self.keys(|connection| connection.has_open_timed_out(now, self.limits.answer_max));
         for key in late {
-            self.end(key, Code::Timeout, "the peer did not say in time what became of the target");
-            self.queue_reset(key, Code::Timeout, "the answer took too long");
+            self.end(key, Code::Timeout, "timed out waiting for the peer to connect to the target");
+            self.queue_reset(key, Code::Timeout, "timed out waiting for the reply");
         }
     }
 

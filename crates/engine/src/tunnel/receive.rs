@@ -29,7 +29,7 @@ impl Mux {
         let is_first = core::mem::take(&mut state.awaits_first_frame);
         let header = &frame.header;
         if header.flags & TUNNEL_FLAG_CODED != 0 {
-            return Err(Violation::Order("a coded frame that nobody decoded"));
+            return Err(Violation::Order("unexpected compressed frame"));
         }
         if is_first {
             self.adopt_orphans();
@@ -41,7 +41,7 @@ impl Mux {
         match header.kind {
             TunnelKind::Ping => {
                 if state.pongs.len() >= PONGS_MAX {
-                    return Err(Violation::Order("pings without end"));
+                    return Err(Violation::Order("too many pending pings"));
                 }
                 state.pongs.push_back(header.offset);
             }
@@ -60,7 +60,7 @@ impl Mux {
             TunnelKind::Ack => self.handle_ack(key, header.offset, TunnelAck::decode(frame.payload)?.credit),
             TunnelKind::Reset => self.handle_reset(key, TunnelReset::decode(frame.payload)?),
             TunnelKind::Seek | TunnelKind::Found => {
-                return Err(Violation::Order("a word about files where nobody deals with them"));
+                return Err(Violation::Order("unexpected baseline query or reply"));
             }
         }
         Ok(())
@@ -69,7 +69,7 @@ impl Mux {
     fn handle_open(&mut self, key: ConnectionKey, payload: &[u8]) -> Result<(), Violation> {
         let open = TunnelOpen::decode(payload)?;
         if key.opener != Opener::Peer || open.target.len() > TUNNEL_TARGET_MAX {
-            return Err(Violation::Order("a connection is asked for that its sender did not number"));
+            return Err(Violation::Order("open request with an invalid connection number or target"));
         }
         if let Some(connection) = self.connections.get(&key) {
             // The peer repeated `Open` after losing a lane, and our reply may have been lost too.
@@ -108,7 +108,7 @@ impl Mux {
             || end > incoming.credit_sent
             || incoming.end.is_some_and(|last| end > last)
         {
-            return self.abort(key, "bytes beyond the window, the end, or what was sent before");
+            return self.abort(key, "data beyond the window, after the end of the stream, or after a gap");
         }
         // Skip bytes that already arrived on another lane.
         let known = (incoming.received - header.offset).min(payload.len() as u64) as usize;
@@ -149,7 +149,7 @@ impl Mux {
         let Some(connection) = self.connections.get_mut(&key) else { return self.answer_unknown(key) };
         let incoming = &mut connection.incoming;
         if offset != incoming.received || incoming.end.is_some_and(|end| end != offset) {
-            return self.abort(key, "an end that is not behind the last byte");
+            return self.abort(key, "the end of the stream does not follow its last byte");
         }
         let is_new = incoming.end.replace(offset).is_none();
         self.queue_control(key, |connection| connection.pending.ack = true);
@@ -164,7 +164,7 @@ impl Mux {
         let acks_end = out.end.is_some_and(|end| offset == end + 1);
         let offset = offset - u64::from(acks_end);
         if offset > out.sent_max {
-            return self.abort(key, "an acknowledgement of what was not sent");
+            return self.abort(key, "acknowledgement of data that was never sent");
         }
         out.end_acked |= acks_end;
         let freed = offset.saturating_sub(out.acked);
@@ -208,7 +208,7 @@ impl Mux {
         if self.closed.contains(&key) {
             self.queue_reset(key, Code::Ok, "");
         } else {
-            self.queue_reset(key, Code::Again, "the peer does not know this connection any more");
+            self.queue_reset(key, Code::Again, "the peer no longer knows this connection");
         }
     }
 

@@ -43,7 +43,8 @@ impl Mux {
         }
         if let Some(reset) = self.resets.pop_front() {
             let payload = TunnelReset { code: reset.code, text: reset.text.as_bytes() };
-            let frame = tunnel_frame(TunnelKind::Reset, flag(reset.key), reset.key.number, 0, &payload, bytes);
+            let frame =
+                tunnel_frame(TunnelKind::Reset, flag(reset.key), reset.key.number, 0, &payload, bytes);
             lane.unconfirmed.push_back(reset);
             if lane.unconfirmed.len() > UNCONFIRMED_MAX {
                 lane.unconfirmed.pop_front();

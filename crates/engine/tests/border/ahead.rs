@@ -7,8 +7,8 @@ use dwcp_abi::wire::{
 use dwcp_engine::{Engine, FileId, Input, Lack, LaneId, Output, Tell};
 
 use crate::driver::{
-    CHUNK, JOB, PEER, THEIR_JOB, ack, announce, down, engine_of, fill_pack, find_object, frames, sent_kinds,
-    outputs, reads, receiving, inject, send_all, send_chunks, task_header, up,
+    CHUNK, JOB, PEER, THEIR_JOB, ack, announce, down, engine_of, fill_pack, find_object, frames, inject,
+    outputs, reads, receiving, send_all, send_chunks, sent_kinds, task_header, up,
 };
 
 const OPENED: ObjectOpened =
@@ -31,7 +31,7 @@ fn speculative_chunks_are_flagged_and_returned_ones_wait_for_the_target() {
     let sent = send_chunks(&mut engine, rest);
     assert_eq!(bytes(&sent, FLAG_OWNER), 4 * CHUNK);
     let again = give_back(&mut engine, sent[0].0);
-    let text = "gave back what did not go ahead";
+    let text = "the peer returned a task that was neither speculative nor a delta";
     assert_eq!(again, [Output::CloseLane { lane: LaneId(0), code: Code::Protocol, text }]);
 }
 
@@ -42,10 +42,14 @@ fn chunks_for_a_wrong_baseline_wait_until_the_right_one_is_prepared() {
     let first = start_speculation_against(&mut engine, held(4), 4);
     let ahead = send_chunks(&mut engine, first);
     let (job, object, file, baseline) = (JOB, 1, FileId(9), held(5));
-    let requested = inject(&mut engine, 0, (FrameKind::ObjectOpened, JOB, 1), &ObjectOpened { baseline, ..OPENED });
+    let requested =
+        inject(&mut engine, 0, (FrameKind::ObjectOpened, JOB, 1), &ObjectOpened { baseline, ..OPENED });
     assert!(requested.contains(&Output::Prepare { job, object, file, baseline }), "{requested:?}");
     for (sequence, ..) in &ahead {
-        assert!(reads(&give_back(&mut engine, *sequence)).is_empty(), "the chunk would be sent without a delta");
+        assert!(
+            reads(&give_back(&mut engine, *sequence)).is_empty(),
+            "the chunk would be sent without a delta"
+        );
     }
     engine.handle(1, Input::Prepared { job, object, whole: true });
     let again = outputs(&mut engine);
@@ -83,7 +87,11 @@ fn undecodable_chunk_is_returned_or_requested_in_full() {
         let emitted = sent_kinds(&mut engine, 0);
         let was_sent = |kind| emitted.iter().any(|emitted| emitted.0 == kind);
         let expected = (!changed, changed);
-        assert_eq!((was_sent(FrameKind::TaskBack), was_sent(FrameKind::ObjectPlain)), expected, "{emitted:?}");
+        assert_eq!(
+            (was_sent(FrameKind::TaskBack), was_sent(FrameKind::ObjectPlain)),
+            expected,
+            "{emitted:?}"
+        );
     }
 }
 

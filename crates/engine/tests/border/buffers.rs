@@ -6,7 +6,7 @@ use std::ops::Range;
 use dwcp_abi::wire::{Code, FrameKind, JobAccept, PACK_HEAD_BYTES, TreeOptions};
 use dwcp_engine::{Engine, Input, JobKey, LaneEnd, LaneId, Output, PackId, PeerId};
 
-use crate::driver::{JOB, SECOND, down, engine_with, sent_kinds, outputs, inject, task_header};
+use crate::driver::{JOB, SECOND, down, engine_with, inject, outputs, sent_kinds, task_header};
 
 const SLOW: PeerId = PeerId(1);
 const OTHER: PeerId = PeerId(2);
@@ -16,7 +16,8 @@ const BUFFERS: u32 = 8;
 fn a_peer_that_sends_nothing_leaves_a_quarter_of_the_buffers_to_others() {
     let mut engine = engine_with(BUFFERS, (0, 1));
     join(&mut engine, BUFFERS, OTHER);
-    let first: Vec<LaneId> = (0..BUFFERS).flat_map(|lane| join_and_announce(&mut engine, lane, SLOW)).collect();
+    let first: Vec<LaneId> =
+        (0..BUFFERS).flat_map(|lane| join_and_announce(&mut engine, lane, SLOW)).collect();
     assert_eq!(first, [0, 1, 2, 3, 4, 5].map(LaneId));
     assert_eq!(announce(&mut engine, BUFFERS), [LaneId(BUFFERS)]);
     let last = granted(&down(&mut engine, BUFFERS));
@@ -26,7 +27,8 @@ fn a_peer_that_sends_nothing_leaves_a_quarter_of_the_buffers_to_others() {
 #[test]
 fn peer_holding_all_buffers_loses_a_lane_if_another_starves() {
     let mut engine = engine_with(BUFFERS, (0, 1));
-    let first: Vec<LaneId> = (0..BUFFERS).flat_map(|lane| join_and_announce(&mut engine, lane, SLOW)).collect();
+    let first: Vec<LaneId> =
+        (0..BUFFERS).flat_map(|lane| join_and_announce(&mut engine, lane, SLOW)).collect();
     assert_eq!(first.len(), BUFFERS as usize);
     assert!(join_and_announce(&mut engine, BUFFERS, OTHER).is_empty());
     assert!(closed(&mut engine, 2 * SECOND).is_empty(), "the peer gets a grace period");

@@ -9,8 +9,8 @@ use dwcp_engine::{
 };
 
 use crate::driver::{
-    JOB, PEER, SECOND, THEIR_JOB, ack, config, down, engine_of, frames, sent_kinds, outputs, receiving,
-    receiving_as, inject, sending, sending_as, up,
+    JOB, PEER, SECOND, THEIR_JOB, ack, config, down, engine_of, frames, inject, outputs, receiving,
+    receiving_as, sending, sending_as, sent_kinds, up,
 };
 
 #[test]
@@ -140,7 +140,11 @@ fn peers_cannot_take_all_job_slots() {
         .filter(|(header, _)| header.kind == FrameKind::JobAbort)
         .map(|(header, payload)| (header.job, JobAbort::decode(payload).unwrap().code))
         .collect();
-    assert_eq!(refused, [(16, Code::Draining), (17, Code::Draining)], "the code makes the peer wait and retry");
+    assert_eq!(
+        refused,
+        [(16, Code::Draining), (17, Code::Draining)],
+        "the code makes the peer wait and retry"
+    );
     let (lane, peer, end) = (LaneId(1), PeerId(4), LaneEnd::Dialled);
     engine.handle(1, Input::LaneUp { lane, peer, instance: 7, end });
     for id in 10..12 {
@@ -282,7 +286,11 @@ fn a_job_that_is_cancelled_without_a_lane_to_its_receiver_is_only_interrupted() 
         engine.handle(1, Input::Cancel { job: JOB });
         let actions = outputs(&mut engine);
         let ended = |output: &Output| matches!(output, Output::Ended { outcome: Outcome::Interrupted, .. });
-        assert_eq!((actions.iter().any(ended), is_cancelled(&actions)), (is_cut_off, !is_cut_off), "{actions:?}");
+        assert_eq!(
+            (actions.iter().any(ended), is_cancelled(&actions)),
+            (is_cut_off, !is_cut_off),
+            "{actions:?}"
+        );
     }
 }
 
@@ -408,7 +416,8 @@ fn jobs_share_the_packs_of_a_worker_and_each_has_a_few() {
         let (job, destination, options) = (JobKey { id, ..JOB }, &b"there"[..], TreeOptions::NONE);
         engine.handle(1, Input::Send { job, attempt: 1, destination, filters: b"", streams: 1, options });
         engine.handle(1, Input::ScannerOpened { job, result: Ok(()) });
-        let mut requested = inject(&mut engine, 0, (FrameKind::JobAccept, job, 1), &JobAccept { question: false });
+        let mut requested =
+            inject(&mut engine, 0, (FrameKind::JobAccept, job, 1), &JobAccept { question: false });
         let mut filled = 0;
         while requested.contains(&Output::Fill { job }) {
             let (pack, objects) = (PackId(100 * id + filled), Vec::new());

@@ -6,8 +6,8 @@ use dwcp_abi::wire::{
 use dwcp_engine::{Engine, Input, LaneId, Output};
 
 use crate::driver::{
-    BUFFERS, CHUNK, JOB, PEER, ack, down, engine_of, engine_with, fill_pack, sent_kinds, outputs, reads,
-    receiving, send_all, sending, up,
+    BUFFERS, CHUNK, JOB, PEER, ack, down, engine_of, engine_with, fill_pack, outputs, reads, receiving,
+    send_all, sending, sent_kinds, up,
 };
 
 #[test]
@@ -132,7 +132,10 @@ fn job_survives_a_peer_restart_if_nothing_was_sent() {
     actions.extend(outputs(&mut engine));
     assert!(!actions.iter().any(|output| matches!(output, Output::Ended { .. })), "{actions:?}");
     assert!(actions.iter().any(|output| matches!(output, Output::SendPack { .. })), "{actions:?}");
-    assert!(reads(&actions).is_empty(), "the peer may be an older version without speculative sends: {actions:?}");
+    assert!(
+        reads(&actions).is_empty(),
+        "the peer may be an older version without speculative sends: {actions:?}"
+    );
 }
 
 #[test]
@@ -161,4 +164,5 @@ fn send_pack(engine: &mut Engine, sequence: u64) -> Vec<Output> {
     let head = PackHead { number: sequence, attempt: 1, plain_length: 0 };
     engine.handle(1, Input::Pack { lane, header, head, buffer });
     actions.extend(outputs(engine));
-    actions }
+    actions
+}

@@ -7,8 +7,8 @@ use dwcp_abi::wire::{
 use dwcp_engine::{FileId, FinalCheck, Input, Lack, LaneId, OpenedObject, Output, Place};
 
 use crate::driver::{
-    BUFFERS, CHUNK, JOB, PEER, THEIR_JOB, ack, announce, engine_of, frames, sent_kinds, outputs, reads, receiving,
-    inject, send_all, sending, sending_to, task_header,
+    BUFFERS, CHUNK, JOB, PEER, THEIR_JOB, ack, announce, engine_of, frames, inject, outputs, reads,
+    receiving, send_all, sending, sending_to, sent_kinds, task_header,
 };
 
 #[test]
@@ -76,7 +76,11 @@ fn chunk_is_resent_in_full_if_its_delta_fails() {
     assert_eq!(send_all(&mut engine, again).len(), 1);
     let plain = ObjectPlain { object: 1, chunks: ChunkRanges::of_bytes([(0, 2 * CHUNK)], 2 * CHUNK) };
     let rest = inject(&mut engine, 0, (FrameKind::ObjectPlain, JOB, 1), &plain);
-    assert_eq!(reads(&rest).iter().map(|read| read.1).collect::<Vec<_>>(), [0], "the other chunk is in flight");
+    assert_eq!(
+        reads(&rest).iter().map(|read| read.1).collect::<Vec<_>>(),
+        [0],
+        "the other chunk is in flight"
+    );
 }
 
 #[test]
@@ -97,7 +101,10 @@ fn undecodable_chunk_is_requested_until_it_arrives() {
     let end = ObjectEnd { object: 1, size: 2 * CHUNK, digest: [1; 32] };
     inject(&mut engine, 0, (FrameKind::ObjectEnd, THEIR_JOB, 1), &end);
     let emitted = sent_kinds(&mut engine, 0);
-    assert!(emitted.iter().any(|&(kind, _)| kind == FrameKind::ObjectPlain), "the first request may have been lost: {emitted:?}");
+    assert!(
+        emitted.iter().any(|&(kind, _)| kind == FrameKind::ObjectPlain),
+        "the first request may have been lost: {emitted:?}"
+    );
     // The request is rounded up to a whole chunk, because later requests cannot be smaller.
     let header = task_header(FrameKind::Chunk, 3, 100);
     let buffer = announce(&mut engine, header);
@@ -105,7 +112,10 @@ fn undecodable_chunk_is_requested_until_it_arrives() {
     engine.handle(1, Input::Unmade { lane: LaneId(0), header, head, buffer, lack: Lack::Changed });
     outputs(&mut engine);
     let emitted = frames(&mut engine, 0);
-    let requested = emitted.iter().find(|(header, _)| header.kind == FrameKind::ObjectPlain).expect("the chunk is requested");
+    let requested = emitted
+        .iter()
+        .find(|(header, _)| header.kind == FrameKind::ObjectPlain)
+        .expect("the chunk is requested");
     let requested = ObjectPlain::decode(&requested.1).expect("the engine's frames decode");
     assert_eq!(requested.chunks.bytes(2 * CHUNK).collect::<Vec<_>>(), [(CHUNK, 2 * CHUNK)]);
 }
@@ -119,8 +129,12 @@ fn baseline_is_stored_if_job_done_overtakes_object_done() {
     ack(&mut engine, 0, 65, &sent);
     engine.handle(1, Input::SourceChecked { job: JOB, object: 1, check: FinalCheck::Unchanged });
     outputs(&mut engine);
-    let done =
-        inject(&mut engine, 0, (FrameKind::JobDone, JOB, 1), &JobDone { failures: 0, text: b"", changes: b"" });
+    let done = inject(
+        &mut engine,
+        0,
+        (FrameKind::JobDone, JOB, 1),
+        &JobDone { failures: 0, text: b"", changes: b"" },
+    );
     let kept = done.iter().find_map(|output| match output {
         Output::CloseFile { object: 1, keep, .. } => *keep,
         _ => None,

@@ -3,7 +3,7 @@ use dwcp_abi::wire::{ChunkRanges, ContentId, FrameKind, Held, ObjectOpened, Sign
 use dwcp_engine::{Engine, FileId, Input, OpenedObject, Output, Place};
 
 use crate::driver::{
-    CHUNK, JOB, SECOND, THEIR_JOB, engine_of, sent_kinds, outputs, reads, receiving, inject, sending_to,
+    CHUNK, JOB, SECOND, THEIR_JOB, engine_of, inject, outputs, reads, receiving, sending_to, sent_kinds,
 };
 
 const BASELINE: Held = Held { content: ContentId([4; 16]), length: 5 };
@@ -33,7 +33,11 @@ fn a_large_object_waits_longer_for_its_signature_than_a_small_one() {
         assert!(emitted.contains(&(FrameKind::SignatureRequest, 1)), "{emitted:?}");
         engine.handle(after * SECOND, Input::Tick);
         let read = reads(&outputs(&mut engine));
-        assert_eq!(!read.is_empty(), is_sent, "{chunks} chunks, {baseline_bytes} baseline bytes, after {after} s: {read:?}");
+        assert_eq!(
+            !read.is_empty(),
+            is_sent,
+            "{chunks} chunks, {baseline_bytes} baseline bytes, after {after} s: {read:?}"
+        );
     }
 }
 

@@ -6,8 +6,8 @@ use dwcp_abi::wire::{
 use dwcp_engine::{Engine, Input, LaneEnd, LaneId, Output, PeerId, TaskId};
 
 use crate::driver::{
-    BUFFERS, CHUNK, JOB, SECOND, THEIR_JOB, ack, announce, engine_of, engine_with, frames, sent_kinds, outputs,
-    reads, receiving, send_all, sending, task_header,
+    BUFFERS, CHUNK, JOB, SECOND, THEIR_JOB, ack, announce, engine_of, engine_with, frames, outputs, reads,
+    receiving, send_all, sending, sent_kinds, task_header,
 };
 
 const LANE: LaneId = LaneId(0);

@@ -2,7 +2,7 @@
 use dwcp_abi::wire::{Ack, FrameKind, JobAccept, TreeOptions};
 use dwcp_engine::{Engine, Input, JobKey, LaneEnd, LaneId, Output, PackId, Tell};
 
-use crate::driver::{JOB, PEER, SECOND, engine_of, fill_pack, sent_kinds, outputs, inject, task_header, up};
+use crate::driver::{JOB, PEER, SECOND, engine_of, fill_pack, inject, outputs, sent_kinds, task_header, up};
 
 #[test]
 fn a_home_without_lanes_hands_its_packs_to_workers_that_have_some() {

@@ -200,7 +200,9 @@ impl World {
             }
             while wire.towards[end].front().is_some_and(|(at, _)| *at <= self.now) {
                 let (_, bytes) = wire.towards[end].pop_front().expect("the queue is not empty");
-                let frame = TunnelFrame::decode_front(&bytes).expect("the frame decodes").expect("the frame is complete");
+                let frame = TunnelFrame::decode_front(&bytes)
+                    .expect("the frame decodes")
+                    .expect("the frame is complete");
                 let result = self.ends[end].handle_frame(lane, &frame, self.now);
                 assert_eq!(result, Ok(()), "seed {}", self.seed);
             }
@@ -232,7 +234,8 @@ impl World {
             match event {
                 TunnelEvent::Asked { key, target } => {
                     assert_eq!(target, b"target:1");
-                    let pair = self.programs.get_mut(&(1 - end, key.number)).expect("the connection was opened");
+                    let pair =
+                        self.programs.get_mut(&(1 - end, key.number)).expect("the connection was opened");
                     assert!(!pair.programs[1].is_connected, "seed {}: connected twice", self.seed);
                     pair.programs[1].is_connected = true;
                     self.ends[end].accept(key);
