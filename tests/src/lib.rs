@@ -1,4 +1,4 @@
-//! What several test programs share: the simulator of the engine, and bytes that are a little wrong.
+//! Code shared by several test binaries: the engine simulator and a byte mutator.
 mod mutate;
 pub mod sim;
 

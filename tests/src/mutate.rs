@@ -1,7 +1,7 @@
-//! Bytes for decoders.
+//! Generates malformed input for decoder tests.
 use crate::sim::Rng;
 
-/// Bytes that are a little wrong.
+/// Returns `sample` with one to four random mutations.
 #[must_use]
 pub fn mutate(rng: &mut Rng, sample: &[u8]) -> Vec<u8> {
     let mut bytes = sample.to_vec();

@@ -1,5 +1,5 @@
-//! The shipped alerts: Prometheus itself accepts them, and its own test runner tries each, on idle and disabled nodes
-//! too. Skipped with a line where promtool is not there; `cargo xtask setup --for test` brings it.
+//! Checks the shipped alert rules with promtool: their syntax, and their unit tests, which include idle and disabled
+//! nodes. Skipped if promtool is missing; `cargo xtask setup --for test` installs it.
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -18,27 +18,30 @@ fn rules() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../configs/prometheus")
 }
 
-/// Exit status and all that was said.
-fn ran(arguments: &[&str], file: &Path) -> Option<(bool, String)> {
+/// Runs promtool, and returns whether it succeeded and all of its output.
+fn run_promtool(arguments: &[&str], file: &Path) -> Option<(bool, String)> {
     let output = promtool()?.args(arguments).arg(file).output().unwrap();
-    let said = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-    Some((output.status.success(), said.concat()))
+    let text = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    Some((output.status.success(), text.concat()))
 }
 
 #[test]
 fn prometheus_accepts_the_rules() {
-    let Some((is_fine, said)) =
-        ran(&["check", "rules", "--lint=all", "--lint-fatal"], &rules().join("dwcp.rules.yml"))
+    let Some((succeeded, text)) =
+        run_promtool(&["check", "rules", "--lint=all", "--lint-fatal"], &rules().join("dwcp.rules.yml"))
     else {
         return;
     };
-    assert!(is_fine, "{said}");
+    assert!(succeeded, "{text}");
 }
 
 #[test]
 fn every_alert_fires_when_it_should_and_not_on_idle_nodes() {
-    let Some((is_fine, said)) = ran(&["test", "rules"], &rules().join("dwcp.rules.test.yml")) else { return };
-    assert!(is_fine, "{said}");
+    let Some((succeeded, text)) = run_promtool(&["test", "rules"], &rules().join("dwcp.rules.test.yml"))
+    else {
+        return;
+    };
+    assert!(succeeded, "{text}");
     let alerts = std::fs::read_to_string(rules().join("dwcp.rules.yml")).unwrap();
     let tests = std::fs::read_to_string(rules().join("dwcp.rules.test.yml")).unwrap();
     for name in alerts.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
@@ -47,10 +50,10 @@ fn every_alert_fires_when_it_should_and_not_on_idle_nodes() {
 }
 
 #[test]
-fn a_wrong_rule_would_be_seen() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("wrong.yml");
+fn an_invalid_rule_is_detected() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("wrong.yml");
     std::fs::write(&file, "groups: [{name: a, rules: [{alert: B, expr: 'sum('}]}]\n").unwrap();
-    let Some((is_fine, said)) = ran(&["check", "rules"], &file) else { return };
-    assert!(!is_fine, "{said}");
+    let Some((succeeded, text)) = run_promtool(&["check", "rules"], &file) else { return };
+    assert!(!succeeded, "{text}");
 }

@@ -1,5 +1,5 @@
-//! Every decoder of the wire and of the link against mutated bytes: none panics, and what one of them accepts can be
-//! written and read again as the same value. `DWCP_DECODER_ROUNDS` asks for more than an ordinary run.
+//! Feeds mutated bytes to every wire and IPC decoder. None may panic, and every accepted value must survive a round
+//! trip. `DWCP_DECODER_ROUNDS` sets the number of rounds.
 use dwcp_abi::codec::{Encoded, Reader};
 use dwcp_abi::disk::{
     CHUNK_WRITTEN, PARTIAL_HEADER_BYTES, PartialHeader, PartialLayout, VersionNote, written_runs,
@@ -33,8 +33,8 @@ fn encoded<'a>(value: &impl Encoded<'a>) -> Vec<u8> {
     bytes
 }
 
-/// What a decoder accepts is a value: written and read again it is the same.
-macro_rules! attack {
+/// Mutates each sample, and checks that every decoded value is unchanged after encoding and decoding it again.
+macro_rules! check_mutations {
     ($rng:expr, $($type:ty: $sample:expr),* $(,)?) => {$({
         let sample = encoded(&$sample);
         assert_eq!(encoded(&<$type>::decode(&sample).expect("a sample can be read")), sample);
@@ -50,13 +50,13 @@ macro_rules! attack {
 }
 
 #[test]
-fn frames_of_the_wire() {
+fn wire_frames() {
     let mut rng = Rng::new(1);
     let mut ack = Ack::new(77);
     [1, 2, 9, 12].iter().for_each(|&sequence| assert!(ack.add(sequence)));
     let (code, text, digest) = (Code::Io, &b"why"[..], [3; 32]);
     let head = ChunkHead { object: 1, offset: 2, length: 3, codec: Codec::Raw, reserved: [0; 3], attempt: 4 };
-    attack!(&mut rng,
+    check_mutations!(&mut rng,
         Ack: ack,
         ChunkHead: head,
         PackHead: PackHead { number: 1, attempt: 2, plain_length: 0 },
@@ -107,7 +107,7 @@ fn frames_of_the_wire() {
 }
 
 #[test]
-fn messages_of_the_link() {
+fn ipc_messages() {
     let mut rng = Rng::new(2);
     let (peer, sources, text) = (&b"peer"[..], &b"\x02\0/a"[..], &b"why"[..]);
     let options = JobOptions { streams: 4, is_urgent: true, tree: TreeOptions::SKIP_UNCHANGED };
@@ -136,7 +136,7 @@ fn messages_of_the_link() {
         text,
         changes: b"c",
     };
-    attack!(&mut rng,
+    check_mutations!(&mut rng,
         Command<'_>: Command::Send(send),
         Command<'_>: Command::Fetch(fetch),
         Command<'_>: Command::Cancel(CancelJob { job: 1 }),
@@ -221,7 +221,7 @@ fn messages_of_the_link() {
 }
 
 #[test]
-fn messages_of_the_set_up() {
+fn setup_messages() {
     let mut rng = Rng::new(3);
     let transport = Transport {
         links: dwcp_abi::link::Links::Hybrid,
@@ -284,7 +284,7 @@ fn messages_of_the_set_up() {
         value: 6,
         path: b"c/d",
     };
-    attack!(&mut rng,
+    check_mutations!(&mut rng,
         Setup<'_>: Setup::Kernel(kernel),
         Setup<'_>: Setup::Class(class),
         Setup<'_>: Setup::Selector(selector),
@@ -300,7 +300,7 @@ fn messages_of_the_set_up() {
 }
 
 #[test]
-fn greetings() {
+fn handshake_messages() {
     let mut rng = Rng::new(4);
     let versions = VersionRange { min: 1, max: 2 };
     let (features, instance, clear) = (1, 2, true);
@@ -405,7 +405,7 @@ fn packs() {
 }
 
 #[test]
-fn notes_of_kept_versions() {
+fn baseline_metadata() {
     let mut rng = Rng::new(8);
     let note = VersionNote { length: 1, kept_at_ms: 2, parent: [3; 16], path: b"/srv/dump" };
     let mut sample = vec![0; 200];
@@ -422,7 +422,7 @@ fn notes_of_kept_versions() {
 }
 
 #[test]
-fn tails_of_partial_files() {
+fn resume_maps() {
     let mut rng = Rng::new(7);
     let header = PartialHeader { boot: [1; 16], path: [2; 32], size: 3 << 20, mtime_s: 4, mtime_ns: 5 };
     let sample = [&header.to_bytes()[..], &[0, 1, 1, 0, 0, 1]].concat();

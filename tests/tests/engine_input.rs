@@ -1,6 +1,6 @@
-//! The workers of one node against a peer that sends anything at all, in any state: frames from bytes, tasks in and
-//! out of order, answers of the driver early, late, good and bad. Nothing panics, nothing grows without bound, and
-//! when the lanes are gone and time has passed, nothing is left. `DWCP_INPUT_SEEDS` asks for more seeds.
+//! Runs one node's engines against arbitrary input in any state: frames from random bytes, tasks in any order, and
+//! driver completions that are early, late or failed. The engines must not panic or grow without bound, and must be
+//! idle some time after the lanes have closed. `DWCP_INPUT_SEEDS` sets the number of seeds.
 use std::collections::VecDeque;
 
 use dwcp_abi::codec::Encoded;
@@ -24,11 +24,11 @@ struct Node {
     rng: Rng,
     now: u64,
     engines: Vec<Engine>,
-    /// What a driver owes its engine, by worker.
+    /// Outputs that the driver has not completed yet, with their worker.
     owed: Vec<(usize, Output)>,
-    /// What the workers have to tell each other: from, to.
+    /// Messages between workers: sender, recipient and message.
     tells: VecDeque<(u16, u16, Tell)>,
-    /// By worker and lane: the task that is announced and has a buffer.
+    /// The header of the task that is being received, by worker and lane.
     announced: Vec<[Option<FrameHeader>; LANES as usize]>,
     ready: Vec<[Option<BufferId>; LANES as usize]>,
     up: Vec<[bool; LANES as usize]>,
@@ -75,7 +75,7 @@ impl Node {
         let mut tells = 0;
         while let Some((from, to, tell)) = self.tells.pop_front() {
             tells += 1;
-            assert!(tells < 5000, "the workers talk without end");
+            assert!(tells < 5000, "the workers exchange messages endlessly");
             self.engines[usize::from(to)].handle(self.now, Input::Told { worker: from, tell });
             self.drain(usize::from(to));
         }
@@ -90,8 +90,8 @@ impl Node {
             match output {
                 Output::Tell { worker: to, tell } => self.tells.push_back((worker as u16, to, tell)),
                 Output::Receive { lane, buffer } => {
-                    let place = &mut self.ready[worker][lane.0 as usize];
-                    assert!(place.replace(buffer).is_none(), "a lane gets two buffers");
+                    let slot = &mut self.ready[worker][lane.0 as usize];
+                    assert!(slot.replace(buffer).is_none(), "a lane gets two buffers");
                 }
                 Output::Ended { .. } => {}
                 output => self.owed.push((worker, output)),
@@ -101,7 +101,7 @@ impl Node {
         assert!(self.engines[worker].jobs() <= 6, "an engine has too many jobs");
     }
 
-    /// The driver answers one of the things that it owes.
+    /// Completes a random pending output.
     fn answer(&mut self) {
         if self.owed.is_empty() {
             return;
@@ -234,7 +234,7 @@ impl Node {
         self.handle(worker, Input::LaneDown { lane });
     }
 
-    /// The peer sends something.
+    /// Delivers a random frame from the peer.
     fn frame(&mut self, worker: usize) {
         let index = self.rng.below(u64::from(LANES)) as usize;
         if !self.up[worker][index] {
@@ -337,7 +337,7 @@ impl Node {
         }
     }
 
-    /// Lanes go, operations end, time passes.
+    /// Closes all lanes, completes all operations and advances time. The engines must then be idle.
     fn wind_up(&mut self) {
         for worker in 0..self.engines.len() {
             (0..LANES).for_each(|lane| self.lane_down(worker, LaneId(lane)));
@@ -356,7 +356,7 @@ impl Node {
     }
 }
 
-/// Small mostly, and sometimes as large as can be.
+/// Usually a small number, and sometimes an extreme one.
 fn some_number(rng: &mut Rng) -> u64 {
     let (near, any) = (rng.below(5), rng.next_u64());
     let chunk = near << 19;

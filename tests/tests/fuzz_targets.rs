@@ -1,5 +1,5 @@
-//! The targets of `cargo xtask fuzz` as an ordinary test: their seeds, and what a few changes make of them.
-//! `DWCP_DECODER_ROUNDS` asks for more than an ordinary run.
+//! Runs the targets of `cargo xtask fuzz` as an ordinary test, on their seeds and on mutations of them.
+//! `DWCP_DECODER_ROUNDS` sets the number of rounds.
 #[path = "../../fuzz/src/targets.rs"]
 mod targets;
 
@@ -8,7 +8,7 @@ use dwcp_tests::sim::Rng;
 use targets::TARGETS;
 
 #[test]
-fn every_target_bears_its_seeds_and_what_is_like_them() {
+fn every_target_survives_its_seeds_and_their_mutations() {
     let rounds = std::env::var("DWCP_DECODER_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(300);
     for target in TARGETS {
         let mut rng = Rng::new(9);

@@ -1,14 +1,14 @@
-//! Many seeds through the simulator of the engine. A seed that fails prints the line that replays it.
+//! Runs many seeds through the engine simulator. A failing seed prints the command that replays it.
 use std::panic::catch_unwind;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
 use dwcp_tests::sim;
 
-/// Seeds of an ordinary run. `DWCP_SIM_SEEDS` asks for more, from `DWCP_SIM_FIRST` on.
+/// The default number of seeds. `DWCP_SIM_SEEDS` overrides it, and `DWCP_SIM_FIRST` sets the first seed.
 const SEEDS: u64 = 1000;
 
-/// What came of some seeds.
+/// The combined results of several seeds.
 #[derive(Default)]
 struct Total {
     failed: Vec<u64>,
@@ -46,9 +46,9 @@ impl Total {
 }
 
 #[test]
-fn every_seed_keeps_the_promises() {
-    let number = |name: &str, otherwise: u64| {
-        std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(otherwise)
+fn every_seed_keeps_the_invariants() {
+    let number = |name: &str, default_value: u64| {
+        std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default_value)
     };
     let (first, seeds) = (number("DWCP_SIM_FIRST", 0), number("DWCP_SIM_SEEDS", SEEDS));
     let next = AtomicU64::new(first);
@@ -70,19 +70,22 @@ fn every_seed_keeps_the_promises() {
     });
     let Total { failed, done, not_done, resumed, unmade, ahead, back } = total;
     println!(
-        "{seeds} seeds: {done} jobs done, {not_done} not, as the faults allow; {resumed} objects went on, {unmade} \
-         chunks could not be made of their baseline; {ahead} left before the receiver had answered, {back} came back"
+        "{seeds} seeds: {done} jobs done, {not_done} not, as the faults allow; {resumed} objects resumed, {unmade} \
+         delta chunks could not be decoded; {ahead} were sent speculatively, {back} came back"
     );
     assert!(failed.is_empty(), "{} of {seeds} seeds failed: {failed:?}", failed.len());
     assert!(seeds < SEEDS || done > not_done, "most jobs get through");
-    assert!(seeds < SEEDS || resumed > seeds / 20, "objects go on from what was left");
-    assert!(seeds < SEEDS || unmade > seeds / 5, "differences are tried, and some are of no use");
-    assert!(seeds < SEEDS || ahead > seeds && back > seeds / 20, "chunks go ahead, and some come too early");
+    assert!(seeds < SEEDS || resumed > seeds / 20, "objects resume from partial files");
+    assert!(seeds < SEEDS || unmade > seeds / 5, "deltas are sent, and some cannot be decoded");
+    assert!(
+        seeds < SEEDS || ahead > seeds && back > seeds / 20,
+        "chunks are sent speculatively, and some are returned"
+    );
 }
 
-/// What the kernel would need to notice is no part of how long the job takes: it is two seconds of work.
+/// The job is two seconds of work, and must not wait for the kernel's timeout of the stalled lane.
 #[test]
-fn a_lane_that_stalls_holds_nobody_up() {
+fn a_stalled_lane_does_not_delay_the_job() {
     for seed in 0..40 {
         let summary = sim::run_with_stalled_lane(seed);
         assert_eq!(summary.done, 1, "seed {seed}");
@@ -92,7 +95,7 @@ fn a_lane_that_stalls_holds_nobody_up() {
 }
 
 #[test]
-fn a_link_that_is_gone_for_minutes_costs_no_job() {
+fn a_job_survives_an_outage_of_minutes() {
     for seed in 0..30 {
         let summary = sim::run_with_outage(seed);
         assert_eq!(summary.done, 1, "seed {seed}: {summary:?}");
@@ -106,9 +109,9 @@ fn frozen_storage_breaks_no_invariant() {
     assert!(failed.is_empty(), "seeds that failed: {failed:?}");
 }
 
-/// Either end dies before every step of a small job: it is done all the same.
+/// Crashes either node before each step of a small job. The job must still complete.
 #[test]
-fn a_crash_at_any_step_costs_no_job() {
+fn a_job_survives_a_crash_at_any_step() {
     let never = u64::MAX;
     for seed in 0..2 {
         let steps = sim::run_with_crash(seed, never, 0).steps;

@@ -1,18 +1,18 @@
-//! The systemd units: systemd itself accepts them, and they expose as little as promised. Offline, without root.
+//! Checks that systemd accepts the units and that their exposure score is low. Runs offline and without root.
 use std::{
     fs,
     path::{Path, PathBuf},
     process::{Command, Output},
 };
 
-/// Exposure that `systemd-analyze security` may report at most, times ten.
+/// The highest exposure that `systemd-analyze security` may report, times ten.
 const EXPOSURE_MAX: [(&str, &str); 2] = [("dwcp-dataplane.service", "25"), ("dwcp-manager.service", "15")];
 
 fn sources() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../systemd")
 }
 
-/// `None`, with a line that says so, where systemd's tools are not installed.
+/// Prints a skip message and returns `None` if `systemd-analyze` is not installed.
 fn analyze(arguments: &[&str], units: &[PathBuf]) -> Option<Output> {
     let output = Command::new("systemd-analyze").args(arguments).args(units).output();
     if output.is_err() {
@@ -21,8 +21,8 @@ fn analyze(arguments: &[&str], units: &[PathBuf]) -> Option<Output> {
     output.ok()
 }
 
-/// The units as they are installed, but for programs that this machine has.
-fn installed(folder: &Path) -> Vec<PathBuf> {
+/// Writes the units to `directory`, with their commands replaced by `/bin/true`.
+fn installed(directory: &Path) -> Vec<PathBuf> {
     let mut units = Vec::new();
     for entry in fs::read_dir(sources()).unwrap() {
         let source = entry.unwrap().path();
@@ -37,61 +37,61 @@ fn installed(folder: &Path) -> Vec<PathBuf> {
             Some(("ExecStop", _)) => "ExecStop=/bin/true",
             _ => line,
         });
-        let unit = folder.join(name);
+        let unit = directory.join(name);
         fs::write(&unit, lines.collect::<Vec<_>>().join("\n")).unwrap();
         units.push(unit);
     }
     units
 }
 
-fn said(output: &Output) -> String {
+fn all_output(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
 #[test]
 fn systemd_accepts_every_unit() {
-    let folder = tempfile::tempdir().unwrap();
-    let units = installed(folder.path());
+    let directory = tempfile::tempdir().unwrap();
+    let units = installed(directory.path());
     assert_eq!(units.len(), 4);
     let Some(output) = analyze(&["verify", "--man=no"], &units) else { return };
-    let said = said(&output);
-    // Unknown keys are warnings to systemd, and mistakes to us. It also speaks of other units on this machine.
-    let ours: Vec<_> = said.lines().filter(|line| line.contains("dwcp")).collect();
-    assert!(output.status.success() && ours.is_empty(), "{said}");
+    let text = all_output(&output);
+    // systemd only warns about unknown keys, but they fail this test. Its output may also concern other units.
+    let ours: Vec<_> = text.lines().filter(|line| line.contains("dwcp")).collect();
+    assert!(output.status.success() && ours.is_empty(), "{text}");
 }
 
 #[test]
 fn systemd_accepts_the_example_of_a_drop_in() {
-    let folder = tempfile::tempdir().unwrap();
-    installed(folder.path());
-    let drop_ins = folder.path().join("dwcp-dataplane.service.d");
+    let directory = tempfile::tempdir().unwrap();
+    installed(directory.path());
+    let drop_ins = directory.path().join("dwcp-dataplane.service.d");
     fs::create_dir(&drop_ins).unwrap();
     fs::copy(sources().join("owners.conf"), drop_ins.join("owners.conf")).unwrap();
-    let unit = folder.path().join("dwcp-dataplane.service");
+    let unit = directory.path().join("dwcp-dataplane.service");
     let Some(output) = analyze(&["verify", "--man=no"], &[unit]) else { return };
-    let said = said(&output);
-    assert!(output.status.success() && !said.contains("dwcp"), "{said}");
+    let text = all_output(&output);
+    assert!(output.status.success() && !text.contains("dwcp"), "{text}");
 }
 
 #[test]
-fn a_wrong_key_would_be_seen() {
-    let folder = tempfile::tempdir().unwrap();
-    let unit = folder.path().join("dwcp-wrong.service");
+fn an_unknown_key_is_detected() {
+    let directory = tempfile::tempdir().unwrap();
+    let unit = directory.path().join("dwcp-wrong.service");
     fs::write(&unit, "[Service]\nExecStart=/bin/true\nNoSuchKey=yes\n").unwrap();
     let Some(output) = analyze(&["verify", "--man=no"], &[unit]) else { return };
-    assert!(said(&output).contains("NoSuchKey"), "{}", said(&output));
+    assert!(all_output(&output).contains("NoSuchKey"), "{}", all_output(&output));
 }
 
 #[test]
 fn units_expose_little() {
-    let folder = tempfile::tempdir().unwrap();
-    installed(folder.path());
+    let directory = tempfile::tempdir().unwrap();
+    installed(directory.path());
     for (name, threshold) in EXPOSURE_MAX {
-        let unit = folder.path().join(name);
+        let unit = directory.path().join(name);
         let threshold = format!("--threshold={threshold}");
         let Some(output) = analyze(&["security", "--offline=true", "--no-pager", &threshold], &[unit]) else {
             return;
         };
-        assert!(output.status.success(), "{name}: {}", said(&output));
+        assert!(output.status.success(), "{name}: {}", all_output(&output));
     }
 }

@@ -1,11 +1,11 @@
-//! What must hold at the end of a run.
+//! Invariants that are checked at the end of a run.
 use std::fmt::Write;
 
 use dwcp_abi::link::{Counts, Outcome};
 
 use super::world::World;
 
-/// Tasks that an engine may have at most in a run of this size.
+/// Upper bound on an engine's tasks in a run of this size.
 pub(super) const TASKS_MAX: usize = 4000;
 
 impl World {
@@ -21,7 +21,7 @@ impl World {
         })
     }
 
-    /// For a person: which jobs are not over, and what the engines hold.
+    /// Describes the unfinished jobs and the engines' state, for failure messages.
     pub(super) fn open_jobs(&self) -> String {
         let mut text = format!("at {} ms; ", self.now / 1_000_000);
         for (index, job) in self.jobs.iter().enumerate().filter(|(_, job)| job.end.is_none()) {
@@ -49,7 +49,7 @@ impl World {
         text
     }
 
-    /// Lanes are not needed any more.
+    /// Stops all dialling.
     pub(super) fn stop_wanting(&mut self) {
         for node in &mut self.nodes {
             node.wants.clear();
@@ -63,7 +63,7 @@ impl World {
                 let buffers = self.scenario.buffers as usize;
                 let free = worker.engine.buffers_free();
                 assert_eq!(free, (buffers, buffers), "worker {index}.{number} has lost buffers");
-                assert!(worker.busy.is_empty(), "worker {index}.{number} has operations under way");
+                assert!(worker.busy.is_empty(), "worker {index}.{number} has operations in flight");
                 assert!(worker.engine.is_idle(), "worker {index}.{number} is not idle: {:#?}", worker.engine);
             }
             assert!(node.packs.is_empty(), "node {index} keeps packs");
@@ -78,7 +78,7 @@ impl World {
         }
     }
 
-    /// Checks what every job came to, and says how many are done.
+    /// Checks the outcome of every job and returns the number that are done.
     pub(super) fn check_jobs(&self) -> usize {
         let mut done = 0;
         for index in 0..self.jobs.len() {
@@ -93,7 +93,7 @@ impl World {
                     done += 1;
                 }
                 Outcome::Partial => {
-                    assert!(!text.is_empty(), "job {index} is partial without a word");
+                    assert!(!text.is_empty(), "job {index} is partial without an error message");
                     assert!(counts.failures > 0, "job {index} is partial without failures");
                     let sound = job.entries.iter().all(super::source::Entry::is_sound);
                     assert!(
@@ -103,9 +103,9 @@ impl World {
                     self.check_partial(index);
                 }
                 Outcome::Failed => panic!("job {index} failed without a reason: {text}"),
-                Outcome::Cancelled => assert!(job.cancelled, "job {index} was cancelled by nobody"),
+                Outcome::Cancelled => assert!(job.cancelled, "job {index} was cancelled without a request"),
                 Outcome::Interrupted | Outcome::Postponed | Outcome::NoSpace => {
-                    assert!(job.cancelled, "job {index} was not tried again");
+                    assert!(job.cancelled, "job {index} was not retried");
                 }
             }
         }
@@ -133,12 +133,12 @@ impl World {
         );
     }
 
-    /// What has no trouble arrives although other things do not.
+    /// Entries without a fault must arrive even if others fail.
     fn check_partial(&self, index: usize) {
         let job = &self.jobs[index];
         for (number, _) in job.entries.iter().enumerate().filter(|(_, entry)| entry.is_sound()) {
             let visible = self.nodes[job.to()].visible.contains_key(&(index, number));
-            assert!(visible, "job {index} misses entry {number}, which nothing was wrong with");
+            assert!(visible, "job {index} misses entry {number}, which had no fault");
         }
     }
 }

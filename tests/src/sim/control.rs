@@ -1,4 +1,4 @@
-//! The fake control: which jobs there are, when they are ordered, tried again and cancelled, and the run's faults.
+//! The simulated control: creates, submits, retries and cancels jobs, and schedules the run's faults.
 use dwcp_abi::link::{Counts, Outcome};
 use dwcp_abi::wire::{JobShare, TreeOptions};
 use dwcp_engine::{JobKey, Owner, PeerId};
@@ -9,10 +9,10 @@ use super::scenario::{MS, SECOND};
 use super::source::Entry;
 use super::world::{Event, World};
 
-/// A job as its owner's control knows it.
+/// A job as seen by the control of the node that started it.
 #[derive(Debug)]
 pub(super) struct Job {
-    /// Who ordered it.
+    /// The node that started the job.
     pub(super) owner: usize,
     pub(super) peer: usize,
     pub(super) is_fetch: bool,
@@ -27,7 +27,7 @@ pub(super) struct Job {
     pub(super) end: Option<(Outcome, Counts, String)>,
 }
 
-/// Attempts after which an interrupted job is a failed check.
+/// A job that needs this many attempts fails the run.
 const ATTEMPTS_MAX: u32 = 200;
 
 impl Job {
@@ -148,7 +148,7 @@ impl World {
         (job.id % self.nodes[node].workers.len() as u64) as usize
     }
 
-    /// Gives a job up or pauses it, to start it again as soon as it has ended.
+    /// Cancels or pauses the current attempt. The job is resubmitted when the attempt has ended.
     pub(super) fn retry(&mut self, index: usize) {
         let job = &self.jobs[index];
         let (owner, key) = (job.owner, job.key());
@@ -161,7 +161,7 @@ impl World {
         }
     }
 
-    /// Gives a job another weight, and a rate of its own or none.
+    /// Gives a job a random weight and rate limit.
     pub(super) fn share(&mut self, index: usize) {
         let share = JobShare {
             weight: self.rng.pick(&[1, 4, 16]),
@@ -191,7 +191,7 @@ impl World {
         self.complete(owner, worker, Completion::Cancel { job: key });
     }
 
-    /// An engine says that a job of its node is over.
+    /// Handles an engine's report that an attempt has ended.
     pub(super) fn ended(
         &mut self,
         node: usize,
@@ -201,15 +201,15 @@ impl World {
         text: String,
     ) {
         let index = self.job_of_key(node, key).expect("only known jobs end");
-        assert_eq!(key.owner, Owner::Local, "only the owner's control hears of an end");
+        assert_eq!(key.owner, Owner::Local, "only the owner's control receives a result");
         let job = &mut self.jobs[index];
         assert!(job.end.is_none() && job.running && job.attempt == attempt, "a job ends twice");
         job.running = false;
-        let is_tried_again = matches!(
+        let is_retried = matches!(
             outcome,
             Outcome::Interrupted | Outcome::Postponed | Outcome::NoSpace | Outcome::Cancelled
         );
-        if is_tried_again && !job.cancelled {
+        if is_retried && !job.cancelled {
             assert!(!text.is_empty(), "an interruption has no reason");
             job.attempt += 1;
             let attempt = job.attempt;
@@ -222,7 +222,7 @@ impl World {
         }
     }
 
-    /// A started node's control repeats what was not over.
+    /// Resubmits a node's unfinished jobs after it has booted.
     pub(super) fn resubmit_after_boot(&mut self, node: usize) {
         for index in 0..self.jobs.len() {
             let job = &mut self.jobs[index];
@@ -243,7 +243,7 @@ impl World {
         }
     }
 
-    /// The job that a node knows by this key.
+    /// The index of the job that has this key on `node`.
     pub(super) fn job_of_key(&self, node: usize, key: JobKey) -> Option<usize> {
         let peer = usize::from(key.peer.0);
         self.jobs.iter().position(|job| {
@@ -255,13 +255,13 @@ impl World {
         })
     }
 
-    /// Whether a peer may fetch a job's source here.
+    /// Whether the peer in `key` may fetch the job's source from `node`.
     pub(super) fn is_fetched_from(&self, job: usize, node: usize, key: JobKey) -> bool {
         let peer = usize::from(key.peer.0);
         self.jobs.get(job).is_some_and(|job| job.is_fetch && job.peer == node && job.owner == peer)
     }
 
-    /// Whether a peer may send a job's entries here.
+    /// Whether the peer in `key` may send the job's entries to `node`.
     pub(super) fn is_sent_to(&self, job: usize, node: usize, key: JobKey) -> bool {
         let peer = usize::from(key.peer.0);
         self.jobs.get(job).is_some_and(|job| !job.is_fetch && job.peer == node && job.owner == peer)

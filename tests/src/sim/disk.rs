@@ -1,5 +1,5 @@
-//! The fake driver's disk: what the operations of a worker do when their time has come, and reads and writes of chunks.
-//! What senders look for is in `scanner`, what receivers make of it in `tree`.
+//! The simulated disk: executes a worker's operations when they are due, including chunk reads and writes. The sender's
+//! tree operations are in `scanner`, and the receiver's in `tree`.
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{Code, ContentId, EARLY_PACKS_MAX, Held, PACK_HEAD_BYTES, PackHead};
 use dwcp_engine::{Hash, Source, SubtreeDigests, Time, ZERO_CHUNK};
@@ -9,23 +9,23 @@ use super::op::{Completion, Op, Piece};
 use super::scenario::MS;
 use super::world::{Event, World};
 
-/// Records of a fake pack: kind, entry, then what the kind says.
+/// Record kinds of a simulated pack. A record is the kind, the entry's index, and fields that depend on the kind.
 pub(super) const SMALL: u8 = 1;
 pub(super) const LARGE: u8 = 2;
 pub(super) const OFFERED: u8 = 9;
 pub(super) const FINAL: u8 = 3;
 pub(super) const FAILED: u8 = 4;
-/// How often an entry that changes does so between two reads of it.
+/// Probability that a changing entry changes between two reads.
 const CHANGES_PER_MILLE: u64 = 300;
-/// How often what is written is flushed.
+/// Probability that a write is followed by a flush.
 const FLUSHES_PER_MILLE: u64 = 150;
-/// Longer than what lanes take at once.
+/// Maximum signature length; more than a lane sends at once.
 const SIGNATURE_BYTES: u64 = 300_000;
 const VERSIONS_MAX: usize = 5;
-/// Between two looks of an early pack for its job.
-const EARLY_LOOK: Time = 50 * MS;
+/// Interval at which a speculative pack checks whether its job is open.
+const EARLY_POLL_INTERVAL: Time = 50 * MS;
 
-/// How a job is named where a driver would find paths.
+/// The stand-in for a job's path.
 pub(super) fn path_of(job: usize) -> Vec<u8> {
     [&b"DWCPSIM:"[..], &(job as u64).to_le_bytes()].concat()
 }
@@ -36,7 +36,7 @@ pub(super) fn job_of(path: &[u8]) -> Option<usize> {
 }
 
 impl World {
-    /// An operation ends: does it, and hands over what came of it.
+    /// Executes an operation and queues its completion.
     pub(super) fn execute(&mut self, node: usize, worker: usize, op: Op) {
         let completion = match op {
             Op::Read(piece) => Some(self.execute_read(node, worker, piece)),
@@ -64,7 +64,7 @@ impl World {
                     let patience = patience - 1;
                     let op = Op::Unpack { task, job, attempt, patience, buffer, length };
                     let epoch = self.nodes[node].epoch;
-                    return self.after(EARLY_LOOK, Event::Op { node, epoch, worker, op });
+                    return self.after(EARLY_POLL_INTERVAL, Event::Op { node, epoch, worker, op });
                 }
                 if is_early && may_come {
                     self.nodes[node].workers[worker].busy.remove(&buffer);
@@ -143,7 +143,7 @@ impl World {
             return Err(Code::NoSpace);
         }
         let range = piece.offset as usize..piece.offset as usize + piece.length as usize;
-        let place = partial.bytes.get_mut(range).expect("a write beyond the end of its file");
+        let target = partial.bytes.get_mut(range).expect("a write beyond the end of its file");
         let payload = match piece.source {
             Source::Hole => &ZERO_CHUNK[..piece.length as usize],
             Source::File => {
@@ -151,7 +151,7 @@ impl World {
                 &buffer[dwcp_abi::wire::CHUNK_HEAD_BYTES..][..piece.length as usize]
             }
         };
-        place.copy_from_slice(payload);
+        target.copy_from_slice(payload);
         partial.wrote((piece.offset, u64::from(piece.length)), flushes);
         Ok(SubtreeDigests::leaf(payload, piece.offset, piece.object_size))
     }
@@ -161,7 +161,7 @@ impl World {
     }
 }
 
-/// One of a few that there are, so that a sender may guess it.
+/// Callers use only a few lengths, so a sender's guess of the baseline is often right.
 pub(super) fn baseline(length: u64) -> Held {
     Held { content: ContentId([7; 16]), length }
 }

@@ -1,4 +1,4 @@
-//! A peer that speaks nonsense: frames with valid checksums and wrong contents, in any order, more than allowed.
+//! A hostile peer. It sends frames with valid checksums and invalid contents, in any order and beyond its credit.
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
     Ack, CHUNK_BYTES, ChunkRanges, Close, Code, ContentId, FLAG_AHEAD, FLAG_OWNER, FetchRequest, FrameHeader,
@@ -13,17 +13,17 @@ use super::scenario::MS;
 use super::worker::task_frame;
 use super::world::{Event, World};
 
-/// What the hostile node remembers.
+/// State of the hostile node.
 #[derive(Debug, Default)]
 pub(super) struct Hostile {
-    /// Frames of honest nodes, to be sent back to them.
+    /// Frames received from honest nodes, which are replayed to them.
     heard: Vec<Vec<u8>>,
-    /// Next sequence by connection.
+    /// The next sequence number of each connection.
     sequences: std::collections::BTreeMap<usize, u64>,
     frames: u32,
 }
 
-/// Frames of a run.
+/// Maximum number of frames per run.
 const FRAMES_MAX: u32 = 1500;
 const HEARD_MAX: usize = 200;
 
@@ -32,7 +32,7 @@ impl World {
         self.scenario.hostile && node == 2
     }
 
-    /// Takes everything that arrived and remembers some of it.
+    /// Consumes all completions and stores some received frames.
     pub(super) fn hostile_turn(&mut self, node: usize) {
         let worker = 0;
         self.nodes[node].workers[worker].turn_at = None;
@@ -66,7 +66,7 @@ impl World {
         }
     }
 
-    /// Sends a few frames on the lanes that there are, and opens more.
+    /// Sends a few frames on the open lanes, and requests more lanes.
     pub(super) fn mischief(&mut self) {
         if self.hostile.frames >= FRAMES_MAX || !self.faults_on() && self.now > 15_000 * MS {
             self.nodes[2].wants.clear();
@@ -147,12 +147,12 @@ impl World {
             return task_frame(FrameKind::Pack, (job, flags, sequence), &head, &pack);
         }
         let length = self.rng.pick(&[0, 1, 100, u64::from(CHUNK_BYTES), 7]);
-        let said = if self.rng.chance(800) { length } else { self.some_number() };
+        let claimed = if self.rng.chance(800) { length } else { self.some_number() };
         let mut head = Vec::from(self.some_number().to_le_bytes());
         let near = self.rng.below(4) * u64::from(CHUNK_BYTES);
         let offset = if self.rng.chance(800) { near } else { self.some_number() };
         head.extend_from_slice(&offset.to_le_bytes());
-        head.extend_from_slice(&said.to_le_bytes());
+        head.extend_from_slice(&claimed.to_le_bytes());
         head.extend_from_slice(&[self.rng.below(4) as u8, 0, 0, 0]);
         head.extend_from_slice(&attempt.to_le_bytes());
         let data = vec![0x5a; length as usize];

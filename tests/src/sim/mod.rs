@@ -1,7 +1,7 @@
-//! The simulator: nodes of several engines each, driven on virtual time by a fake driver with in-memory files and
-//! lanes. One seed decides everything, so a seed replays a run exactly. Called by `tests/simulator.rs`.
+//! The transfer simulator. Each node has several engines, which a fake driver runs in virtual time with in-memory files
+//! and lanes. A seed determines the whole run, so it replays exactly. Called by `tests/simulator.rs`.
 //!
-//! It knows nothing of sockets, real files or threads: those are the dataplane's, and tested there.
+//! Sockets, real files and threads are not simulated; the dataplane's tests cover them.
 mod check;
 mod control;
 mod disk;
@@ -22,41 +22,41 @@ mod world;
 pub use rng::Rng;
 use scenario::Scenario;
 
-/// What a run came to.
+/// The result of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Summary {
-    /// Jobs of honest nodes that ended with everything in place.
+    /// Jobs between honest nodes that delivered every entry.
     pub done: usize,
-    /// Jobs that ended otherwise, as the faults of the run allow.
+    /// Jobs with another outcome that the run's faults justify.
     pub not_done: usize,
-    /// Objects that went on from what a former attempt had left.
+    /// Objects that resumed from an earlier attempt's partial file.
     pub resumed: u64,
-    /// Chunks that came as differences and could not be made at the receiver.
+    /// Delta chunks that the receiver could not decode.
     pub unmade: u64,
-    /// Chunks that left before the receiver had spoken of their job.
+    /// Chunks that were sent speculatively, before any response from the receiver.
     pub ahead: u64,
-    /// Chunks that the receiver gave back, because there was no place for them yet.
+    /// Tasks that the receiver returned with `TaskBack`.
     pub back: u64,
     /// Events that were handled.
     pub steps: u64,
     /// When the last job ended, in nanoseconds of virtual time.
     pub over: u64,
-    /// When all was over, in nanoseconds of virtual time.
+    /// When the run ended, in nanoseconds of virtual time.
     pub ended: u64,
     /// A digest of the whole run: equal for equal seeds.
     pub trace: u64,
 }
 
-/// Runs a seed to its end.
+/// Runs the scenario of a seed to its end.
 ///
 /// # Panics
-/// On every broken promise of the engine, with a sentence that says which.
+/// If the engine violates an invariant; the message names it.
 #[must_use]
 pub fn run(seed: u64) -> Summary {
     world::World::new(seed).run()
 }
 
-/// One large file over four lanes, one of which falls silent in the middle; its kernel notices half a minute later.
+/// Sends one large file over four lanes. One lane stalls midway, and the kernel reports that half a minute later.
 ///
 /// # Panics
 /// As [`run`].
@@ -65,7 +65,7 @@ pub fn run_with_stalled_lane(seed: u64) -> Summary {
     world::World::under(seed, Scenario::with_stalled_lane).run()
 }
 
-/// One large file over four lanes, all of which fall silent in the middle; for a while nobody can be reached.
+/// Sends one large file over four lanes. All lanes stall midway, and dialling fails for a while.
 ///
 /// # Panics
 /// As [`run`].
@@ -74,7 +74,7 @@ pub fn run_with_outage(seed: u64) -> Summary {
     world::World::under(seed, Scenario::with_outage).run()
 }
 
-/// One run under any conditions, in which the storage of a node also freezes for several seconds.
+/// Runs a random scenario in which one node's storage also freezes for several seconds.
 ///
 /// # Panics
 /// As [`run`].
@@ -83,7 +83,7 @@ pub fn run_with_frozen_disk(seed: u64) -> Summary {
     world::World::under(seed, Scenario::with_frozen_disk).run()
 }
 
-/// A small job, in which a node crashes before the given step of the run. Node 0 and 1 are its ends.
+/// Runs a small job between nodes 0 and 1, and crashes `node` before the given step.
 ///
 /// # Panics
 /// As [`run`].

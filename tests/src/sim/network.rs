@@ -1,5 +1,5 @@
-//! Lanes: two streams of bytes between two workers, each with its delay, bandwidth and window, that may fall
-//! silent in one direction or die at any byte, which the two ends notice at different times.
+//! Simulated lanes. A lane is two byte streams between two workers, each with a delay, bandwidth and window. It may
+//! stall in one direction or break at any byte, and its two ends notice that at different times.
 use std::rc::Rc;
 
 use dwcp_engine::{LaneEnd, LaneId, PeerId, Time};
@@ -9,11 +9,11 @@ use super::op::Completion;
 use super::scenario::MS;
 use super::world::{Event, World};
 
-/// A lane as the network knows it.
+/// The network's state of a lane.
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) ends: [End; 2],
-    pub(super) ways: [Way; 2],
+    pub(super) ways: [Direction; 2],
     pub(super) dead: bool,
 }
 
@@ -26,14 +26,14 @@ pub(super) struct End {
     pub(super) lane: LaneId,
 }
 
-/// The direction away from the end of the same number.
+/// One direction of a connection. The direction with index N carries what end N sends.
 #[derive(Debug, Default)]
-pub(super) struct Way {
-    /// Beyond what all lanes have: frames overtake each other.
+pub(super) struct Direction {
+    /// Added to the scenario's delay, so that frames on different lanes are reordered.
     extra_delay: Time,
     busy_until: Time,
     last_arrival: Time,
-    /// Sent, and not yet taken by the receiver.
+    /// Bytes that were sent and that the receiver has not read yet.
     in_transit: u64,
     waiting: Option<Vec<u8>>,
     /// Nothing arrives after this time.
@@ -42,7 +42,7 @@ pub(super) struct Way {
 }
 
 impl World {
-    /// Opens the lanes that a node wants and may have.
+    /// Dials the lanes that a node has requested, up to the limit.
     pub(super) fn dial(&mut self, node: usize) {
         if !self.nodes[node].up {
             return;
@@ -107,12 +107,12 @@ impl World {
         }
         if let [Some(first), Some(second)] = ends {
             let extra_delay = self.rng.below(4) * self.rng.below(self.scenario.delay);
-            let ways = [(); 2].map(|()| Way { extra_delay, ..Way::default() });
+            let ways = [(); 2].map(|()| Direction { extra_delay, ..Direction::default() });
             self.connections.push(Connection { ends: [first, second], ways, dead: false });
         }
     }
 
-    /// An end has finished its handshake.
+    /// Completes the handshake at one end.
     pub(super) fn up(&mut self, connection: usize, side: usize, instance: u64) {
         let end = self.connections[connection].ends[side];
         let Some(lane) = self.end_lane(connection, side) else { return };
@@ -123,7 +123,7 @@ impl World {
         self.complete(end.node, end.worker, Completion::LaneUp { lane, peer, instance, end: end_kind });
     }
 
-    /// Whether an end's process lives and still has this lane.
+    /// The lane at this end, if its process is still running and has not released it.
     pub(super) fn end_lane(&mut self, connection: usize, side: usize) -> Option<&mut Lane> {
         let end = self.connections[connection].ends[side];
         let node = &mut self.nodes[end.node];
@@ -134,7 +134,7 @@ impl World {
         (lane.connection == connection).then_some(lane)
     }
 
-    /// Starts a send; `Sent` follows when the kernel has it all.
+    /// Starts a send. `Sent` follows when the simulated kernel has accepted all bytes.
     pub(super) fn transmit(&mut self, connection: usize, side: usize, bytes: Vec<u8>) {
         let way = &mut self.connections[connection].ways[side];
         if way.in_transit > self.scenario.window {
@@ -153,7 +153,7 @@ impl World {
         let end = start + length * 1_000_000_000 / rate;
         (way.busy_until, way.in_transit) = (end, way.in_transit + length);
         let to_end = self.rng.below(end - now + 1);
-        // With the kernel at once, as it leaves, or even after the peer has answered.
+        // The send completes during transmission, almost immediately, or even after the peer has responded.
         let sent = match self.rng.below(10) {
             0..=4 => to_end,
             5..=7 => self.rng.below(10_000),
@@ -203,7 +203,7 @@ impl World {
         self.complete(end.node, end.worker, Completion::Arrived { lane: id });
     }
 
-    /// The receiver took bytes out of its window.
+    /// Opens the window after the receiver has read `bytes`.
     pub(super) fn taken(&mut self, connection: usize, receiver: usize, bytes: u64) {
         let side = 1 - receiver;
         let window = self.scenario.window;
@@ -216,7 +216,7 @@ impl World {
         }
     }
 
-    /// The connection is dead: what is under way is lost from some byte on, and the ends hear of it by and by.
+    /// Breaks a connection. Data in flight is lost from a random point on, and each end is notified within `spread`.
     pub(super) fn kill(&mut self, connection: usize, spread: Time) {
         if std::mem::replace(&mut self.connections[connection].dead, true) {
             return;
@@ -225,33 +225,33 @@ impl World {
             let left = self.rng.below(3 * self.scenario.delay + MS);
             let cut = self.now + left;
             let way = &mut self.connections[connection].ways[side];
-            way.cut = Some(way.cut.map_or(cut, |former| former.min(cut)));
+            way.cut = Some(way.cut.map_or(cut, |earlier| earlier.min(cut)));
             let after = self.rng.below(spread + 1);
             self.after(after, Event::Notice { connection, side });
         }
     }
 
-    /// One direction carries nothing any more; the kernel gives up after a while.
+    /// Stalls one direction. The connection times out after a random delay in the range `seconds`.
     pub(super) fn silence(&mut self, connection: usize, seconds: (u64, u64)) {
         let side = self.rng.below(2) as usize;
         let now = self.now;
         let way = &mut self.connections[connection].ways[side];
-        way.cut = Some(way.cut.map_or(now, |former| former.min(now)));
+        way.cut = Some(way.cut.map_or(now, |earlier| earlier.min(now)));
         let after = self.rng.between(seconds.0 * 1000, seconds.1 * 1000) * MS;
         self.after(after, Event::Kill { connection });
     }
 
-    /// Neither direction carries anything any more; the kernel gives up after a while.
+    /// Stalls both directions. The connection times out after 15 to 25 s.
     pub(super) fn darken(&mut self, connection: usize) {
         let now = self.now;
         for way in &mut self.connections[connection].ways {
-            way.cut = Some(way.cut.map_or(now, |former| former.min(now)));
+            way.cut = Some(way.cut.map_or(now, |earlier| earlier.min(now)));
         }
         let after = self.rng.between(15_000, 25_000) * MS;
         self.after(after, Event::Kill { connection });
     }
 
-    /// An end hears that the connection is dead.
+    /// Notifies one end that the connection is broken.
     pub(super) fn notice(&mut self, connection: usize, side: usize) {
         let end = self.connections[connection].ends[side];
         let finishes = self.rng.chance(300);
@@ -284,7 +284,7 @@ impl World {
         self.complete(end.node, end.worker, Completion::LaneDown { lane: end.lane });
     }
 
-    /// The engine closes a lane.
+    /// Closes a lane at the engine's request.
     pub(super) fn close(&mut self, connection: usize, side: usize) {
         let Some(lane) = self.end_lane(connection, side) else { return };
         if lane.closing {

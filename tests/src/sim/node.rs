@@ -1,4 +1,4 @@
-//! A node: its workers, and what they share: files, packs, scanners, receiving trees.
+//! A simulated node: its workers and their shared files, packs, scanners and receiving trees.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
@@ -14,7 +14,7 @@ use super::scenario::{SECOND, Scenario};
 /// One node of a run.
 pub(super) struct Node {
     pub(super) up: bool,
-    /// Counts its starts. Events of former lives are dropped.
+    /// Counts the node's crashes. Events of an earlier epoch are dropped.
     pub(super) epoch: u32,
     pub(super) instance: u64,
     pub(super) workers: Vec<Worker>,
@@ -22,14 +22,14 @@ pub(super) struct Node {
     pub(super) packs: BTreeMap<PackId, Rc<Vec<u8>>>,
     pub(super) scanners: BTreeMap<JobKey, Scanner>,
     pub(super) trees: BTreeMap<JobKey, Tree>,
-    /// Jobs whose trees are closed, or were never made: no pack waits for them.
+    /// Jobs whose trees are closed. Speculative packs do not wait for them.
     pub(super) over: BTreeSet<JobKey>,
-    /// Lanes that each worker wants, by peer.
+    /// The number of lanes requested, by peer and worker.
     pub(super) wants: BTreeMap<(PeerId, u16), u16>,
     pub(super) dialling: BTreeMap<PeerId, u16>,
-    /// What has its final name here, by job and entry.
+    /// Files that have their final name, by job and entry.
     pub(super) visible: BTreeMap<(usize, usize), Rc<Vec<u8>>>,
-    /// What is incomplete and waits for another attempt, by job and entry.
+    /// Partial files that wait for another attempt, by job and entry.
     pub(super) leftovers: BTreeMap<(usize, usize), Partial>,
     pub(super) next_number: u64,
 }
@@ -38,7 +38,7 @@ pub(super) struct Node {
 pub(super) struct Worker {
     pub(super) engine: Engine,
     pub(super) buffers: Vec<Vec<u8>>,
-    /// Buffers that an operation uses now.
+    /// Buffers that an operation is using.
     pub(super) busy: BTreeSet<BufferId>,
     pub(super) lanes: Vec<Option<Lane>>,
     pub(super) completions: Vec<Completion>,
@@ -52,15 +52,15 @@ pub(super) struct Lane {
     pub(super) connection: usize,
     pub(super) side: usize,
     pub(super) peer: PeerId,
-    /// Its handshake is over, and the engine will hear of it.
+    /// The handshake is complete and `LaneUp` is queued.
     pub(super) announced: bool,
-    /// The engine has heard of it.
+    /// The engine has received `LaneUp`.
     pub(super) up: bool,
     pub(super) closing: bool,
-    /// `LaneDown` was fed: the id is free after this turn.
+    /// The engine has received `LaneDown`. The ID is free after this loop iteration.
     pub(super) gone: bool,
     pub(super) sending: Option<(u64, Option<BufferId>)>,
-    /// The begin of a small frame whose end is not sent yet.
+    /// The start of a control frame that has been sent only in part.
     pub(super) begun: Vec<u8>,
     pub(super) inbox: VecDeque<u8>,
     pub(super) task: Option<FrameHeader>,
@@ -74,14 +74,14 @@ pub(super) enum File {
     Partial { tree: JobKey, partial: Partial, writes: u32, committing: bool },
 }
 
-/// What a source's chunks are sent as.
+/// How a source's chunks are encoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Against {
-    /// Nothing: as they are.
+    /// Without a baseline.
     Nothing,
-    /// What the receiver has: as differences, which it may not be able to use.
+    /// As deltas, which the receiver may fail to decode.
     Baseline,
-    /// As they are, because the receiver said so.
+    /// Without a baseline, at the receiver's request.
     NothingAnyMore,
 }
 
@@ -94,7 +94,7 @@ pub(super) struct Scanner {
     pub(super) order: Vec<usize>,
     pub(super) next: usize,
     pub(super) next_object: u64,
-    /// By object: its entry and the version that it had when it was found.
+    /// Each object's entry, and the entry's version when it was scanned.
     pub(super) objects: BTreeMap<u64, (usize, usize)>,
     /// Objects whose source was found to have changed.
     pub(super) changed: BTreeSet<u64>,
@@ -102,14 +102,14 @@ pub(super) struct Scanner {
     pub(super) busy: bool,
     /// Small entries are offered before they are sent.
     pub(super) offers: bool,
-    /// Questions that are not answered, with the entries that they are about.
+    /// Unanswered offers, with their entries.
     pub(super) questions: BTreeMap<u64, Vec<usize>>,
     pub(super) question: u64,
-    /// Entries that were offered, and are to be sent.
+    /// Offered entries that the receiver has requested.
     pub(super) wanted: BTreeSet<usize>,
-    /// What the engine has not been told of all that.
+    /// Offer statistics that have not been reported to the engine yet.
     pub(super) told: Offers,
-    /// A pack waits for an answer.
+    /// A `Fill` is waiting for the reply to an offer.
     pub(super) waits: bool,
 }
 
@@ -119,7 +119,7 @@ pub(super) struct Tree {
     pub(super) serial: u64,
     pub(super) attempt: u32,
     pub(super) options: TreeOptions,
-    /// The sender wants to know what there is.
+    /// The sender has asked for baselines.
     pub(super) baselines: bool,
     pub(super) job: Option<usize>,
     pub(super) ready: bool,
@@ -157,7 +157,7 @@ impl Node {
         }
     }
 
-    /// Starts the process anew: only what is on disk is left.
+    /// Restarts the process. Only the files on disk survive.
     pub(super) fn boot(&mut self, instance: u64, workers: u16, scenario: &Scenario) {
         let (visible, leftovers) = (std::mem::take(&mut self.visible), std::mem::take(&mut self.leftovers));
         let (epoch, next_number) = (self.epoch, self.next_number);
@@ -176,7 +176,7 @@ impl Node {
         self.next_number
     }
 
-    /// Most lanes that any worker wants with a peer.
+    /// The largest number of lanes to `peer` that any worker has requested.
     pub(super) fn wanted(&self, peer: PeerId) -> u16 {
         let wants = self.wants.iter().filter(|((other, _), _)| *other == peer);
         wants.map(|(_, &lanes)| lanes).max().unwrap_or(0)
@@ -201,7 +201,7 @@ impl Worker {
             packs_max: scenario.packs_max,
             objects_max: scenario.objects_max,
             jobs_max: JOBS_MAX,
-            patience: PATIENCE,
+            patience: JOB_TIMEOUT,
         };
         Self {
             engine: Engine::new(config),
@@ -218,7 +218,7 @@ impl Worker {
         self.lanes.get_mut(lane.0 as usize)?.as_mut()
     }
 
-    /// The first number that no lane has.
+    /// Adds a lane with the lowest free ID.
     pub(super) fn add_lane(&mut self, lane: Lane) -> LaneId {
         let index = self.lanes.iter().position(Option::is_none).unwrap_or(self.lanes.len());
         if index == self.lanes.len() {
@@ -229,13 +229,13 @@ impl Worker {
     }
 }
 
-/// Jobs of a worker.
+/// Job slots per worker.
 pub(super) const JOBS_MAX: usize = 16;
-/// How long jobs wait for lanes and answers.
-pub(super) const PATIENCE: Time = 10 * SECOND;
+/// How long a job waits for lanes and responses.
+pub(super) const JOB_TIMEOUT: Time = 10 * SECOND;
 
 impl Node {
-    /// Forgets a tree. What of it is incomplete waits for the next attempt, or goes.
+    /// Closes a tree, and keeps or removes its partial files.
     pub(super) fn close_tree(&mut self, key: JobKey, leftovers: Leftovers) {
         let tree = self.trees.remove(&key);
         self.over.insert(key);
@@ -249,7 +249,7 @@ impl Node {
         }
     }
 
-    /// Keeps what is incomplete of some trees.
+    /// Closes the partial files of the selected trees and keeps them for the next attempt.
     fn leave(&mut self, of: impl Fn(JobKey) -> bool) {
         let left =
             self.files.extract_if(.., |_, file| matches!(file, File::Partial { tree, .. } if of(*tree)));

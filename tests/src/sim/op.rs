@@ -1,11 +1,11 @@
-//! Operations under way, and what a worker collects of them: owned twins of the engine's outputs and inputs.
+//! Operations in flight and their completions: owned counterparts of the engine's outputs and inputs.
 use dwcp_abi::wire::{Code, JobShare, TreeOptions};
 use dwcp_engine::{
     BufferId, FileId, Files, FinalCheck, FoundObject, Hash, JobKey, LaneEnd, LaneId, Offers, OpenedObject,
     PackId, PeerId, Source, TaskId,
 };
 
-/// A chunk's place on disk and in memory.
+/// A chunk's location on disk and in memory.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Piece {
     pub(super) task: TaskId,
@@ -34,7 +34,7 @@ pub(super) enum Op {
     Finish { job: JobKey, serial: u64 },
 }
 
-/// Something that a worker finds at its next turn.
+/// An input that a worker handles in its next loop iteration.
 #[derive(Debug)]
 pub(super) enum Completion {
     Send {

@@ -1,28 +1,28 @@
-//! Partial files on a fake disk: what outlives the end of a process, and what that of the system.
+//! Simulated partial files, and the parts of them that survive a crash or a power failure.
 use dwcp_abi::wire::CHUNK_BYTES;
 use dwcp_engine::RangeSet;
 
 use super::rng::Rng;
 
-/// An object on its way, whoever writes it.
+/// An incomplete object at the receiver.
 #[derive(Debug)]
 pub(super) struct Partial {
     /// Job and entry.
     pub(super) place: (usize, usize),
     pub(super) bytes: Vec<u8>,
-    /// What the source looked like from outside.
+    /// Stands for the source's modification time.
     stamp: u64,
-    /// By chunk: written, and durable.
+    /// Whether each chunk is completely written.
     written: Vec<bool>,
-    /// By chunk that is not complete: bytes that were written by this process.
+    /// The ranges of each chunk that this process has written.
     parts: Vec<RangeSet>,
     synced: Vec<bool>,
-    /// Held since it was opened: these must not be sent.
+    /// Chunks that were present when the file was opened. They must not be sent again.
     held: Vec<bool>,
 }
 
 impl Partial {
-    /// What a former attempt has left, if it is of the same source; else a new one.
+    /// Resumes an earlier attempt's file if its source is unchanged, or creates a new one.
     pub(super) fn open(left: Option<Self>, place: (usize, usize), (size, stamp): (u64, u64)) -> Self {
         if let Some(left) = left.filter(|left| left.bytes.len() as u64 == size && left.stamp == stamp) {
             let parts = vec![RangeSet::new(); left.parts.len()];
@@ -34,19 +34,19 @@ impl Partial {
         Self { place, bytes: vec![0xaa; size as usize], stamp, written, parts, synced, held }
     }
 
-    /// The ranges that it holds.
+    /// The byte ranges that were present when the file was opened.
     pub(super) fn held(&self) -> Vec<(u64, u64)> {
         let size = self.bytes.len() as u64;
         let chunks = (0..size.div_ceil(CHUNK)).filter(|&chunk| self.held[chunk as usize]);
         chunks.map(|chunk| (chunk * CHUNK, ((chunk + 1) * CHUNK).min(size))).collect()
     }
 
-    /// Whether a chunk was there when the file was opened.
+    /// Whether the chunk at `offset` was present when the file was opened.
     pub(super) fn has_held(&self, offset: u64) -> bool {
         self.held.get((offset / CHUNK) as usize).copied().unwrap_or(false)
     }
 
-    /// Part of a chunk was written, and perhaps all is flushed now.
+    /// Records a write of part of a chunk, and optionally a flush of the file.
     pub(super) fn wrote(&mut self, (offset, length): (u64, u64), flushes: bool) {
         let (chunk, size) = ((offset / CHUNK) as usize, self.bytes.len() as u64);
         self.parts[chunk].insert(offset, offset + length);
@@ -57,7 +57,7 @@ impl Partial {
         }
     }
 
-    /// What was not flushed is anything now.
+    /// Simulates a power failure, which may zero any chunk that was not flushed.
     pub(super) fn lose_power(&mut self, rng: &mut Rng) {
         for (chunk, bytes) in self.bytes.chunks_mut(CHUNK as usize).enumerate() {
             if !self.synced[chunk] && rng.chance(500) {

@@ -1,4 +1,4 @@
-//! Turns an engine's outputs into operations that end later.
+//! Turns an engine's outputs into operations that complete later.
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::wire::{Signature, TreeOptions};
 use dwcp_engine::{BufferId, FileId, JobKey, LaneId, Output, Time};
@@ -8,8 +8,8 @@ use super::op::{Completion, Op, Piece};
 use super::worker::NO_BUFFER;
 use super::world::{Event, World};
 
-/// How often an early pack looks whether there is a tree for it.
-const EARLY_LOOKS: u32 = 40;
+/// How many times a speculative pack checks whether its tree is open.
+const EARLY_POLLS: u32 = 40;
 
 impl World {
     pub(super) fn perform(&mut self, node: usize, worker: usize, output: Output) {
@@ -70,7 +70,7 @@ impl World {
             Output::HearSignature { job, object, part } => {
                 let part = Signature::decode(&part).expect("the engine has read it");
                 let serial = self.nodes[node].scanners.get(&job).map(|scanner| scanner.serial);
-                // The end is worth an answer here, whatever was lost before it.
+                // The last part completes the preparation, even if earlier parts were lost.
                 if part.offset as usize + part.bytes.len() == part.total as usize {
                     let serial = serial.expect("an object is prepared while its scanner is open");
                     self.complete(node, worker, Completion::Prepared { job, serial, object });
@@ -96,8 +96,8 @@ impl World {
             Output::OpenReceiver { job, attempt, offered, options, baselines } => {
                 let serial = self.nodes[node].number();
                 let tree = Tree { baselines, ..Tree::new(serial, attempt, options) };
-                let former = self.nodes[node].trees.insert(job, tree);
-                assert!(former.is_none(), "a tree is opened that is open already");
+                let previous = self.nodes[node].trees.insert(job, tree);
+                assert!(previous.is_none(), "a tree is opened that is open already");
                 self.nodes[node].over.remove(&job);
                 self.start(
                     node,
@@ -107,7 +107,7 @@ impl World {
             }
             Output::Unpack { task, job, attempt, early, buffer, length } => {
                 self.use_buffer(node, worker, buffer);
-                let patience = if early { EARLY_LOOKS } else { 0 };
+                let patience = if early { EARLY_POLLS } else { 0 };
                 self.start(node, worker, Op::Unpack { task, job, attempt, patience, buffer, length });
             }
             Output::Commit { job, object, digest, verify } => {
@@ -126,7 +126,7 @@ impl World {
                 self.ended(node, job, attempt, (outcome, counts), text);
             }
             Output::Tell { worker: to, tell } => {
-                assert_ne!(usize::from(to), worker, "a worker tells itself");
+                assert_ne!(usize::from(to), worker, "a worker sends a message to itself");
                 self.nodes[node].workers[usize::from(to)].tells.push_back((worker as u16, tell));
                 self.wake(node, usize::from(to));
             }
@@ -159,7 +159,7 @@ impl World {
         if lane.closing {
             return;
         }
-        assert!(lane.task.is_some() && lane.buffer.is_none(), "a receive that nobody asked for");
+        assert!(lane.task.is_some() && lane.buffer.is_none(), "a receive starts without an announced task");
         lane.buffer = Some(buffer);
         self.use_buffer(node, worker, buffer);
         self.look_again(node, worker, id);
@@ -174,8 +174,8 @@ impl World {
     ) {
         let serial = self.nodes[node].number();
         let scanner = Scanner { offers, ..Scanner::new(serial) };
-        let former = self.nodes[node].scanners.insert(job, scanner);
-        assert!(former.is_none(), "a scanner is opened that is open already");
+        let previous = self.nodes[node].scanners.insert(job, scanner);
+        assert!(previous.is_none(), "a scanner is opened that is open already");
         self.start(node, worker, Op::OpenScanner { job, serial, sources });
     }
 

@@ -1,13 +1,13 @@
-//! The one source of chance in a run: SplitMix64 (Steele, Lea, Flood 2014). Not for secrets.
+//! The only source of randomness in a run: SplitMix64 (Steele, Lea, Flood 2014). Not cryptographically secure.
 
-/// A seeded stream of numbers.
+/// A seeded pseudorandom number generator.
 #[derive(Debug, Clone)]
 pub struct Rng {
     state: u64,
 }
 
 impl Rng {
-    /// The stream of a seed.
+    /// Creates a generator from a seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self { state: seed }
@@ -22,27 +22,27 @@ impl Rng {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below `limit`; 0 where the limit is 0.
+    /// A number below `limit`, or 0 if `limit` is 0.
     pub fn below(&mut self, limit: u64) -> u64 {
         if limit == 0 { 0 } else { self.next_u64() % limit }
     }
 
-    /// A number of `low..=high`.
+    /// A number in `low..=high`.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high - low + 1)
     }
 
-    /// True in so many of a thousand cases.
+    /// Returns true with a probability of `per_mille` in 1,000.
     pub fn chance(&mut self, per_mille: u64) -> bool {
         self.below(1000) < per_mille
     }
 
-    /// One of a slice's values. The slice is not empty.
+    /// A random element of `values`, which must not be empty.
     pub fn pick<T: Copy>(&mut self, values: &[T]) -> T {
         values[self.below(values.len() as u64) as usize]
     }
 
-    /// Fills bytes.
+    /// Fills `bytes` with random data.
     pub fn fill(&mut self, bytes: &mut [u8]) {
         for part in bytes.chunks_mut(8) {
             let value = self.next_u64().to_le_bytes();
@@ -50,7 +50,7 @@ impl Rng {
         }
     }
 
-    /// Puts values into another order.
+    /// Shuffles `values` (Fisher-Yates).
     pub fn shuffle<T>(&mut self, values: &mut [T]) {
         for index in (1..values.len()).rev() {
             values.swap(index, self.below(index as u64 + 1) as usize);

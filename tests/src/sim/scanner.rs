@@ -1,5 +1,5 @@
-//! The sender's side of a job on the fake disk: finds entries, packs or offers them, and looks whether they changed.
-//! Called by the operations of the fake driver.
+//! The sender's side of a job on the simulated disk: scans entries, packs or offers them, and checks whether they
+//! changed. Called by the fake driver's operations.
 use std::rc::Rc;
 
 use dwcp_abi::wire::{Code, Held, TASK_PAYLOAD_MAX};
@@ -11,9 +11,9 @@ use super::op::{Completion, Op};
 use super::source::SMALL_MAX;
 use super::world::World;
 
-/// How often a sender has what its receiver has.
+/// Probability that the sender has the receiver's baseline.
 const FOUND_PER_MILLE: u64 = 800;
-/// How often it asks for a signature where it has not.
+/// Probability that it requests a signature otherwise.
 const ASKED_PER_MILLE: u64 = 800;
 
 impl World {
@@ -38,7 +38,7 @@ impl World {
         Some(Completion::ScannerOpened { job: key, serial, result })
     }
 
-    /// The receiver says which of some small entries it wants.
+    /// Handles the receiver's reply to an offer of small entries.
     pub(super) fn hear_wanted(
         &mut self,
         node: usize,
@@ -50,8 +50,8 @@ impl World {
         let scanner = self.nodes[node].scanners.get_mut(&key).expect("an answer is for an open scanner");
         let entries = scanner.questions.remove(&question).expect("a question is answered once");
         let job = scanner.job.expect("a scanner that asked has a job");
-        for (place, entry) in entries.into_iter().enumerate() {
-            if missing.get(place / 8).is_some_and(|bits| bits >> (place % 8) & 1 == 1) {
+        for (index, entry) in entries.into_iter().enumerate() {
+            if missing.get(index / 8).is_some_and(|bits| bits >> (index % 8) & 1 == 1) {
                 scanner.order.push(entry);
                 scanner.wanted.insert(entry);
             } else {
@@ -116,7 +116,7 @@ impl World {
                 1 => Some(baseline(self.rng.between(1, 2))),
                 _ => Some(Held::NOTHING),
             };
-            let differs = ahead.is_some_and(|former| former.length > 0);
+            let differs = ahead.is_some_and(|guess| guess.length > 0);
             let against = if differs { Against::Baseline } else { Against::Nothing };
             self.nodes[node].files.insert(file, File::Source { job, entry, against });
             let scanner = self.nodes[node].scanners.get_mut(&key)?;
@@ -169,7 +169,7 @@ impl World {
         Some(Completion::FinalsFilled { job: key, serial, pack, entries, end })
     }
 
-    /// Looks for what the receiver has, and finds it mostly.
+    /// Looks up the receiver's baseline, which usually succeeds.
     pub(super) fn prepare(
         &mut self,
         node: usize,

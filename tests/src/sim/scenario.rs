@@ -1,4 +1,4 @@
-//! What a seed decides before anything happens: the nodes, their links, how often what goes wrong, and the jobs.
+//! The parameters that a seed selects before a run starts: nodes, links, fault rates and jobs.
 use std::ops::Range;
 
 use dwcp_engine::Time;
@@ -19,48 +19,48 @@ pub(super) struct Scenario {
     pub(super) packs_max: u32,
     pub(super) objects_max: u32,
     pub(super) streams: u16,
-    /// Lanes that a pair of nodes may have at all.
+    /// Maximum number of lanes between two nodes.
     pub(super) lanes_max: u16,
     pub(super) bytes_per_s: u64,
     pub(super) delay: Time,
     pub(super) window: u64,
     pub(super) disk_delay: Time,
-    /// A turn takes up to so long.
+    /// Maximum delay before a woken worker runs.
     pub(super) turn_delay: Time,
-    /// Faults happen until then.
+    /// No faults are injected after this time.
     pub(super) faults_until: Time,
-    /// Mean time between two deaths of lanes; 0 = none.
+    /// Mean time between lane failures; 0 disables them.
     pub(super) lane_deaths: Time,
     pub(super) crashes: u32,
     pub(super) dial_failures: u64,
     pub(super) object_faults: ObjectFaults,
     pub(super) disk_full: bool,
     pub(super) cancels: bool,
-    /// Orders to give a job up and start it again at once.
+    /// Number of requests to stop a job and restart it immediately.
     pub(super) retries: u32,
-    /// Orders to give a job another part of the lanes.
+    /// Number of requests to change a job's weight and rate limit.
     pub(super) shares: u32,
-    /// The last node speaks nonsense.
+    /// The last node sends invalid frames.
     pub(super) hostile: bool,
     pub(super) jobs: usize,
-    /// When one lane falls silent for half a minute; none = as the faults have it.
+    /// When one lane stalls for half a minute, in addition to any random faults.
     pub(super) stall: Option<Time>,
-    /// When all lanes fall silent, and for how long nothing can be dialled.
+    /// When all lanes stall, and for how long dialling fails.
     pub(super) outage: Option<(Time, Time)>,
-    /// The node whose storage completes nothing for a while, and when.
+    /// The node whose storage freezes, and the period.
     pub(super) disk_freeze: Option<(usize, Range<Time>)>,
-    /// The step before which a node crashes.
+    /// The step before which a node crashes, and that node.
     pub(super) crash_at: Option<(u64, usize)>,
-    /// Sizes of what each job moves, without faults; none = by chance.
+    /// The sizes of each job's entries, which then have no faults. `None` generates random entries.
     pub(super) sizes: Option<&'static [u64]>,
 }
 
-/// What is under way when a lane stalls, or all do: two seconds of four lanes.
+/// The job of the stall and outage scenarios. It takes two seconds over four lanes.
 const LARGE: &[u64] = &[40_000_000];
-/// One that is cut into chunks, one for a pack, one that is empty.
+/// An object of two chunks, a packed file and an empty file.
 const SMALL: &[u64] = &[600_000, 100, 0];
 
-/// How many of a thousand objects have which trouble.
+/// The probability of each fault, per mille.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct ObjectFaults {
     pub(super) read_fails: u64,
@@ -117,18 +117,18 @@ impl Scenario {
         }
     }
 
-    /// Nothing goes wrong but that one lane stalls.
+    /// One lane stalls, and there are no other faults.
     pub(super) fn with_stalled_lane(rng: &mut Rng) -> Self {
         Self { stall: Some(rng.between(1000, 2700) * MS), ..Self::calm() }
     }
 
-    /// The whole link is gone for a while.
+    /// The whole link is down for a while.
     pub(super) fn with_outage(rng: &mut Rng) -> Self {
         let length = rng.pick(&[SECOND, 20 * SECOND, 200 * SECOND]);
         Self { outage: Some((rng.between(100, 2700) * MS, length)), ..Self::calm() }
     }
 
-    /// Any conditions, and one node's storage freezes for longer than an engine needs to notice.
+    /// A random scenario in which one node's storage freezes for long enough that its engines detect the stall.
     pub(super) fn with_frozen_disk(rng: &mut Rng) -> Self {
         let start = rng.between(5, 1500) * MS;
         let freeze = (rng.below(2) as usize, start..start + rng.between(4, 9) * SECOND);
@@ -143,7 +143,8 @@ impl Scenario {
     fn calm() -> Self {
         Self {
             nodes: 2,
-            // What is usual is known to each worker by itself: with more of them one may know too little yet.
+            // Each worker estimates the normal task time separately. With several workers, one may have too few
+            // samples.
             workers: vec![1, 1],
             buffers: 8,
             packs_max: 4,

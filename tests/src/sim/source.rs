@@ -1,4 +1,4 @@
-//! What jobs move: entries with contents made from the seed, some of which change or cannot be read.
+//! Source entries with content generated from the seed. Some change during the run or cannot be read.
 use std::rc::Rc;
 
 use dwcp_abi::wire::{CHUNK_BYTES, PIECE_BYTES};
@@ -9,16 +9,16 @@ use super::scenario::ObjectFaults;
 /// Largest entry that travels in a pack.
 pub(super) const SMALL_MAX: usize = 4000;
 
-/// One thing of a source tree.
+/// One entry of a source tree.
 #[derive(Debug)]
 pub(super) struct Entry {
-    /// Contents, oldest first. The last one is what a read finds.
+    /// Contents, oldest first. A read returns the last one.
     pub(super) versions: Vec<Rc<Vec<u8>>>,
-    /// By chunk: whether it is a hole.
+    /// Whether each chunk is a hole.
     pub(super) holes: Vec<bool>,
     /// Announced as an object, not packed.
     pub(super) large: bool,
-    /// Its changes show in no time stamp.
+    /// Changes do not update the timestamp.
     pub(super) sneaky: bool,
     pub(super) will_change: bool,
     pub(super) read_fails: bool,
@@ -77,18 +77,18 @@ impl Entry {
         self.current().len() as u64
     }
 
-    /// Other bytes in the same places.
+    /// Replaces the content, keeping its size and holes.
     pub(super) fn change(&mut self, rng: &mut Rng) {
         let size = self.size();
         self.versions.push(Rc::new(content(rng, size, &self.holes)));
     }
 
-    /// What a look at it from outside tells its versions apart by.
+    /// Stands for the modification time.
     pub(super) fn stamp(&self) -> u64 {
         if self.sneaky { 0 } else { self.versions.len() as u64 }
     }
 
-    /// Parts that are not holes, joined.
+    /// The byte ranges that are not holes, with adjacent ranges merged.
     pub(super) fn extents(&self) -> Vec<(u64, u64)> {
         let chunk = u64::from(CHUNK_BYTES);
         let mut extents: Vec<(u64, u64)> = Vec::new();
@@ -102,7 +102,7 @@ impl Entry {
         extents
     }
 
-    /// Whether every piece of `bytes` is what some read of this entry can have found there.
+    /// Whether each piece of `bytes` matches some version of this entry.
     pub(super) fn can_be(&self, bytes: &[u8]) -> bool {
         if bytes.len() as u64 != self.size() {
             return false;
@@ -114,13 +114,13 @@ impl Entry {
         })
     }
 
-    /// Whether it arrives, whatever the lanes and nodes do.
+    /// Whether the entry has no fault, and so must arrive despite lane failures and crashes.
     pub(super) fn is_sound(&self) -> bool {
         !(self.will_change || self.read_fails || self.write_fails || self.commit_fails || self.refused)
     }
 }
 
-/// Cheap bytes that differ from place to place.
+/// Generates content cheaply, with a different number in each 4 KiB block.
 fn content(rng: &mut Rng, size: u64, holes: &[bool]) -> Vec<u8> {
     let mut block = [0u8; 4096];
     rng.fill(&mut block);

@@ -1,5 +1,5 @@
-//! The receiver's side of a job on the fake disk: unpacks entries, makes places for objects, commits them, and checks
-//! that what becomes visible is what was sent. Called by the operations of the fake driver.
+//! The receiver's side of a job on the simulated disk: unpacks entries, opens and commits objects, and checks that each
+//! file with a final name matches its source. Called by the fake driver's operations.
 use std::rc::Rc;
 
 use dwcp_abi::codec::Encoded;
@@ -14,9 +14,9 @@ use super::scenario::MS;
 use super::source::SMALL_MAX;
 use super::world::{Event, World};
 
-/// How often what there is under an object's name has to be read before the object is open.
+/// Probability that the existing file must be read before the object is open.
 const READ_PER_MILLE: u64 = 300;
-/// Largest object that a fake tree takes from anybody.
+/// Largest object that a simulated tree accepts.
 const OBJECT_MAX: u64 = 64 << 20;
 
 impl World {
@@ -63,7 +63,7 @@ impl World {
         }
         let again = !tree.packs.insert(head.number);
         let (serial, mut asked, mut missing) = (tree.serial, 0, 0u8);
-        let (mut question, mut there_already) = (0, Files::default());
+        let (mut question, mut present) = (0, Files::default());
         let (mut entries, mut plain, mut failures, mut opened) = (0, 0, 0, Vec::new());
         let mut rest = &bytes[PACK_HEAD_BYTES..];
         while let Some((&kind, tail)) = rest.split_first() {
@@ -86,12 +86,13 @@ impl World {
                     };
                     question = u64::from_le_bytes(*number);
                     let job = self.nodes[node].trees.get(&key).and_then(|tree| tree.job);
-                    let there = job.and_then(|job| self.nodes[node].visible.get(&(job, entry)));
-                    let is_there = there.is_some_and(|there| there.len() as u64 == u64::from_le_bytes(*size));
-                    if is_there {
-                        there_already.add(u64::from_le_bytes(*size));
+                    let existing = job.and_then(|job| self.nodes[node].visible.get(&(job, entry)));
+                    let exists =
+                        existing.is_some_and(|existing| existing.len() as u64 == u64::from_le_bytes(*size));
+                    if exists {
+                        present.add(u64::from_le_bytes(*size));
                     }
-                    missing |= u8::from(!is_there).checked_shl(asked).unwrap_or(0);
+                    missing |= u8::from(!exists).checked_shl(asked).unwrap_or(0);
                     asked += 1;
                     tail
                 }
@@ -137,13 +138,13 @@ impl World {
         if question > 0 {
             let home = self.home(node, key);
             let missing = vec![missing];
-            let held = there_already;
+            let held = present;
             self.complete(node, home, Completion::Wanted { job: key, serial, question, missing, held });
         }
         Completion::Unpacked { task, entries, bytes: plain, opened, failures, fatal: None }
     }
 
-    /// What is under an object's name already, where the sender wants to know.
+    /// The existing file's baseline, if the sender has asked for baselines.
     fn baseline(&mut self, node: usize, key: JobKey, place: Place) -> Held {
         let asked = self.nodes[node].trees.get(&key).is_some_and(|tree| tree.baselines);
         if !asked || !matches!(place, Place::Open(_)) || self.rng.chance(300) {
@@ -160,7 +161,7 @@ impl World {
         self.nodes[node].visible.insert((job, entry), Rc::new(content.to_vec()));
     }
 
-    /// Makes a place for an announced object, or says again which one it has.
+    /// Opens a partial file for an announced object. A repeated announcement gets the same result.
     fn place(
         &mut self,
         node: usize,
@@ -171,14 +172,14 @@ impl World {
     ) -> (Place, Vec<(u64, u64)>) {
         let file = FileId(self.nodes[node].number());
         let node = &mut self.nodes[node];
-        let nowhere = (Place::Refused(Code::Io), Vec::new());
-        let Some(tree) = node.trees.get_mut(&key) else { return nowhere };
+        let no_target = (Place::Refused(Code::Io), Vec::new());
+        let Some(tree) = node.trees.get_mut(&key) else { return no_target };
         if let Some(known) = tree.objects.get(&object) {
             return (known.place, Vec::new());
         }
-        let Some(job) = tree.job else { return nowhere };
+        let Some(job) = tree.job else { return no_target };
         let source = self.jobs[job].entries.get(entry);
-        // Only this job puts anything under this name: what a former attempt has put there stays.
+        // Only this job writes to this name, so a file from an earlier attempt is kept.
         let placed = tree.attempt > 1 && source.is_some_and(|entry| !entry.will_change);
         let held = (tree.options.has(TreeOptions::SKIP_UNCHANGED) || placed)
             && node.visible.contains_key(&(job, entry));
@@ -263,7 +264,7 @@ impl World {
     }
 }
 
-/// A small entry's content, and what follows it.
+/// Splits a small entry's content from the bytes that follow it.
 fn small(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, tail) = bytes.split_first_chunk::<4>()?;
     let length = u32::from_le_bytes(*length) as usize;

@@ -1,5 +1,5 @@
-//! One turn of a worker, as the dataplane's own loop has it: what is collected is gathered first, then the other
-//! workers are heard, then the engine gets what was gathered, then its outputs become operations.
+//! One iteration of a worker's event loop, in the dataplane's order: collect completions, handle messages from other
+//! workers, feed the completions to the engine, and turn its outputs into operations.
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
     CHUNK_HEAD_BYTES, ChunkHead, Codec, FLAG_OWNER, FRAME_HEADER_BYTES, FrameHeader, FrameKind, ObjectEnd,
@@ -12,16 +12,16 @@ use super::op::Completion;
 use super::scenario::MS;
 use super::world::{Event, World};
 
-/// Chunks with a baseline that are smaller as differences, and those of them that the receiver cannot make.
-const DIFFERENCES_PER_MILLE: u64 = 700;
-const UNMADE_PER_MILLE: u64 = 150;
-/// How often differences are worth sending, when a lane comes up.
-const DELTAS_PAY_PER_MILLE: u64 = 500;
-/// How often a path is long: work is cut finer towards its end there.
+/// Probabilities that a chunk with a baseline is sent as a delta, and that the receiver fails to decode a delta.
+const DELTA_PER_MILLE: u64 = 700;
+const DECODE_FAILURE_PER_MILLE: u64 = 150;
+/// Probability that deltas are declared worthwhile when a lane comes up.
+const DELTAS_WORTHWHILE_PER_MILLE: u64 = 500;
+/// Probability that a path is long, so that chunks are split near the end of a job.
 const LONG_PATH_PER_MILLE: u64 = 300;
-/// Paths that are said to be slow, by some workers or all.
+/// Probability that a worker is told that a path is slow.
 const SLOW_PATH_PER_MILLE: u64 = 200;
-/// Outputs of one turn. More is a loop.
+/// More outputs than this in one iteration indicate an endless loop.
 const OUTPUTS_MAX: usize = 20_000;
 /// Stands for "no buffer".
 pub(super) const NO_BUFFER: BufferId = BufferId(u32::MAX);
@@ -76,24 +76,24 @@ impl World {
                     lane.up = true;
                 }
                 let (lane, peer, instance, end) = (*lane, *peer, *instance, *end);
-                let pay = self.rng.chance(DELTAS_PAY_PER_MILLE);
+                let pay = self.rng.chance(DELTAS_WORTHWHILE_PER_MILLE);
                 let state = &mut self.nodes[node].workers[worker];
                 state.engine.handle(now, Input::Deltas { peer, pay });
                 state.completions.push(Completion::Arrived { lane });
                 self.wake(node, worker);
                 let up = Input::LaneUp { lane, peer, instance, end };
-                // The path turns out to be long, as the dataplane says after the first handshake.
+                // The dataplane reports a long path after the first handshake.
                 let is_long = self.rng.chance(LONG_PATH_PER_MILLE);
                 let long = is_long.then(|| (self.rng.between(4, 12) as u16, self.rng.between(0, 8 << 20)));
                 let is_slow = self.rng.chance(SLOW_PATH_PER_MILLE);
-                // On a short one such a rate may be worth less than a lane of each worker.
+                // On a short path, such a rate may justify fewer lanes than there are workers.
                 let most = if self.scenario.delay < MS { 4_000_000 } else { 20_000_000 };
                 let bytes_per_s = is_slow.then(|| self.rng.between(500_000, most));
                 let round_trip = 2 * self.scenario.delay;
                 let engine = &mut self.nodes[node].workers[worker].engine;
                 engine.handle(now, Input::PathRate { peer, bytes_per_s, round_trip });
                 engine.handle(now, up);
-                // Half of the lanes lead to a version that takes deferred tasks back.
+                // On half of the lanes, the peer supports deferred tasks.
                 if lane.0 % 2 == 0 {
                     engine.handle(now, Input::TakesDeferrals { lane });
                 }
@@ -188,7 +188,7 @@ impl World {
         state.engine.handle(now, input);
     }
 
-    /// Feeds the whole frames that have arrived on a lane.
+    /// Feeds a lane's complete frames to the engine.
     fn parse(&mut self, node: usize, worker: usize, id: LaneId) {
         loop {
             let Some(lane) = self.nodes[node].workers[worker].lane_mut(id) else { return };
@@ -243,7 +243,7 @@ impl World {
         }
     }
 
-    /// False when the bytes are no task.
+    /// Returns false if the payload is not a valid task.
     fn feed_task(
         &mut self,
         node: usize,
@@ -261,7 +261,7 @@ impl World {
             let Some(bytes) = payload.get(..CHUNK_HEAD_BYTES) else { return false };
             let Ok(head) = ChunkHead::decode(bytes) else { return false };
             self.check_not_held(node, worker, lane, &header, &head);
-            if head.codec == Codec::Block && self.rng.chance(UNMADE_PER_MILLE) {
+            if head.codec == Codec::Block && self.rng.chance(DECODE_FAILURE_PER_MILLE) {
                 self.unmade += 1;
                 let lack = self.rng.pick(&[Lack::Baseline, Lack::Changed, Lack::Parts]);
                 Input::Unmade { lane, header, head, buffer, lack }
@@ -279,7 +279,7 @@ impl World {
         true
     }
 
-    /// What a receiver held when it opened an object is not sent to it again.
+    /// Asserts that the receiver did not already have this chunk when it opened the object.
     fn check_not_held(
         &self,
         node: usize,
@@ -301,7 +301,7 @@ impl World {
         }
     }
 
-    /// The driver gives a lane up.
+    /// Closes a lane after an invalid frame.
     fn protocol_error(&mut self, node: usize, worker: usize, id: LaneId) {
         let now = self.now;
         let state = &mut self.nodes[node].workers[worker];
@@ -311,7 +311,7 @@ impl World {
         self.nodes[node].workers[worker].engine.handle(now, Input::LaneClosing { lane: id });
     }
 
-    /// Sends the small frames that wait, a chunk or a pack.
+    /// Sends the queued control frames, a chunk or a pack.
     pub(super) fn send(&mut self, node: usize, worker: usize, lane: LaneId, output: &Output) {
         let state = &mut self.nodes[node].workers[worker];
         let Some(open) = state.lane_mut(lane) else { panic!("an output names a lane that is gone") };
@@ -319,9 +319,9 @@ impl World {
         if open.closing {
             return;
         }
-        assert!(open.sending.is_none(), "a send starts while another is under way on its lane");
+        assert!(open.sending.is_none(), "a send starts while another is in flight on its lane");
         let mut used = None;
-        // A block has all its plain bytes here, and counts for fewer.
+        // A simulated delta carries all of its plain bytes, but is reported as smaller.
         let mut saved = 0;
         let bytes = match output {
             Output::SendChunk { job, flags, sequence, buffer, file, head, .. } => {
@@ -330,7 +330,7 @@ impl World {
                 self.ahead += u64::from(!self.heard.contains(&(node, JobKey { peer, owner, id: *job })));
                 let against = self.nodes[node].files.get(file);
                 let differs = matches!(against, Some(File::Source { against: Against::Baseline, .. }));
-                if differs && head.codec == Codec::Raw && self.rng.chance(DIFFERENCES_PER_MILLE) {
+                if differs && head.codec == Codec::Raw && self.rng.chance(DELTA_PER_MILLE) {
                     (head.codec, saved) = (
                         Codec::Block,
                         head.length.div_ceil(2) + (FRAME_HEADER_BYTES + CHUNK_HEAD_BYTES) as u64,
@@ -364,9 +364,9 @@ impl World {
         };
         let Some(open) = self.nodes[node].workers[worker].lane_mut(lane) else { return };
         if matches!(output, Output::SendOutbox { .. }) {
-            let mut said = std::mem::take(&mut open.begun);
-            said.extend(&bytes);
-            let begun = self.note_digests(node, peer, &said).to_vec();
+            let mut frames = std::mem::take(&mut open.begun);
+            frames.extend(&bytes);
+            let begun = self.note_digests(node, peer, &frames).to_vec();
             let Some(open) = self.nodes[node].workers[worker].lane_mut(lane) else { return };
             open.begun = begun;
         }
@@ -375,11 +375,11 @@ impl World {
         self.transmit(connection, side, bytes);
     }
 
-    /// Keeps the digests of objects that a node sends, to hold what is committed against them. Gives back what is no
-    /// whole frame yet.
+    /// Records the object digests that a node sends, for comparison with the committed files. Returns the trailing
+    /// bytes that are not a complete frame yet.
     fn note_digests<'a>(&mut self, node: usize, peer: PeerId, mut bytes: &'a [u8]) -> &'a [u8] {
         while let Some((head, tail)) = bytes.split_first_chunk::<FRAME_HEADER_BYTES>() {
-            let header = FrameHeader::from_bytes(head).expect("an engine says frames");
+            let header = FrameHeader::from_bytes(head).expect("an engine emits valid frames");
             let Some((payload, tail)) = tail.split_at_checked(header.length as usize) else { break };
             bytes = tail;
             let owner = if header.flags & FLAG_OWNER == 0 { Owner::Remote } else { Owner::Local };
@@ -392,21 +392,21 @@ impl World {
                 let scanner = self.nodes[node].scanners.get(&key);
                 let changed = scanner.is_some_and(|scanner| scanner.changed.contains(&end.object));
                 assert!(!changed, "an object is sent whose source has changed");
-                let former = self.digests.insert((job, header.sequence as u32, end.object), end.digest);
-                assert!(former.is_none_or(|former| former == end.digest), "an object has two digests");
+                let previous = self.digests.insert((job, header.sequence as u32, end.object), end.digest);
+                assert!(previous.is_none_or(|previous| previous == end.digest), "an object has two digests");
             }
         }
         bytes
     }
 
-    /// Has a worker look again at once, for bytes that arrived before there was a buffer for them.
+    /// Makes a worker parse a lane again, for bytes that arrived before it had a buffer for them.
     pub(super) fn look_again(&mut self, node: usize, worker: usize, lane: LaneId) {
         let epoch = self.nodes[node].epoch;
         let completion = Completion::Arrived { lane };
         self.after(0, Event::Complete { node, epoch, worker, completion });
     }
 
-    /// What belongs to a closed scanner or tree is not fed any more.
+    /// Detects a completion of a closed scanner or tree, which must not reach the engine.
     fn serial_of(&self, node: usize, completion: &Completion) -> Option<Stale> {
         let node = &self.nodes[node];
         let (now, then) = match completion {
@@ -426,7 +426,7 @@ impl World {
             | Completion::Committed { job, serial, .. } => {
                 (node.trees.get(job).map(|tree| tree.serial), serial)
             }
-            // The tree is gone already when it is finished: only a newer one makes this stale.
+            // Finishing has already closed the tree, so only a newer tree makes this completion stale.
             Completion::Finished { job, serial, .. } => {
                 (Some(node.trees.get(job).map_or(*serial, |tree| tree.serial)), serial)
             }
@@ -451,7 +451,7 @@ impl World {
     }
 }
 
-/// Its scanner or tree is closed.
+/// Marks a completion whose scanner or tree is closed.
 #[derive(PartialEq, Eq)]
 struct Stale;
 

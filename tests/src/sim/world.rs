@@ -1,4 +1,4 @@
-//! Virtual time: what will happen when, and the loop that lets it happen.
+//! Virtual time: the event queue and the loop that runs it.
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
@@ -14,7 +14,7 @@ use super::op::{Completion, Op};
 use super::rng::Rng;
 use super::scenario::{MS, SECOND, Scenario};
 
-/// Everything of a run.
+/// The complete state of a run.
 pub(super) struct World {
     pub(super) now: Time,
     pub(super) rng: Rng,
@@ -25,17 +25,17 @@ pub(super) struct World {
     pub(super) hostile: Hostile,
     /// Digests that senders announced, by job, attempt and object.
     pub(super) digests: BTreeMap<(usize, u32, u64), Hash>,
-    /// Objects that were opened with something in them.
+    /// Objects that resumed from a partial file.
     pub(super) resumed: u64,
-    /// Chunks that were received in vain, because they could not be made.
+    /// Delta chunks that could not be decoded.
     pub(super) unmade: u64,
-    /// Jobs whose receiver a sender has heard of.
+    /// Jobs for which the sender has received a response.
     pub(super) heard: BTreeSet<(usize, JobKey)>,
-    /// Chunks that left before that.
+    /// Chunks that were sent before that response.
     pub(super) ahead: u64,
-    /// Those that came back, because there was no place for them.
+    /// Tasks that were returned with `TaskBack`.
     pub(super) back: u64,
-    /// Nobody is reached before that.
+    /// Dialling fails before this time.
     pub(super) dark_until: Time,
     events: BTreeMap<(Time, u64), Event>,
     order: u64,
@@ -43,7 +43,7 @@ pub(super) struct World {
     trace: u64,
 }
 
-/// Something that will happen.
+/// A scheduled event.
 #[derive(Debug)]
 pub(super) enum Event {
     Turn { node: usize, epoch: u32, worker: usize },
@@ -70,13 +70,13 @@ pub(super) enum Event {
     Mischief,
 }
 
-/// Events of a run. More is a loop.
+/// More events than this in one run indicate an endless loop.
 const STEPS_MAX: u64 = 3_000_000;
-/// Every job is over by then.
+/// Every job must have ended by this time.
 const DEADLINE: Time = 900 * SECOND;
-/// And every trace of it a while later.
+/// The peers must have released all job state by this time.
 const QUIET_DEADLINE: Time = DEADLINE + 100 * SECOND;
-/// How many of the crashes take the whole system down.
+/// Probability that a crash is a power failure.
 const POWER_LOSSES_PER_MILLE: u64 = 350;
 const REDIAL: Time = 300 * MS;
 
@@ -87,7 +87,7 @@ impl World {
         Self::of(seed, rng, scenario)
     }
 
-    /// A run under conditions that are made for it.
+    /// Creates a run with a specific scenario.
     pub(super) fn under(seed: u64, conditions: impl FnOnce(&mut Rng) -> Scenario) -> Self {
         let mut rng = Rng::new(seed);
         let scenario = conditions(&mut rng);
@@ -159,7 +159,7 @@ impl World {
 
     fn step(&mut self) {
         let Some(((time, _), event)) = self.events.pop_first() else {
-            panic!("nothing will ever happen again: {}", self.open_jobs());
+            panic!("the event queue is empty: {}", self.open_jobs());
         };
         self.steps += 1;
         if let Some((_, node)) = self.scenario.crash_at.filter(|&(step, _)| step == self.steps) {
@@ -227,7 +227,7 @@ impl World {
     }
 
     fn boot(&mut self, node: usize) {
-        // Later processes have greater numbers.
+        // Later incarnations have higher numbers.
         let instance = u64::from(self.nodes[node].epoch) << 32 | self.rng.next_u64() >> 32;
         let workers = self.scenario.workers[node];
         self.nodes[node].boot(instance, workers, &self.scenario);
@@ -263,7 +263,7 @@ impl World {
         if !alive.is_empty() {
             let connection = self.rng.pick(&alive);
             if self.rng.chance(250) {
-                // A kernel gives a silent connection up after 25 s.
+                // The kernel drops a stalled connection after at most 25 s.
                 let seconds = if self.rng.chance(700) { (1, 4) } else { (15, 25) };
                 self.silence(connection, seconds);
             } else {
@@ -280,7 +280,7 @@ impl World {
         self.silence(connection, (25, 30));
     }
 
-    /// Nothing goes through any more, for every lane and whoever dials.
+    /// Stalls every lane, and makes dialling fail for `length`.
     fn outage(&mut self, length: Time) {
         self.dark_until = self.now + length;
         for connection in self.connections_alive() {
@@ -305,7 +305,7 @@ impl World {
         self.at(self.now + delay, event);
     }
 
-    /// A worker finds this at its next turn.
+    /// Queues a completion for a worker's next loop iteration.
     pub(super) fn complete(&mut self, node: usize, worker: usize, completion: Completion) {
         self.nodes[node].workers[worker].completions.push(completion);
         self.wake(node, worker);
@@ -329,8 +329,8 @@ impl World {
         self.at(time, Event::Turn { node, epoch, worker });
     }
 
-    /// Mixes a figure into the run's digest.
-    pub(super) fn note(&mut self, figure: u64) {
-        self.trace = (self.trace ^ self.now ^ figure << 48).wrapping_mul(0x0100_0000_01b3).rotate_left(17);
+    /// Mixes a value into the run's digest.
+    pub(super) fn note(&mut self, value: u64) {
+        self.trace = (self.trace ^ self.now ^ value << 48).wrapping_mul(0x0100_0000_01b3).rotate_left(17);
     }
 }

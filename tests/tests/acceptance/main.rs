@@ -1,8 +1,8 @@
-//! What operators' runbooks tell them to type, as a table: each command is run by a shell against a real node, and what
-//! it prints and leaves with is compared. Names of former versions (`dwcp-manager`, `dwcp-api-server`) are links to the
-//! command, as an installation makes them. A command whose program this machine lacks is skipped with a line.
+//! Runs the commands of operators' runbooks in a shell against a real node, and checks their output and exit codes. The
+//! older command names (`dwcp-manager`, `dwcp-api-server`) are symbolic links to `dwcp`, as in an installation. A
+//! command is skipped if it needs a tool that is not installed.
 //!
-//! The programs are those beside the test in the target directory: `cargo build` comes first.
+//! The binaries come from the target directory, so run `cargo build` first.
 mod node;
 #[path = "../appliance/ports.rs"]
 mod ports;
@@ -12,7 +12,7 @@ use node::Node;
 use table::{COMMANDS, Command, Wanted};
 
 #[test]
-fn every_command_of_the_runbooks_does_what_they_say() {
+fn runbook_commands_give_the_expected_results() {
     let node = Node::start();
     let mut wrong = Vec::new();
     for command in COMMANDS {
@@ -21,14 +21,17 @@ fn every_command_of_the_runbooks_does_what_they_say() {
             continue;
         }
         let (status, text) = node.shell(command.line);
-        if let Err(reason) = judge(command, status, &text) {
-            wrong.push(format!("{}\n    {reason}\n    it left with {status} and said: {text}", command.line));
+        if let Err(reason) = check(command, status, &text) {
+            wrong.push(format!(
+                "{}\n    {reason}\n    it exited with {status} and printed: {text}",
+                command.line
+            ));
         }
     }
     assert!(wrong.is_empty(), "{}\n{}", wrong.join("\n"), node.log());
 }
 
-fn judge(command: &Command, status: i32, text: &str) -> Result<(), String> {
+fn check(command: &Command, status: i32, text: &str) -> Result<(), String> {
     let holds = |wanted: &str| text.contains(wanted);
     match command.wanted {
         Wanted::Text(wanted) if status == 0 && holds(wanted) => Ok(()),
@@ -42,13 +45,13 @@ fn judge(command: &Command, status: i32, text: &str) -> Result<(), String> {
 }
 
 #[test]
-fn a_command_that_does_something_else_would_be_seen() {
+fn an_unexpected_result_is_detected() {
     let text = Command { source: "S0", line: "x", wanted: Wanted::Text("healthy") };
-    assert!(judge(&text, 0, "it is healthy").is_ok());
-    assert!(judge(&text, 1, "it is healthy").is_err() && judge(&text, 0, "it is not").is_err());
+    assert!(check(&text, 0, "it is healthy").is_ok());
+    assert!(check(&text, 1, "it is healthy").is_err() && check(&text, 0, "it is not").is_err());
     let only = Command { wanted: Wanted::Only("\"closed\""), ..text };
-    assert!(judge(&only, 0, "\"closed\"\n").is_ok() && judge(&only, 0, "\"closed\" x").is_err());
+    assert!(check(&only, 0, "\"closed\"\n").is_ok() && check(&only, 0, "\"closed\" x").is_err());
     let status = Command { wanted: Wanted::Status(78, "key"), ..text };
-    assert!(judge(&status, 78, "no key").is_ok());
-    assert!(judge(&status, 0, "no key").is_err() && judge(&status, 78, "nothing").is_err());
+    assert!(check(&status, 78, "no key").is_ok());
+    assert!(check(&status, 0, "no key").is_err() && check(&status, 78, "nothing").is_err());
 }

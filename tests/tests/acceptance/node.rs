@@ -1,6 +1,5 @@
-//! One node under `dwcp-manager` with the configuration that is shipped, and a shell whose path finds the command under
-//! all of its names. Ports are those of the test: the environment says them, so that the file stays as operators have
-//! it.
+//! One node under `dwcp-manager` with the shipped configuration, and a shell whose `PATH` has all names of the command.
+//! Ports are set through the environment, so that the file stays as shipped.
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -55,14 +54,14 @@ impl Node {
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
         let node = Self { home, api, metrics, supervisor: command.spawn().unwrap() };
         let begin = Instant::now();
-        // Ready is also who is not quite well yet, as a dataplane that has not turned often.
+        // A degraded node is ready too, for example just after its dataplane has started, so also wait for health.
         while node.shell("dwcp wait ready --timeout 1s && dwcp status").0 != 0 {
-            assert!(begin.elapsed() < PATIENCE, "the node is not ready\n{}", node.log());
+            assert!(begin.elapsed() < TIMEOUT, "the node is not ready\n{}", node.log());
         }
         node
     }
 
-    /// Exit status of a line of shell, and all that it said.
+    /// Runs a shell command, and returns its exit code and all of its output.
     pub(crate) fn shell(&self, line: &str) -> (i32, String) {
         let etc = self.home.path().join("etc").display().to_string();
         let line = line
@@ -83,7 +82,7 @@ impl Node {
     }
 
     pub(crate) fn has(&self, program: &str) -> bool {
-        let found = |folder: PathBuf| Path::is_file(&folder.join(program));
+        let found = |directory: PathBuf| Path::is_file(&directory.join(program));
         std::env::split_paths(&self.path()).any(found)
     }
 
@@ -94,7 +93,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // Its halves end with it.
+        // The supervisor stops both daemons.
         if kill(Pid::from_raw(self.supervisor.id() as i32), Signal::SIGTERM).is_ok() {
             drop(self.supervisor.wait());
         }
@@ -102,4 +101,4 @@ impl Drop for Node {
 }
 
 const SHIPPED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../configs/dwcp.yaml");
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);

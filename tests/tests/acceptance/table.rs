@@ -1,29 +1,30 @@
-//! The table. `:8080`, `:9090` and `/etc/dwcp` stand for the node's own ports and directory; everything else is typed as
-//! the runbooks have it. Sources: S0 deployment guide, S1 manager runbook, S2 master guide, S3 operational runbooks.
+//! The commands under test. `:8080`, `:9090` and `/etc/dwcp` are replaced by the node's ports and directory; the rest
+//! is as the runbooks have it. Sources: S0 deployment guide, S1 manager runbook, S2 master guide, S3 operational
+//! runbooks.
 
-/// One row.
+/// A command and its expected result.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Command {
-    #[expect(dead_code, reason = "for whoever reads the table")]
+    #[expect(dead_code, reason = "documents where a command comes from")]
     pub(crate) source: &'static str,
     pub(crate) line: &'static str,
     pub(crate) wanted: Wanted,
 }
 
-/// What makes it right.
+/// The expected result of a command.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Wanted {
-    /// It succeeds, and says this among other things.
+    /// It succeeds, and its output contains this text.
     Text(&'static str),
-    /// It succeeds, and says nothing else.
+    /// It succeeds, and prints only this text.
     Only(&'static str),
-    /// It leaves with this, and says that.
+    /// It exits with this code, and its output contains this text.
     Status(i32, &'static str),
 }
 use Wanted::{Only, Status, Text};
 
 impl Command {
-    /// The programs that are not ours.
+    /// The external tools that the command needs.
     pub(crate) fn programs(&self) -> impl Iterator<Item = &'static str> + use<> {
         let line = self.line;
         ["curl", "jq", "ab", "ss", "yamllint"].into_iter().filter(move |program| {
@@ -36,7 +37,7 @@ const fn row(source: &'static str, line: &'static str, wanted: Wanted) -> Comman
     Command { source, line, wanted }
 }
 
-/// In the order in which they are run.
+/// The commands run in this order.
 pub(crate) const COMMANDS: &[Command] = &[
     // The configuration.
     row("S0", "yamllint -d relaxed /etc/dwcp/config.yaml", Text("")),
@@ -52,7 +53,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     row("S1", "curl -s http://localhost:8080/health | jq -r .status", Only("healthy")),
     row("S4", "curl -s -o /dev/null -w '%{http_code}' http://localhost:8080/ready", Only("200")),
     row("S0", "ab -q -n 1000 -c 10 http://localhost:8080/health", Text("Failed requests:        0")),
-    // Interfaces.
+    // API routes.
     row("S0", "curl -s http://localhost:8080/api/v1/dwcp/status | jq .enabled", Only("true")),
     row("S0", "curl -s http://localhost:8080/api/v1/dwcp/status | jq -r .version", Only("1.0.0")),
     row("S0", "curl -s http://localhost:8080/api/v1/dwcp/amst/config", Text("transport.max_streams")),
@@ -60,7 +61,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     row("S0", "curl -s http://localhost:8080/api/v1/dwcp/hde/stats", Text("ratio")),
     row("S4", "curl -s http://localhost:8080/api/v1/dwcp/components", Text("amst")),
     row("P", "curl -s http://localhost:8080/openapi.json | jq -r .openapi", Text("3.1")),
-    // Metrics, at both ports.
+    // Metrics, on both ports.
     row("S0", "curl -s http://localhost:9090/metrics | grep dwcp_amst_active_streams", Text("streams 0")),
     row("S0", "curl -s http://localhost:9090/metrics | grep dwcp_hde_compression_ratio", Text("ratio")),
     row("S0", "curl -s http://localhost:8080/metrics | grep amst_stream_errors", Text("errors")),
@@ -84,7 +85,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     // Ports and processes.
     row("S1", "ss -tuln | grep :8080", Text("LISTEN")),
     row("S1", "pgrep dwcp-manager", Text("")),
-    // The command.
+    // The `dwcp` command.
     row("S3", "dwcp status", Text("Mode:")),
     row("S3", "dwcp status | grep Mode", Text("hybrid")),
     row("S3", "dwcp config set mode=datacenter", Text("mode: hybrid -> datacenter")),
@@ -122,7 +123,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         "dwcp tune --plan --config /etc/dwcp/config.yaml | grep -cE '^nothing to do|steps; .dwcp tune --apply'",
         Only("1"),
     ),
-    // Switched off as the rollback of the deployment guide does it, and on again: nothing else goes off or on with it.
+    // Disable the node as the deployment guide's rollback does, then enable it. No other setting may change.
     row("S0", "grep -c 'enabled: true' /etc/dwcp/config.yaml", Only("1")),
     row(
         "S0",
@@ -139,7 +140,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         Text("enabled"),
     ),
     row("P", "dwcp wait ready", Text("")),
-    // The state: copied, checked, drained, given back.
+    // Back up, verify, drain and restore.
     row("S3", "dwcp backup state --output=/etc/dwcp/state.db", Text("")),
     row("P", "dwcp backup verify /etc/dwcp/state.db", Text("")),
     row("S3", "dwcp restore state --input=/etc/dwcp/state.db", Status(5, "drain")),

@@ -1,5 +1,5 @@
-//! Classes of traffic as the kernel counts them, at both ends of a wire between two whole nodes: lanes for jobs and for
-//! tunnels, agreement, management; also where the peer listens at another port than this node.
+//! Checks the eBPF counters of each traffic class on two nodes that are joined by a veth pair: transfers, tunnels,
+//! consensus and management. The nodes use different peer ports.
 use std::fs;
 use std::io;
 use std::net::TcpStream;
@@ -15,11 +15,11 @@ use crate::node::Node;
 
 const FILE_BYTES: usize = 3_000_000;
 
-/// Two namespaces and a wire between them.
+/// Creates two network namespaces that are joined by a veth pair.
 fn wire() -> io::Result<[Namespace; 2]> {
     let [near, far] = [Namespace::new()?, Namespace::new()?];
-    let place = format!("/proc/{}/fd/{}", std::process::id(), far.as_fd().as_raw_fd());
-    near.ip(&format!("link add wire type veth peer name wire netns {place}"))?;
+    let namespace_path = format!("/proc/{}/fd/{}", std::process::id(), far.as_fd().as_raw_fd());
+    near.ip(&format!("link add wire type veth peer name wire netns {namespace_path}"))?;
     for (end, host) in [(&near, 1), (&far, 2)] {
         end.ip(&format!("address add 10.79.0.{host}/24 dev wire"))?;
         end.ip("link set wire up")?;
@@ -27,16 +27,16 @@ fn wire() -> io::Result<[Namespace; 2]> {
     Ok([near, far])
 }
 
-/// What the kernel programs counted, once they are loaded.
-fn programs(node: &Node) -> Option<Value> {
+/// The eBPF statistics, once the programs are loaded.
+fn ebpf_stats(node: &Node) -> Option<Value> {
     let stats: Value = serde_json::from_str(&node.get("/api/v1/dwcp/stats")?).ok()?;
     (stats["bpf"]["loaded"] == true).then(|| stats["bpf"].clone())
 }
 
-/// Packets and bytes of a class in one direction, on all cores.
+/// Packets and bytes of a class in one direction, summed over all CPUs.
 fn counted(node: &Node, class: &str, direction: &str) -> Option<(u64, u64)> {
-    let programs = programs(node)?;
-    let classes = programs["classes"].as_array()?;
+    let ebpf_stats = ebpf_stats(node)?;
+    let classes = ebpf_stats["classes"].as_array()?;
     let wanted = classes.iter().filter(|one| one["class"] == class && one["direction"] == direction);
     let sum = |name: &str| wanted.clone().filter_map(|one| one[name].as_u64()).sum();
     Some((sum("packets"), sum("bytes")))
@@ -57,7 +57,7 @@ fn each_kind_of_traffic_is_counted_in_its_class_at_both_ends() {
         let home = directory.path().join(name);
         end.run(|| io::Result::Ok(Node::start_with(name, &home, listen, "100ms", more))).unwrap()
     };
-    // Another port than usual: nothing that this node listens at says what it is.
+    // East uses another peer port, so west cannot classify its lanes by its own listening port.
     let (west_at, east_at) = ("10.79.0.1:9000", "10.79.0.2:9443");
     let more = ["10.79.0.1:6000", "10.79.0.2:6000"].map(|at| format!("consensus: {{listen: \"{at}\"}}\n"));
     let west = start(&near, "west", west_at, &more[0]);
@@ -65,7 +65,7 @@ fn each_kind_of_traffic_is_counted_in_its_class_at_both_ends() {
     west.meet_with(&east, east_at, &more[0]);
     east.meet_with(&west, "", &more[1]);
     for node in [&west, &east] {
-        node.until("the kernel counts", || programs(node));
+        node.until("the kernel counts", || ebpf_stats(node));
     }
 
     let file = directory.path().join("file");
@@ -75,7 +75,7 @@ fn each_kind_of_traffic_is_counted_in_its_class_at_both_ends() {
     run(&west, "cluster init");
     let token = run(&west, "cluster token");
     run(&east, &format!("cluster join --peer 10.79.0.1:6000 --token {token}"));
-    // Nobody answers there without a certificate: that is an answer, too.
+    // Nothing listens there without a certificate, but the reset is counted too.
     drop(near.run(|| TcpStream::connect("10.79.0.2:8443")));
 
     for class in ["bulk", "tunnel", "consensus", "control"] {

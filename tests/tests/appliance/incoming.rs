@@ -1,4 +1,4 @@
-//! What a node shows, logs, audits and counts of the transfers that its peer starts.
+//! Checks how a node lists, logs, audits and counts the transfers that its peer starts.
 use std::fs;
 use std::process::{Command, Output};
 
@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use crate::Scene;
 use crate::node::{Node, address};
 
-/// West and east, which know each other.
+/// Starts the nodes west and east as each other's peers.
 pub(crate) fn pair() -> (TempDir, Node, Node) {
     let directory = TempDir::new().unwrap();
     let west = Node::start("west", &directory.path().join("west"), &address());
@@ -134,12 +134,12 @@ fn a_running_transfer_is_listed_and_its_interruption_is_recorded() {
     assert_ne!(list["transfers"][0]["attempt"], 1, "{list}");
 }
 
-/// Control recognises these by the dataplane's words.
+/// Control recognises request errors by the dataplane's messages, so this test runs both daemons.
 #[test]
 fn typing_errors_count_as_request_errors_and_dry_runs_do_not_count() {
     let (directory, west, _east) = pair();
     succeed(&directory, &west, "mkdir pipes; mkfifo pipes/fifo; echo x > file");
-    let slips = [
+    let mistakes = [
         "send tpyo east:incoming/",
         "send file tpyo east:incoming/",
         "send pipes east:incoming/",
@@ -147,8 +147,8 @@ fn typing_errors_count_as_request_errors_and_dry_runs_do_not_count() {
         "fetch east:incoming/tpyo .",
         "send --dry-run pipes east:incoming/",
     ];
-    for slip in slips {
-        assert!(!shell(&directory, &west, &format!("$DWCP {slip}")).status.success(), "{slip}");
+    for mistake in mistakes {
+        assert!(!shell(&directory, &west, &format!("$DWCP {mistake}")).status.success(), "{mistake}");
     }
     let transfers = document(&west, "/api/v1/dwcp/transfers");
     let metrics = west.get("/metrics").unwrap();

@@ -1,7 +1,7 @@
-//! The whole appliance: two nodes under `dwcp server`, the command, and `kill -9` of either half in mid-transfer;
-//! programs through tunnels.
+//! End-to-end tests with two nodes under `dwcp server` and the real command, including `kill -9` of either daemon
+//! during a transfer, and applications that use tunnels.
 //!
-//! The programs are those beside the test in the target directory: `cargo build` comes first.
+//! The binaries come from the target directory, so run `cargo build` first.
 mod classes;
 mod dual_stack;
 mod incoming;
@@ -15,7 +15,7 @@ mod signals;
 mod slots;
 mod streams;
 #[path = "../../../dataplane/tests/pair/valve.rs"]
-#[expect(dead_code, reason = "nobody here asks whether it is shut")]
+#[expect(dead_code, reason = "these tests do not query the proxy's state")]
 mod valve;
 
 use std::fs;
@@ -31,19 +31,19 @@ use serde_json::Value;
 use tempfile::TempDir;
 use valve::Valve;
 
-/// Enough for the greetings, the pack and a good part of the files.
-const FIRST: u64 = 14_000_000;
+/// Bytes that the proxy forwards before it blocks: the handshakes, the pack and a good part of the files.
+const FORWARDED_BYTES: u64 = 14_000_000;
 const FILES: [usize; 4] = [20, 100_000, 30_000_000, 6_000_000];
 const TOTAL: u64 = 20 + 100_000 + 30_000_000 + 6_000_000;
-/// What is acknowledged before anybody is killed: the receiver has written it.
+/// Bytes that are acknowledged, and therefore written, before any process is killed.
 const DONE: u64 = 3_000_000;
-/// Small files, frames and heads of chunks, and a few chunks that went on two lanes because the first one was slow.
-const BESIDES: u64 = 2_000_000;
+/// Allowance for small files, control frames, chunk headers and a few hedged chunks.
+const OVERHEAD_BYTES: u64 = 2_000_000;
 
-/// From the death of a dataplane to the next attempt.
+/// Longest time from the death of a dataplane to the next attempt.
 const RECOVERY_MAX: Duration = Duration::from_secs(30);
 
-/// Two nodes, and `dwcp send` in mid-transfer between them.
+/// Two nodes with a `dwcp send` in progress between them.
 struct Scene {
     directory: TempDir,
     sender: Node,
@@ -65,7 +65,7 @@ impl Scene {
             fs::write(source.join(format!("{index}")), bytes).unwrap();
         }
         let listen = address();
-        let valve = Valve::new(&listen, FIRST);
+        let valve = Valve::new(&listen, FORWARDED_BYTES);
         let sender = Node::start("west", &directory.path().join("west"), &address());
         let receiver = Node::start("east", &directory.path().join("east"), &listen);
         sender.meet(&receiver, &valve.address);
@@ -78,13 +78,13 @@ impl Scene {
         Self { directory, sender, receiver, valve, command }
     }
 
-    /// The command of the beginning ends well, and all is there.
+    /// Unblocks the proxy, and asserts that the command succeeds and all files arrive.
     fn assert_arrives(self) -> Value {
         self.valve.open();
         self.assert_done()
     }
 
-    /// The same, whatever the valve lets through.
+    /// Asserts the same without unblocking the proxy.
     fn assert_done(mut self) -> Value {
         let status = self.command.wait().unwrap();
         assert!(status.success(), "dwcp send ended with {status}: {:?}", self.sender.transfer());
@@ -95,13 +95,13 @@ impl Scene {
     }
 }
 
-/// The last attempt has sent what was not there, and not everything: both together have sent little twice.
+/// Asserts that the last attempt resumed, and that little data was sent twice.
 fn assert_resumed(transfer: &Value) {
     let [wire, resent, resumed] = ["bytes_wire", "bytes_resent", "bytes_resumed"]
         .map(|count| transfer["counts"][count].as_u64().unwrap());
-    // What a lane lost is part of both.
+    // Bytes that a lane lost are in both counts.
     let wire = wire - resent;
-    assert!(resumed > DONE - BESIDES && wire <= TOTAL + 2 * BESIDES, "{transfer}");
+    assert!(resumed > DONE - OVERHEAD_BYTES && wire <= TOTAL + 2 * OVERHEAD_BYTES, "{transfer}");
 }
 
 fn assert_same(source: &Path, arrived: &Path) {
@@ -117,7 +117,7 @@ fn assert_same(source: &Path, arrived: &Path) {
     }
 }
 
-/// Both ends time chunks of a transfer that runs, and the stages of each are its time.
+/// Both nodes time the chunks of a running transfer, and each chunk's stages add up to its total.
 #[test]
 fn the_stages_of_live_chunks_add_up_at_both_ends() {
     let scene = Scene::new();
@@ -141,16 +141,16 @@ fn the_stages_of_live_chunks_add_up_at_both_ends() {
             assert_eq!(chunk["peer"], peer);
             let stages: Vec<u64> = chunk["stages_ns"].as_array().unwrap().iter().map(ns).collect();
             assert_eq!(stages.iter().sum::<u64>(), ns(&chunk["total_ns"]));
-            // Hashing half a megabyte, and moving it, take time everywhere.
+            // Hashing and moving 512 KiB take measurable time on any machine.
             assert!(ns(&chunk["bytes"]) > 0 && stages.iter().filter(|ns| **ns > 0).count() >= 4, "{chunk}");
         }
     }
     scene.assert_arrives();
 }
 
-/// A restart of control, as an upgrade makes one, and its death.
+/// Covers both a clean restart, as in an upgrade, and a crash.
 #[test]
-fn control_ended_in_mid_transfer_comes_back_and_reports_the_end() {
+fn control_restarts_during_a_transfer_and_reports_its_result() {
     for signal in [Signal::SIGTERM, Signal::SIGKILL] {
         control_comes_back_after(signal);
     }
@@ -166,8 +166,8 @@ fn control_comes_back_after(signal: Signal) {
         let ready = scene.sender.is_ok("/ready") && scene.sender.is_ok("/health");
         (ready && scene.sender.find("dwcp-control").is_some_and(|pid| pid != control)).then_some(())
     });
-    assert_eq!(scene.sender.dataplane(), dataplane, "the dataplane went on");
-    // More of them may have been dialled meanwhile.
+    assert_eq!(scene.sender.dataplane(), dataplane, "the dataplane was not restarted");
+    // More lanes may have been dialled meanwhile.
     scene.sender.until("the same lanes", || lanes.is_subset(&node::connections(dataplane)).then_some(()));
     assert!(scene.sender.get("/metrics").unwrap().contains("dwcp_"));
     let transfer = scene.assert_arrives();
@@ -175,13 +175,13 @@ fn control_comes_back_after(signal: Signal) {
 }
 
 #[test]
-fn a_dataplane_killed_in_mid_transfer_is_started_again_and_the_job_done_at_another_attempt() {
+fn a_killed_sending_dataplane_restarts_and_the_transfer_resumes() {
     let scene = Scene::new();
     let (control, dataplane) = (scene.sender.control(), scene.sender.dataplane());
     let begin = Instant::now();
     scene.sender.kill(dataplane);
     assert!(scene.sender.is_ok("/live"), "control lives without a dataplane");
-    scene.sender.until("the job is tried again", || {
+    scene.sender.until("the job is retried", || {
         scene.sender.transfer().filter(|transfer| transfer["attempt"].as_u64() > Some(1)).map(drop)
     });
     assert!(begin.elapsed() < RECOVERY_MAX, "it took {:?}", begin.elapsed());
@@ -192,9 +192,9 @@ fn a_dataplane_killed_in_mid_transfer_is_started_again_and_the_job_done_at_anoth
     assert_resumed(&transfer);
 }
 
-/// Its process lives and its workers do not turn: control ends it, and its supervisor starts another one.
+/// The process exists but its workers are unresponsive. Control kills it, and the supervisor starts another.
 #[test]
-fn a_dataplane_that_stands_still_is_replaced_and_the_job_done() {
+fn an_unresponsive_dataplane_is_replaced_and_the_transfer_completes() {
     let scene = Scene::new();
     let (control, dataplane) = (scene.sender.control(), scene.sender.dataplane());
     scene.sender.signal(dataplane, Signal::SIGSTOP);
@@ -207,7 +207,7 @@ fn a_dataplane_that_stands_still_is_replaced_and_the_job_done() {
     assert!(transfer["attempt"].as_u64() > Some(1), "{transfer}");
 }
 
-/// From some moment on the receiver answers at another address, and nobody at the former one.
+/// During the transfer, the receiver's address changes, and the old address stops responding.
 #[test]
 fn a_peer_that_moves_in_mid_transfer_is_followed() {
     let scene = Scene::new();
@@ -217,26 +217,26 @@ fn a_peer_that_moves_in_mid_transfer_is_followed() {
 }
 
 #[test]
-fn who_connects_while_the_dataplane_is_started_anew_waits() {
+fn connections_queue_while_the_dataplane_restarts() {
     let directory = TempDir::new().unwrap();
     let listen = address();
     let node = Node::start_with("east", &directory.path().join("east"), &listen, "1500ms", "");
     let mut shown = 0;
-    for life in 0..10 {
+    for round in 0..10 {
         let dataplane = node.dataplane();
         node.kill(dataplane);
         node.until("it is dead", || (node.find("dwcp-dataplane") != Some(dataplane)).then_some(()));
-        let mut early = TcpStream::connect(&listen).unwrap_or_else(|error| panic!("life {life}: {error}"));
+        let mut early = TcpStream::connect(&listen).unwrap_or_else(|error| panic!("round {round}: {error}"));
         if node.find("dwcp-dataplane").is_some() {
-            // This test was late and not early, which shows nothing.
+            // The new dataplane started before the connection was made, so this round proves nothing.
             continue;
         }
         early.write_all(b"no greeting").unwrap();
         early.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-        // The next life takes the connection out of the queue, and closes it: this is no peer.
+        // The next dataplane accepts the connection and closes it, because the handshake is invalid.
         let ended = early.read_to_end(&mut Vec::new());
         let timed_out = ended.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock);
-        assert!(!timed_out, "life {life}: nobody took it");
+        assert!(!timed_out, "round {round}: the connection was not accepted");
         assert!(node.log().contains("taken over from the former life"), "{}", node.log());
         shown += 1;
         if shown == 2 {
@@ -247,15 +247,15 @@ fn who_connects_while_the_dataplane_is_started_anew_waits() {
 }
 
 #[test]
-fn a_node_that_wants_rdma_and_has_no_device_is_healthy_and_says_why() {
+fn a_missing_rdma_device_is_reported_and_the_node_stays_healthy() {
     let directory = TempDir::new().unwrap();
     let node = Node::start("east", &directory.path().join("east"), &address());
     let keys = ["transport.enable_rdma=true", "transport.rdma_device=no-such-card"];
     let set = node.spawn(&["config", "set", keys[0], keys[1]]).wait().unwrap();
     assert!(set.success(), "{}", node.log());
-    let answer = |path: &str| serde_json::from_str::<Value>(&node.get(path).unwrap()).unwrap();
+    let response = |path: &str| serde_json::from_str::<Value>(&node.get(path).unwrap()).unwrap();
     let why = node.until("it looked for the device", || {
-        let status = answer("/api/v1/dwcp/status");
+        let status = response("/api/v1/dwcp/status");
         let features = status["dataplane"]["features"].as_array()?;
         let rdma = features.iter().find(|feature| feature["name"] == "rdma")?;
         (rdma["state"] == "unavailable").then(|| rdma["reason"].clone())
@@ -265,13 +265,13 @@ fn a_node_that_wants_rdma_and_has_no_device_is_healthy_and_says_why() {
         let health: Value = serde_json::from_str(&node.get("/health")?).unwrap();
         (health["status"] == "healthy").then_some(())
     });
-    let report = answer("/api/v1/dwcp/debug/transport?mode=rdma");
+    let report = response("/api/v1/dwcp/debug/transport?mode=rdma");
     assert_eq!((&report["usable"], &report["why"]), (&false.into(), &why));
     assert!(!node.spawn(&["debug", "transport", "--mode=rdma"]).wait().unwrap().success());
 }
 
 #[test]
-fn a_receiving_dataplane_killed_in_mid_transfer_costs_an_attempt_and_sends_only_the_rest() {
+fn a_killed_receiving_dataplane_restarts_and_the_transfer_resumes() {
     let scene = Scene::new();
     let dataplane = scene.receiver.dataplane();
     scene.receiver.kill(dataplane);
@@ -286,22 +286,22 @@ fn a_receiving_dataplane_killed_in_mid_transfer_costs_an_attempt_and_sends_only_
 }
 
 #[test]
-fn a_paused_transfer_rests_through_the_death_of_both_halves_and_sends_only_the_rest() {
+fn a_paused_transfer_survives_restarts_of_both_daemons_and_resumes() {
     let scene = Scene::new();
     let sender = &scene.sender;
-    let order =
+    let request =
         |what: &str| assert!(sender.spawn(&[what, "1"]).wait().unwrap().success(), "{}", sender.log());
     let is_paused = || sender.transfer().filter(|transfer| transfer["state"] == "paused").map(drop);
-    order("pause");
-    sender.until("it rests", is_paused);
+    request("pause");
+    sender.until("it is paused", is_paused);
     for (name, pid) in [("dwcp-dataplane", sender.dataplane()), ("dwcp-control", sender.control())] {
         sender.kill(pid);
-        sender.until("the half is back", || {
+        sender.until("the daemon has restarted", || {
             (sender.find(name).is_some_and(|now| now != pid) && sender.is_ok("/ready")).then_some(())
         });
-        sender.until("it rests still", is_paused);
+        sender.until("it is still paused", is_paused);
     }
-    order("resume");
+    request("resume");
     let transfer = scene.assert_arrives();
     assert_eq!(transfer["attempt"], 2, "{transfer}");
     assert_resumed(&transfer);

@@ -1,5 +1,5 @@
-//! Whole nodes that tell each other of themselves, as members of a cluster: what the dataplane of one has sent is soon
-//! known at the other, and still is after the death of either control.
+//! Gossip between two real cluster members. The bytes that one has sent soon appear at the other, and the total
+//! survives a crash of either control.
 use std::fs;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -10,10 +10,10 @@ use tempfile::TempDir;
 use crate::node::{Node, address};
 
 const FILE_BYTES: usize = 3_000_000;
-/// As `sync.convergence_timeout` of both.
+/// The `sync.convergence_timeout` of both nodes.
 const CONVERGES: Duration = Duration::from_secs(20);
 
-/// A command at a node; what it prints.
+/// Runs `dwcp` against a node and returns its output.
 pub(crate) fn run(node: &Node, words: &str) -> String {
     let line = format!("{} {words}", node.command_line());
     let output = Command::new("sh").args(["-c", &line]).output().unwrap();
@@ -25,15 +25,15 @@ fn state(node: &Node) -> Option<Value> {
     serde_json::from_str(&node.get("/api/v1/dwcp/cluster/state")?).ok()
 }
 
-/// What a node knows that all together have sent, while it hears of everybody.
+/// The cluster's total of sent bytes as this node sees it, if all members are fresh.
 fn carried(node: &Node) -> Option<u64> {
     let state = state(node)?;
     let nodes = state["nodes"].as_array()?;
-    let hears_all = nodes.len() == 2 && nodes.iter().all(|node| node["freshness"] == "fresh");
-    state["carried_bytes"].as_u64().filter(|_| hears_all)
+    let all_fresh = nodes.len() == 2 && nodes.iter().all(|node| node["freshness"] == "fresh");
+    state["carried_bytes"].as_u64().filter(|_| all_fresh)
 }
 
-/// Until both know the same, and that it is so much.
+/// Waits until both nodes report the same total, of at least `at_least`.
 fn agreed(nodes: [&Node; 2], at_least: u64) -> u64 {
     nodes[0].until("both know what was sent", || {
         let [one, other] = nodes.map(carried);
@@ -42,7 +42,7 @@ fn agreed(nodes: [&Node; 2], at_least: u64) -> u64 {
 }
 
 #[test]
-fn what_a_member_has_sent_is_soon_known_at_the_other_and_counted_once() {
+fn sent_bytes_reach_the_other_member_and_are_counted_once() {
     let directory = TempDir::new().unwrap();
     let (peers, members) = ([address(), address()], [address(), address()]);
     let more = members.each_ref().map(|member| {
@@ -71,14 +71,14 @@ fn what_a_member_has_sent_is_soon_known_at_the_other_and_counted_once() {
     println!("{known} bytes known at the other node {took:?} after the transfer");
     assert!(took < CONVERGES, "{took:?}");
 
-    // Nothing of it is on disk: who comes back learns it from the other, and adds nothing that was said before.
-    for (dies, other) in [(&west, &east), (&east, &west)] {
-        let control = dies.control();
-        dies.kill(control);
-        dies.until("control is back", || {
-            (dies.find("dwcp-control").is_some_and(|now| now != control) && dies.is_ok("/ready"))
+    // The total is not stored on disk. A restarted member learns it from the other, and counts nothing twice.
+    for (killed, other) in [(&west, &east), (&east, &west)] {
+        let control = killed.control();
+        killed.kill(control);
+        killed.until("control is back", || {
+            (killed.find("dwcp-control").is_some_and(|now| now != control) && killed.is_ok("/ready"))
                 .then_some(())
         });
-        assert_eq!(agreed([dies, other], known), known);
+        assert_eq!(agreed([killed, other], known), known);
     }
 }

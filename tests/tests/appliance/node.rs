@@ -1,4 +1,4 @@
-//! A node under `dwcp server`: its directories and configuration, its processes, questions over its socket.
+//! A node under `dwcp server`: its directories, configuration and processes, and requests over its socket.
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::ports::free_port;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Node {
     name: &'static str,
@@ -24,18 +24,18 @@ pub(crate) struct Node {
     supervisor: Child,
 }
 
-/// An address of its own for whoever has to be told where to listen.
+/// An unused loopback address for a listener.
 pub(crate) fn address() -> String {
     format!("127.0.0.1:{}", free_port())
 }
 
 impl Node {
-    /// Starts a node without peers, and waits until its halves know each other.
+    /// Starts a node without peers, and waits until it is ready.
     pub(crate) fn start(name: &'static str, home: &Path, listen: &str) -> Self {
         Self::start_with(name, home, listen, "100ms", "")
     }
 
-    /// The same, with halves that are started anew after `pause`, and more of a configuration.
+    /// Like [`Self::start`], with a restart delay of `pause` and additional configuration.
     pub(crate) fn start_with(name: &'static str, home: &Path, listen: &str, pause: &str, more: &str) -> Self {
         Self::launch(name, home, listen, pause, 1, more)
     }
@@ -70,12 +70,12 @@ impl Node {
         node
     }
 
-    /// Makes the other one known, reachable at `dial`, and lets it use the directory `incoming`.
+    /// Adds `other` as a peer with the address `dial`, and exports the directory `incoming`.
     pub(crate) fn meet(&self, other: &Self, dial: &str) {
         self.meet_with(other, dial, "");
     }
 
-    /// The same, with more of a configuration.
+    /// Like [`Self::meet`], with additional configuration.
     pub(crate) fn meet_with(&self, other: &Self, dial: &str, more: &str) {
         let address = if dial.is_empty() { String::new() } else { format!("address: \"{dial}\", ") };
         let lists = format!(
@@ -88,14 +88,14 @@ impl Node {
             let stats: Value = serde_json::from_str(&self.get("/api/v1/dwcp/stats")?).ok()?;
             stats["node"]["plan_generation"].as_u64()
         };
-        // A dataplane has none before its first one, which may still be on its way.
-        let before = self.until("it has a plan", || generation().filter(|&now| now > 0));
+        // The generation is 0 until the first runtime configuration has arrived.
+        let before = self.until("it has a runtime configuration", || generation().filter(|&now| now > 0));
         write_configuration(&self.home, self.name, &self.listen, &self.pause, self.workers, &lists);
         kill(Pid::from_raw(self.control()), Signal::SIGHUP).unwrap();
-        self.until("the plan is in force", || generation().filter(|&now| now != before));
+        self.until("the new configuration is applied", || generation().filter(|&now| now != before));
     }
 
-    /// `dwcp` for this node.
+    /// Starts `dwcp` against this node.
     pub(crate) fn spawn(&self, arguments: &[&str]) -> Child {
         let log = File::create(self.home.join("command.log")).unwrap();
         let mut command = dwcp();
@@ -103,17 +103,17 @@ impl Node {
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap()
     }
 
-    /// Where control listens.
+    /// The path of control's socket.
     pub(crate) fn socket(&self) -> PathBuf {
         self.home.join("run/control.sock")
     }
 
-    /// `dwcp` for this node, for a shell.
+    /// The shell command that runs `dwcp` against this node.
     pub(crate) fn command_line(&self) -> String {
         format!("{} --socket {}", dwcp().get_program().display(), self.socket().display())
     }
 
-    /// Where it is reached without a relay.
+    /// The peer port's address, without a proxy.
     pub(crate) fn listen(&self) -> &str {
         &self.listen
     }
@@ -133,14 +133,14 @@ impl Node {
         list["transfers"].get(0).cloned()
     }
 
-    /// The body of an answer of 200.
+    /// The response body, if the status is 200.
     pub(crate) fn get(&self, path: &str) -> Option<String> {
         let mut socket = UnixStream::connect(self.home.join("run/control.sock")).ok()?;
-        socket.set_read_timeout(Some(PATIENCE)).ok()?;
+        socket.set_read_timeout(Some(TIMEOUT)).ok()?;
         write!(socket, "GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").ok()?;
-        let mut answer = String::new();
-        socket.read_to_string(&mut answer).ok()?;
-        let (head, body) = answer.split_once("\r\n\r\n")?;
+        let mut response = String::new();
+        socket.read_to_string(&mut response).ok()?;
+        let (head, body) = response.split_once("\r\n\r\n")?;
         head.lines().next()?.contains(" 200").then(|| body.to_owned())
     }
 
@@ -167,7 +167,7 @@ impl Node {
             fs::read_dir("/proc").ok()?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
         pids.into_iter().find(|pid: &i32| {
             let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-            // pid (name) state parent: see proc_pid_stat(5); one that ended and was not reaped does not count.
+            // The format is "pid (name) state parent"; see proc_pid_stat(5). Zombies are ignored.
             let Some((name, rest)) = stat.split_once('(').and_then(|(_, stat)| stat.rsplit_once(')')) else {
                 return false;
             };
@@ -184,20 +184,25 @@ impl Node {
         kill(Pid::from_raw(pid), signal).unwrap();
     }
 
-    /// Looks again and again until there is something.
-    pub(crate) fn until<T>(&self, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-        let deadline = Instant::now() + PATIENCE;
+    /// Polls until `poll` returns a value, and panics on timeout.
+    pub(crate) fn until<T>(&self, what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+        let deadline = Instant::now() + TIMEOUT;
         loop {
-            if let Some(found) = look() {
+            if let Some(found) = poll() {
                 return found;
             }
-            assert!(Instant::now() < deadline, "{} not in time: {what}\n{}", self.name, self.log());
-            // Who looks without end takes the processor from those that are waited for.
+            assert!(
+                Instant::now() < deadline,
+                "{} timed out waiting until {what}\n{}",
+                self.name,
+                self.log()
+            );
+            // Busy polling would take the CPU from the daemons.
             std::thread::park_timeout(Duration::from_millis(5));
         }
     }
 
-    /// What its processes and its last command said.
+    /// The output of the daemons and of the last command.
     pub(crate) fn log(&self) -> String {
         let read = |name| fs::read_to_string(self.home.join(name)).unwrap_or_default();
         format!("{}\n{}", read("log"), read("command.log"))
@@ -206,7 +211,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // Its halves end with it.
+        // The supervisor stops both daemons.
         let pid = Pid::from_raw(self.supervisor.id() as i32);
         if kill(pid, Signal::SIGTERM).is_err() {
             return;
@@ -215,7 +220,7 @@ impl Drop for Node {
     }
 }
 
-/// The established TCP connections of a process, by the kernel's numbers of their sockets.
+/// The inode numbers of a process's established TCP sockets.
 pub(crate) fn connections(pid: i32) -> BTreeSet<u64> {
     let table = fs::read_to_string(format!("/proc/{pid}/net/tcp")).unwrap();
     // Fields of proc_pid_net(5): the fourth is the state, 01 when established, the tenth the inode.
@@ -253,7 +258,7 @@ fn write_configuration(
     path
 }
 
-/// The program beside the test.
+/// The `dwcp` binary in the target directory.
 fn dwcp() -> Command {
     let test = std::env::current_exe().unwrap();
     let program = test.ancestors().nth(2).unwrap().join("dwcp");

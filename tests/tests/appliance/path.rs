@@ -1,4 +1,4 @@
-//! `dwcp path` says why a transfer is not faster: over emulated links that have one bottleneck each.
+//! Checks that `dwcp path` names the bottleneck, over emulated links that have one bottleneck each.
 use std::fs::File;
 use std::io;
 use std::net::IpAddr;
@@ -10,16 +10,16 @@ use tempfile::TempDir;
 
 use crate::node::Node;
 
-/// Longer than any of them takes to be sure.
-const PATIENCE: Duration = Duration::from_secs(40);
-/// Looking costs time that the transfer needs.
-const PAUSE: Duration = Duration::from_millis(200);
+/// Longer than any case needs for its diagnosis.
+const TIMEOUT: Duration = Duration::from_secs(40);
+/// Polling takes CPU time from the transfer.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 struct Case {
     link: &'static str,
-    /// More of the sender's configuration.
+    /// Additional configuration of the sender.
     sender: &'static str,
-    /// What `dwcp path` may name.
+    /// The limits that `dwcp path` may report.
     limits: &'static [&'static str],
 }
 
@@ -38,7 +38,7 @@ fn losses_are_named_where_they_slow_lanes_down() {
 }
 
 #[test]
-fn a_configured_ceiling_is_named() {
+fn a_configured_rate_limit_is_named() {
     assert_named(&Case {
         link: "rate=200mbit,delay=10ms",
         sender: "transport: {pacing_rate: 40Mbps}\n",
@@ -71,15 +71,15 @@ fn assert_named(case: &Case) {
     let mut command = sender.spawn(&["send", source.to_str().unwrap(), "far:incoming/"]);
     let (begun, mut seen) = (Instant::now(), Vec::new());
     let path = loop {
-        std::thread::park_timeout(PAUSE);
+        std::thread::park_timeout(POLL_INTERVAL);
         let peers: Value = serde_json::from_str(&sender.get("/api/v1/dwcp/peers").unwrap()).unwrap();
         let path = peers["peers"][0]["path"].clone();
         if case.limits.iter().any(|&limit| path["limit"] == limit) {
             break path;
         }
         seen.push(path["limit"].to_string());
-        if begun.elapsed() >= PATIENCE {
-            // A link that is late has another bottleneck than the one that was asked for.
+        if begun.elapsed() >= TIMEOUT {
+            // If the emulator is late, the link has another bottleneck than the configured one.
             if let Some(reason) = emulator.snapshot().void() {
                 command.kill().unwrap();
                 command.wait().unwrap();
@@ -89,8 +89,8 @@ fn assert_named(case: &Case) {
         }
     };
     assert!(["bbr", "cubic"].iter().any(|&name| path["congestion"] == name), "{path}");
-    let mut told = sender.spawn(&["path", "far"]);
-    assert!(told.wait().unwrap().success(), "{}", sender.log());
+    let mut report = sender.spawn(&["path", "far"]);
+    assert!(report.wait().unwrap().success(), "{}", sender.log());
     assert!(sender.log().contains("control   "), "{}", sender.log());
     command.kill().unwrap();
     command.wait().unwrap();

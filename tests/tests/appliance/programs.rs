@@ -1,5 +1,5 @@
-//! Programs that know nothing of DWCP, through `dwcp tunnel add`: a web server, git over http, an rsync daemon, Redis,
-//! PostgreSQL. Those that this machine lacks are named and left out.
+//! Runs unmodified applications through `dwcp tunnel add`: a web server, git over HTTP, an rsync daemon, Redis and
+//! PostgreSQL. A test is skipped if its application is not installed.
 use std::fs::{self, File};
 use std::net::TcpStream;
 use std::os::unix::fs::{PermissionsExt, chown};
@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::node::{Node, address};
 
-/// Two nodes; whatever listens on loopback at the second may be reached from the first.
+/// Two nodes. The first may open tunnels to any loopback port of the second.
 struct Site {
     directory: TempDir,
     west: Node,
@@ -23,7 +23,7 @@ struct Site {
 impl Site {
     fn new() -> Self {
         let directory = TempDir::new().unwrap();
-        // Servers that give their rights up must get to their data.
+        // Servers that drop privileges must still reach their data.
         fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755)).unwrap();
         let listen = address();
         let west = Node::start("west", &directory.path().join("west"), &address());
@@ -33,15 +33,15 @@ impl Site {
         Self { directory, west, east }
     }
 
-    /// A tunnel to a port of the second node; says where to connect.
+    /// Adds a tunnel to a port of the second node, and returns its listening address.
     fn tunnel(&self, target: &str) -> String {
         let listen = address();
         let status = self.west.spawn(&["tunnel", "add", &listen, &format!("east:{target}")]).wait().unwrap();
         assert!(status.success(), "{}", self.west.log());
         self.west.until("the tunnel listens", || {
             let list: Value = serde_json::from_str(&self.west.get("/api/v1/dwcp/tunnels")?).ok()?;
-            let is_it = |tunnel: &Value| tunnel["listen"] == listen && tunnel["state"] == "listening";
-            list["tunnels"].as_array()?.iter().any(is_it).then_some(())
+            let is_listening = |tunnel: &Value| tunnel["listen"] == listen && tunnel["state"] == "listening";
+            list["tunnels"].as_array()?.iter().any(is_listening).then_some(())
         });
         listen
     }
@@ -53,7 +53,7 @@ impl Site {
     }
 }
 
-/// A server that ends with the value.
+/// A server process that is stopped on drop.
 struct Server(Child);
 
 impl Server {
@@ -72,14 +72,14 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // Most servers clean up on this signal; one that has ended already is no matter.
+        // Most servers clean up on SIGTERM. An error only means that the server has already exited.
         let pid = nix::unistd::Pid::from_raw(self.0.id() as i32);
         let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM);
         drop(self.0.wait());
     }
 }
 
-/// Runs to a good end, and says what it printed.
+/// Runs a command, asserts that it succeeds, and returns its output.
 fn run(command: &mut Command) -> String {
     let output = command.stdin(Stdio::null()).output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -87,11 +87,12 @@ fn run(command: &mut Command) -> String {
     text
 }
 
-/// Whether every program is there; says which is not.
+/// Whether all programs are installed. Prints a skip message if not.
 fn have(programs: &[&str]) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let is_there = |program: &&&str| std::env::split_paths(&path).any(|place| place.join(program).exists());
-    let missing: Vec<_> = programs.iter().filter(|program| !is_there(program)).collect();
+    let is_installed =
+        |program: &&&str| std::env::split_paths(&path).any(|directory| directory.join(program).exists());
+    let missing: Vec<_> = programs.iter().filter(|program| !is_installed(program)).collect();
     if !missing.is_empty() {
         println!("skipped: {missing:?} is not installed");
     }
@@ -102,7 +103,7 @@ fn port(address: &str) -> &str {
     address.rsplit_once(':').unwrap().1
 }
 
-/// Files of several sizes.
+/// Creates files of several sizes.
 fn fill(directory: &Path) {
     for (index, size) in [0, 17, 4000, 300_000, 5_000_000].into_iter().enumerate() {
         let words = (0..size as u32).flat_map(|word| word.wrapping_mul(0x9e37_79b9).to_le_bytes());
@@ -144,7 +145,7 @@ fn a_web_server_and_git_over_http() {
     let mut command = Command::new("python3");
     command.args(["-m", "http.server", "--cgi", "--bind", "127.0.0.1", port(&target)]).current_dir(&served);
     command.env("GIT_PROJECT_ROOT", site.path("repositories")).env("GIT_HTTP_EXPORT_ALL", "1");
-    // The CGI server becomes nobody; git trusts nobody's repositories only where it is told to.
+    // The CGI server switches to the user `nobody`, and git refuses another user's repository unless it is marked safe.
     command
         .env("GIT_CONFIG_COUNT", "1")
         .env("GIT_CONFIG_KEY_0", "safe.directory")
@@ -205,7 +206,7 @@ fn an_rsync_daemon() {
 
 #[test]
 fn redis() {
-    // Debian's tools hold the server under this name, without the service.
+    // Debian's redis-tools package contains the server binary under this name, without installing the service.
     if !have(&["redis-check-rdb", "redis-cli", "redis-benchmark"]) {
         return;
     }
@@ -226,8 +227,8 @@ fn redis() {
     command.args(["-h", "127.0.0.1", "-p", port(&entrance), "-q", "-n", "4000", "-c", "40", "-d", "2000"]);
     let text = run(command.args(["-t", "set,get,incr"]));
     assert!(text.matches("requests per second").count() == 3, "{text}");
-    // Forty connections at a time, three times.
-    site.west.until("their figures", || {
+    // The benchmark runs three tests with 40 connections each.
+    site.west.until("the connections are counted", || {
         let list: Value = serde_json::from_str(&site.west.get("/api/v1/dwcp/tunnels")?).ok()?;
         (list["tunnels"][0]["connections_total"].as_u64()? >= 120).then_some(())
     });
@@ -273,7 +274,7 @@ fn postgresql_with_psql_and_pgbench() {
     let client = |name: &str, arguments: &[&str]| {
         run(program(name).args(["-h", "127.0.0.1", "-p", port(&entrance)]).args(arguments))
     };
-    site.west.until("the server takes questions", || {
+    site.west.until("the server accepts queries", || {
         let mut command = program("psql");
         command.args(["-h", "127.0.0.1", "-p", port(&entrance), "-tAc", "select 1"]);
         command.output().unwrap().status.success().then_some(())
@@ -284,18 +285,18 @@ fn postgresql_with_psql_and_pgbench() {
     assert!(text.contains("transactions actually processed: 400/400"), "{text}");
 }
 
-/// Where PostgreSQL's programs are, if all of them are.
+/// The directory of PostgreSQL's binaries, if all of them are installed.
 fn postgresql() -> Option<PathBuf> {
     let versions =
         fs::read_dir("/usr/lib/postgresql").ok()?.filter_map(|entry| Some(entry.ok()?.path().join("bin")));
-    let whole = |place: &PathBuf| {
-        ["initdb", "postgres", "psql", "pgbench"].iter().all(|name| place.join(name).exists())
+    let is_complete = |directory: &PathBuf| {
+        ["initdb", "postgres", "psql", "pgbench"].iter().all(|name| directory.join(name).exists())
     };
-    versions.filter(whole).max()
+    versions.filter(is_complete).max()
 }
 
 #[test]
-fn a_tunnel_outlives_both_halves_of_its_node() {
+fn a_tunnel_survives_restarts_of_both_daemons() {
     if !have(&["python3", "curl"]) {
         return;
     }

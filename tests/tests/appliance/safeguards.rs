@@ -1,5 +1,5 @@
-//! What keeps a transfer from destroying data or hiding it, through the command and two whole nodes: pinned roots,
-//! `--max-delete`, `--backup-dir`, and paths that the command and the dataplane see differently.
+//! End-to-end tests of the safeguards against data loss: pinned roots, `--max-delete`, `--backup-dir`, and paths that
+//! the command and the dataplane see differently.
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
@@ -11,14 +11,14 @@ use tempfile::TempDir;
 
 use crate::node::{Node, address};
 
-/// Nodes `a` and `b`, which know each other. Commands go to `a`.
+/// The peers `a` and `b`. Commands go to `a`.
 struct Pair {
     a: Node,
     b: Node,
     space: TempDir,
 }
 
-/// A mount that ends with the test.
+/// A mount that is unmounted on drop.
 struct Mounted(PathBuf);
 
 /// A tmpfs that keeps its files while it is not attached to its mount point.
@@ -46,7 +46,7 @@ impl Pair {
         Some(Self::start())
     }
 
-    /// Runs a shell script in the test's directory, in which `dwcp` speaks to `a`; its exit code and its output.
+    /// Runs a shell script in the test's directory, with `dwcp` connected to `a`. Returns its exit code and output.
     fn run(&self, script: &str) -> (i32, String) {
         let script = format!("exec 2>&1; {}", script.replace("dwcp", &self.a.command_line()));
         let output =
@@ -77,8 +77,8 @@ impl Pair {
         disk
     }
 
-    fn until_transfer(&self, what: &str, is_so: impl Fn(&Value) -> bool) {
-        self.a.until(what, || self.a.transfer().filter(&is_so));
+    fn until_transfer(&self, what: &str, predicate: impl Fn(&Value) -> bool) {
+        self.a.until(what, || self.a.transfer().filter(&predicate));
     }
 
     /// Starts a transfer that is too slow to end, and pauses it once both nodes have begun.

@@ -1,4 +1,4 @@
-//! Pipes: `dwcp send -`, `dwcp fetch … -` and the client crate, between two whole nodes.
+//! Streams between two real nodes: `dwcp send -`, `dwcp fetch … -` and the client crate.
 use std::fs::{self, File};
 use std::io::Read;
 use std::path::PathBuf;
@@ -58,7 +58,7 @@ impl Site {
 }
 
 #[test]
-fn pipes_go_through_both_ways() {
+fn streams_are_sent_and_fetched() {
     let site = Site::new();
     let data = site.data(30_000_000);
     let (code, _, errors) = site.run(
@@ -67,11 +67,11 @@ fn pipes_go_through_both_ways() {
         mkdir back && $DWCP fetch east:incoming/tree.tar - | tar x -C back && diff -r tree back/tree",
     );
     assert_eq!(code, 0, "{errors}{}", site.west.log());
-    // What has a name of its own is a pipe all the same.
+    // A named pipe is sent as a stream too.
     let (code, _, errors) = site.run("mkfifo pipe; cat data > pipe & $DWCP send pipe east:incoming/");
     assert_eq!(code, 0, "{errors}");
     assert!(fs::read(site.east.incoming().join("pipe")).unwrap() == data);
-    // A program that breaks off does not take the place of what is there.
+    // The output of a failed command must not replace the existing file.
     let (code, _, errors) = site.run(
         "$DWCP send - east:incoming/dump -- cat tree/small || exit 9
         $DWCP send - east:incoming/dump -- bash -c 'cat data; exit 3'",
@@ -82,7 +82,7 @@ fn pipes_go_through_both_ways() {
 }
 
 #[test]
-fn pipes_that_break_say_so_and_leave_nothing() {
+fn broken_streams_fail_and_leave_no_file() {
     let site = Site::new();
     site.data(200_000_000);
     let (code, _, errors) = site.run("echo x | $DWCP send - east:incoming/");
@@ -92,7 +92,7 @@ fn pipes_that_break_say_so_and_leave_nothing() {
     assert_ne!(code, 0);
     assert!(errors.contains("missing"), "{errors}");
 
-    // Ctrl-C ends both ends of a pipe at once: the end of the input is none.
+    // Ctrl-C stops both processes of a pipeline. The resulting EOF must not count as the end of the stream.
     let mut endless = site.shell("(cat data; exec sleep 100) | $DWCP send - east:incoming/endless");
     let mut endless = std::os::unix::process::CommandExt::process_group(&mut endless, 0).spawn().unwrap();
     site.west.until("data moves", || {
@@ -106,7 +106,7 @@ fn pipes_that_break_say_so_and_leave_nothing() {
     });
     site.west.until("nothing is left", || site.arrived().is_empty().then_some(()));
 
-    // A reader that has enough.
+    // The reader closes the pipe early.
     fs::copy(site.directory.path().join("data"), site.east.incoming().join("data")).unwrap();
     let (code, _, errors) = site.run("$DWCP fetch east:incoming/data - | head -c 1000 > /dev/null");
     assert_ne!(code, 0);
@@ -123,7 +123,7 @@ fn a_dataplane_that_is_killed_ends_the_stream() {
     });
     site.west.kill(site.west.dataplane());
     site.west.until("it has failed", || (site.west.transfer()?["state"] == "failed").then_some(()));
-    // What is before it in the pipe may have written everything, and would wait for more.
+    // The writer in the pipeline may still be waiting for input.
     drop(command.stdin.take());
     let mut errors = String::new();
     command.stderr.take().unwrap().read_to_string(&mut errors).unwrap();
@@ -132,7 +132,7 @@ fn a_dataplane_that_is_killed_ends_the_stream() {
     site.west.until("nothing is left", || site.arrived().is_empty().then_some(()));
 }
 
-/// As in the client's documentation.
+/// Follows the example in the client's documentation.
 #[test]
 fn the_client_crate_sends_from_a_reader_and_fetches_into_a_writer() {
     let site = Site::new();

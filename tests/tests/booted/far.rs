@@ -1,4 +1,4 @@
-//! Another node on the same system, under `dwcp server` and not under systemd: the installed one sends to it.
+//! A second node on the same system, under `dwcp server` instead of systemd. The installed node sends to it.
 use std::fs;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -11,7 +11,7 @@ const LISTEN: &str = "127.0.0.1:6100";
 pub(crate) struct Far(Child);
 
 impl Far {
-    /// Starts it with the installed node as its peer. The configuration that the latter needs is returned, too.
+    /// Starts the node with the installed node as its peer. Also returns the peer entry that the installed node needs.
     pub(crate) fn start() -> (Self, String) {
         fs::create_dir_all(Path::new(HOME).join("incoming")).unwrap();
         let near = dwcp(&["identity"]);
@@ -29,16 +29,16 @@ impl Far {
         let log = fs::File::create(at("log")).unwrap();
         let far = Self(server.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap());
         until("the far node listens", || Path::new(&at("run/control.sock")).exists());
-        let ask =
+        let run_far =
             |words: &[&str]| run("/usr/bin/dwcp", &[&["--socket", &at("run/control.sock")], words].concat());
-        ask(&["wait", "ready", "--timeout", "60s"]);
-        let identity = ask(&["identity"]);
+        run_far(&["wait", "ready", "--timeout", "60s"]);
+        let identity = run_far(&["identity"]);
         let peer =
             format!("peers: [{{name: far, address: \"{LISTEN}\", identity: \"{}\"}}]\n", identity.trim());
         (far, peer)
     }
 
-    /// What has arrived under this name.
+    /// The content of a received file.
     pub(crate) fn received(name: &str) -> Vec<u8> {
         fs::read(Path::new(HOME).join("incoming").join(name)).unwrap_or_default()
     }
@@ -46,7 +46,7 @@ impl Far {
 
 impl Drop for Far {
     fn drop(&mut self) {
-        // Its halves end with it.
+        // The supervisor stops both daemons.
         signal(self.0.id(), "TERM");
         drop(self.0.wait());
     }

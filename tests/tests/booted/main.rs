@@ -1,6 +1,6 @@
-//! The Debian package on a system that boots: installed, run by systemd, upgraded, purged. It changes the system that
-//! it runs on, so it does nothing unless `DWCP_TEST_PACKAGE` names a package; `cargo xtask test` runs it in its virtual
-//! machine, as root, with systemd as the first process.
+//! Installs the Debian package on a booted system, runs it under systemd, and upgrades and purges it. The test changes
+//! the system, so it is skipped unless `DWCP_TEST_PACKAGE` names a package. `cargo xtask test` runs it as root in a
+//! virtual machine with systemd as PID 1.
 mod far;
 mod system;
 
@@ -16,12 +16,12 @@ use std::{
 use far::Far;
 use system::{capabilities, dpkg, dwcp, main_pid, owner, run, show, signal, until};
 
-const HALVES: [&str; 2] = [CONTROL, DATAPLANE];
+const DAEMONS: [&str; 2] = [CONTROL, DATAPLANE];
 const CONTROL: &str = "dwcp-manager.service";
 const DATAPLANE: &str = "dwcp-dataplane.service";
 const PROGRAM: &str = "/usr/libexec/dwcp/dwcp-dataplane";
 const PINS: &str = "/sys/fs/bpf/dwcp";
-/// A class with a rate: what the kernel keeps while the dataplane is away.
+/// Includes a class rate limit, which stays pinned in the kernel while the dataplane is down.
 const CONFIGURATION: &str = "\
 peer: {listen: \"127.0.0.1:6000\"}
 dataplane: {workers: 1, buffer_memory: 16MiB}
@@ -43,7 +43,7 @@ fn the_package_is_installed_run_upgraded_and_purged() {
     step("start");
     run("systemctl", &["start", "dwcp.service"]);
     assert_ready();
-    assert_rights();
+    assert_privileges();
     step("reload");
     reloads();
     step("kill control");
@@ -63,13 +63,13 @@ fn the_package_is_installed_run_upgraded_and_purged() {
     step("upgrade to another dataplane");
     upgrade(package);
     step("stop");
-    let pids = HALVES.map(main_pid);
+    let pids = DAEMONS.map(main_pid);
     run("systemctl", &["stop", "dwcp.service"]);
-    for (unit, pid) in HALVES.into_iter().zip(pids) {
+    for (unit, pid) in DAEMONS.into_iter().zip(pids) {
         assert_eq!(show(unit, "ActiveState"), "inactive", "{unit}: stop returned too early");
         assert!(!Path::new(&format!("/proc/{pid}")).exists(), "{unit}");
     }
-    assert!(TcpStream::connect("127.0.0.1:6000").is_err(), "nobody keeps a socket of a stopped node");
+    assert!(TcpStream::connect("127.0.0.1:6000").is_err(), "a stopped node still has a listening socket");
     step("upgrade from a version with its state elsewhere");
     state_is_found(package);
     step("purge");
@@ -78,7 +78,7 @@ fn the_package_is_installed_run_upgraded_and_purged() {
     assert_purged(&files, &before);
 }
 
-/// Says where the time goes: the machine is emulated.
+/// Prints the uptime at each step, because the emulated machine is slow.
 fn step(name: &str) {
     let uptime = fs::read_to_string("/proc/uptime").unwrap();
     println!("{} s: {name}", uptime.split(' ').next().unwrap());
@@ -106,16 +106,16 @@ fn assert_installed() {
 }
 
 fn assert_ready() {
-    for unit in HALVES.into_iter().chain(["dwcp.service"]) {
+    for unit in DAEMONS.into_iter().chain(["dwcp.service"]) {
         assert_eq!(show(unit, "ActiveState"), "active", "{unit}");
     }
-    // `start` returned: the node is ready now, and not a moment later. A worker that the machine starves was, too.
-    let said = system::ready();
-    assert!(said.contains(r#""ready":true"#) || said.contains("has not turned"), "{said}");
+    // The node must be ready as soon as `start` returns. A worker that the machine has starved since then is tolerated.
+    let output = system::ready();
+    assert!(output.contains(r#""ready":true"#) || output.contains("has not turned"), "{output}");
 }
 
-/// The programs are loaded by an unprivileged user with four capabilities, and control has none.
-fn assert_rights() {
+/// The dataplane loads eBPF as an unprivileged user with four capabilities, and control has none.
+fn assert_privileges() {
     assert_eq!(capabilities(main_pid(CONTROL)), ("dwcp".to_owned(), 0));
     // CAP_NET_ADMIN 12, CAP_IPC_LOCK 14, CAP_PERFMON 38, CAP_BPF 39 (include/uapi/linux/capability.h).
     let four = 1 << 12 | 1 << 14 | 1 << 38 | 1 << 39;
@@ -125,14 +125,14 @@ fn assert_rights() {
         return;
     }
     until("the rate is in the kernel", || system::pins(PINS) > 0);
-    let said = dwcp(&["debug", "ebpf"]);
-    println!("{said}");
-    assert!(!said.to_lowercase().contains("permission"), "{said}");
+    let output = dwcp(&["debug", "ebpf"]);
+    println!("{output}");
+    assert!(!output.to_lowercase().contains("permission"), "{output}");
 }
 
 /// Reloading any of the units applies the file and restarts nothing. With an invalid file it fails, and the node runs on.
 fn reloads() {
-    let pids = HALVES.map(main_pid);
+    let pids = DAEMONS.map(main_pid);
     for (index, unit) in ["dwcp.service", CONTROL, DATAPLANE].into_iter().enumerate() {
         let name = format!("reloaded-{index}");
         let export = format!("exports: [{{name: {name}, path: /srv, access: read}}]\n");
@@ -148,17 +148,17 @@ fn reloads() {
         system::journal(&["--unit", DATAPLANE]).contains("SIGHUP ignored")
     });
     run("systemctl", &["reload", "dwcp.service"]);
-    assert_eq!(HALVES.map(main_pid), pids);
+    assert_eq!(DAEMONS.map(main_pid), pids);
     assert_eq!(show("dwcp.service", "ActiveState"), "active");
 }
 
-/// One half is killed: it comes back, and the other one goes on as if nothing were.
+/// Kills one daemon, and checks that it restarts and the other is not affected.
 fn survives(killed: &str, other: &str) {
     let (before, stays) = (main_pid(killed), main_pid(other));
     let pins = system::pins(PINS);
     signal(before, "KILL");
     until("it is gone", || !Path::new(&format!("/proc/{before}")).exists());
-    // Kept by systemd or by the process that lives: who connects now waits.
+    // systemd or the running dataplane holds the listening socket, so a new connection waits in its queue.
     let waits = TcpStream::connect("127.0.0.1:6000");
     assert!(waits.is_ok(), "{killed}: {waits:?}");
     assert_eq!(system::pins(PINS), pins, "{killed}: the kernel keeps the policy");
@@ -168,7 +168,7 @@ fn survives(killed: &str, other: &str) {
     assert_eq!(show("dwcp.service", "ActiveState"), "active");
 }
 
-/// A dataplane whose loops stand still is ended, also where no control looks.
+/// systemd's watchdog kills an unresponsive dataplane, even while control is stopped.
 fn watchdog() {
     run("systemctl", &["stop", CONTROL]);
     let before = main_pid(DATAPLANE);
@@ -176,14 +176,14 @@ fn watchdog() {
     until("it was ended", || {
         show(DATAPLANE, "Result") == "watchdog" || ![0, before].contains(&main_pid(DATAPLANE))
     });
-    // In this machine systemd speaks to the kernel's log, which knows no units.
+    // In this machine, systemd logs to the kernel's log, whose entries have no unit.
     let log = system::journal(&[]);
     assert!(log.contains(&format!("{DATAPLANE}: Watchdog timeout")), "{log}");
     run("systemctl", &["start", CONTROL]);
     dwcp(&["wait", "ready", "--timeout", "60s"]);
 }
 
-/// However often it fails, it comes back once it can.
+/// systemd keeps restarting the dataplane, however often it fails.
 fn fails_often() {
     let (before, aside) = (main_pid(DATAPLANE), format!("{PROGRAM}.aside"));
     fs::rename(PROGRAM, &aside).unwrap();
@@ -196,8 +196,8 @@ fn fails_often() {
     dwcp(&["wait", "ready", "--timeout", "60s"]);
 }
 
-/// The same version once more is to dpkg what a new one is. Its dataplane is the same: only control is started anew,
-/// and lanes stay.
+/// dpkg treats a reinstallation like an upgrade. The dataplane binary is unchanged, so only control restarts and the
+/// lanes stay open.
 fn upgrade_in_mid_transfer(package: &str) {
     let (_far, peer) = Far::start();
     fs::write("/etc/dwcp/config.yaml", format!("{CONFIGURATION}{peer}")).unwrap();
@@ -205,19 +205,19 @@ fn upgrade_in_mid_transfer(package: &str) {
     let mut content = Vec::new();
     fs::File::open("/dev/urandom").unwrap().take(8 << 20).read_to_end(&mut content).unwrap();
     fs::write("/srv/content", &content).unwrap();
-    // A minute: longer than the upgrade.
+    // At this rate the transfer takes a minute.
     let id = dwcp(&["send", "--detach", "--bwlimit", "1Mbps", "/srv/content", "far:incoming/"]);
     let transfer = || -> serde_json::Value {
         serde_json::from_str(&dwcp(&["--json", "transfers", "show", id.trim()])).unwrap()
     };
     until("bytes move", || transfer()["counts"]["bytes_done"].as_u64() > Some(0));
-    // Two minutes: the machine that emulates this one may have much else to do.
+    // Extend it to two minutes, so that it outlasts the upgrade on a busy host.
     dwcp(&["limit", id.trim(), "500kbps"]);
-    let [control, dataplane] = HALVES.map(main_pid);
+    let [control, dataplane] = DAEMONS.map(main_pid);
     dpkg(&["--install", package]);
     dwcp(&["wait", "ready", "--timeout", "60s"]);
-    assert!(![0, control].contains(&main_pid(CONTROL)), "control still runs the former version");
-    assert_eq!(main_pid(DATAPLANE), dataplane, "lanes were ended for nothing");
+    assert!(![0, control].contains(&main_pid(CONTROL)), "control still runs the old version");
+    assert_eq!(main_pid(DATAPLANE), dataplane, "the dataplane was restarted needlessly");
     until("it goes on", || transfer()["state"] == "running");
     dwcp(&["limit", id.trim(), "off"]);
     until("it has arrived", || transfer()["state"] == "done");
@@ -226,24 +226,24 @@ fn upgrade_in_mid_transfer(package: &str) {
     fs::remove_file("/srv/content").unwrap();
 }
 
-/// A version with another dataplane: both halves go on with new programs, sockets and settings stay.
+/// Upgrades to a different dataplane binary. Both daemons restart, and sockets and settings are preserved.
 fn upgrade(package: &str) {
     run("sh", &["-c", "cp -p \"$0\" \"$0.old\" && echo >> \"$0.old\" && mv \"$0.old\" \"$0\"", PROGRAM]);
     run("systemctl", &["restart", DATAPLANE]);
     dwcp(&["wait", "ready", "--timeout", "60s"]);
-    let before = HALVES.map(main_pid);
+    let before = DAEMONS.map(main_pid);
     let handed_over = handed_over();
     let configuration = fs::read_to_string("/etc/dwcp/config.yaml").unwrap();
     dpkg(&["--install", package]);
     dwcp(&["wait", "ready", "--timeout", "60s"]);
-    for (unit, before) in HALVES.into_iter().zip(before) {
-        assert!(![0, before].contains(&main_pid(unit)), "{unit} still runs the former version");
+    for (unit, before) in DAEMONS.into_iter().zip(before) {
+        assert!(![0, before].contains(&main_pid(unit)), "{unit} still runs the old version");
     }
     assert_eq!(fs::read_to_string("/etc/dwcp/config.yaml").unwrap(), configuration);
     assert_eq!(self::handed_over(), handed_over + 1);
 }
 
-/// Former versions had it one folder higher.
+/// Older packages kept the state in the parent directory.
 fn state_is_found(package: &str) {
     let identity = fs::read("/var/lib/dwcp/state/identity.pem").unwrap();
     run("sh", &["-c", "mv /var/lib/dwcp/state/* /var/lib/dwcp && rmdir /var/lib/dwcp/state"]);
@@ -251,13 +251,13 @@ fn state_is_found(package: &str) {
     assert_eq!(fs::read("/var/lib/dwcp/state/identity.pem").unwrap(), identity);
 }
 
-/// How often a dataplane got a socket from the one before it.
+/// How many times a dataplane has inherited the listening socket from its predecessor.
 fn handed_over() -> usize {
     system::journal(&["--unit", DATAPLANE]).matches("taken over from the former life").count()
 }
 
 fn assert_purged(files: &str, before: &[String]) {
-    // Directories that other packages have too stay.
+    // Directories that are shared with other packages stay.
     let left = files.lines().filter(|path| !Path::new(path).is_dir() && Path::new(path).exists());
     assert_eq!(left.collect::<Vec<_>>(), Vec::<&str>::new());
     assert_eq!(system::leftovers(), before);

@@ -1,4 +1,4 @@
-//! Questions to the system that is tested on, and orders to it.
+//! Commands and queries for the system under test.
 use std::{
     fs,
     io::{Read as _, Write as _},
@@ -9,10 +9,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The machine is emulated, and may share its cores.
-const PATIENCE: Duration = Duration::from_secs(240);
-/// And how deep to look: the emulated machine reads folders slowly.
-const PLACES: [(&str, usize); 11] = [
+/// Long, because the machine is emulated and may share its CPUs.
+const TIMEOUT: Duration = Duration::from_secs(240);
+/// Directories to search for leftover files, each with a depth limit because the emulated machine reads slowly.
+const SEARCH_ROOTS: [(&str, usize); 11] = [
     ("/etc", 3),
     ("/run", 2),
     ("/sys/fs/bpf", 2),
@@ -27,46 +27,46 @@ const PLACES: [(&str, usize); 11] = [
 ];
 const DATABASE: &str = "/run/dpkg-of-the-test";
 
-/// Runs it to a good end; what it says.
+/// Runs a command, asserts that it succeeds, and returns its output.
 pub(crate) fn run(program: &str, arguments: &[&str]) -> String {
     let output = Command::new(program).args(arguments).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
     if !output.status.success() {
-        let complaint = String::from_utf8_lossy(&output.stderr);
+        let errors = String::from_utf8_lossy(&output.stderr);
         let log = Command::new("journalctl").args(["--no-pager", "--lines=60", "--output=cat"]).output();
         let log = log.map(|log| String::from_utf8_lossy(&log.stdout).into_owned()).unwrap_or_default();
-        panic!("{program} {arguments:?}: {}: {said}{complaint}\n{log}", output.status);
+        panic!("{program} {arguments:?}: {}: {text}{errors}\n{log}", output.status);
     }
-    said
+    text
 }
 
-/// dpkg with a database of its own: the system's knows a thousand packages, lies on a slow file system here, and has
-/// triggers that index the whole of it. So the system's packages, which this one depends on, are not seen.
+/// Runs dpkg with a separate database. The system's has a thousand packages and slow triggers, and is on a slow file
+/// system here. As a result, dpkg does not see this package's dependencies.
 pub(crate) fn dpkg(arguments: &[&str]) -> String {
-    for folder in ["info", "updates", "triggers"] {
-        fs::create_dir_all(Path::new(DATABASE).join(folder)).unwrap();
+    for directory in ["info", "updates", "triggers"] {
+        fs::create_dir_all(Path::new(DATABASE).join(directory)).unwrap();
     }
     fs::OpenOptions::new().append(true).create(true).open(Path::new(DATABASE).join("status")).unwrap();
     let database = format!("--admindir={DATABASE}");
     run("dpkg", &[&[database.as_str(), "--force-depends,unsafe-io"], arguments].concat())
 }
 
-/// The installed command.
+/// Runs the installed `dwcp`.
 pub(crate) fn dwcp(arguments: &[&str]) -> String {
     let socket = ["--socket", "/run/dwcp/control.sock"];
     run("/usr/bin/dwcp", &[&socket[..], arguments].concat())
 }
 
-/// What control says of its readiness at this moment, however long that takes it.
+/// Control's response to `/ready`, without a timeout or a retry.
 pub(crate) fn ready() -> String {
     let mut socket = UnixStream::connect("/run/dwcp/control.sock").unwrap();
     socket.write_all(b"GET /ready HTTP/1.0\r\nhost: localhost\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).unwrap();
-    answer
+    let mut response = String::new();
+    socket.read_to_string(&mut response).unwrap();
+    response
 }
 
-/// The system's log, with everything that was said until now: journald may be late.
+/// Reads the journal, after waiting for journald to store all earlier messages.
 pub(crate) fn journal(options: &[&str]) -> String {
     run("journalctl", &["--sync"]);
     run("journalctl", &[&["--no-pager", "--output=cat"][..], options].concat())
@@ -77,7 +77,7 @@ pub(crate) fn show(unit: &str, property: &str) -> String {
     run("systemctl", &["show", "--value", "--property", property, unit]).trim().to_owned()
 }
 
-/// The unit's process; 0 = none.
+/// The unit's main PID, or 0 if it has none.
 pub(crate) fn main_pid(unit: &str) -> u32 {
     show(unit, "MainPID").parse().unwrap()
 }
@@ -86,11 +86,11 @@ pub(crate) fn signal(pid: u32, name: &str) {
     run("kill", &["-s", name, &pid.to_string()]);
 }
 
-/// Looks again and again until it is so.
-pub(crate) fn until(what: &str, mut look: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !look() {
-        assert!(Instant::now() < deadline, "not in time: {what}");
+/// Polls until `condition` holds, and panics on timeout.
+pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         sleep(Duration::from_millis(20));
     }
 }
@@ -109,27 +109,27 @@ pub(crate) fn capabilities(pid: u32) -> (String, u64) {
     (user, u64::from_str_radix(line.trim(), 16).unwrap())
 }
 
-/// How many things are pinned below a folder.
-pub(crate) fn pins(folder: &str) -> usize {
-    let Ok(entries) = fs::read_dir(folder) else { return 0 };
+/// The number of eBPF pins below a directory.
+pub(crate) fn pins(directory: &str) -> usize {
+    let Ok(entries) = fs::read_dir(directory) else { return 0 };
     let count = |path: &Path| if path.is_dir() { pins(path.to_str().unwrap()) } else { 1 };
     entries.map(|entry| count(&entry.unwrap().path())).sum()
 }
 
-/// Everything that has the appliance's name where a package may leave things.
+/// All paths with `dwcp` in their name, in the directories where a package may leave files.
 pub(crate) fn leftovers() -> Vec<String> {
     let mut found = Vec::new();
-    for (place, depth) in PLACES {
-        search(Path::new(place), depth, &mut found);
+    for (root, depth) in SEARCH_ROOTS {
+        search(Path::new(root), depth, &mut found);
     }
-    // What dpkg and systemd write of what was once there is theirs.
+    // The records of dpkg and systemd do not belong to the package.
     found.retain(|path| !path.starts_with("/var/lib/dpkg") && !path.starts_with("/var/lib/systemd"));
     found.sort();
     found
 }
 
-fn search(folder: &Path, depth: usize, found: &mut Vec<String>) {
-    let Ok(entries) = fs::read_dir(folder) else { return };
+fn search(directory: &Path, depth: usize, found: &mut Vec<String>) {
+    let Ok(entries) = fs::read_dir(directory) else { return };
     for entry in entries.flatten() {
         let path = entry.path();
         let is_named = entry.file_name().to_string_lossy().contains("dwcp");

@@ -1,7 +1,7 @@
-//! Rule: crates depend on each other only along the edges of the map.
+//! Rule: crates may have only the dependencies that are listed here.
 use crate::{File, holds};
 
-/// Each crate's folder and whom it may use. `tests` and `benches` see every library and the dataplane's own.
+/// Each crate's directory and its allowed dependencies. `tests` and `benches` may use the libraries in `ALL`.
 const MAP: &[(&str, &[&str])] = &[
     ("cli", &["api", "config", "hde", "log", "sys"]),
     ("control", &["abi", "api", "config", "consensus", "crdt", "log", "policy", "sys"]),
@@ -12,12 +12,12 @@ const MAP: &[(&str, &[&str])] = &[
     ("benches", ALL),
     ("fuzz", &["abi", "consensus", "crdt", "hde"]),
     ("crates/abi", &[]),
-    // What a pattern is: command and HTTP interface refuse what the dataplane would not understand.
+    // Clients validate filter patterns with the parser that the dataplane uses.
     ("crates/api", &["abi"]),
     ("crates/config", &[]),
-    // Its tests use it with the feature that lets replicas lie.
+    // Its tests depend on it with the feature that enables Byzantine replicas.
     ("crates/consensus", &["consensus"]),
-    // Its tests use it with the feature that has deliberate bugs.
+    // Its tests depend on it with the feature that injects bugs.
     ("crates/crdt", &["abi", "crdt"]),
     ("crates/engine", &["abi"]),
     ("crates/hde", &["abi"]),
@@ -45,8 +45,8 @@ const ALL: &[&str] = &[
 fn check(files: &[File]) -> Vec<String> {
     let mut complaints = Vec::new();
     for file in files {
-        let Some(folder) = file.path.strip_suffix("/Cargo.toml") else { continue };
-        let Some((_, allowed)) = MAP.iter().find(|(known, _)| *known == folder) else {
+        let Some(directory) = file.path.strip_suffix("/Cargo.toml") else { continue };
+        let Some((_, allowed)) = MAP.iter().find(|(known, _)| *known == directory) else {
             complaints
                 .push(format!("{}: this crate is not on the map in tests/tests/tidy/edges.rs", file.path));
             continue;
@@ -60,7 +60,7 @@ fn check(files: &[File]) -> Vec<String> {
     complaints
 }
 
-/// Our own crates that a manifest names, in any table of dependencies, under any alias.
+/// The workspace crates that a manifest depends on, in any dependency table and under any alias.
 fn dependencies(manifest: &str) -> Vec<String> {
     let mut found = Vec::new();
     let mut in_dependencies = false;
@@ -68,7 +68,7 @@ fn dependencies(manifest: &str) -> Vec<String> {
         if let Some(table) = line.strip_prefix('[') {
             let table = table.trim_end_matches(']');
             in_dependencies = table.ends_with("dependencies");
-            // `[dependencies.dwcp-abi]` is a table of its own.
+            // `[dependencies.dwcp-abi]` is a separate table.
             if let Some((before, name)) = table.rsplit_once('.')
                 && before.ends_with("dependencies")
             {
@@ -91,12 +91,12 @@ fn own(name: &str) -> Option<String> {
 }
 
 #[test]
-fn crates_depend_along_the_map() {
+fn crates_have_only_allowed_dependencies() {
     holds(check);
 }
 
 #[test]
-fn it_can_fail() {
+fn a_forbidden_dependency_is_detected() {
     let spellings = [
         "[dependencies]\ndwcp-control.workspace = true\n",
         "[dependencies]\ndwcp-control = { path = \"../control\" }\n",

@@ -1,4 +1,4 @@
-//! Rules about what is tracked: no built objects, no shell scripts besides the runner's entry.
+//! Rules for tracked files: no build artifacts, and no shell scripts except the CI entry point.
 use crate::{File, holds};
 
 const SCRIPT: &str = ".ci/run";

@@ -1,5 +1,5 @@
-//! House rules that a machine can check, over every file that git tracks. Each rule is a function from files to
-//! complaints, stands in a file of its own and has a test that shows that it can fail.
+//! Repository rules, checked over every file that git tracks. Each rule is a function from files to violations, and has
+//! a test that shows that it can fail.
 mod documents;
 mod edges;
 mod layout;
@@ -13,7 +13,7 @@ use std::{
 
 /// A tracked file.
 struct File {
-    /// From the root of the workspace, with `/`.
+    /// Relative to the workspace root, with `/` as the separator.
     path: String,
     bytes: Vec<u8>,
 }
@@ -23,7 +23,7 @@ impl File {
         Self { path: path.into(), bytes: text.into() }
     }
 
-    /// Its text; `None` where it is not UTF-8.
+    /// The content, or `None` if it is not UTF-8.
     fn text(&self) -> Option<&str> {
         std::str::from_utf8(&self.bytes).ok()
     }
@@ -37,7 +37,7 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// Every tracked file that is there, or a line that says why there are none.
+/// All tracked files that exist. Prints a skip message and returns `None` outside a git checkout.
 fn tracked() -> Option<Vec<File>> {
     let listing = Command::new("git").args(["ls-files", "-z"]).current_dir(root()).output();
     let listing = listing.ok().filter(|output| output.status.success());
@@ -48,18 +48,18 @@ fn tracked() -> Option<Vec<File>> {
     let names = listing.stdout.split(|&byte| byte == 0).filter(|name| !name.is_empty());
     let names = names.map(|name| String::from_utf8_lossy(name).into_owned());
     let files = names.filter_map(|path| {
-        let place = root().join(&path);
-        // Deleted but not yet committed, or a link: nothing to read.
-        if !place.is_file() || place.is_symlink() {
+        let full_path = root().join(&path);
+        // Skip symbolic links, and files whose deletion is not committed yet.
+        if !full_path.is_file() || full_path.is_symlink() {
             return None;
         }
-        let bytes = std::fs::read(&place).expect("tracked file is readable");
+        let bytes = std::fs::read(&full_path).expect("tracked file is readable");
         Some(File { path, bytes })
     });
     Some(files.collect())
 }
 
-/// Fails with all complaints at once.
+/// Applies a rule to the repository, and fails with all of its violations.
 fn holds(rule: fn(&[File]) -> Vec<String>) {
     let Some(files) = tracked() else { return };
     assert!(!files.is_empty(), "git tracks nothing");

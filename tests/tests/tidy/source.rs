@@ -1,9 +1,9 @@
-//! Rules about source: where `unsafe` may stand, that a file says what it is, how long it may be, what it must not say.
+//! Rules for source files: the allowed locations of `unsafe`, module headers, file length and forbidden markers.
 use crate::{File, holds, tokens};
 
 const UNSAFE_PLACES: &[&str] = &["crates/sys/", "ebpf/", "crates/abi/src/bpf/"];
 const LINES_MAX: usize = 900;
-/// Spelled so that this file does not complain about itself.
+/// Split so that this file does not violate its own rule.
 const UNFINISHED: [&str; 2] = [concat!("TO", "DO"), concat!("FIX", "ME")];
 const WORKPLACE: &str = concat!("../", "shared");
 
@@ -20,9 +20,9 @@ fn no_unsafe_elsewhere(files: &[File]) -> Vec<String> {
     complaints
 }
 
-fn files_say_what_they_are(files: &[File]) -> Vec<String> {
-    let silent = files.iter().filter(|file| file.is_rust() && !file.bytes.starts_with(b"//! "));
-    silent.map(|file| format!("{}:1: begins without `//! `: what it is, who calls it", file.path)).collect()
+fn files_have_headers(files: &[File]) -> Vec<String> {
+    let headerless = files.iter().filter(|file| file.is_rust() && !file.bytes.starts_with(b"//! "));
+    headerless.map(|file| format!("{}:1: begins without `//! `: add a module header", file.path)).collect()
 }
 
 fn files_are_short(files: &[File]) -> Vec<String> {
@@ -31,7 +31,7 @@ fn files_are_short(files: &[File]) -> Vec<String> {
     long.map(|file| format!("{}: {} lines, at most {LINES_MAX}", file.path, lines(file))).collect()
 }
 
-fn nothing_is_left_for_later(files: &[File]) -> Vec<String> {
+fn no_unfinished_markers(files: &[File]) -> Vec<String> {
     let mut complaints = Vec::new();
     for file in files {
         for (number, line) in file.text().unwrap_or_default().lines().enumerate() {
@@ -44,18 +44,18 @@ fn nothing_is_left_for_later(files: &[File]) -> Vec<String> {
     complaints
 }
 
-/// What ships must not lean on a folder that only some checkouts have beside them.
-fn only_tests_look_outside(files: &[File]) -> Vec<String> {
+/// Shipped code must not depend on a sibling directory that only some checkouts have.
+fn only_tests_use_outside_paths(files: &[File]) -> Vec<String> {
     let may = |file: &File| file.path.split('/').any(|part| matches!(part, "tests" | "benches"));
-    let leaning =
+    let violating =
         files.iter().filter(|file| !may(file) && file.text().unwrap_or_default().contains(WORKPLACE));
-    leaning
+    violating
         .map(|file| format!("{}: names {WORKPLACE}, which only tests and benches may", file.path))
         .collect()
 }
 
 #[test]
-fn unsafe_stands_where_it_may() {
+fn unsafe_is_only_in_allowed_directories() {
     holds(no_unsafe_elsewhere);
     let code = "//! x\nfn a() {\n    unsafe { b() }\n}\n";
     assert_eq!(no_unsafe_elsewhere(&[File::new("dataplane/src/a.rs", code)]).len(), 1);
@@ -65,13 +65,10 @@ fn unsafe_stands_where_it_may() {
 }
 
 #[test]
-fn every_file_says_what_it_is() {
-    holds(files_say_what_they_are);
-    assert_eq!(
-        files_say_what_they_are(&[File::new("a.rs", "use b;\n"), File::new("b.rs", "\n//! x\n")]).len(),
-        2
-    );
-    assert!(files_say_what_they_are(&[File::new("a.rs", "//! A.\n"), File::new("a.md", "b")]).is_empty());
+fn every_file_has_a_header() {
+    holds(files_have_headers);
+    assert_eq!(files_have_headers(&[File::new("a.rs", "use b;\n"), File::new("b.rs", "\n//! x\n")]).len(), 2);
+    assert!(files_have_headers(&[File::new("a.rs", "//! A.\n"), File::new("a.md", "b")]).is_empty());
 }
 
 #[test]
@@ -83,16 +80,16 @@ fn no_file_is_too_long() {
 
 #[test]
 fn nothing_is_unfinished() {
-    holds(nothing_is_left_for_later);
+    holds(no_unfinished_markers);
     for word in UNFINISHED {
-        assert_eq!(nothing_is_left_for_later(&[File::new("a.md", &format!("ok\n {word}: b\n"))]).len(), 1);
-        assert!(nothing_is_left_for_later(&[File::new("a.md", &format!("MY_{word}S"))]).is_empty());
+        assert_eq!(no_unfinished_markers(&[File::new("a.md", &format!("ok\n {word}: b\n"))]).len(), 1);
+        assert!(no_unfinished_markers(&[File::new("a.md", &format!("MY_{word}S"))]).is_empty());
     }
 }
 
 #[test]
-fn nothing_that_ships_leans_on_a_neighbour() {
-    holds(only_tests_look_outside);
-    assert_eq!(only_tests_look_outside(&[File::new("README.md", WORKPLACE)]).len(), 1);
-    assert!(only_tests_look_outside(&[File::new("hde/tests/data.rs", WORKPLACE)]).is_empty());
+fn shipped_files_use_no_outside_paths() {
+    holds(only_tests_use_outside_paths);
+    assert_eq!(only_tests_use_outside_paths(&[File::new("README.md", WORKPLACE)]).len(), 1);
+    assert!(only_tests_use_outside_paths(&[File::new("hde/tests/data.rs", WORKPLACE)]).is_empty());
 }

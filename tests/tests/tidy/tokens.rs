@@ -1,4 +1,4 @@
-//! Words of Rust source outside comments and literals. Used by the rules about source.
+//! A minimal Rust lexer that finds the words outside comments and literals. Used by the rules for source files.
 
 /// Every identifier and keyword, with its line (from 1).
 pub(crate) fn words(source: &str) -> Vec<(usize, &str)> {
@@ -49,7 +49,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// They nest.
+    /// Block comments can be nested.
     fn skip_block_comment(&mut self) {
         let mut depth = 0_usize;
         while self.peek(0).is_some() {
@@ -81,7 +81,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// `'x'` and `'\''` are characters; `'x` alone is a lifetime, of which the quote alone is passed.
+    /// `'x'` and `'\''` are character literals. `'x` is a lifetime, and only its quote is skipped.
     fn skip_character_or_lifetime(&mut self) {
         if self.peek(1) == Some(b'\\') {
             self.advance(3);

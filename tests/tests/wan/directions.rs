@@ -1,4 +1,4 @@
-//! What is said of one direction is true of that one and not of the other.
+//! Checks that a setting for one direction does not affect the other.
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use dwcp_wan::{Emulator, Link, Snapshot};
 
 use crate::{both_ways, start};
 
-const QUESTIONS: u8 = 20;
+const REQUESTS: u8 = 20;
 
 #[test]
 fn each_direction_is_its_own() {
@@ -18,24 +18,24 @@ fn each_direction_is_its_own() {
     first.connect(second.local_addr().unwrap()).unwrap();
     second.connect(first.local_addr().unwrap()).unwrap();
     for socket in [&first, &second] {
-        // Nothing gets lost here: whoever waits this long waits for ever.
+        // This link loses nothing, so the timeout only ends a test that hangs.
         socket.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
     }
     let mut byte = [0];
-    for question in 0..QUESTIONS {
-        first.send(&[question]).unwrap();
+    for request in 0..REQUESTS {
+        first.send(&[request]).unwrap();
         second.recv(&mut byte).unwrap();
         second.send(&byte).unwrap();
-        // Copies of former answers come before this one.
+        // Duplicates of earlier replies arrive before this one.
         loop {
             first.recv(&mut byte).unwrap();
-            if byte == [question] {
+            if byte == [request] {
                 break;
             }
         }
     }
     let Some(Snapshot { there, back, .. }) = emulator.stop() else { return };
-    let all = u64::from(QUESTIONS);
+    let all = u64::from(REQUESTS);
     assert_eq!([there.segments, there.duplicated], [all, 0], "{}", there.json());
     assert_eq!([back.segments, back.duplicated], [all, all], "{}", back.json());
 }

@@ -1,4 +1,4 @@
-//! Losses: as many as asked, and the same ones for a seed, however the kernel packs the segments.
+//! Checks that the loss rate is as configured, and that a seed loses the same packets with and without offload.
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
@@ -10,11 +10,11 @@ use nix::sys::socket::{setsockopt, sockopt};
 use crate::{both_ways, start};
 
 const DATAGRAM_BYTES: usize = 300;
-/// As many as one send may hold with segmentation left to the kernel.
+/// Datagrams per send with segmentation offload.
 const TRAIN: usize = 20;
 
 #[test]
-fn losses_are_as_many_as_asked() {
+fn the_loss_rate_is_as_configured() {
     let link = both_ways("loss=1%");
     let Some((received, snapshot)) = datagrams(&link, 80_000, Packing::Trains) else { return };
     let share = snapshot.there.lost as f64 / snapshot.there.segments as f64;
@@ -41,19 +41,19 @@ fn a_seed_loses_the_same_datagrams_with_and_without_offload() {
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Packing {
-    /// Many datagrams to a send (UDP_SEGMENT, udp(7)).
+    /// Several datagrams per send (UDP_SEGMENT, udp(7)).
     Trains,
     Single,
 }
 
-/// Sends numbered datagrams from the first end to the second; which arrived. `None` = there is no link, or it could not
-/// carry all.
+/// Sends numbered datagrams from the first end to the second, and returns those that arrived. Returns `None` if there
+/// is no link or the emulator could not keep up.
 fn datagrams(link: &Link, count: usize, packing: Packing) -> Option<(BTreeSet<u32>, dwcp_wan::Snapshot)> {
     let emulator = start(link)?;
     let bind = |end: usize| UdpSocket::bind(SocketAddr::new(Emulator::ADDRESSES[end], 0));
     let sender = emulator.first().run(|| bind(0)).unwrap();
     let receiver = emulator.second().run(|| bind(1)).unwrap();
-    // Room for all of them: a receiver that comes late must not add losses of its own.
+    // The buffer holds all datagrams, so that a slow receiver adds no losses.
     setsockopt(&receiver, sockopt::RcvBufForce, &(256 << 20)).unwrap();
     receiver.set_nonblocking(true).unwrap();
     sender.connect(receiver.local_addr().unwrap()).unwrap();
@@ -63,11 +63,11 @@ fn datagrams(link: &Link, count: usize, packing: Packing) -> Option<(BTreeSet<u3
     let per_send = if packing == Packing::Trains { TRAIN } else { 1 };
     let mut block = vec![0; per_send * DATAGRAM_BYTES];
     for first in (0..count).step_by(per_send) {
-        for (place, number) in block.chunks_mut(DATAGRAM_BYTES).zip(first as u32..) {
-            place[..4].copy_from_slice(&number.to_le_bytes());
+        for (datagram, number) in block.chunks_mut(DATAGRAM_BYTES).zip(first as u32..) {
+            datagram[..4].copy_from_slice(&number.to_le_bytes());
         }
         sender.send(&block).unwrap();
-        // The device holds thousands of packets, but not all of these.
+        // The device queues thousands of packets, but not all of these.
         await_segments(&emulator, (first as u64).saturating_sub(4_000));
     }
     await_segments(&emulator, count as u64);
@@ -80,7 +80,7 @@ fn datagrams(link: &Link, count: usize, packing: Packing) -> Option<(BTreeSet<u3
     Some((received, snapshot))
 }
 
-/// Waits until the link has decided on so many segments.
+/// Waits until the link has delivered or dropped `wanted` segments.
 fn await_segments(emulator: &Emulator, wanted: u64) {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {

@@ -1,5 +1,5 @@
-//! The link emulator's acceptance: delay, rate, losses and integrity of what real sockets send through it. Each test
-//! needs root and `/dev/net/tun`, and says so where it has them not. The link's own decisions are tested beside its code.
+//! Tests the link emulator with real sockets: delay, rate, loss and integrity. Each test needs root and `/dev/net/tun`,
+//! and is skipped without them. The emulator's decisions have unit tests in `crates/wan`.
 mod accuracy;
 mod directions;
 mod losses;
@@ -12,14 +12,14 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use dwcp_wan::{Emulator, Link, Snapshot, unavailable};
 
-/// A link, and the turn to have one: two at a time would make each other late.
-struct Lane {
+/// An emulator and the lock that serialises these tests, because concurrent emulators would delay each other.
+struct ExclusiveLink {
     emulator: Emulator,
-    _turn: MutexGuard<'static, ()>,
+    _guard: MutexGuard<'static, ()>,
 }
 
-impl Lane {
-    /// Ends the link; what it counted. `None` = the emulator could not carry something, which a line says.
+impl ExclusiveLink {
+    /// Stops the link and returns its counters. Prints a skip message and returns `None` if it could not keep up.
     fn stop(self) -> Option<Snapshot> {
         let snapshot = self.emulator.stop().expect("the relay ran to its end");
         let refused = snapshot.there.refused + snapshot.back.refused;
@@ -30,7 +30,7 @@ impl Lane {
     }
 }
 
-impl Deref for Lane {
+impl Deref for ExclusiveLink {
     type Target = Emulator;
 
     fn deref(&self) -> &Emulator {
@@ -38,38 +38,38 @@ impl Deref for Lane {
     }
 }
 
-/// A link, or a line that says why there is none.
-fn start(link: &Link) -> Option<Lane> {
-    // A test that failed has left nothing behind.
-    let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+/// Starts a link, or prints a skip message with the reason.
+fn start(link: &Link) -> Option<ExclusiveLink> {
+    // A failed test poisons the lock but leaves no state behind.
+    let guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(reason) = unavailable() {
         println!("skipped: {reason}");
         return None;
     }
     let emulator = Emulator::start(link).expect("a link can be made here");
-    Some(Lane { emulator, _turn: turn })
+    Some(ExclusiveLink { emulator, _guard: guard })
 }
 
 fn both_ways(spec: &str) -> Link {
     Link::both_ways(spec).expect("a link's description")
 }
 
-/// One of these tests, run by somebody who may not make a link.
+/// Runs one of these tests as an unprivileged user.
 #[test]
-fn whoever_has_no_rights_reads_a_line_that_says_so() {
+fn an_unprivileged_user_gets_a_skip_message() {
     if !nix::unistd::geteuid().is_root() {
         return println!("skipped: only root can be somebody else");
     }
-    // By this name it is found whoever owns the folders above it.
+    // This path works even if the user cannot search the binary's parent directories.
     let mut ourselves = Command::new("/proc/self/exe");
     ourselves.args(["--exact", "directions::each_direction_is_its_own", "--show-output"]);
     let output = match ourselves.current_dir("/").uid(65534).gid(65534).output() {
         Ok(output) => output,
         Err(error) => return println!("skipped: nobody else can be had here: {error}"),
     };
-    let said = String::from_utf8_lossy(&output.stdout);
+    let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{output:?}");
-    assert!(said.lines().any(|line| line.starts_with("skipped: no network namespace: ")), "{said}");
+    assert!(text.lines().any(|line| line.starts_with("skipped: no network namespace: ")), "{text}");
 }
 
-static TURN: Mutex<()> = Mutex::new(());
+static LOCK: Mutex<()> = Mutex::new(());

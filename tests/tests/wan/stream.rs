@@ -1,4 +1,4 @@
-//! Streams of TCP through everything that a link may do to them: every byte arrives, in order, once.
+//! Sends TCP streams through every impairment of the link. Each byte must arrive once and in order.
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 
@@ -32,12 +32,12 @@ fn ipv6_and_large_packets_pass() {
     assert!(snapshot.there.lost > 0, "{}", snapshot.json());
 }
 
-/// Sends through the link; the digests of what was sent and of what arrived.
+/// Sends data through the link, and returns the digests of the sent and the received bytes.
 fn through(emulator: &Emulator, address: SocketAddr) -> (blake3::Hash, blake3::Hash) {
     let listener = emulator.second().run(|| TcpListener::bind(address)).unwrap();
     let target = listener.local_addr().unwrap();
     let mut sender = emulator.first().run(|| TcpStream::connect(target)).unwrap();
-    // Cubic takes its time at these losses; where there is no bbr, it does.
+    // CUBIC is slow at this loss rate, so use BBR if the kernel has it.
     set_congestion_control(&sender, "bbr").unwrap_or_default();
     let sending = std::thread::spawn(move || -> io::Result<blake3::Hash> {
         let mut hasher = blake3::Hasher::new();
