@@ -26,5 +26,5 @@ pub use io::{
 };
 pub use path::{Congestion, Demand, Guidance, PathControl, PathMode, PathSample, PathWish, Reason};
 pub use range::RangeSet;
-pub use trouble::Troubles;
+pub use trouble::ErrorCounters;
 pub use tunnel::{ConnectionKey, Mux, Opener, TunnelEvent, TunnelLane, TunnelLimits, Violation};

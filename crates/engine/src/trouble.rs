@@ -2,7 +2,7 @@
 
 /// This worker's totals since the engine was created.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub struct Troubles {
+pub struct ErrorCounters {
     /// Chunks and packs that were retransmitted because their lane failed before they were acknowledged.
     pub tasks_resent: u64,
     /// Their bytes, including framing.
@@ -11,7 +11,7 @@ pub struct Troubles {
     pub refused: u64,
 }
 
-impl Troubles {
+impl ErrorCounters {
     pub(crate) fn resent(&mut self, bytes: u64) {
         // A task that was never sent is not a retransmission.
         if bytes > 0 {

@@ -57,7 +57,7 @@ use dwcp_abi::wire::Code;
 
 use crate::io::{Asked, BufferId, Input, JobKey, LaneId, Offered, Output, Owner, PackId, PeerId, Tell, Time};
 use crate::slab::Slab;
-use crate::trouble::Troubles;
+use crate::trouble::ErrorCounters;
 use carry::DelegatedJob;
 pub use ceiling::{BURST_BYTES_PER_S, LONG_RTT_NS};
 use lanes::Lane;
@@ -143,7 +143,7 @@ pub struct Engine {
     /// Counts retransmitted final frames, to rotate them among equally good lanes.
     resend_count: usize,
     passed_on: u64,
-    troubles: Troubles,
+    troubles: ErrorCounters,
 }
 
 impl Engine {
@@ -181,7 +181,7 @@ impl Engine {
             answers: VecDeque::new(),
             resend_count: 0,
             passed_on: 0,
-            troubles: Troubles::default(),
+            troubles: ErrorCounters::default(),
         }
     }
 
@@ -332,7 +332,7 @@ impl Engine {
 
     /// The retransmission and integrity counters.
     #[must_use]
-    pub fn troubles(&self) -> Troubles {
+    pub fn troubles(&self) -> ErrorCounters {
         self.troubles
     }
 

@@ -164,7 +164,7 @@ impl Engine {
         if self.is_home(job) {
             self.chunk_undecodable(job, attempt, object, (offset, length));
         } else {
-            self.tell(self.home(job), Tell::Unmade { job, attempt, object, offset, length });
+            self.tell(self.home(job), Tell::DecodeFailed { job, attempt, object, offset, length });
         }
     }
 

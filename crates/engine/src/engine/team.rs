@@ -59,7 +59,7 @@ impl Engine {
                 Ok(hash) => self.wrote(job, attempt, object, (offset, length), wire, hash),
                 Err((code, text)) => self.write_failed(job, attempt, object, code, &text),
             },
-            Tell::Unmade { job, attempt, object, offset, length } => {
+            Tell::DecodeFailed { job, attempt, object, offset, length } => {
                 self.chunk_undecodable(job, attempt, object, (offset, length));
             }
             Tell::Unpacked { job, head, wire, entries, bytes, opened, failures, fatal } => {

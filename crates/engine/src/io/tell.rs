@@ -76,7 +76,7 @@ pub enum Tell {
         result: Result<Hash, (Code, String)>,
     },
     /// From the worker that received a chunk: it could not be decoded.
-    Unmade { job: JobKey, attempt: u32, object: u64, offset: u64, length: u64 },
+    DecodeFailed { job: JobKey, attempt: u32, object: u64, offset: u64, length: u64 },
     /// From the worker that received a pack: it is unpacked. It took `wire` bytes on the wire.
     Unpacked {
         job: JobKey,

@@ -70,9 +70,9 @@ pub struct TunnelLimits {
     /// A pinged lane is closed after receiving nothing for this long.
     pub silence_max: Time,
     /// Connections are aborted after this long without any lane.
-    pub alone_max: Time,
+    pub no_lane_timeout: Time,
     /// Timeout for the peer's reply to `Open`.
-    pub answer_max: Time,
+    pub open_timeout: Time,
 }
 
 /// A protocol violation by the peer. The lane must be closed.
@@ -111,8 +111,8 @@ impl Default for TunnelLimits {
             windows_total_max: 2 * 1024 * TUNNEL_WINDOW_FIRST,
             ping_after: 5 * SECOND,
             silence_max: 10 * SECOND,
-            alone_max: 30 * SECOND,
-            answer_max: 40 * SECOND,
+            no_lane_timeout: 30 * SECOND,
+            open_timeout: 40 * SECOND,
         }
     }
 }

@@ -294,13 +294,13 @@ impl Mux {
         }
         if let Some(alone) = self.no_lane_since {
             // A connection that is opened during an outage gets the full timeout too.
-            let alone_max = self.limits.alone_max;
+            let alone_max = self.limits.no_lane_timeout;
             let since = |connection: &Connection| connection.requested_at().max(alone);
             for key in self.keys(|connection| now.saturating_sub(since(connection)) > alone_max) {
                 self.end(key, Code::Timeout, "timed out with no lane to the peer");
             }
         }
-        let late = self.keys(|connection| connection.has_open_timed_out(now, self.limits.answer_max));
+        let late = self.keys(|connection| connection.has_open_timed_out(now, self.limits.open_timeout));
         for key in late {
             self.end(key, Code::Timeout, "timed out waiting for the peer to connect to the target");
             self.queue_reset(key, Code::Timeout, "timed out waiting for the reply");
