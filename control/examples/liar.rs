@@ -1,5 +1,5 @@
-//! `liar STATE_DIR`: takes the place of a control that was stopped, in its cluster, and lies until it is killed. The
-//! demo shows with it that the other members go on. Built by name only; no package has it.
+//! `liar STATE_DIR`: replaces a stopped control in its cluster and acts as a Byzantine member until it is killed. The
+//! demo uses it to show that the other members keep working. It is built only on request and is not packaged.
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 

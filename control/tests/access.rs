@@ -1,4 +1,4 @@
-//! Access from other hosts: TLS 1.3, API keys, roles, rates, and the audit log of what was done.
+//! Remote access: TLS 1.3, API keys, roles, rate limits and the audit log.
 mod support;
 
 use dwcp_api::client::{Client, ClientError, Endpoint, Https, Login, Trust};
@@ -18,7 +18,7 @@ fn key(control: &Control, role: &str) -> (String, String) {
 }
 
 #[test]
-fn keys_open_what_their_role_allows_and_nothing_else() {
+fn api_keys_are_limited_to_their_role() {
     let site = Site::new();
     let trusted = secure(&site, "");
     let mut control = site.start();
@@ -29,7 +29,7 @@ fn keys_open_what_their_role_allows_and_nothing_else() {
     let (_, operate) = key(&control, "operate");
     let (_, admin) = key(&control, "admin");
     let own = "/api/v1/dwcp/status";
-    assert_eq!(status(&control, "GET", "/live", "", ""), 200, "probes are open to everybody");
+    assert_eq!(status(&control, "GET", "/live", "", ""), 200, "probes need no authentication");
     let (code, head, body) = ask(&control, &trusted, "GET", own, "", "").unwrap();
     assert!(code == 401 && head.contains("www-authenticate: bearer"), "{code} {head}");
     assert!(body.contains("urn:dwcp:problem:unauthenticated"), "{body}");
@@ -43,7 +43,7 @@ fn keys_open_what_their_role_allows_and_nothing_else() {
     let listed = control.get(KEYS);
     assert!(!listed.text().contains(&read) && listed.json()["keys"].as_array().unwrap().len() == 3);
 
-    // It changes nothing, and is not noted.
+    // A ping changes nothing, so it is not audited.
     assert_eq!(control.ask("POST", "/api/v1/dwcp/peers/nobody/ping", "").status, 404);
     let audit = control.get("/api/v1/dwcp/audit").json();
     let newest = &audit["entries"][1];
@@ -85,18 +85,18 @@ fn keys_open_what_their_role_allows_and_nothing_else() {
     let secret = operate.rsplit('_').next().unwrap().as_bytes();
     assert!(
         !database.windows(secret.len()).any(|window| window == secret),
-        "the key itself lies in the store"
+        "the store contains the plaintext key"
     );
 }
 
-/// No key is enough to export a directory, or to have files sent to a node that its thief has.
+/// A stolen API key must not be enough to export a directory or to send files to the attacker's node.
 #[test]
-fn peers_and_exports_are_changed_at_the_node_itself() {
+fn peers_and_exports_can_only_be_changed_locally() {
     let site = Site::new();
     let trusted = secure(&site, "");
     let control = site.start();
     let (_, admin) = key(&control, "admin");
-    let from_afar = |key: &str, method: &str, path: &str, body: &str| {
+    let remotely = |key: &str, method: &str, path: &str, body: &str| {
         let (code, _, text) = ask(&control, &trusted, method, path, key, body).unwrap();
         (code, text)
     };
@@ -108,27 +108,27 @@ fn peers_and_exports_are_changed_at_the_node_itself() {
         ("PUT", peer, &rome),
         ("PATCH", "/api/v1/dwcp/config", r#"{"exports.all": "{path: /}"}"#),
     ] {
-        let (code, text) = from_afar(&admin, method, path, body);
+        let (code, text) = remotely(&admin, method, path, body);
         assert!(code == 403 && text.contains("only at the node itself"), "{method} {path}: {code} {text}");
     }
     assert_eq!(control.ask("PUT", export, body).status, 200);
-    assert_eq!(from_afar(&admin, "DELETE", export, "").0, 403);
+    assert_eq!(remotely(&admin, "DELETE", export, "").0, 403);
 
     assert_eq!(control.ask("PUT", peer, &rome).status, 200);
     let audit = control.get("/api/v1/dwcp/audit").json();
-    let said = audit["entries"][0]["detail"].as_str().unwrap();
-    assert!(said.starts_with(r#"peers.rome: absent -> listed {"identity":"sha256:abab"#), "{said}");
+    let detail = audit["entries"][0]["detail"].as_str().unwrap();
+    assert!(detail.starts_with(r#"peers.rome: absent -> listed {"identity":"sha256:abab"#), "{detail}");
 }
 
-/// The typed client, which the command uses too.
+/// Uses the typed client, as the CLI does.
 #[test]
-fn clients_ask_only_a_node_whose_certificate_they_accept() {
+fn client_rejects_untrusted_certificates() {
     let site = Site::new();
     let own = Fingerprint::of_certificate(&secure(&site, ""));
     let control = site.start();
     let (_, text) = key(&control, "read");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    // The certificate is for that name.
+    // The certificate is issued for this name.
     let authority = control.tls_address.as_ref().unwrap().replace("127.0.0.1", "localhost");
     let status = |trust: Option<Trust>, login: Option<Login>| {
         let https = Https { authority: authority.clone(), trust, login };
@@ -153,9 +153,9 @@ fn clients_ask_only_a_node_whose_certificate_they_accept() {
 }
 
 #[test]
-fn who_asks_too_often_is_told_when_again() {
+fn rate_limited_requests_get_retry_after() {
     let site = Site::new();
-    // One more every half minute: no machine is so slow that it comes in between.
+    // The limit refills by one request every 30 s, far longer than this test takes.
     let trusted = secure(&site, ", rate_limit: 2");
     let control = site.start();
     let (_, text) = key(&control, "read");
@@ -165,7 +165,7 @@ fn who_asks_too_often_is_told_when_again() {
     let (_, head, body) = own(&text);
     assert!(head.contains("retry-after: ") && body.contains("urn:dwcp:problem:rate-limited"), "{head}");
     assert!(head.contains("ratelimit-limit: 2") && head.contains("ratelimit-remaining: 0"), "{head}");
-    // Guessing keys is counted by address, probes and the node itself are not counted.
+    // Key guesses are limited per address. Health probes and local requests are not limited.
     let guesses: Vec<u16> = (0..3).map(|_| own("dwcp_0011_22").0).collect();
     assert_eq!(guesses, [401, 401, 429]);
     for _ in 0..20 {
@@ -204,7 +204,7 @@ fn a_new_certificate_is_used_without_a_restart_and_a_wrong_one_is_not() {
 }
 
 #[test]
-fn a_wrong_certificate_is_named_and_keeps_nothing_else_from_starting() {
+fn invalid_certificate_is_reported_and_does_not_block_startup() {
     let site = Site::new();
     secure(&site, "");
     std::fs::write(site.path("server.key"), "no key").unwrap();
@@ -215,7 +215,7 @@ fn a_wrong_certificate_is_named_and_keeps_nothing_else_from_starting() {
         error["type"] == "certificate" && message.contains("server.key holds no usable PEM")
     };
     assert!(document["recent_errors"].as_array().unwrap().iter().any(is_it), "{document}");
-    assert_eq!(control.order(), 1, "the socket takes orders meanwhile");
+    assert_eq!(control.order(), 1, "the socket still accepts transfers");
     let trusted = certify(&site);
     let address = wait_for("HTTPS", || {
         let log = control.get("/api/v1/dwcp/logs?component=http").json();
@@ -226,8 +226,7 @@ fn a_wrong_certificate_is_named_and_keeps_nothing_else_from_starting() {
     assert_eq!(ask(&control, &trusted, "GET", "/live", "", "").unwrap().0, 200);
 }
 
-/// Whatever shows the node, and so every support bundle, which is made of that; and what other users of the host may
-/// see.
+/// Checks every API response, and therefore every support bundle, as well as what other local users can read.
 #[test]
 fn secrets_are_in_no_document_no_log_and_no_environment() {
     let site = Site::new();
@@ -240,7 +239,7 @@ fn secrets_are_in_no_document_no_log_and_no_environment() {
     let token = made["token"].as_str().unwrap().to_owned();
     for bearer in [&key, &token] {
         assert_eq!(ask(&control, &trusted, "GET", "/api/v1/dwcp/status", bearer, "").unwrap().0, 200);
-        // One that is wrong at its end is still nobody's to read.
+        // An almost correct credential must not be logged either.
         assert_eq!(
             ask(&control, &trusted, "GET", "/api/v1/dwcp/status", &bearer[..bearer.len() - 1], "").unwrap().0,
             401
@@ -257,5 +256,5 @@ fn secrets_are_in_no_document_no_log_and_no_environment() {
         assert!(!secrets.iter().any(|secret| text.contains(secret)), "{place} has a secret: {text}");
     }
     let logs = control.get("/api/v1/dwcp/logs?limit=1000").text();
-    assert!(logs.contains("HTTPS listening"), "nothing was looked at: {logs}");
+    assert!(logs.contains("HTTPS listening"), "the log is incomplete: {logs}");
 }

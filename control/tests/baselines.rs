@@ -1,4 +1,4 @@
-//! Kept versions over HTTP: what the dataplane says is put together, and nothing goes by accident.
+//! The baselines API: the dataplane's multi-part response is reassembled, and nothing is deleted by accident.
 mod support;
 
 use support::dataplane::FakeDataplane;
@@ -6,7 +6,7 @@ use support::{Answer, Control, Site, wait_for};
 
 const BASELINES: &str = "/api/v1/dwcp/hde/baselines";
 
-/// Asks until there is an answer of the dataplane.
+/// Repeats the request until the dataplane responds.
 fn ask(control: &Control, dataplane: &mut FakeDataplane, method: &str, query: &str) -> Answer {
     let path = format!("{BASELINES}{query}");
     std::thread::scope(|scope| {
@@ -22,7 +22,7 @@ fn ask(control: &Control, dataplane: &mut FakeDataplane, method: &str, query: &s
 }
 
 #[test]
-fn the_list_is_put_together_from_its_parts() {
+fn list_is_reassembled_from_its_parts() {
     let site = Site::new();
     let control = site.start();
     assert_eq!(control.get(BASELINES).status, 503, "there is no dataplane");

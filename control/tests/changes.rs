@@ -1,5 +1,4 @@
-//! What concerns all members of a cluster: one of them alone changes nothing of it, whatever its control says, and
-//! operators still get it done.
+//! Cluster-wide changes: a single member cannot make one, even if it is compromised, but operators can.
 #[path = "support/liar.rs"]
 mod liar;
 mod support;
@@ -17,14 +16,13 @@ fn members(node: &Node) -> usize {
     node.ask("GET", MEMBERS, &Value::Null).1["members"].as_array().map_or(0, Vec::len)
 }
 
-/// A setting in use at a node, and where it comes from.
+/// A node's effective value of a setting, and its origin.
 fn setting(node: &Node, key: &str) -> (Value, Value) {
     let document = node.ask("GET", "/api/v1/dwcp/config?origin=true", &Value::Null).1;
     (document["config"][key].clone(), document["origins"][key].clone())
 }
 
-/// A control that was taken over speaks as a member should, and wants members gone, liars borne no more, and nodes
-/// switched off.
+/// A compromised control follows the protocol, but proposes to remove members, to switch to Raft and to disable nodes.
 #[test]
 fn one_member_changes_nothing_for_the_others() {
     let mut nodes = cluster(4);
@@ -33,9 +31,9 @@ fn one_member_changes_nothing_for_the_others() {
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let lies = scope.spawn(|| liar::lie(&state, Lies::default(), &is_over));
-        // By then it has wanted everything several times.
+        // By then it has submitted each proposal several times.
         let heard = || nodes[0].value(liar::TRACE)?.parse::<u32>().ok().filter(|count| *count > 35);
-        wait_for("the liar to be heard", heard);
+        wait_for("the Byzantine member's commands", heard);
         for node in &nodes[..3] {
             assert_eq!(members(node), 4, "it had a member removed");
             let consensus = node.consensus();
@@ -45,7 +43,7 @@ fn one_member_changes_nothing_for_the_others() {
         is_over.store(true, Ordering::Relaxed);
         lies.join().expect("no panic").expect("it could speak");
     });
-    // Two operators can: with theirs, one honest member wants it.
+    // Operators on two members can, because one of the two is honest.
     for (member, expected) in [(0, 409), (1, 200)] {
         let (status, answer) = nodes[member].ask("DELETE", &format!("{MEMBERS}?node=node-4"), &Value::Null);
         assert_eq!(status, expected, "{answer}");
@@ -53,33 +51,34 @@ fn one_member_changes_nothing_for_the_others() {
         assert_eq!(is_gone, status == 200, "{answer}");
     }
     wait_for("the member to go", || (members(&nodes[2]) == 3).then_some(()));
-    // It was away then, and hears of it at the next meeting.
+    // The removed member was down, and learns of its removal when it reconnects.
     nodes[3].start();
     wait_for("it to know", || {
         let health = nodes[3].ask("GET", "/health", &Value::Null).1;
-        let said = health["components"]["acp_consensus"]["detail"].as_str().unwrap_or_default().to_owned();
-        said.contains("let this node go").then_some(())
+        let detail = health["components"]["acp_consensus"]["detail"].as_str().unwrap_or_default().to_owned();
+        detail.contains("was removed from the cluster").then_some(())
     });
     wait_for("commands to say so", || {
         let (headers, put) = (["host: localhost", "prefer: wait=1"], r#"{"value": "1"}"#);
         let path = "/api/v1/dwcp/cluster/values/late";
         let answer = nodes[3].control().ask_tcp("PUT", path, &headers, put).json();
         let list = nodes[3].ask("GET", MEMBERS, &Value::Null).1;
-        let says_so = answer["detail"].as_str()?.contains("let this node go") && list["let_go"] == true;
-        says_so.then_some(())
+        let is_reported =
+            answer["detail"].as_str()?.contains("was removed from the cluster") && list["let_go"] == true;
+        is_reported.then_some(())
     });
-    // Now and then it asks the others whether they know it by now, and does not know how things stand.
+    // It reconnects periodically, and during an attempt it does not know that it was removed.
     wait_for("it to be alone", || (nodes[3].ask("DELETE", MEMBERS, &Value::Null).0 == 200).then_some(()));
     assert_eq!(nodes[3].ask("GET", MEMBERS, &Value::Null).0, 404);
 }
 
 #[test]
-fn a_stranger_is_admitted_by_two_of_four() {
+fn unknown_node_needs_two_of_four_approvals() {
     let nodes = cluster(4);
     let stranger = Node::new(5);
     let (status, answer) = stranger.ask("POST", MEMBERS, &nodes[0].invitation());
     assert_eq!(status, 422, "{answer}");
-    assert!(answer["detail"].as_str().unwrap_or_default().contains("1 of 2 members"), "{answer}");
+    assert!(answer["detail"].as_str().unwrap_or_default().contains("1 of 2 required approvals"), "{answer}");
     let (status, answer) = stranger.ask("POST", MEMBERS, &nodes[1].invitation());
     assert_eq!(status, 201, "{answer}");
     assert_eq!(wait_for("the new member", || nodes[2].put("said/by", "two")).min(1), 1);
@@ -87,7 +86,7 @@ fn a_stranger_is_admitted_by_two_of_four() {
 }
 
 #[test]
-fn settings_of_all_nodes_are_set_at_two_of_four() {
+fn cluster_settings_need_two_of_four_approvals() {
     let mut nodes = cluster(4);
     let set = |node: &Node, key: &str, value: &str| {
         node.ask("PUT", &format!("/api/v1/dwcp/cluster/values/config/{key}"), &json!({ "value": value }))
@@ -106,7 +105,7 @@ fn settings_of_all_nodes_are_set_at_two_of_four() {
     for node in &nodes {
         wait_for("the setting everywhere", || is_used(node).then_some(()));
     }
-    // Whoever starts knows it at once, before it has heard anybody.
+    // A restarted node applies the cached setting before it reaches any member.
     nodes[3].kill();
     nodes[3].start();
     assert!(is_used(&nodes[3]));
@@ -120,7 +119,7 @@ fn settings_of_all_nodes_are_set_at_two_of_four() {
     wait_for("the percentage", || (shown(&nodes[1])["rollout_percentage"] == 25).then_some(()));
 }
 
-/// In a datacenter members only stop, so the policy wants Raft as soon as it has looked a few times.
+/// Datacenter mode assumes crash faults only, so the policy chooses Raft after a few samples.
 #[test]
 fn the_protocol_changes_when_the_policy_says_so() {
     let more = "mode: datacenter\nconsensus.adaptive_mode: true\n";
@@ -134,12 +133,12 @@ fn the_protocol_changes_when_the_policy_says_so() {
     }
     println!("changed after {:?}", begin.elapsed());
     assert_eq!(wait_for("the next epoch", || nodes[3].value("before")), "pbft");
-    // There no one lies, and one word is enough.
+    // In this mode the others approve automatically.
     assert_eq!(nodes[1].ask("PUT", GROUP, &json!({ "algorithm": "bullshark" })).0, 200);
 }
 
 #[test]
-fn a_member_with_a_full_disk_is_silent_until_there_is_room() {
+fn member_with_a_full_disk_stops_until_space_is_freed() {
     let mut nodes: Vec<Node> = (1..=3).map(Node::new).collect();
     let Some(last) = Node::behind(4, "mount -t tmpfs -o size=16m none \"$state\"") else { return };
     nodes.push(last);
@@ -154,11 +153,11 @@ fn a_member_with_a_full_disk_is_silent_until_there_is_room() {
         let health = nodes[3].ask("GET", "/health", &Value::Null).1;
         health["components"]["acp_consensus"]["status"].as_str().unwrap_or_default().to_owned()
     };
-    let said = wait_for("the member to notice", || {
+    let detail = wait_for("the member to notice", || {
         wait_for("the others to go on", || nodes[0].put("more", &long));
         nodes[3].consensus()["trouble"].as_str().map(str::to_owned)
     });
-    assert!(said.contains("Free the disk"), "{said}");
+    assert!(detail.contains("Free disk space"), "{detail}");
     wait_for("health to say so", || (health() == "degraded").then_some(()));
     assert_eq!(nodes[3].consensus()["deciding"], false);
     nodes[0].put("without", "the fourth").expect("decided");
@@ -167,7 +166,7 @@ fn a_member_with_a_full_disk_is_silent_until_there_is_room() {
     drop(file);
     assert_eq!(wait_for("the member to be back", || nodes[3].value("without")), "the fourth");
     wait_for("health to be back", || (health() == "healthy").then_some(()));
-    // Its vote counts again: with another one away it is needed.
+    // Its vote counts again: with another member down, the quorum needs it.
     nodes[2].kill();
     wait_for("a decision with it", || nodes[0].put("with", "the fourth"));
 }

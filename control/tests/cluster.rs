@@ -1,5 +1,5 @@
-//! Four real controls that agree with each other over TLS: they begin, join, decide, lose members to `kill -9` and get
-//! them back, change the protocol, and let one go. Each listens on a loopback address of its own.
+//! Clusters of real controls over TLS: init, join, consensus, recovery from `kill -9`, protocol changes and leaving.
+//! Each control listens on its own loopback address.
 #[path = "support/liar.rs"]
 mod liar;
 mod support;
@@ -15,7 +15,7 @@ use support::nodes::{GROUP, MEMBERS, Node, cluster};
 use support::{DEADLINE, wait_for};
 
 #[test]
-fn a_node_alone_needs_none_of_it() {
+fn standalone_node_reports_no_cluster_and_rejects_bad_joins() {
     let node = Node::new(1);
     let (status, problem) = node.ask("GET", MEMBERS, &Value::Null);
     assert_eq!(status, 404, "{problem}");
@@ -25,7 +25,7 @@ fn a_node_alone_needs_none_of_it() {
     let token = format!("dwcp1-{}", "0".repeat(96));
     let (status, problem) = node.ask("POST", MEMBERS, &json!({ "peer": "127.0.0.1:1", "token": token }));
     assert_eq!(status, 503, "{problem}");
-    // The port for transfers: it speaks TLS, and not of clusters.
+    // Imitates the transfer port, which speaks TLS but rejects the cluster's ALPN.
     let other = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let peer = other.local_addr().unwrap().to_string();
     let refusing = std::thread::spawn(move || {
@@ -44,13 +44,13 @@ fn a_node_alone_needs_none_of_it() {
 }
 
 #[test]
-fn four_nodes_go_on_deciding_while_one_is_killed_and_comes_back() {
+fn four_nodes_make_progress_while_one_restarts() {
     let mut nodes = cluster(4);
     let (_, list) = nodes[3].ask("GET", MEMBERS, &Value::Null);
     assert_eq!(list["members"].as_array().unwrap().len(), 4, "{list}");
     assert_eq!(list["epoch"], 3, "each admission began an epoch: {list}");
 
-    // What one member was told is done, every other one reads.
+    // A write that one member has acknowledged is visible on all others.
     nodes[0].put("plan/a", "one").expect("decided");
     for node in &nodes {
         assert_eq!(node.value("plan/a").as_deref(), Some("one"));
@@ -70,12 +70,12 @@ fn four_nodes_go_on_deciding_while_one_is_killed_and_comes_back() {
         let back = wait_for("the member to be back", || nodes[victim].value(&key));
         assert_eq!(back, "yes");
     }
-    // One that is there and says nothing, as behind a link that is down.
+    // A member that is connected but silent, as behind a failed link.
     nodes[2].control().signal(Signal::SIGSTOP);
     wait_for("a decision past a silent member", || nodes[0].put("while/silent", "yes"));
     nodes[2].control().signal(Signal::SIGCONT);
     assert_eq!(wait_for("the silent member", || nodes[2].value("while/silent")), "yes");
-    // All at once: what was acknowledged is there.
+    // Acknowledged writes survive a crash of all members.
     let last = nodes[2].put("plan/b", "kept").expect("decided");
     nodes.iter_mut().for_each(Node::kill);
     nodes.iter_mut().for_each(Node::start);
@@ -85,9 +85,9 @@ fn four_nodes_go_on_deciding_while_one_is_killed_and_comes_back() {
     wait_for("the position to be shown", position);
 }
 
-/// Whoever takes a member's port for a while takes nothing else: what it knows itself by is not replaced.
+/// A member's records are not overwritten while another process holds its port.
 #[test]
-fn a_member_whose_port_is_taken_stays_one() {
+fn member_keeps_its_records_while_its_port_is_in_use() {
     let mut nodes = cluster(1);
     nodes[0].put("before", "kept").expect("decided");
     let (_, before) = nodes[0].ask("GET", MEMBERS, &Value::Null);
@@ -96,20 +96,20 @@ fn a_member_whose_port_is_taken_stays_one() {
     let thief = std::net::TcpListener::bind(address).unwrap();
     nodes[0].start();
     let consensus = || nodes[0].ask("GET", "/health", &Value::Null).1["components"]["acp_consensus"].clone();
-    let said = wait_for("health to say so", || {
+    let component = wait_for("health to say so", || {
         Some(consensus()).filter(|consensus| consensus["status"] == "degraded")
     });
-    assert!(said["detail"].as_str().unwrap().contains(address), "{said}");
+    assert!(component["detail"].as_str().unwrap().contains(address), "{component}");
     for (path, body) in [
         ("/api/v1/dwcp/cluster", json!({})),
         (MEMBERS, json!({ "peer": "127.0.0.1:1", "token": format!("dwcp1-{}", "0".repeat(96)) })),
     ] {
         let (status, problem) = nodes[0].ask("POST", path, &body);
         assert_eq!(status, 503, "{problem}");
-        assert!(problem["detail"].as_str().unwrap().contains("cluster.db are worth keeping"), "{problem}");
+        assert!(problem["detail"].as_str().unwrap().contains("do not delete its records in"), "{problem}");
     }
     drop(thief);
-    let after = wait_for("its part", || {
+    let after = wait_for("the member to start", || {
         let (status, members) = nodes[0].ask("GET", MEMBERS, &Value::Null);
         (status == 200).then_some(members)
     });
@@ -117,16 +117,15 @@ fn a_member_whose_port_is_taken_stays_one() {
     assert_eq!(nodes[0].value("before").as_deref(), Some("kept"));
 }
 
-/// Somebody puts an old copy of a member's records back. It has forgotten how it voted, and takes part again all the
-/// same.
+/// A member whose records were restored from an old copy has forgotten its votes, and still rejoins.
 #[test]
-fn a_member_from_an_old_copy_comes_back() {
+fn member_with_stale_records_catches_up() {
     let mut nodes = cluster(4);
     let state = nodes[3].site.path("state");
     let copy = |from: &str, to: &str| {
         std::fs::copy(state.join(format!("cluster.db{from}")), state.join(format!("cluster.db{to}")))
             .unwrap();
-        // What is in no log was moved into the database.
+        // Without a WAL, all data is in the main file.
         let log = |suffix: &str| state.join(format!("cluster.db-wal{suffix}"));
         if std::fs::copy(log(from), log(to)).is_err() {
             drop(std::fs::remove_file(log(to)));
@@ -135,12 +134,12 @@ fn a_member_from_an_old_copy_comes_back() {
     nodes[3].kill();
     copy("", ".old");
     nodes[3].start();
-    wait_for("its own word", || nodes[3].put("since/then", "kept"));
+    wait_for("its own write", || nodes[3].put("since/then", "kept"));
     nodes[3].kill();
     copy(".old", "");
     nodes[3].start();
     let begin = Instant::now();
-    // Asked once at a time: it comes back by what the others decide meanwhile.
+    // Read once per iteration, because the member catches up through the decisions that the others make in between.
     let known = || nodes[3].ask("GET", "/api/v1/dwcp/cluster/values/since/then", &Value::Null).1;
     while known()["value"] != "kept" {
         assert!(begin.elapsed() < DEADLINE, "{}", nodes[3].consensus());
@@ -149,31 +148,31 @@ fn a_member_from_an_old_copy_comes_back() {
     println!("back after {:?}", begin.elapsed());
 }
 
-/// Where too many are gone for good nothing is decided any more, not even that somebody leaves.
+/// Without a quorum nothing can be decided, not even that a member leaves.
 #[test]
-fn who_is_left_alone_begins_anew() {
+fn member_without_a_quorum_can_force_leave_and_init_again() {
     let mut nodes = cluster(2);
     nodes[1].kill();
     wait_for("the loss to be noticed", || (nodes[0].consensus()["reached"] == 0).then_some(()));
-    // Who says how long it waits hears before that who is missing.
+    // A client that sets a wait time is told within it which members are unreachable.
     let headers = ["host: localhost", "prefer: wait=1"];
     let put = r#"{"value": "1"}"#;
     let answer = nodes[0].control().ask_tcp("PUT", "/api/v1/dwcp/cluster/values/alone", &headers, put);
     let detail = answer.json()["detail"].to_string();
     assert_eq!(answer.status, 503, "{detail}");
-    for part in ["no majority", "Reached: node-1;", "not reached: node-2."] {
+    for part in ["no quorum", "Reachable: node-1;", "unreachable: node-2."] {
         assert!(detail.contains(part), "{detail}");
     }
     let (_, list) = nodes[0].ask("GET", MEMBERS, &Value::Null);
     let reached = list["members"].as_array().unwrap().iter().map(|member| member["reached"].clone());
     assert_eq!(reached.collect::<Vec<_>>(), [Value::Null, json!(false)], "{list}");
-    for (path, way_out) in [
+    for (path, hint) in [
         (MEMBERS.to_owned(), "dwcp cluster leave --force"),
-        (format!("{MEMBERS}?node=node-2"), "not reached: node-2."),
+        (format!("{MEMBERS}?node=node-2"), "unreachable: node-2."),
     ] {
         let answer = nodes[0].control().ask_tcp("DELETE", &path, &headers, "");
         let detail = answer.json()["detail"].to_string();
-        assert!(answer.status == 503 && detail.contains(way_out), "{detail}");
+        assert!(answer.status == 503 && detail.contains(hint), "{detail}");
     }
     let (status, before) = nodes[0].ask("DELETE", &format!("{MEMBERS}?force=true"), &Value::Null);
     assert_eq!((status, before["members"].as_array().map(Vec::len)), (200, Some(2)), "{before}");
@@ -181,9 +180,9 @@ fn who_is_left_alone_begins_anew() {
     nodes[0].put("anew", "yes").expect("decided");
 }
 
-/// The other one alone can tell it that it was let go, and speaks to it no more from then on.
+/// Only the other member can confirm the removal, and it disconnects immediately afterwards.
 #[test]
-fn one_of_two_members_goes_and_hears_that_it_has() {
+fn one_of_two_members_leaves_cleanly() {
     let nodes = cluster(2);
     let (status, answer) = nodes[1].ask("DELETE", MEMBERS, &Value::Null);
     assert_eq!(status, 200, "{answer}");
@@ -191,12 +190,12 @@ fn one_of_two_members_goes_and_hears_that_it_has() {
     nodes[0].put("alone", "yes").expect("it is the only member");
 }
 
-/// One that nobody can speak to would count all the same: of two members none could even remove it.
+/// An unreachable member would still count towards the quorum, and a cluster of two could not remove it.
 #[test]
-fn a_node_that_is_not_where_it_says_is_not_admitted() {
+fn node_with_an_unreachable_address_is_not_admitted() {
     let nodes = cluster(1);
     let newcomer = Node::new(2);
-    // Nobody is there, or somebody else, as behind NAT.
+    // The address has no listener, or belongs to another node, as behind NAT.
     let peer = nodes[0].invitation()["peer"].clone();
     for address in [json!("127.0.0.1:1"), peer] {
         let mut request = nodes[0].invitation();
@@ -212,7 +211,7 @@ fn a_node_that_is_not_where_it_says_is_not_admitted() {
     assert_eq!(newcomer.value("alone").as_deref(), Some("yes"));
 }
 
-/// As a member it would dial the address that the other one is known by, whatever somebody typed when it joined.
+/// As a member it would dial the advertised address, not the one that the operator gave to `join`.
 #[test]
 fn a_node_that_does_not_reach_the_address_of_a_member_is_not_admitted() {
     let nodes = cluster(1);
@@ -229,7 +228,7 @@ fn a_node_that_does_not_reach_the_address_of_a_member_is_not_admitted() {
     nodes[0].put("alone", "yes").expect("it is the only member");
 }
 
-/// It counts already, whether it is reached or not.
+/// It already counts towards the quorum, reachable or not.
 #[test]
 fn a_member_that_lost_its_records_is_not_dialled_before_it_comes_back() {
     let mut nodes = cluster(3);
@@ -242,14 +241,14 @@ fn a_member_that_lost_its_records_is_not_dialled_before_it_comes_back() {
         let mut request = nodes[0].invitation();
         request["address"] = json!("127.0.0.1:1");
         let (status, answer) = nodes[2].ask("POST", MEMBERS, &request);
-        assert!(!answer["detail"].to_string().contains("does not reach"), "{answer}");
+        assert!(!answer["detail"].to_string().contains("cannot reach"), "{answer}");
         (status == 201).then_some(())
     });
 }
 
-/// The state is more than a member sends to another at a time.
+/// The state is too large to send to the new member in one message.
 #[test]
-fn a_node_joins_that_has_much_to_learn() {
+fn node_joins_a_cluster_with_a_large_state() {
     let nodes = cluster(1);
     let long = "x".repeat(8000);
     std::thread::scope(|scope| {
@@ -269,12 +268,12 @@ fn a_node_joins_that_has_much_to_learn() {
 }
 
 #[test]
-fn the_protocol_changes_and_a_member_goes_without_losing_anything() {
+fn values_survive_protocol_changes_and_a_removal() {
     let nodes = cluster(4);
     nodes[1].put("before", "pbft").expect("decided");
     for (algorithm, epoch) in [("bullshark", 4), ("tpbft", 5), ("raft", 6), ("probft", 7), ("pbft", 8)] {
-        // The others second the first change, if not before this one is answered, then no more for a while, and never
-        // one to a protocol that bears no liars.
+        // The others approve the first change automatically, possibly after this request returns. They approve no more
+        // for a while, and never a change to a protocol that does not tolerate Byzantine faults.
         let wanted = json!({ "algorithm": algorithm });
         let (status, answer) = nodes[2].ask("PUT", GROUP, &wanted);
         assert!([200, 409].contains(&status), "{answer}");
@@ -326,17 +325,17 @@ fn the_same_request_is_applied_once() {
 }
 
 #[test]
-fn strangers_and_used_tokens_get_nowhere() {
+fn garbage_and_used_or_forged_tokens_are_rejected() {
     let nodes = cluster(2);
     let (_, token) = nodes[0].ask("POST", "/api/v1/dwcp/cluster/token", &Value::Null);
     let peer = token["peer"].as_str().expect("an address").to_owned();
-    // Noise, and connections that never say anything.
+    // Open connections that send garbage or nothing.
     let noise = vec![0xa5; 4096];
     let held: Vec<TcpStream> = (0..20)
         .filter_map(|number| {
             let mut stream = TcpStream::connect(&peer).ok()?;
             if number % 2 == 0 {
-                // The other end may have closed already.
+                // The listener may have closed the connection already.
                 let _ = stream.write_all(&noise);
             }
             Some(stream)
@@ -352,7 +351,7 @@ fn strangers_and_used_tokens_get_nowhere() {
     let (status, problem) = other.ask("POST", MEMBERS, &request);
     assert_eq!(status, 422, "{problem}");
     assert!(problem["detail"].as_str().unwrap_or_default().contains("used"), "{problem}");
-    // A token that names another member: whoever listens there is not the one that was meant.
+    // A token with another fingerprint: the node rejects the member's certificate.
     let text = token["token"].as_str().unwrap_or_default();
     let forged = format!("{}{}", &text[..text.len() - 2], if text.ends_with("00") { "01" } else { "00" });
     let (status, problem) = other.ask("POST", MEMBERS, &json!({ "peer": peer, "token": forged }));
@@ -361,7 +360,7 @@ fn strangers_and_used_tokens_get_nowhere() {
 }
 
 #[test]
-fn members_hear_of_each_other_without_a_majority() {
+fn gossip_works_without_a_quorum() {
     let mut nodes = cluster(3);
     let all = [("node-1", "fresh"), ("node-2", "fresh"), ("node-3", "fresh")];
     nodes.iter().for_each(|node| node.hears(&all));
@@ -376,7 +375,7 @@ fn members_hear_of_each_other_without_a_majority() {
         assert!(page.contains(line), "{line}");
     }
 
-    // One is cut off, as behind a link that is down, and one is killed: nobody decides, and the news say why.
+    // One member is partitioned and one is killed. There is no quorum, and the gossip state shows why.
     nodes[1].control().signal(Signal::SIGSTOP);
     nodes[0].hears(&[("node-1", "fresh"), ("node-2", "stale"), ("node-3", "fresh")]);
     nodes[2].kill();
@@ -387,7 +386,7 @@ fn members_hear_of_each_other_without_a_majority() {
     let begin = Instant::now();
     nodes[0].hears(&[("node-1", "fresh"), ("node-2", "fresh"), ("node-3", "stale")]);
     println!("fresh {:?} after it was back", begin.elapsed());
-    // What the dead one had said is known to who was away meanwhile.
+    // The partitioned member learns the dead member's last state.
     nodes[1].hears(&[("node-1", "fresh"), ("node-2", "fresh"), ("node-3", "stale")]);
     nodes[2].start();
     nodes.iter().for_each(|node| node.hears(&all));
@@ -397,19 +396,19 @@ fn members_hear_of_each_other_without_a_majority() {
     });
 }
 
-/// One of four says one thing here and another there, first of all while it leads.
+/// One of four members equivocates, starting while it is the leader.
 #[test]
-fn a_member_that_lies_stops_nobody() {
+fn byzantine_member_does_not_stop_consensus() {
     for algorithm in ["pbft", "bullshark"] {
         let mut nodes = cluster(4);
         if algorithm != "pbft" {
-            // The others second it, if not before this is answered.
+            // The others approve automatically, possibly after this request returns.
             let status = nodes[0].ask("PUT", GROUP, &json!({ "algorithm": algorithm })).0;
             assert!([200, 409].contains(&status), "{status}");
             nodes.iter().for_each(|node| wait_for("the epoch", || (node.epoch() >= 4).then_some(())));
         }
         nodes[1].put("before", "all").expect("decided");
-        // The committee's order begins with the view.
+        // The view determines the leader.
         let mark = nodes[1].consensus()["mark"].as_u64().expect("a view or a round");
         let liar = (mark as usize / 2) % 4;
         nodes[liar].kill();
@@ -421,26 +420,26 @@ fn a_member_that_lies_stops_nobody() {
             for round in 0..30 {
                 let (key, value) = (format!("despite/{round}"), round.to_string());
                 let speaker = honest[round % 3];
-                wait_for("a decision despite the liar", || speaker.put(&key, &value));
+                wait_for("a decision despite the Byzantine member", || speaker.put(&key, &value));
                 let reader = honest[(round + 1) % 3];
-                let read = wait_for("an answer despite the liar", || reader.value(&key));
+                let read = wait_for("an answer despite the Byzantine member", || reader.value(&key));
                 assert_eq!(read, value, "{algorithm}: two members, two answers");
             }
-            // It may have come late to all of that.
-            wait_for("something false to be heard", || {
+            // The Byzantine member may not have sent anything yet.
+            wait_for("an invalid message to be refused", || {
                 let heard = nodes[(liar + 1) % 4].consensus();
                 (heard["messages"]["refused"].as_u64() > Some(0)).then_some(())
             });
-            assert!(!lies.is_finished(), "it lied all the time");
+            assert!(!lies.is_finished(), "the Byzantine member ran throughout");
             is_over.store(true, Ordering::Relaxed);
             lies.join().expect("no panic").expect("it could lie");
         });
     }
 }
 
-/// Somebody with the key of a member, and nothing sound to say.
+/// A client with a member's key sends malformed messages.
 #[test]
-fn a_member_that_sends_garbage_stops_nobody() {
+fn malformed_messages_do_not_stop_the_cluster() {
     let mut nodes = cluster(3);
     let all = [("node-1", "fresh"), ("node-2", "fresh"), ("node-3", "fresh")];
     nodes[0].hears(&all);
@@ -452,7 +451,7 @@ fn a_member_that_sends_garbage_stops_nobody() {
     for number in 0..2000_u32 {
         let body: Vec<u8> = (0..number % 97).map(|at| (at * number) as u8).collect();
         liar.say(&body);
-        // The beginning of an answer that says it has a great many entries.
+        // The start of a response that claims a huge number of entries.
         liar.say(&[1, 1, 0, 0, 0, 0, 0, 0, 0, 255, 255]);
         liar.vote(&body);
     }

@@ -6,7 +6,7 @@ use dwcp_api::client::{Client, Endpoint};
 use support::DEADLINE;
 
 #[test]
-fn no_key_is_taken_for_another() {
+fn keys_are_not_normalised_or_confused() {
     let nodes = support::nodes::cluster(1);
     let client = Client::new(Endpoint::Tcp(nodes[0].control().address.clone()), DEADLINE);
     let put = |value: &str| ClusterPut { value: value.into(), expected_version: None };

@@ -1,4 +1,4 @@
-//! The configuration over HTTP: set, judged, read again, and what survives a restart.
+//! The configuration API: set, validate, reload, and persistence across restarts.
 mod support;
 
 use std::sync::atomic::Ordering;
@@ -11,7 +11,7 @@ use support::{Site, wait_for};
 const CONFIG: &str = "/api/v1/dwcp/config";
 
 #[test]
-fn what_is_set_counts_at_once_reaches_the_dataplane_and_lasts() {
+fn setting_applies_immediately_and_survives_a_restart() {
     let site = Site::new();
     let dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     let mut control = site.start();
@@ -54,7 +54,7 @@ fn what_is_set_counts_at_once_reaches_the_dataplane_and_lasts() {
 }
 
 #[test]
-fn a_peer_that_is_added_is_sent_to_at_once_and_after_a_restart() {
+fn added_peer_is_usable_immediately_and_after_a_restart() {
     let site = Site::new();
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     let mut control = site.start();
@@ -71,8 +71,8 @@ fn a_peer_that_is_added_is_sent_to_at_once_and_after_a_restart() {
     let order = support::ORDER.replace("paris", "rome");
     let ordered = control.ask("POST", "/api/v1/dwcp/transfers", &order);
     assert_eq!(ordered.status, 201, "{}", ordered.text());
-    let said = dataplane.next();
-    assert!(matches!(&said, Said::Start { peer, .. } if peer == "rome"), "{said:?}");
+    let received = dataplane.next();
+    assert!(matches!(&received, Said::Start { peer, .. } if peer == "rome"), "{received:?}");
 
     let wrong = control.ask("PUT", &rome, r#"{"adress": "rome:9000"}"#);
     let finding = "peers.rome.adress: unknown key, did you mean `address`?";
@@ -95,7 +95,7 @@ fn a_peer_that_is_added_is_sent_to_at_once_and_after_a_restart() {
 }
 
 #[test]
-fn a_dataplane_takes_what_is_configured_when_it_starts_and_keeps_it() {
+fn startup_settings_apply_only_when_the_dataplane_restarts() {
     let site = Site::new();
     let dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     let mut control = site.start();
@@ -106,7 +106,7 @@ fn a_dataplane_takes_what_is_configured_when_it_starts_and_keeps_it() {
     control.kill();
     drop(control);
 
-    // This control was started with the new value, and the dataplane was not.
+    // This control started with the new value, but the dataplane did not.
     let control = site.start();
     wait_for("the dataplane to be known again", || {
         (control.get(CONFIG).json()["restart_required"] == waiting).then_some(())
@@ -123,20 +123,20 @@ fn a_dataplane_takes_what_is_configured_when_it_starts_and_keeps_it() {
 }
 
 #[test]
-fn the_dataplane_hears_at_once_how_much_it_is_to_log() {
+fn log_level_reaches_the_dataplane_immediately() {
     let site = Site::new();
     let dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     let control = site.start();
-    let hears = |level: LogLevel| {
+    let wait_for_level = |level: LogLevel| {
         wait_for("a plan", || (*dataplane.log_level.lock().unwrap() == Some(level)).then_some(()));
     };
-    hears(LogLevel::Info);
+    wait_for_level(LogLevel::Info);
     assert_eq!(control.ask("PATCH", CONFIG, r#"{"monitoring.log_level": "debug"}"#).status, 200);
-    hears(LogLevel::Debug);
+    wait_for_level(LogLevel::Debug);
 }
 
 #[test]
-fn a_wrong_change_changes_nothing_and_names_every_mistake() {
+fn invalid_change_is_rejected_with_every_error() {
     let site = Site::new();
     let control = site.start();
     let before = control.get(CONFIG).json();
@@ -182,15 +182,15 @@ fn a_change_that_was_meant_for_another_configuration_is_refused() {
 }
 
 #[test]
-fn files_are_judged_and_read_again_over_http() {
+fn files_are_validated_and_reloaded_over_http() {
     let site = Site::new();
     let control = site.start();
-    let judge = |text: &str| {
+    let validate = |text: &str| {
         let body = serde_json::json!({ "text": text }).to_string();
         control.ask("POST", "/api/v1/dwcp/config/validate", &body).json()
     };
-    assert_eq!(judge("mode: internet\n")["valid"], true);
-    let verdict = judge("mod: internet\n");
+    assert_eq!(validate("mode: internet\n")["valid"], true);
+    let verdict = validate("mod: internet\n");
     assert_eq!(verdict["findings"][0], "config.yaml:1:1 mod: unknown key, did you mean `mode`?");
     site.configure("mode: internet\n");
     let diff = control.ask("POST", "/api/v1/dwcp/config/reload?dry_run=true", "").json();
@@ -205,7 +205,7 @@ fn files_are_judged_and_read_again_over_http() {
 }
 
 #[test]
-fn the_switch_off_of_a_file_cannot_be_overridden() {
+fn enabled_false_in_a_file_cannot_be_overridden() {
     let site = Site::new();
     site.configure("enabled: false\n");
     let control = site.start();
@@ -216,7 +216,7 @@ fn the_switch_off_of_a_file_cannot_be_overridden() {
 }
 
 #[test]
-fn files_with_mistakes_do_not_keep_a_node_from_its_next_start() {
+fn invalid_files_fall_back_to_the_last_good_configuration() {
     let site = Site::new();
     site.configure("mode: internet\n");
     let mut control = site.start();
@@ -262,7 +262,7 @@ fn damaged_overrides_keep_control_from_starting_and_are_named() {
 }
 
 #[test]
-fn draining_refuses_and_undraining_takes_again() {
+fn drain_refuses_transfers_until_it_ends() {
     let site = Site::new();
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     let control = site.start();
@@ -272,14 +272,14 @@ fn draining_refuses_and_undraining_takes_again() {
     let draining = control.ask("POST", "/api/v1/dwcp/drain", "").json();
     assert_eq!(draining["under_way"], 1);
     assert_eq!(draining["transfers"], serde_json::json!([{"id": id, "peer": "paris"}]));
-    assert_eq!(dataplane.plans.recv().unwrap(), ["paris", "nobody begins"]);
+    assert_eq!(dataplane.plans.recv().unwrap(), ["paris", "admission closed"]);
     assert_eq!(control.ask("POST", "/api/v1/dwcp/transfers", support::ORDER).status, 503);
     let ready = control.get("/ready");
     assert!(ready.status == 503 && ready.text().contains("draining"), "{}", ready.text());
     dataplane.finish(id, 1, dwcp_abi::link::Outcome::Done);
     wait_for("drained", || (control.get("/api/v1/dwcp/drain").json()["drained"] == true).then_some(()));
     assert_eq!(control.get("/api/v1/dwcp/status").json()["drained"], true);
-    // What peers do here would be cut off just as well.
+    // A drain also waits for peers' transfers and connections, which a stop would cut off too.
     let connections = TunnelPeerFigures {
         peer: b"paris",
         lanes: 2,
@@ -297,8 +297,8 @@ fn draining_refuses_and_undraining_takes_again() {
     wait_for("what peers do", || {
         let status = control.get("/api/v1/dwcp/drain").json();
         let others = (status["peer_transfers"].as_u64(), status["connections"].as_u64());
-        let is_told = others == (Some(2), Some(3)) && status["peers"][0] == "paris";
-        (status["drained"] == false && is_told).then_some(())
+        let is_reported = others == (Some(2), Some(3)) && status["peers"][0] == "paris";
+        (status["drained"] == false && is_reported).then_some(())
     });
     assert_eq!(control.ask("DELETE", "/api/v1/dwcp/drain", "").json()["draining"], false);
     assert_eq!(dataplane.plans.recv().unwrap(), ["paris"]);
@@ -310,12 +310,12 @@ fn a_drain_outlasts_a_crash_and_ends_with_an_orderly_stop() {
     let site = Site::new();
     let control = site.start();
     assert_eq!(control.ask("POST", "/api/v1/dwcp/drain", "").status, 202);
-    // As `kill -9` does.
+    // Dropping sends SIGKILL.
     drop(control);
     let dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     let mut control = site.start();
     assert_eq!(control.get("/api/v1/dwcp/drain").json()["draining"], true);
-    assert_eq!(dataplane.plans.recv().unwrap(), ["paris", "nobody begins"]);
+    assert_eq!(dataplane.plans.recv().unwrap(), ["paris", "admission closed"]);
     wait_for("the reason", || control.get("/ready").text().contains("draining").then_some(()));
     control.signal(nix::sys::signal::Signal::SIGTERM);
     assert!(control.child.wait().unwrap().success());
@@ -326,7 +326,7 @@ fn a_drain_outlasts_a_crash_and_ends_with_an_orderly_stop() {
 }
 
 #[test]
-fn what_happened_can_be_read_and_waited_for() {
+fn events_can_be_listed_and_awaited() {
     let site = Site::new();
     let control = site.start();
     let events = control.get("/api/v1/dwcp/events").json();
@@ -350,7 +350,7 @@ fn what_happened_can_be_read_and_waited_for() {
 }
 
 #[test]
-fn what_is_decided_for_a_path_is_an_event_with_its_reason() {
+fn path_decisions_are_events_with_a_reason() {
     let site = Site::new();
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     let control = site.start();
@@ -367,20 +367,20 @@ fn what_is_decided_for_a_path_is_an_event_with_its_reason() {
     };
     let (limit, rate_bytes_per_s) = (PathLimit::Queue, 12_500_000);
     let found = PathDecision { congestion: 2, active: 16, target: 6, limit, rate_bytes_per_s, ..long };
-    // The second of two equal ones changes nothing, and nobody knows the last one's peer.
+    // A repeated decision produces no event, and neither does one for an unknown peer.
     for decision in [long, found, found, PathDecision { peer: b"nowhere", ..long }] {
         dataplane.emit(0, &Event::Decision(decision));
     }
-    let told = |component: &str, count| {
+    let events_of = |component: &str, count| {
         wait_for("its events", || {
             let list = control.get(&format!("/api/v1/dwcp/events?component={component}")).json();
             let events = list["events"].as_array().unwrap().clone();
             Some(events).filter(|events| events.len() >= count)
         })
     };
-    let (path, scaling) = (told("path", 3), told("amst", 2));
-    let said: Vec<&str> = path.iter().map(|event| event["message"].as_str().unwrap()).collect();
-    assert_eq!(said, ["Path mode changed", "Congestion control changed", "Path rate changed"]);
+    let (path, scaling) = (events_of("path", 3), events_of("amst", 2));
+    let received: Vec<&str> = path.iter().map(|event| event["message"].as_str().unwrap()).collect();
+    assert_eq!(received, ["Path mode changed", "Congestion control changed", "Path rate changed"]);
     assert!(scaling.iter().all(|event| event["message"] == "Stream scaling triggered"), "{scaling:?}");
     let (rate, lanes) = (&path[2]["fields"], &scaling[1]["fields"]);
     assert_eq!((&rate["peer"], &rate["rate_bytes_per_s"]), (&"paris".into(), &12_500_000.into()));

@@ -1,4 +1,4 @@
-//! What control reports about settings without effect, and what it does with values that could keep it from starting.
+//! Warnings about settings without effect, and the handling of values that could prevent control from starting.
 mod support;
 
 use serde_json::{Value, json};
@@ -118,7 +118,7 @@ fn a_password_in_an_existing_audit_record_is_masked() {
 }
 
 #[test]
-fn an_unusable_api_socket_can_be_taken_back() {
+fn unusable_api_socket_setting_can_be_reverted() {
     let site = Site::new();
     let socket = site.path("missing/control.sock");
     assert_eq!(set(&site.start(), &json!({"api.socket": socket})).status, 200);

@@ -1,4 +1,4 @@
-//! Copies of the state: made and judged while control answers others, put back over HTTP and while none runs.
+//! Backups: taken and verified while control serves other requests, and restored over HTTP or offline.
 mod support;
 
 use std::io::{Read, Write};
@@ -11,7 +11,7 @@ const BACKUP: &str = "/api/v1/dwcp/backup";
 const DRAIN: &str = "/api/v1/dwcp/drain";
 const KEYS: &str = "/api/v1/auth/keys";
 
-fn copy_of(control: &Control) -> Vec<u8> {
+fn backup_of(control: &Control) -> Vec<u8> {
     let answer = control.ask("POST", BACKUP, "");
     assert_eq!(answer.status, 200, "{}", answer.text());
     assert_eq!(answer.header("content-length").unwrap(), answer.body.len().to_string());
@@ -20,21 +20,21 @@ fn copy_of(control: &Control) -> Vec<u8> {
     answer.body
 }
 
-/// What control's program says of a copy, without a control.
+/// Runs `dwcp-control --copy` on a backup.
 fn offer(site: &Site, order: &str, copy: &[u8]) -> Output {
     let mut command = site.command();
     command.args(["--copy", order]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
-    // It may have refused already.
+    // The process may have exited already.
     drop(child.stdin.take().unwrap().write_all(copy));
     child.wait_with_output().unwrap()
 }
 
 #[test]
-fn others_are_answered_while_a_copy_comes_in() {
+fn requests_are_served_during_a_backup_upload() {
     let site = Site::new();
     let control = site.start();
-    let copy = copy_of(&control);
+    let copy = backup_of(&control);
     let (first, rest) = copy.split_at(copy.len() / 2);
     let mut stream = UnixStream::connect(site.path("run/control.sock")).unwrap();
     let length = copy.len();
@@ -53,13 +53,13 @@ fn others_are_answered_while_a_copy_comes_in() {
     assert!(answer.starts_with("HTTP/1.1 200") && answer.contains("\"transfers\":0"), "{answer}");
 }
 
-/// Whoever is to be warned of old copies would hear nothing after a restart.
+/// Otherwise the alert for stale backups would stop working after a restart.
 #[test]
-fn when_the_last_copy_was_made_is_known_after_a_restart() {
+fn last_backup_time_survives_a_restart() {
     let site = Site::new();
     let mut control = site.start();
-    let bytes = copy_of(&control).len();
-    // Behind the line of the audit log that says so.
+    let bytes = backup_of(&control).len();
+    // Reading the audit log waits for the backup's entry to be written.
     assert_eq!(control.get("/api/v1/dwcp/audit").json()["entries"][0]["detail"], format!("{bytes} bytes"));
     control.kill();
     drop(control);
@@ -69,17 +69,17 @@ fn when_the_last_copy_was_made_is_known_after_a_restart() {
 }
 
 #[test]
-fn a_copy_is_put_back_while_no_control_runs() {
+fn backup_is_restored_offline() {
     let site = Site::new();
     let mut control = site.start();
     let first = control.order();
-    let copy = copy_of(&control);
+    let copy = backup_of(&control);
     let second = control.order();
     let refused = offer(&site, "restore", &copy);
     assert!(!refused.status.success() && refused.stdout.is_empty());
     assert!(String::from_utf8_lossy(&refused.stderr).contains("control.db"), "{refused:?}");
-    let judged = offer(&site, "judge", &copy);
-    let verdict: serde_json::Value = serde_json::from_slice(&judged.stdout).unwrap();
+    let verified = offer(&site, "judge", &copy);
+    let verdict: serde_json::Value = serde_json::from_slice(&verified.stdout).unwrap();
     assert_eq!((&verdict["transfers"], &verdict["waits_for_restart"]), (&1.into(), &false.into()));
     control.kill();
     drop(control);
@@ -98,7 +98,7 @@ fn a_copy_is_put_back_while_no_control_runs() {
     assert!(!names.iter().any(|name| name.contains("aside")), "{names:?}");
 }
 
-/// Sends a copy to be restored; `midway` happens while it comes in.
+/// Uploads a backup to restore, and calls `midway` halfway through.
 fn restore(site: &Site, copy: &[u8], midway: impl FnOnce()) -> String {
     let mut stream = UnixStream::connect(site.path("run/control.sock")).unwrap();
     let length = copy.len();
@@ -110,7 +110,7 @@ fn restore(site: &Site, copy: &[u8], midway: impl FnOnce()) -> String {
     .unwrap();
     let (first, rest) = copy.split_at(length / 2);
     stream.write_all(first).unwrap();
-    wait_for("the copy to come in", || {
+    wait_for("the upload to start", || {
         let mut files = std::fs::read_dir(site.path("state")).unwrap().flatten();
         files.any(|file| file.file_name().to_string_lossy().contains("db.aside")).then_some(())
     });
@@ -122,10 +122,10 @@ fn restore(site: &Site, copy: &[u8], midway: impl FnOnce()) -> String {
 }
 
 #[test]
-fn taking_transfers_again_gives_up_a_restore() {
+fn ending_a_drain_cancels_a_pending_restore() {
     let site = Site::new();
     let control = site.start();
-    let copy = copy_of(&control);
+    let copy = backup_of(&control);
     let pending = site.path("state/control.db.pending");
     assert_eq!(control.ask("POST", DRAIN, "").status, 202);
     let answer = restore(&site, &copy, || {});
@@ -140,7 +140,7 @@ fn taking_transfers_again_gives_up_a_restore() {
 }
 
 #[test]
-fn a_key_that_was_revoked_does_not_come_back_with_an_old_copy() {
+fn restore_does_not_revive_a_revoked_key() {
     let site = Site::new();
     let mut control = site.start();
     let key = |name: &str| {
@@ -148,11 +148,11 @@ fn a_key_that_was_revoked_does_not_come_back_with_an_old_copy() {
         made.json()["id"].as_str().unwrap().to_owned()
     };
     let (kept, revoked) = (key("kept"), key("revoked"));
-    let copy = copy_of(&control);
+    let copy = backup_of(&control);
     assert_eq!(control.ask("DELETE", &format!("{KEYS}/{revoked}"), "").status, 200);
-    // The audit log is written in order: once it shows this, the revocation is kept.
+    // The audit log is written in order, so the revocation is durable once this entry appears.
     assert_eq!(control.get("/api/v1/dwcp/audit").json()["entries"][0]["method"], "DELETE");
-    // The second time the former state is itself such a copy.
+    // The second time, the previous state is itself a restored backup.
     for _ in 0..2 {
         control.kill();
         let restored = offer(&site, "restore", &copy);

@@ -1,11 +1,11 @@
-//! Every endpoint of the description, asked by strangers, with bodies that are none, and by many at once.
+//! Calls every endpoint in the OpenAPI description anonymously, with invalid bodies, and concurrently.
 mod support;
 
 use serde_json::Value;
 use support::https::{ask, secure};
 use support::{Control, Site};
 
-/// Path and method of each, with numbers and names in place of parameters.
+/// The method, path and description of each endpoint, with sample values for the parameters.
 fn endpoints(control: &Control) -> Vec<(String, String, Value)> {
     let description = control.get("/openapi.json").json();
     let mut endpoints = Vec::new();
@@ -34,7 +34,7 @@ const PUBLIC: [&str; 9] = [
 ];
 
 #[test]
-fn strangers_get_nothing_but_probes() {
+fn anonymous_clients_reach_only_public_endpoints() {
     let site = Site::new();
     let trusted = secure(&site, ", rate_limit: 0");
     let control = site.start();
@@ -52,12 +52,12 @@ fn strangers_get_nothing_but_probes() {
         assert!(is_public || answer.status == 403, "{method} {path} from a page: {}", answer.status);
     }
     let audit = control.get("/api/v1/dwcp/audit").json();
-    assert_eq!(audit["entries"], serde_json::json!([]), "strangers fill the audit log");
+    assert_eq!(audit["entries"], serde_json::json!([]), "anonymous requests must not be audited");
     assert_eq!(control.get("/api/v1/dwcp/drain").json()["draining"], false);
 }
 
 #[test]
-fn bodies_that_are_none_are_refused_everywhere() {
+fn invalid_bodies_are_rejected_everywhere() {
     let site = Site::new();
     let control = site.start();
     let deep = "[".repeat(100_000);
@@ -88,7 +88,7 @@ fn bodies_that_are_none_are_refused_everywhere() {
 }
 
 #[test]
-fn many_at_once_and_again_change_what_one_would() {
+fn concurrent_and_repeated_requests_are_idempotent() {
     let site = Site::new();
     let control = site.start();
     let status = |method: &str, path: &str, body: &str| control.ask(method, path, body).status;

@@ -1,5 +1,5 @@
-//! Requests that no client of ours would send: mutated, repeated, too large, cut off. Whatever comes, the answer is an
-//! error that HTTP has a number for, or a closed connection, and the next request is served.
+//! Malformed requests: mutated, repeated, oversized and truncated. Each gets a proper HTTP status or a closed
+//! connection, and the next request is still served.
 mod support;
 
 use std::io::{Read, Write};
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use support::{ORDER, Site};
 
-/// Seeded mutations of real requests; `DWCP_FUZZ_ROUNDS` makes it long.
+/// Seeded mutations of real requests. `DWCP_FUZZ_ROUNDS` sets their number.
 #[test]
 fn mutated_requests_are_answered_or_hung_up_on() {
     let site = Site::new();
@@ -33,7 +33,7 @@ fn mutated_requests_are_answered_or_hung_up_on() {
         let bytes = mutate(source, seed + 1);
         let mut stream = UnixStream::connect(&socket).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-        // It may hang up before it has read everything.
+        // The server may close the connection before it has read everything.
         let _ = stream.write_all(&bytes);
         stream.shutdown(std::net::Shutdown::Write).unwrap_or(());
         let mut answer = Vec::new();
@@ -112,7 +112,7 @@ fn mutate(source: &[u8], seed: u64) -> Vec<u8> {
 }
 
 #[test]
-fn a_repeated_order_with_the_same_key_is_given_once() {
+fn repeated_idempotency_key_creates_one_transfer() {
     let site = Site::new();
     let mut control = site.start();
     let order = |control: &support::Control, key: &str, body: &str| {
@@ -145,7 +145,7 @@ fn a_repeated_order_with_the_same_key_is_given_once() {
 }
 
 #[test]
-fn orders_at_the_same_moment_with_the_same_key_make_one_transfer() {
+fn concurrent_requests_with_one_key_create_one_transfer() {
     let site = Site::new();
     let control = site.start();
     let ids: std::collections::BTreeSet<String> = std::thread::scope(|scope| {
@@ -162,7 +162,7 @@ fn orders_at_the_same_moment_with_the_same_key_make_one_transfer() {
 }
 
 #[test]
-fn the_description_names_what_is_served() {
+fn documented_get_endpoints_are_served() {
     let site = Site::new();
     let control = site.start();
     let description = control.get("/openapi.json").json();
@@ -172,10 +172,10 @@ fn the_description_names_what_is_served() {
         if path.contains('{') || !gettable {
             continue;
         }
-        // The one that needs to be told what about.
+        // This endpoint has a required parameter.
         let query = if path.ends_with("/debug/transport") { "?mode=rdma" } else { "" };
         let answer = control.get(&format!("{path}{query}"));
-        // A node that is in no cluster says so.
+        // Cluster endpoints return 404 on a standalone node.
         let is_alone = answer.status == 404 && answer.json()["title"] == "No cluster";
         assert!(is_alone || [200, 503].contains(&answer.status), "{path}: {}", answer.status);
     }

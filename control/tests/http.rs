@@ -1,4 +1,4 @@
-//! The HTTP interface as strangers, scripts and web pages meet it.
+//! The HTTP interface as anonymous clients, scripts and web pages see it.
 mod support;
 
 use std::io::{BufRead, BufReader, Write};
@@ -24,7 +24,7 @@ fn exclude(bytes: usize) -> String {
 }
 
 #[test]
-fn every_error_is_a_problem_that_names_the_way_out() {
+fn every_error_is_a_problem_document() {
     let site = Site::new();
     let control = site.start();
     let cases = [
@@ -83,7 +83,7 @@ fn every_error_is_a_problem_that_names_the_way_out() {
 }
 
 #[test]
-fn web_pages_and_strangers_are_kept_out() {
+fn cross_origin_and_untrusted_requests_are_rejected() {
     let site = Site::new();
     let control = site.start();
     let status = "/api/v1/dwcp/status";
@@ -108,9 +108,9 @@ fn web_pages_and_strangers_are_kept_out() {
     assert_eq!(control.get(status).status, 200);
 }
 
-/// The dataplane connects it, as the user that may do everything.
+/// The dataplane makes the tunnel's connection, and runs as a fully privileged user.
 #[test]
-fn a_tunnel_of_a_peer_is_not_this_host() {
+fn tunnelled_requests_are_not_trusted_as_local() {
     let site = Site::new();
     let control = site.start();
     let ask = |path: &str, dscp: u8| {
@@ -127,11 +127,11 @@ fn a_tunnel_of_a_peer_is_not_this_host() {
     assert_eq!(ask("/live", FOR_PEERS_DSCP), 200);
 }
 
-/// The port is everybody's on this host, and what it opens is not.
+/// Every local user can connect to the port, but other users get only read access.
 #[test]
-fn other_users_of_the_host_may_look() {
+fn other_local_users_have_read_access() {
     if !nix::unistd::geteuid().is_root() {
-        return println!("skipped: only root can be somebody else");
+        return println!("skipped: only root can switch users");
     }
     let site = Site::new();
     let control = site.start();
@@ -163,13 +163,14 @@ fn other_users_of_the_host_may_look() {
     assert_eq!(ask("DELETE", "/api/v1/dwcp/drain"), 200);
 }
 
-/// A node that notices and gives up within moments.
-const HASTY: &str = "recovery: {max_retries: 2, backoff: [100ms]}\ncircuit_breaker: {failure_threshold: 3}\n";
+/// Settings that detect a failure and give up quickly.
+const FAIL_FAST: &str =
+    "recovery: {max_retries: 2, backoff: [100ms]}\ncircuit_breaker: {failure_threshold: 3}\n";
 
 #[test]
 fn health_never_changes_its_length() {
     let site = Site::new();
-    site.configure_with("health_check_interval: 1s", HASTY);
+    site.configure_with("health_check_interval: 1s", FAIL_FAST);
     let control = site.start();
     let length = control.get("/health").body.len();
     assert_eq!(length % 512, 0);
@@ -200,7 +201,7 @@ fn health_never_changes_its_length() {
     assert!(verbose["performance"]["cpu_percent"].as_f64().unwrap() >= 0.0, "{verbose}");
 }
 
-/// The next check is ten minutes away: what fails says so by itself.
+/// The next periodic check is ten minutes away, so the failure itself must trigger the update.
 #[test]
 fn a_dataplane_that_dies_is_noticed_at_once() {
     let site = Site::new();
@@ -213,13 +214,13 @@ fn a_dataplane_that_dies_is_noticed_at_once() {
     drop(dataplane);
     wait_for("degraded", || (status() != "healthy").then_some(()));
     let took = begin.elapsed();
-    // A second is promised, and milliseconds are usual; the rest is for a machine that does much else.
+    // The target is one second and milliseconds are typical. The margin is for a busy machine.
     assert!(took < std::time::Duration::from_secs(30), "it took {took:?}");
 }
 
-/// It neither ends nor turns: nothing but its heartbeat says so.
+/// The worker hangs without exiting, which only its heartbeat reveals.
 #[test]
-fn a_worker_that_stands_still_is_named() {
+fn stalled_worker_is_reported() {
     let site = Site::new();
     site.configure_with("health_check_interval: 10m", "recovery: {backoff: [10m]}\n");
     let control = site.start();
@@ -233,17 +234,17 @@ fn a_worker_that_stands_still_is_named() {
     assert!(detail.contains("has not turned for"), "{health}");
 }
 
-/// Its log says so again and again; health has to, too.
+/// Accept failures must show in health, not only in the dataplane's log.
 #[test]
 fn a_dataplane_that_cannot_accept_connections_is_degraded_until_it_can() {
     let site = Site::new();
     let control = site.start();
     let dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
-    // As if it were always now, and long ago.
+    // A failure time that is always recent, then one long ago.
     for (failed_ns, wanted, why) in [(u64::MAX, "degraded", "LimitNOFILE"), (1, "healthy", "")] {
-        let mut figures = NodeFigures::default();
-        figures.set(NodeCounter::AcceptFailedNs, failed_ns);
-        dataplane.link.node.stats_writer().publish(&figures);
+        let mut stats = NodeFigures::default();
+        stats.set(NodeCounter::AcceptFailedNs, failed_ns);
+        dataplane.link.node.stats_writer().publish(&stats);
         let detail = wait_for(wanted, || {
             let (state, detail) = control.part("dataplane");
             (state == wanted).then_some(detail)
@@ -275,7 +276,7 @@ fn stalled_storage_degrades_the_node_and_is_named_until_it_responds() {
 #[test]
 fn an_open_breaker_holds_transfers_back_and_fails_none() {
     let site = Site::new();
-    site.configure_with("health_check_interval: 1s", HASTY);
+    site.configure_with("health_check_interval: 1s", FAIL_FAST);
     let control = site.start();
     let dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     wait_for("ready", || (control.get("/ready").status == 200).then_some(()));
@@ -314,10 +315,10 @@ fn documents_and_metrics_show_the_dataplane() {
     });
     assert!(metrics.contains("\ndwcp_amst_active_streams 10\n"), "{metrics}");
     assert!(metrics.contains("dwcp_amst_send_latency_seconds_bucket{le=\"0.000071\"}"), "{metrics}");
-    // Each page counts those before it.
+    // Each scrape counts the earlier ones.
     let metrics = control.get("/metrics").text();
     assert!(metrics.contains("dwcp_http_requests_total{route=\"/metrics\",method=\"GET\",code=\"200\"}"));
-    // Who waits for news does not make control slow.
+    // Long polls are excluded from the latency histogram.
     let answers = || {
         let metrics = control.get("/metrics").text();
         let line = metrics.lines().find_map(|line| line.strip_prefix("dwcp_latency_seconds_count "));
@@ -325,7 +326,7 @@ fn documents_and_metrics_show_the_dataplane() {
     };
     let before = answers();
     assert_eq!(control.get("/api/v1/dwcp/events?wait=20").status, 200);
-    assert_eq!(answers(), before + 1, "only the page before is one more");
+    assert_eq!(answers(), before + 1, "only the previous scrape is counted");
     let status = control.get("/api/v1/dwcp/status").json();
     assert_eq!((status["schema"].as_str(), status["streams"].as_u64()), (Some("dwcp.status/1"), Some(10)));
     assert_eq!(status["fingerprint"], format!("sha256:{}", "07".repeat(32)));
@@ -341,9 +342,9 @@ fn documents_and_metrics_show_the_dataplane() {
     assert_eq!(control.get("/version").json()["version"], env!("CARGO_PKG_VERSION"));
 }
 
-/// The names are those of former dashboards.
+/// The metric names are kept for existing dashboards.
 #[test]
-fn roll_outs_are_shown_where_members_agree_on_them() {
+fn rollout_percentage_follows_the_cluster_value() {
     const ROLLOUT: &str = "\ndwcp_v3_rollout_percentage ";
     let alone = Site::new();
     let control = alone.start();
@@ -380,7 +381,7 @@ fn a_transfer_can_be_followed_to_its_end() {
 }
 
 #[test]
-fn starting_says_what_is_wrong() {
+fn startup_errors_name_their_cause() {
     let site = Site::new();
     site.configure("transport: {min_stream: 3}\n");
     let output = site.command().arg("--validate").output().unwrap();
@@ -402,7 +403,7 @@ fn starting_says_what_is_wrong() {
     let is_it = |error: &serde_json::Value| {
         error["type"] == "listener" && error["message"].as_str().unwrap().contains(&address)
     };
-    // That there is no dataplane may be said before or after it.
+    // The error about the missing dataplane may come before or after it.
     assert!(errors.as_array().unwrap().iter().any(is_it), "{errors}");
     drop(control);
 
@@ -422,7 +423,7 @@ fn starting_says_what_is_wrong() {
 }
 
 #[test]
-fn sigterm_ends_it_in_good_order() {
+fn sigterm_stops_control_cleanly() {
     let site = Site::new();
     let mut control = site.start();
     control.signal(nix::sys::signal::Signal::SIGTERM);

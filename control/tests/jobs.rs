@@ -1,4 +1,4 @@
-//! Jobs from order to end, through crashes of either half: nothing accepted is lost, nothing is done twice.
+//! Jobs from submission to completion, across crashes of either daemon. No accepted job is lost or run twice.
 mod support;
 
 use std::os::unix::net::UnixListener;
@@ -19,7 +19,7 @@ fn start(job: u64, attempt: u32) -> Said {
 }
 
 #[test]
-fn a_job_goes_from_order_to_end() {
+fn job_runs_from_submission_to_completion() {
     let site = Site::new();
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), FIRST, 2);
     let control = site.start();
@@ -38,7 +38,7 @@ fn a_job_goes_from_order_to_end() {
     assert_eq!((done["counts"]["bytes_done"].as_u64(), done["ratio"].as_f64()), (Some(100), Some(2.0)));
     let listed = control.get("/api/v1/dwcp/transfers?state=done").json();
     assert_eq!(listed["transfers"][0]["id"].as_u64(), Some(id));
-    // Another one is under way: those are not in the store alone.
+    // Add an unfinished job, which is listed from memory and not only from the store.
     control.order();
     let with = |peer: &str| {
         let listed = control.get(&format!("/api/v1/dwcp/transfers?peer={peer}")).json();
@@ -57,7 +57,7 @@ fn a_transfer_says_why_no_dataplane_can_start() {
     let (socket, _) = listener.accept().unwrap();
     assert!(receive_message(&socket, &mut Vec::new()).unwrap().is_some());
     Link::decline(&socket, "192.0.2.1:7433 is no address of this host").unwrap();
-    // It ends, and until the next one is there nobody answers.
+    // The dataplane exits, and nothing listens until its successor starts.
     drop((socket, listener));
     let id = control.order();
     let waiting = wait_for("the reason", || Some(control.transfer(id)).filter(|it| it["error"].is_string()));
@@ -87,7 +87,7 @@ fn a_transfer_to_a_peer_that_is_known_to_be_down_says_why_before_it_is_dialled_a
 #[test]
 fn kill_9_of_control_loses_nothing_at_any_step() {
     let site = Site::new();
-    // Without a dataplane: an accepted order is on disk.
+    // An accepted job is durable even without a dataplane.
     let mut control = site.start();
     let id = control.order();
     control.kill();
@@ -100,7 +100,7 @@ fn kill_9_of_control_loses_nothing_at_any_step() {
     control.kill();
     drop(control);
 
-    // The same dataplane still has the job: it is not given again.
+    // The same dataplane still has the job, so it is not resubmitted.
     let mut control = site.start();
     let snapshots = dataplane.snapshots;
     dataplane.wait_for_snapshots(snapshots + 2);
@@ -109,7 +109,7 @@ fn kill_9_of_control_loses_nothing_at_any_step() {
     control.kill();
     drop(control);
 
-    // It ends while nobody listens: the end is told again until it is stored.
+    // The job ends while control is down. The result is repeated until it is stored.
     dataplane.finish(id, 1, Outcome::Done);
     let mut control = site.start();
     assert_eq!(dataplane.next(), Said::Forget(id));
@@ -122,9 +122,9 @@ fn kill_9_of_control_loses_nothing_at_any_step() {
     assert_eq!(control.order(), id + 1);
 }
 
-/// A new attempt leaves out what the first one did.
+/// An attempt after a restart uses the same filters and options.
 #[test]
-fn kill_9_of_control_keeps_what_is_left_out() {
+fn filters_and_changes_survive_kill_9_of_control() {
     let filters = r#"[{"include":"keep.o"},{"exclude":{"base64":"Ki7/"}}]"#;
     let order = ORDER.replace(
         r#""direction""#,
@@ -142,7 +142,7 @@ fn kill_9_of_control_keeps_what_is_left_out() {
     assert_eq!(dataplane.filters, b"\x01\x06\0keep.o\x02\x03\0*.\xff");
     assert_eq!(dataplane.tree, TreeOptions::DELETE.with(TreeOptions::DRY_RUN, true));
 
-    // What it has changed outlives control as well, and a peer that says nonsense is not believed.
+    // The change report also survives a restart, and malformed entries from a peer are dropped.
     let names = b"\x03\x01\0a\x07";
     let changes =
         JobChanges { created: 1, replaced: 0, bytes: 9, deleted: 2, metadata: 0, names, notes: b"n" };
@@ -152,9 +152,12 @@ fn kill_9_of_control_keeps_what_is_left_out() {
     dataplane.finish(id, 1, Outcome::Done);
     control.wait_for_state(id, "done");
     drop(control);
-    let said = site.start().transfer(id)["changes"].to_string();
+    let received = site.start().transfer(id)["changes"].to_string();
     let names = r#""names":[{"change":"deleted","path":"a"}]"#;
-    assert_eq!(said, format!(r#"{{"bytes":9,"created":1,"deleted":2,"metadata":0,{names},"replaced":0}}"#));
+    assert_eq!(
+        received,
+        format!(r#"{{"bytes":9,"created":1,"deleted":2,"metadata":0,{names},"replaced":0}}"#)
+    );
 }
 
 #[test]
@@ -169,10 +172,10 @@ fn a_new_dataplane_gets_unfinished_jobs_as_a_new_attempt() {
     wait_for("not ready", || (control.get("/ready").status == 503).then_some(()));
 
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), SECOND, 3);
-    let said = wait_for("the second attempt", || {
-        Some(dataplane.next()).filter(|said| matches!(said, Said::Start { .. }))
+    let received = wait_for("the second attempt", || {
+        Some(dataplane.next()).filter(|received| matches!(received, Said::Start { .. }))
     });
-    assert_eq!(said, start(id, 2));
+    assert_eq!(received, start(id, 2));
     dataplane.finish(id, 2, Outcome::Done);
     assert_eq!(control.wait_for_state(id, "done")["attempt"], 2);
     let status = control.get("/api/v1/dwcp/status").json();
@@ -183,7 +186,7 @@ fn a_new_dataplane_gets_unfinished_jobs_as_a_new_attempt() {
 }
 
 #[test]
-fn a_job_that_the_same_dataplane_lost_is_given_again() {
+fn job_lost_by_the_same_dataplane_is_resubmitted() {
     let site = Site::new();
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), FIRST, 1);
     let mut control = site.start();
@@ -207,9 +210,10 @@ fn cancelling_is_durable_and_reaches_the_dataplane() {
 
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), FIRST, 1);
     let id = control.order();
-    let said =
-        wait_for("the start", || Some(dataplane.next()).filter(|said| matches!(said, Said::Start { .. })));
-    assert_eq!(said, start(id, 1));
+    let received = wait_for("the start", || {
+        Some(dataplane.next()).filter(|received| matches!(received, Said::Start { .. }))
+    });
+    assert_eq!(received, start(id, 1));
     assert_eq!(control.ask("DELETE", &path(id), "").status, 202);
     control.kill();
     drop(control);
@@ -231,35 +235,36 @@ fn a_paused_job_stays_paused_through_kill_9_of_control() {
     let order = |control: &support::Control, what: &str| {
         control.ask("POST", &format!("/api/v1/dwcp/transfers/{id}/{what}"), "").status
     };
-    // Killed before the dataplane has ended the attempt: it is told again.
+    // Control is killed before the dataplane has stopped the attempt, so the pause is resent.
     assert_eq!(order(&control, "pause"), 202);
     control.kill();
     drop(control);
     let mut control = site.start();
-    let said = wait_for("the pause", || Some(dataplane.next()).filter(|said| *said == Said::Pause(id)));
-    assert_eq!(said, Said::Pause(id));
+    let received =
+        wait_for("the pause", || Some(dataplane.next()).filter(|received| *received == Said::Pause(id)));
+    assert_eq!(received, Said::Pause(id));
     dataplane.finish(id, 1, Outcome::Interrupted);
     control.wait_for_state(id, "paused");
     control.kill();
     drop(control);
 
-    // Killed while it rests: nothing is started until it is resumed.
+    // Control is killed while the job is paused. Nothing starts until it is resumed.
     let control = site.start();
     let snapshots = dataplane.snapshots;
     dataplane.wait_for_more(snapshots);
-    // What the former control said last may be in the ring still: a pause, and that the attempt is stored.
+    // The previous control's last commands, a pause and a forget, may still be in the ring.
     assert!(dataplane.nothing_starts_within(std::time::Duration::from_millis(1500)));
-    // It may have died before it had stored that the attempt has ended: the next one asks for that.
-    wait_for("it to rest still", || {
+    // It may have died before it stored the end of the attempt, which the new control then queries.
+    wait_for("the job to stay paused", || {
         dataplane.answer_some();
         (control.transfer(id)["state"] == "paused").then_some(())
     });
     assert_eq!(order(&control, "pause"), 202);
     assert_eq!(order(&control, "resume"), 202);
-    let said = wait_for("the second attempt", || {
-        Some(dataplane.next()).filter(|said| matches!(said, Said::Start { .. }))
+    let received = wait_for("the second attempt", || {
+        Some(dataplane.next()).filter(|received| matches!(received, Said::Start { .. }))
     });
-    assert_eq!(said, start(id, 2));
+    assert_eq!(received, start(id, 2));
     dataplane.finish(id, 2, Outcome::Done);
     control.wait_for_state(id, "done");
     assert_eq!(order(&control, "pause"), 409);
@@ -267,7 +272,7 @@ fn a_paused_job_stays_paused_through_kill_9_of_control() {
 }
 
 #[test]
-fn what_a_job_gets_of_the_lanes_is_changed_while_it_runs_and_said_to_each_attempt() {
+fn priority_and_limit_changes_reach_every_attempt() {
     let site = Site::new();
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), FIRST, 1);
     let control = site.start();
@@ -281,7 +286,7 @@ fn what_a_job_gets_of_the_lanes_is_changed_while_it_runs_and_said_to_each_attemp
     assert_eq!((answer.status, &answer.json()["options"]["priority"]), (202, &"low".into()));
     assert_eq!(dataplane.next(), Said::Share(id, 1, 1_000_000));
 
-    // Nothing is changed by what cannot be understood.
+    // Invalid requests change nothing.
     for body in [r#"{"bandwidth_limit":"fast"}"#, r#"{"priority":"highest"}"#, r#"{"weight":4}"#] {
         let answer = change(body);
         assert!([400, 422].contains(&answer.status), "{body}: {}", answer.status);
@@ -290,10 +295,10 @@ fn what_a_job_gets_of_the_lanes_is_changed_while_it_runs_and_said_to_each_attemp
     assert_eq!(control.transfer(id)["options"]["bandwidth_limit"], "8Mbps");
 
     dataplane.finish(id, 1, Outcome::Interrupted);
-    let said = wait_for("the second attempt", || {
-        Some(dataplane.next()).filter(|said| matches!(said, Said::Start { .. }))
+    let received = wait_for("the second attempt", || {
+        Some(dataplane.next()).filter(|received| matches!(received, Said::Start { .. }))
     });
-    assert_eq!(said, start(id, 2));
+    assert_eq!(received, start(id, 2));
     assert_eq!(dataplane.next(), Said::Share(id, 1, 1_000_000));
     dataplane.finish(id, 2, Outcome::Done);
     control.wait_for_state(id, "done");
@@ -301,25 +306,25 @@ fn what_a_job_gets_of_the_lanes_is_changed_while_it_runs_and_said_to_each_attemp
 }
 
 #[test]
-fn an_interrupted_job_is_tried_again() {
+fn interrupted_job_is_retried() {
     let site = Site::new();
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), FIRST, 2);
     let control = site.start();
     let id = control.order();
     assert_eq!(dataplane.next(), start(id, 1));
-    // A node that drains starts nothing: the pause between two attempts lasts as long as it is looked at.
+    // A draining node starts nothing, which holds the job between attempts while the test inspects it.
     assert_eq!(control.ask("POST", "/api/v1/dwcp/drain", "").status, 202);
     dataplane.finish(id, 1, Outcome::Interrupted);
     assert_eq!(dataplane.next(), Said::Forget(id));
     assert_eq!(control.transfer(id)["state"], "interrupted");
     assert_eq!(control.ask("DELETE", "/api/v1/dwcp/drain", "").status, 200);
-    let said = wait_for("the second attempt", || {
-        Some(dataplane.next()).filter(|said| matches!(said, Said::Start { .. }))
+    let received = wait_for("the second attempt", || {
+        Some(dataplane.next()).filter(|received| matches!(received, Said::Start { .. }))
     });
-    assert_eq!(said, start(id, 2));
+    assert_eq!(received, start(id, 2));
     dataplane.finish(id, 2, Outcome::Failed);
     let failed = control.wait_for_state(id, "failed");
-    assert_eq!(failed["error"], "as the test wants it");
+    assert_eq!(failed["error"], "simulated failure");
 }
 
 #[test]
@@ -335,7 +340,7 @@ fn garbage_in_the_event_ring_is_counted_and_survived() {
         dataplane.emit_bytes(0, &bytes);
         dataplane.emit_bytes(1, &bytes);
     }
-    // Reports of jobs that are not there, for the wrong worker and for attempts that were never made.
+    // Events for an unknown job, the wrong worker and an attempt that never existed.
     dataplane.progress(id + 2, 1, 5);
     dataplane.progress(id, 9, 77);
     dataplane.wait_for_more(snapshots);
@@ -367,7 +372,7 @@ fn a_reload_sends_a_new_plan_and_a_wrong_one_changes_nothing() {
     std::fs::write(site.path("dwcp.yaml"), peers).unwrap();
     control.signal(Signal::SIGHUP);
     assert_eq!(dataplane.plans.recv().unwrap(), ["berlin"]);
-    // What runs has lost its peer: it waits until that is back.
+    // The running job's peer was removed, so the job waits for it.
     assert_eq!(dataplane.next(), Said::Pause(id));
     dataplane.finish(id, 1, Outcome::Interrupted);
     wait_for("the job to say what it waits for", || {
@@ -384,7 +389,7 @@ fn a_reload_sends_a_new_plan_and_a_wrong_one_changes_nothing() {
 }
 
 #[test]
-fn another_link_version_is_said_plainly() {
+fn ipc_version_mismatch_is_reported() {
     let site = Site::new();
     let _dataplane = FakeDataplane::start_with_version(site.dataplane_socket(), FIRST, 1, 99);
     let control = site.start();

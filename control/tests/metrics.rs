@@ -1,5 +1,5 @@
-//! The metrics page as Prometheus sees it: its own tool accepts the page of a running node, and every series that the alerts
-//! are tried with is on it. Skipped with a line where promtool is not there; `cargo xtask setup --for test` brings it.
+//! The metrics page as Prometheus sees it: promtool accepts it, and it has every series that the alert tests use. The
+//! promtool check is skipped with a message if the tool is missing; `cargo xtask setup --for test` installs it.
 mod support;
 
 use std::collections::BTreeSet;
@@ -10,17 +10,17 @@ use std::process::{Command, Stdio};
 use support::dataplane::FakeDataplane;
 use support::{Control, Site, wait_for};
 
-/// What promtool says of names that are promised as they are.
+/// promtool's warnings about metric names that must stay for compatibility.
 const ALLOWED: &[&str] = &[
     "dwcp_latency_p99_ms metric names should not contain abbreviated units",
     "dwcp_transport_latency_milliseconds use base unit \"seconds\" instead of \"milliseconds\"",
 ];
 
-/// Families of rule tests that this node has none of: it is in no cluster, has no certificate and no tunnel, and its
-/// machine may have no device that knows its speed.
+/// Families in the alert tests that this node lacks: it has no cluster, certificate or tunnel, and the machine may have
+/// no interface that reports its speed.
 const NOT_HERE: &[&str] = &["dwcp_acp_", "dwcp_ass_", "dwcp_tls_", "dwcp_tunnel_", "dwcp_link_capacity_"];
 
-/// A node that has done everything once that leaves a figure.
+/// Exercises everything that creates a series, and returns the metrics page.
 fn page(control: &Control, dataplane: &mut FakeDataplane, copy: &Path) -> String {
     wait_for("ready", || (control.get("/ready").status == 200).then_some(()));
     let id = control.order();
@@ -44,7 +44,7 @@ fn promtool() -> Option<Command> {
     found.map(Command::new)
 }
 
-/// Every complaint, one a line.
+/// promtool's warnings, one per line.
 fn complaints(mut promtool: Command, page: &str) -> Vec<String> {
     let mut child = promtool
         .args(["check", "metrics"])
@@ -55,11 +55,11 @@ fn complaints(mut promtool: Command, page: &str) -> Vec<String> {
         .unwrap();
     child.stdin.take().unwrap().write_all(page.as_bytes()).unwrap();
     let output = child.wait_with_output().unwrap();
-    let said = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-    said.concat().lines().filter(|line| !line.trim().is_empty()).map(str::to_owned).collect()
+    let reported = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    reported.concat().lines().filter(|line| !line.trim().is_empty()).map(str::to_owned).collect()
 }
 
-/// Name and names of the labels of `name{label="text",…}`.
+/// Splits `name{label="text",…}` into the metric name and the label names.
 fn parts(series: &str) -> (String, BTreeSet<String>) {
     let (name, labels) = series.split_once('{').unwrap_or((series, ""));
     let labels = labels.trim_end_matches('}').split("\",").filter_map(|label| label.split_once("=\""));
@@ -74,7 +74,7 @@ fn prometheus_accepts_the_page_and_finds_every_series_of_the_alerts() {
     let page = page(&control, &mut dataplane, &site.path("copy.db"));
 
     let samples = page.lines().filter(|line| !line.starts_with('#'));
-    let there: Vec<(String, BTreeSet<String>)> =
+    let scraped: Vec<(String, BTreeSet<String>)> =
         samples.filter_map(|line| line.rsplit_once(' ')).map(|(series, _)| parts(series)).collect();
     let rules = Path::new(env!("CARGO_MANIFEST_DIR")).join("../configs/prometheus/dwcp.rules.test.yml");
     let rules = std::fs::read_to_string(rules).unwrap();
@@ -83,12 +83,15 @@ fn prometheus_accepts_the_page_and_finds_every_series_of_the_alerts() {
         let (name, mut labels) = parts(series);
         // Prometheus adds these.
         labels.retain(|label| label != "job" && label != "instance");
-        let is_there = there.iter().any(|(other, has)| *other == name && labels == *has);
-        assert!(is_there || NOT_HERE.iter().any(|prefix| name.starts_with(prefix)), "no scrape has {series}");
+        let is_scraped = scraped.iter().any(|(other, has)| *other == name && labels == *has);
+        assert!(
+            is_scraped || NOT_HERE.iter().any(|prefix| name.starts_with(prefix)),
+            "no scrape has {series}"
+        );
     }
 
     let Some(promtool) = promtool() else { return };
-    let said = complaints(promtool, &page);
-    let new: Vec<&String> = said.iter().filter(|line| !ALLOWED.contains(&line.as_str())).collect();
+    let reported = complaints(promtool, &page);
+    let new: Vec<&String> = reported.iter().filter(|line| !ALLOWED.contains(&line.as_str())).collect();
     assert!(new.is_empty(), "{new:#?}");
 }

@@ -1,4 +1,4 @@
-//! Clients of the HTTPS interface that show certificates: whose count, for what, and what ends that.
+//! Client certificates on the HTTPS interface: which are accepted, their roles, and how access is withdrawn.
 mod support;
 
 use base64::Engine;
@@ -21,14 +21,14 @@ fn mutual(site: &Site, authority: &Authority, more: &str) -> CertificateDer<'sta
             ", enable_mtls: true, authentication: {{allowed_subjects: {subjects}{more}}}, rate_limit: 0"
         ),
     );
-    // `secure` writes the section `tls` on one line.
+    // `secure` writes the `tls` section on one line.
     let text = std::fs::read_to_string(site.path("dwcp.yaml")).unwrap();
     let ca = format!("tls: {{ca_file: '{}', ", site.path("ca.crt").display());
     std::fs::write(site.path("dwcp.yaml"), text.replace("tls: {", &ca)).unwrap();
     trusted
 }
 
-/// The status of an answer; `None` where there was no connection.
+/// The response status, or `None` if the connection failed.
 fn code(
     control: &Control,
     trusted: &CertificateDer<'static>,
@@ -55,16 +55,16 @@ fn asks_with(control: &Control, trusted: &CertificateDer<'static>, (chain, key):
     runtime.block_on(client.status()).is_ok()
 }
 
-/// A browser shows the certificate that it has for every page that makes it ask.
+/// A browser presents its client certificate even for requests that a foreign page triggers.
 #[test]
-fn no_web_page_acts_by_a_browsers_certificate() {
+fn cross_origin_requests_cannot_use_a_client_certificate() {
     let site = Site::new();
     let authority = Authority::new();
     let trusted = mutual(&site, &authority, "");
     let control = site.start();
     let ops = authority.vouch("ops.example", &[], 2100);
     let drain = |header: &str| {
-        // The rest of the request's line becomes a header, too.
+        // Turn the rest of the request line into a header too.
         let path = format!("/api/v1/dwcp/drain HTTP/1.1\r\n{header}\r\nx-rest:");
         code(&control, &trusted, Some(&ops), ("POST", &path, ""), "")
     };
@@ -74,7 +74,7 @@ fn no_web_page_acts_by_a_browsers_certificate() {
 }
 
 #[test]
-fn certificates_stand_for_roles_and_none_gets_in_without_one() {
+fn client_certificates_are_required_and_map_to_roles() {
     let site = Site::new();
     let authority = Authority::new();
     let trusted = mutual(&site, &authority, "");
@@ -100,7 +100,7 @@ fn certificates_stand_for_roles_and_none_gets_in_without_one() {
         assert_eq!(code(Some(&stranger), get, ""), Some(401), "{name} {dns:?}");
     }
     assert!(asks_with(&control, &trusted, &node), "the typed client, with the same certificate");
-    // What is said counts, also where the certificate alone would have been enough.
+    // A bearer credential takes precedence, even if the certificate alone would suffice.
     assert_eq!(code(Some(&ops), get, "dwcp_00_00"), Some(401));
     let key = control.ask("POST", "/api/v1/auth/keys", r#"{"name": "a", "role": "read"}"#).json();
     let key = key["key"].as_str().unwrap();
@@ -114,7 +114,7 @@ fn certificates_stand_for_roles_and_none_gets_in_without_one() {
 }
 
 #[test]
-fn subjects_are_changed_at_once_and_authorities_with_their_file() {
+fn subjects_and_ca_change_without_a_restart() {
     let site = Site::new();
     let authority = Authority::new();
     let trusted = mutual(&site, &authority, ", client_cert_required: false");
@@ -134,7 +134,7 @@ fn subjects_are_changed_at_once_and_authorities_with_their_file() {
 
     let next = Authority::new();
     std::fs::write(site.path("ca.crt"), &next.pem).unwrap();
-    wait_for("the former authority to count no longer", || code(Some(&node)).is_none().then_some(()));
+    wait_for("the old CA to be rejected", || code(Some(&node)).is_none().then_some(()));
     assert_eq!(code(Some(&next.vouch("node-1.example", &[], 2100))), Some(200));
     let list = control.get("/api/v1/dwcp/certificates").json();
     let names: Vec<_> = list["certificates"].as_array().unwrap().iter().map(|one| &one["name"]).collect();
@@ -143,7 +143,7 @@ fn subjects_are_changed_at_once_and_authorities_with_their_file() {
 }
 
 #[test]
-fn an_authority_that_is_none_opens_no_https_and_is_named() {
+fn invalid_ca_file_disables_https_and_is_reported() {
     let site = Site::new();
     mutual(&site, &Authority::new(), "");
     for text in ["", "no certificate"] {
@@ -151,6 +151,6 @@ fn an_authority_that_is_none_opens_no_https_and_is_named() {
         let control = site.start();
         let errors = control.get("/health?verbose=true").json()["recent_errors"].to_string();
         assert!(errors.contains("ca.crt"), "{errors}");
-        assert!(control.tls_address.is_none(), "anybody would get in");
+        assert!(control.tls_address.is_none(), "HTTPS must stay closed without a valid CA");
     }
 }

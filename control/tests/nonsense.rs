@@ -1,5 +1,5 @@
-//! Something at the dataplane's socket that is no dataplane: it says nothing, or anything, or too much. Control says
-//! so, goes on serving, and takes the real one when it comes.
+//! A process on the dataplane's socket that is not a dataplane: it sends nothing, garbage or too much. Control reports
+//! this, keeps serving, and attaches to the real dataplane when it appears.
 mod support;
 
 use std::io::{Read, Write};
@@ -11,7 +11,7 @@ use dwcp_abi::link::{Attached, LINK_VERSION};
 use support::dataplane::FakeDataplane;
 use support::{DEADLINE, Site, wait_for};
 
-/// An answer to `Attach` that is whole, and whose descriptors are missing.
+/// A complete response to `Attach`, but without its file descriptors.
 fn attached(workers: u16) -> Vec<u8> {
     let attached = Attached { version: LINK_VERSION, workers, instance: 1, pid: 1, fingerprint: [1; 32] };
     let mut body = vec![0; 1024];
@@ -19,7 +19,7 @@ fn attached(workers: u16) -> Vec<u8> {
     [&(length as u32).to_le_bytes()[..], &body[..length]].concat()
 }
 
-/// The next connection of control, after it has asked.
+/// Accepts control's next connection and reads its request.
 fn accept(listener: &UnixListener) -> UnixStream {
     let begin = Instant::now();
     loop {
@@ -27,8 +27,8 @@ fn accept(listener: &UnixListener) -> UnixStream {
             Ok((mut stream, _)) => {
                 stream.set_nonblocking(false).unwrap();
                 stream.set_read_timeout(Some(DEADLINE)).unwrap();
-                let mut asked = [0; 64];
-                assert!(stream.read(&mut asked).unwrap() > 0, "control asked nothing");
+                let mut request = [0; 64];
+                assert!(stream.read(&mut request).unwrap() > 0, "control asked nothing");
                 return stream;
             }
             Err(_) if begin.elapsed() < DEADLINE => std::thread::park_timeout(Duration::from_millis(5)),
@@ -38,7 +38,7 @@ fn accept(listener: &UnixListener) -> UnixStream {
 }
 
 #[test]
-fn what_is_no_dataplane_is_said_and_the_next_one_taken() {
+fn invalid_dataplane_is_reported_and_the_real_one_attached() {
     let site = Site::new();
     site.configure("recovery: {backoff: [100ms], max_retries: 100}\n");
     std::fs::create_dir_all(site.path("run")).unwrap();
@@ -59,13 +59,13 @@ fn what_is_no_dataplane_is_said_and_the_next_one_taken() {
     ];
     for answer in &answers {
         let mut stream = accept(&listener);
-        // Control may hang up before it has all.
+        // Control may close the connection before it has read everything.
         drop(stream.write_all(answer));
         drop(stream);
         assert_eq!(control.get("/live").status, 200);
         assert_eq!(control.get("/api/v1/dwcp/status").json()["dataplane"]["connected"], false);
     }
-    // One that never answers holds up nothing but itself.
+    // A listener that never responds blocks nothing else.
     let silent = accept(&listener);
     assert_eq!(control.get("/ready").status, 503);
     let id = control.order();
@@ -75,8 +75,8 @@ fn what_is_no_dataplane_is_said_and_the_next_one_taken() {
     wait_for("the real one", || {
         (control.get("/api/v1/dwcp/status").json()["dataplane"]["connected"] == true).then_some(())
     });
-    let said = dataplane.next();
-    assert!(matches!(said, support::dataplane::Said::Start { job, .. } if job == id), "{said:?}");
+    let received = dataplane.next();
+    assert!(matches!(received, support::dataplane::Said::Start { job, .. } if job == id), "{received:?}");
     let errors = control.get("/health?verbose=true").json()["recent_errors"].to_string();
     assert!(errors.contains("\"link\""), "{errors}");
 }

@@ -1,5 +1,5 @@
-//! The page at `/` in a real browser: it fills itself from the node and puts nothing of the node's into its markup.
-//! Skipped with a line where Chromium is not installed.
+//! The status page in a real browser: it loads the node's data and escapes all of it. Skipped with a message if
+//! Chromium is not installed.
 mod support;
 
 use std::process::{Command, Stdio};
@@ -7,13 +7,13 @@ use std::process::{Command, Stdio};
 use support::dataplane::FakeDataplane;
 use support::{Control, ORDER, Site, wait_for};
 
-/// The page's document a few seconds after it was opened; `None` without a browser.
+/// The page's DOM a few seconds after loading; `None` without a browser.
 fn opened(control: &Control) -> Option<String> {
     browse(control, &["--dump-dom".into()])
 }
 
-/// What it looks like, in pixels, for whoever wants to know: `DWCP_SCREENSHOT=FILE cargo test --package dwcp-control --test page`.
-fn photograph(control: &Control) {
+/// Saves a screenshot on request: `DWCP_SCREENSHOT=FILE cargo test --package dwcp-control --test page`.
+fn screenshot(control: &Control) {
     if let Some(file) = std::env::var_os("DWCP_SCREENSHOT") {
         let file = format!("--screenshot={}", std::path::PathBuf::from(file).display());
         browse(control, &[file, "--window-size=1280,1400".into(), "--hide-scrollbars".into()]);
@@ -49,8 +49,8 @@ fn the_page_fills_itself_and_shows_names_as_text() {
     wait_for("ready", || (control.get("/ready").status == 200).then_some(()));
     let id = control.order();
     dataplane.next();
-    let rehearsal = ORDER.replace(r#""direction""#, r#""options":{"dry_run":true},"direction""#);
-    assert_eq!(control.ask("POST", "/api/v1/dwcp/transfers", &rehearsal).status, 201);
+    let dry_run = ORDER.replace(r#""direction""#, r#""options":{"dry_run":true},"direction""#);
+    assert_eq!(control.ask("POST", "/api/v1/dwcp/transfers", &dry_run).status, 201);
     dataplane.emit(0, &dwcp_abi::link::Event::Incoming(support::incoming::running(1)));
     dataplane.progress(id, 1, 40);
     control.wait_for_state(id, "running");
@@ -66,14 +66,14 @@ fn the_page_fills_itself_and_shows_names_as_text() {
     text(">in-1<");
     text("in/&lt;u id=y&gt;");
     text("transfer");
-    photograph(&control);
+    screenshot(&control);
     let rows = document.matches("<i style=\"width:").count();
     text("id=\"dayerrors\" class=\"\">0<");
     assert!(rows >= 3, "two workers and a transfer have meters, found {rows}");
 }
 
 #[test]
-fn the_page_may_ask_this_node_only() {
+fn page_may_contact_only_this_node() {
     let site = Site::new();
     let control = site.start();
     let page = control.get("/");

@@ -1,4 +1,4 @@
-//! Ports that other programs hold: said, waited for, and no reason to stop.
+//! Ports that another process holds are reported and retried, and do not stop control.
 mod support;
 
 use std::net::{TcpListener, TcpStream};
@@ -25,7 +25,7 @@ fn taken_ports_are_named_and_served_once_they_are_free() {
         };
         assert!(errors.iter().any(|error| is_it(&error)), "{document}");
     }
-    assert_eq!(control.order(), 1, "the socket takes orders meanwhile");
+    assert_eq!(control.order(), 1, "the socket still accepts transfers");
 
     drop((http, https));
     wait_for("both ports to be taken", || {

@@ -1,6 +1,6 @@
-//! Bad days of the store: a disk that is full, a folder that is read-only, a file that is damaged. Control says what is
-//! wrong and the way out, serves, leaves the dataplane alone, takes nothing that it cannot keep, and goes on when it
-//! can. Mounts are made in a namespace of the control under test; without the right to they are skipped with a line.
+//! Store failures: a full disk, a read-only directory and a corrupt file. Control reports the cause and the fix, keeps
+//! serving, leaves running jobs alone, accepts nothing that it cannot store, and recovers when it can. Mounts are made
+//! in control's own namespace; without that privilege the tests are skipped with a message.
 mod support;
 
 use std::io::Write;
@@ -14,13 +14,13 @@ use support::{Control, ORDER, Site, wait_for};
 const INSTANCE: u64 = 0x2222;
 const QUICK: &str = "recovery: {backoff: [200ms], max_retries: 100}\n";
 
-/// The store fails for this reason; everything else is served.
-fn assert_troubled(control: &Control, reason: &str) {
-    let said = wait_for("health to say so", || {
+/// Asserts that the store fails for this reason and that everything else is still served.
+fn assert_store_fails(control: &Control, reason: &str) {
+    let reported = wait_for("health to say so", || {
         let (status, detail) = control.part("store");
         (status != "healthy").then_some(detail)
     });
-    assert!(said.contains(reason), "{said}");
+    assert!(reported.contains(reason), "{reported}");
     assert_eq!(control.get("/live").status, 200);
     let ready = control.get("/ready");
     assert!(ready.status == 503 && ready.text().contains(reason), "{}", ready.text());
@@ -38,7 +38,7 @@ fn start(job: u64, attempt: u32) -> Said {
 }
 
 #[test]
-fn a_full_disk_refuses_orders_until_there_is_room() {
+fn full_disk_refuses_transfers_until_space_is_freed() {
     let site = Site::new();
     site.configure(QUICK);
     let Some(control) = site.start_behind("mount -t tmpfs -o size=4m none \"$state\"") else { return };
@@ -55,19 +55,19 @@ fn a_full_disk_refuses_orders_until_there_is_room() {
     let taken = wait_for("an order to be refused", || {
         let answer = control.ask("POST", "/api/v1/dwcp/transfers", ORDER);
         if answer.status == 201 {
-            assert!(matches!(dataplane.next(), Said::Start { .. }), "what is taken is carried out");
+            assert!(matches!(dataplane.next(), Said::Start { .. }), "an accepted job is started");
         }
         (answer.status != 201).then_some(answer)
     });
     assert_eq!(taken.status, 507, "{}", taken.text());
-    assert_troubled(&control, "full");
-    // Its end cannot be stored: the dataplane may not forget it.
+    assert_store_fails(&control, "full");
+    // The result cannot be stored, so the dataplane must not forget it.
     dataplane.finish(first, 1, Outcome::Done);
     assert!(dataplane.nothing_within(Duration::from_millis(600)), "forgotten too early");
     wait_for("the transfer to say why it waits", || {
         let transfer = control.transfer(first);
         let error = transfer["error"].as_str()?;
-        (transfer["state"] == "finishing" && error.contains("full. Make room in /")).then_some(())
+        (transfer["state"] == "finishing" && error.contains("full. Free disk space in /")).then_some(())
     });
 
     std::fs::remove_file(&filler).unwrap();
@@ -80,7 +80,7 @@ fn a_full_disk_refuses_orders_until_there_is_room() {
 }
 
 #[test]
-fn a_read_only_folder_stops_nothing_that_runs() {
+fn read_only_state_directory_does_not_stop_running_jobs() {
     let site = Site::new();
     site.configure(QUICK);
     let mut control = site.start();
@@ -94,18 +94,21 @@ fn a_read_only_folder_stops_nothing_that_runs() {
 
     let mount = "mount --bind \"$state\" \"$state\" && mount -o remount,ro,bind \"$state\"";
     let Some(control) = site.start_behind(mount) else { return };
-    assert_troubled(&control, "its rights");
+    assert_store_fails(&control, "its permissions");
     wait_for("the dataplane", || {
         (control.get("/api/v1/dwcp/status").json()["dataplane"]["connected"] == true).then_some(())
     });
     dataplane.progress(id, 1, 60);
-    assert!(dataplane.nothing_within(Duration::from_millis(600)), "what nobody remembers now is nobody's");
+    assert!(
+        dataplane.nothing_within(Duration::from_millis(600)),
+        "unknown jobs must not be cancelled without the store"
+    );
 
     let state = site.path("state").display().to_string();
     let namespace = control.child.id().to_string();
     let arguments = ["--target", &namespace, "--mount", "mount", "-o", "remount,rw,bind", &state];
     assert!(Command::new("nsenter").args(arguments).status().unwrap().success());
-    // As after a start, the dataplane is asked what it has.
+    // Control requests a snapshot, as it does after a start.
     let snapshots = dataplane.snapshots;
     dataplane.wait_for_more(snapshots);
     control.wait_for_state(id, "running");
@@ -131,10 +134,10 @@ fn a_damaged_file_is_moved_away_while_control_runs() {
 
     let control = site.start();
     let away = format!("mv {0} {0}.broken", file.display());
-    assert_troubled(&control, &away);
+    assert_store_fails(&control, &away);
     assert_eq!(control.get("/api/v1/dwcp/transfers").status, 503);
-    assert_eq!(std::fs::read(&file).unwrap(), bytes, "what may be rescued yet is left alone");
+    assert_eq!(std::fs::read(&file).unwrap(), bytes, "the corrupt file is left untouched");
     assert!(Command::new("sh").args(["-c", &away]).status().unwrap().success());
     recovered(&control);
-    assert_eq!(control.order(), id + 1, "no number is used twice, whatever the store has forgotten");
+    assert_eq!(control.order(), id + 1, "IDs are not reused after the store is lost");
 }

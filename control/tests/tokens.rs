@@ -1,4 +1,4 @@
-//! Tokens: who gets one, what it opens, and what ends it.
+//! Access tokens: issuing, authorisation and invalidation.
 mod support;
 
 use nix::sys::signal::Signal;
@@ -21,7 +21,7 @@ fn token(control: &Control, role: &str) -> String {
 }
 
 #[test]
-fn a_token_opens_what_its_role_allows_until_the_keys_are_replaced() {
+fn token_grants_its_role_until_the_keys_are_rotated() {
     let site = Site::new();
     let trusted = secure(&site, "");
     let mut control = site.start();
@@ -55,7 +55,7 @@ fn a_token_opens_what_its_role_allows_until_the_keys_are_replaced() {
 }
 
 #[test]
-fn nobody_gets_more_than_it_has_and_a_token_makes_none() {
+fn tokens_cannot_escalate_or_issue_tokens() {
     let site = Site::new();
     let trusted = secure(&site, "");
     let control = site.start();
@@ -72,7 +72,7 @@ fn nobody_gets_more_than_it_has_and_a_token_makes_none() {
     assert_eq!(from(key, "admin").0, 403);
     assert_eq!(from(token, "read").0, 403, "a token renewed itself");
     assert_eq!(from("", "read").0, 401);
-    // Nor by way of the interface in clear, whatever it shows there.
+    // A token does not bypass the origin check on plain HTTP either.
     let header = format!("authorization: Bearer {token}");
     let page = ["host: localhost", "origin: http://evil.example", &header];
     assert_eq!(control.ask_tcp("GET", STATUS, &page, "").status, 403);
@@ -92,7 +92,7 @@ fn nobody_gets_more_than_it_has_and_a_token_makes_none() {
 }
 
 #[test]
-fn tokens_can_be_switched_off_while_control_runs_and_damaged_keys_are_said() {
+fn tokens_can_be_disabled_and_corrupt_keys_are_reported() {
     let site = Site::new();
     let trusted = secure(&site, "");
     let mut control = site.start();
@@ -122,5 +122,5 @@ fn tokens_can_be_switched_off_while_control_runs_and_damaged_keys_are_said() {
     assert_eq!(std::fs::read_to_string(&file).unwrap(), "{damaged");
     assert_eq!(control.ask("POST", TOKEN_KEYS, "").status, 200);
     let text = token(&control, "read");
-    wait_for("tokens to count again", || is_known(&control, &text).then_some(()));
+    wait_for("tokens to be accepted again", || is_known(&control, &text).then_some(()));
 }

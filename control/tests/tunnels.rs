@@ -1,4 +1,5 @@
-//! Tunnels over HTTP: added for good or not at all, said to the dataplane with every plan, listed with what it says.
+//! The tunnels API: a tunnel is added durably or not at all, is part of every runtime configuration, and is listed with
+//! the dataplane's statistics.
 mod support;
 
 use dwcp_abi::link::{Event, TunnelFigures, TunnelPeerFigures, TunnelState};
@@ -8,7 +9,7 @@ use support::{Answer, Control, Site, wait_for};
 const TUNNELS: &str = "/api/v1/dwcp/tunnels";
 const DATABASE: &str = r#"{"listen":"15432","peer":"paris","target":"127.0.0.1:5432"}"#;
 
-fn figures<'a>(state: TunnelState, text: &'a [u8]) -> Event<'a> {
+fn stats<'a>(state: TunnelState, text: &'a [u8]) -> Event<'a> {
     Event::Tunnel(TunnelFigures {
         listen: b"127.0.0.1:15432",
         peer: b"paris",
@@ -24,14 +25,14 @@ fn figures<'a>(state: TunnelState, text: &'a [u8]) -> Event<'a> {
 }
 
 #[test]
-fn what_is_added_lasts_and_is_part_of_every_plan() {
+fn added_tunnel_persists_and_reaches_the_dataplane() {
     let site = Site::new();
     site.configure("tunnels: {listen: ['9000 paris:web:80']}\n");
     let mut control = site.start();
     let added = control.ask("POST", TUNNELS, DATABASE);
     assert_eq!(added.status, 201, "{}", added.text());
     assert_eq!(added.json()["state"], "waiting", "there is no dataplane: {}", added.text());
-    // Whoever sets up a node may do so twice, with what its configuration has, too.
+    // Adding is idempotent, even for a tunnel from the configuration, so provisioning can run twice.
     let configured = r#"{"listen":"9000","peer":"paris","target":"web:80"}"#;
     for (body, origin) in [(DATABASE, "operator"), (configured, "configuration")] {
         let again = control.ask("POST", TUNNELS, body);
@@ -45,7 +46,7 @@ fn what_is_added_lasts_and_is_part_of_every_plan() {
     let control = site.start();
     let plan = dataplane.plans.recv().unwrap();
     assert_eq!(plan, ["paris", "127.0.0.1:9000 paris:web:80", "127.0.0.1:15432 paris:127.0.0.1:5432"]);
-    dataplane.emit(0, &figures(TunnelState::Listening, b""));
+    dataplane.emit(0, &stats(TunnelState::Listening, b""));
     dataplane.emit(
         0,
         &Event::TunnelPeer(TunnelPeerFigures {
@@ -61,7 +62,7 @@ fn what_is_added_lasts_and_is_part_of_every_plan() {
             lanes_lost: 6,
         }),
     );
-    let list = wait_for("the dataplane's word", || {
+    let list = wait_for("the dataplane's statistics", || {
         let list = control.get(TUNNELS).json();
         (list["peers"][0]["lanes"] == 2).then_some(list)
     });
@@ -81,7 +82,7 @@ fn what_is_added_lasts_and_is_part_of_every_plan() {
     let removed = control.ask("DELETE", &format!("{TUNNELS}?listen=15432"), "");
     assert_eq!(removed.status, 200, "{}", removed.text());
     assert_eq!(dataplane.plans.recv().unwrap(), ["paris", "127.0.0.1:9000 paris:web:80"]);
-    // Its connections run on, and whoever drains the node waits for them.
+    // Its connections stay open, and a drain waits for them.
     assert_eq!(control.get("/api/v1/dwcp/drain").json()["connections"], 4);
     assert_eq!(control.ask("DELETE", &format!("{TUNNELS}?listen=15432"), "").status, 404);
     let configured = control.ask("DELETE", &format!("{TUNNELS}?listen=9000"), "");
@@ -89,13 +90,13 @@ fn what_is_added_lasts_and_is_part_of_every_plan() {
     assert!(configured.text().contains("tunnels.listen"), "{}", configured.text());
 }
 
-/// Asks for a tunnel whose dataplane finds the address taken: the refusal.
-fn add_where_taken(control: &Control, dataplane: &mut FakeDataplane) -> Answer {
+/// Adds a tunnel whose address the dataplane finds in use, and returns the error response.
+fn add_with_address_in_use(control: &Control, dataplane: &mut FakeDataplane) -> Answer {
     assert_eq!(dataplane.plans.recv().unwrap(), ["paris"]);
     let answer = std::thread::scope(|scope| {
         let asking = scope.spawn(|| control.ask("POST", TUNNELS, DATABASE));
         assert_eq!(dataplane.plans.recv().unwrap().len(), 2);
-        dataplane.emit(0, &figures(TunnelState::Failed, b"127.0.0.1:15432 is taken by another program"));
+        dataplane.emit(0, &stats(TunnelState::Failed, b"127.0.0.1:15432 is taken by another program"));
         asking.join().unwrap()
     });
     assert_eq!(answer.status, 409, "{}", answer.text());
@@ -107,23 +108,23 @@ fn an_address_that_is_taken_is_an_error_and_nothing_is_left_of_the_tunnel() {
     let site = Site::new();
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     let control = site.start();
-    let answer = add_where_taken(&control, &mut dataplane);
+    let answer = add_with_address_in_use(&control, &mut dataplane);
     assert!(answer.text().contains("127.0.0.1:15432 is taken"), "{}", answer.text());
     assert_eq!(dataplane.plans.recv().unwrap(), ["paris"]);
     assert_eq!(control.get(TUNNELS).json()["tunnels"], serde_json::json!([]));
 }
 
 #[test]
-fn a_port_of_the_node_itself_is_said_to_be_that() {
+fn conflict_with_the_nodes_own_port_is_reported() {
     let site = Site::new();
     site.configure("api: {listen: '127.0.0.1:15432'}\n");
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     let control = site.start();
-    let answer = add_where_taken(&control, &mut dataplane);
+    let answer = add_with_address_in_use(&control, &mut dataplane);
     assert!(answer.text().contains("this node's own by `api.listen`"), "{}", answer.text());
 }
 
-/// Two series of one name would spoil every scrape.
+/// Duplicate series would make every scrape fail.
 #[test]
 fn a_port_that_is_added_and_configured_is_listed_twice_and_measured_once() {
     let site = Site::new();
@@ -143,7 +144,7 @@ fn a_port_that_is_added_and_configured_is_listed_twice_and_measured_once() {
 }
 
 #[test]
-fn a_ping_says_how_long_it_took_or_why_there_is_none() {
+fn ping_reports_the_rtt_or_an_error() {
     let site = Site::new();
     let control = site.start();
     let ping = |peer: &str| control.ask("POST", &format!("/api/v1/dwcp/peers/{peer}/ping"), "");
@@ -151,7 +152,7 @@ fn a_ping_says_how_long_it_took_or_why_there_is_none() {
     assert_eq!(ping("paris").status, 503, "there is no dataplane");
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     dataplane.plans.recv().unwrap();
-    // One that was not answered in time is asked again.
+    // Retry pings that time out.
     let is_answer = |answer: &Answer| answer.status == 200 && answer.json()["rtt_ns"].is_u64();
     let answer = std::thread::scope(|scope| {
         let asking = scope.spawn(|| wait_for("a dataplane", || Some(ping("paris")).filter(is_answer)));
@@ -168,7 +169,7 @@ fn a_ping_says_how_long_it_took_or_why_there_is_none() {
 }
 
 #[test]
-fn what_cannot_be_a_tunnel_is_refused_with_the_way_out() {
+fn invalid_tunnel_is_rejected_with_a_hint() {
     let site = Site::new();
     site.configure("tunnels: {listen: ['9000 paris:web:80']}\n");
     let control = site.start();

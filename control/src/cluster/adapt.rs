@@ -1,5 +1,5 @@
-//! Asks the policy now and then whether the cluster should use another protocol, and puts its answer to the members.
-//! Each member does, as all see nearly the same: what enough of them want happens.
+//! Adaptive protocol selection. Periodically asks the policy whether another consensus protocol would suit the cluster
+//! better, and proposes it. All members see nearly the same inputs, so enough of them propose the same change.
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,13 +11,13 @@ use dwcp_policy::{ClusterSight, FaultAssumption, ProtocolChoice, ProtocolLimits,
 use super::Running;
 use crate::app::App;
 
-/// Looks until the process ends.
+/// Evaluates the policy periodically until the process exits.
 pub(crate) async fn run(app: Arc<App>) {
     let start = Instant::now();
     let mut selector = ProtocolSelector::new(ProtocolLimits::default(), ProtocolChoice::Pbft);
     let mut before: Option<(Instant, u64)> = None;
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let Ok(running) = app.cluster.member() else {
             before = None;
             continue;
@@ -29,7 +29,7 @@ pub(crate) async fn run(app: Arc<App>) {
         let Some(commands_per_s) = rate.filter(|_| app.settings().config.consensus.adaptive_mode) else {
             continue;
         };
-        if let Some(choice) = look(&app, &running, &mut selector, commands_per_s, now - start) {
+        if let Some(choice) = evaluate(&app, &running, &mut selector, commands_per_s, now - start) {
             change(&app, &running, choice).await;
         }
     }
@@ -39,7 +39,7 @@ fn rate(elapsed: Duration, before: u64, now: u64) -> f64 {
     now.saturating_sub(before) as f64 / elapsed.as_secs_f64().max(0.001)
 }
 
-fn look(
+fn evaluate(
     app: &App,
     running: &Running,
     selector: &mut ProtocolSelector,
@@ -74,8 +74,8 @@ async fn change(app: &App, running: &Running, choice: ProtocolChoice) {
     };
     let wanted = protocol.name();
     match running.submit(&ReplicatedCommand::Protocol(command), None).await {
-        Ok(_) => tracing::info!(component = "acp", wanted, "another protocol suits the cluster better"),
-        Err(error) => tracing::warn!(component = "acp", wanted, %error, "change of protocol not decided"),
+        Ok(_) => tracing::info!(component = "acp", wanted, "proposed a better-suited consensus protocol"),
+        Err(error) => tracing::warn!(component = "acp", wanted, %error, "protocol change was not decided"),
     }
 }
 
@@ -89,4 +89,4 @@ fn choice(protocol: ProtocolKind) -> ProtocolChoice {
     }
 }
 
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);

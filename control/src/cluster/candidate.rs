@@ -1,5 +1,5 @@
-//! A node that asks to be a member: what it says of itself, its keys, and the proof that the node itself asks. One
-//! member is asked; the others see the proof, and need not believe that one.
+//! The joining node's side of a join: its description, its keys and its signed request. It contacts one member; the
+//! others verify the signature, so they need not trust that member.
 use std::time::{Duration, SystemTime};
 
 use dwcp_abi::codec::Encoded;
@@ -18,11 +18,11 @@ use super::tls::Tls;
 use super::token::Token;
 use super::{ClusterError, links, store};
 
-/// How this node presents itself to a cluster.
+/// The description that this node gives to a cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct About {
     pub(crate) name: String,
-    /// Where other members reach it.
+    /// The address at which other members reach this node.
     pub(crate) address: String,
     pub(crate) region: String,
 }
@@ -35,7 +35,7 @@ pub(super) struct Keys {
     pub(super) public: PublicKeys,
 }
 
-/// This node, as it asks.
+/// This node's signed join request and the keys that it will use.
 #[derive(Debug, Clone)]
 pub(super) struct Candidate {
     pub(super) keys: Keys,
@@ -66,10 +66,11 @@ impl About {
 impl Keys {
     pub(super) fn generate() -> Result<Self, ClusterError> {
         let (signing, mut random) = (secret()?, secret()?);
-        // A scalar below the group's order: its highest byte is small enough (RFC 9496).
+        // Clear the top bits so that the scalar is below the group order (RFC 9496).
         random[31] &= 0x0f;
         let public = Ed25519::public_keys(&signing, &random);
-        let public = public.ok_or_else(|| ClusterError::Impossible("random bytes make no key".into()))?;
+        let public = public
+            .ok_or_else(|| ClusterError::Impossible("cannot derive keys from the random bytes".into()))?;
         Ok(Self { signing, random, public })
     }
 }
@@ -82,13 +83,13 @@ impl Candidate {
         let statement = statement(&ReplicatedNode { signing, random, about: &about }, asked_at);
         let signature = statement.and_then(|statement| node.sign(&statement));
         let signature =
-            signature.ok_or_else(|| ClusterError::Impossible("the node's key signs nothing".into()))?;
+            signature.ok_or_else(|| ClusterError::Impossible("cannot sign with the node's key".into()))?;
         Ok(Self { keys, about, asked_at, signature })
     }
 
-    /// Whether it can ask again with the same words: members that want it must all have said the same.
+    /// Whether this request can be reused. Approvals add up only if all members submit the identical request.
     pub(super) fn may_ask_again(&self, about: &[u8]) -> bool {
-        self.about == about && is_recent(self.asked_at, FRESH / 2)
+        self.about == about && is_recent(self.asked_at, REQUEST_LIFETIME / 2)
     }
 
     pub(super) fn join(&self, secret: [u8; 16]) -> ClusterJoin<'_> {
@@ -97,8 +98,9 @@ impl Candidate {
         ClusterJoin { secret, signing, random, about, asked_at: *asked_at, signature: *signature }
     }
 
-    /// Asks the member that made a token, and returns its answer. Each has to reach the other where all members will:
-    /// this node asks at the address that the member has for them, and the member dials this node before it answers.
+    /// Sends the request to the member that issued the token, and returns its response. Both sides first check
+    /// reachability at the addresses that all members will use: this node connects to the member's advertised address,
+    /// and the member dials back before it responds.
     pub(super) async fn ask(
         &self,
         tls: &Tls,
@@ -113,17 +115,17 @@ impl Candidate {
             if is_foreign(&error) { ClusterError::Foreign(peer) } else { ClusterError::Peer { peer, error } }
         };
         let stream = links::connect(tls, token.fingerprint, peer).await.map_err(failed)?;
-        let whereabouts = ClusterJoin { about: &[], ..join };
-        let answer = answer_to(&whereabouts, stream).await.map_err(failed)?;
+        let address_query = ClusterJoin { about: &[], ..join };
+        let answer = answer_to(&address_query, stream).await.map_err(failed)?;
         if answer.0 != ClusterFrameKind::Admitted {
             return Ok(answer);
         }
         let address = crate::jobs::clean(&answer.1);
         let stream = links::connect(tls, token.fingerprint, &address).await.map_err(|error| {
             ClusterError::Refused(format!(
-                "members reach that one at {address}, and this node does not: {error}. Open that port to this node, or \
-                 give that member an address that all reach: there `dwcp cluster leave`, then `dwcp cluster init` or \
-                 `join` with --address HOST:PORT"
+                "this node cannot reach the member at its advertised address {address}: {error}. Open that port \
+                 to this node, or change the address: on that member, run `dwcp cluster leave`, then `dwcp \
+                 cluster init` or `join` with --address HOST:PORT"
             ))
         })?;
         let mut answer = std::pin::pin!(answer_to(&join, stream));
@@ -135,7 +137,7 @@ impl Candidate {
     }
 }
 
-/// Whether whoever answered speaks no TLS, or something else over it, as the dataplane does.
+/// Whether the remote side speaks no TLS, or another protocol over TLS (as the dataplane does).
 fn is_foreign(error: &std::io::Error) -> bool {
     use rustls::{AlertDescription, Error};
     let error = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
@@ -158,17 +160,17 @@ async fn answer_to(
     answer.map_err(|_| std::io::Error::from(std::io::ErrorKind::TimedOut))?
 }
 
-/// Answers until the member has dialled once, and listens no longer: what members say to one that was admitted waits
-/// with them until it takes its part.
+/// Accepts connections until the member has dialled back once, then closes the listener. Messages for the admitted node
+/// then stay queued at their senders until its replica starts.
 async fn answer_dial(listener: TcpListener, acceptor: TlsAcceptor, member: Fingerprint) {
     loop {
         let Ok((stream, _)) = listener.accept().await else {
-            // Out of descriptors: they come back when connections end.
+            // Probably out of file descriptors; closing connections will free some.
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
-        let greeted = tokio::time::timeout(DIAL_TIMEOUT, acceptor.accept(stream)).await;
-        let Ok(Ok(stream)) = greeted else { continue };
+        let handshake = tokio::time::timeout(DIAL_TIMEOUT, acceptor.accept(stream)).await;
+        let Ok(Ok(stream)) = handshake else { continue };
         let shown = stream.get_ref().1.peer_certificates().and_then(|certificates| certificates.first());
         if shown.is_some_and(|shown| Fingerprint::of_certificate(shown) == member) {
             return;
@@ -176,37 +178,37 @@ async fn answer_dial(listener: TcpListener, acceptor: TlsAcceptor, member: Finge
     }
 }
 
-/// A request as the member that got it shows it to the others.
+/// Converts a join request to the form in which the receiving member submits it to consensus.
 pub(super) fn shown<'a>(join: &ClusterJoin<'a>, certificate: &'a [u8]) -> ReplicatedCandidate<'a> {
     let ClusterJoin { signing, random, about, asked_at, signature, .. } = *join;
     ReplicatedCandidate { node: ReplicatedNode { signing, random, about }, asked_at, certificate, signature }
 }
 
-/// Whether the node of a certificate wants to be a member, with these keys and no others.
+/// Whether the certificate's owner signed a join request for exactly these keys.
 pub(super) fn is_proven(candidate: &ReplicatedCandidate<'_>) -> bool {
     let ReplicatedCandidate { node, asked_at, certificate, signature } = candidate;
     let fingerprint = Fingerprint::of_certificate(certificate).0;
     ClusterAbout::decode(node.about).is_ok_and(|about| about.fingerprint == fingerprint)
-        && statement(node, *asked_at).is_some_and(|said| has_signed(certificate, &said, signature))
+        && statement(node, *asked_at).is_some_and(|signed| has_signed(certificate, &signed, signature))
 }
 
-/// Whether it asked so lately that it still wants to.
+/// Whether the request has not expired.
 pub(super) fn is_fresh(candidate: &ReplicatedCandidate<'_>) -> bool {
-    is_recent(candidate.asked_at, FRESH)
+    is_recent(candidate.asked_at, REQUEST_LIFETIME)
 }
 
-/// What a node signs that asks: its purpose first, as the key is also that of handshakes.
+/// The bytes that a joining node signs. They start with a domain separator, because the key also signs TLS handshakes.
 fn statement(node: &ReplicatedNode<'_>, asked_at: u64) -> Option<Vec<u8>> {
     let node = encoded(node).ok()?;
     Some([b"dwcp cluster admission", &asked_at.to_le_bytes()[..], &node].concat())
 }
 
-/// Reads the answer to who was admitted.
+/// Parses the response to a successful join.
 pub(super) fn read_admitted(body: &[u8]) -> Result<(ClusterAdmitted, Anchor), ClusterError> {
-    let unclear = || ClusterError::Refused("the member answered something that is no admission".into());
-    let (head, rest) = body.split_at_checked(ADMITTED_BYTES).ok_or_else(unclear)?;
-    let admitted = ClusterAdmitted::decode(head).map_err(|_| unclear())?;
-    Ok((admitted, store::read_anchor(rest).ok_or_else(unclear)?))
+    let malformed = || ClusterError::Refused("the member sent an invalid join response".into());
+    let (head, rest) = body.split_at_checked(ADMITTED_BYTES).ok_or_else(malformed)?;
+    let admitted = ClusterAdmitted::decode(head).map_err(|_| malformed())?;
+    Ok((admitted, store::read_anchor(rest).ok_or_else(malformed)?))
 }
 
 pub(super) fn secret() -> Result<[u8; 32], ClusterError> {
@@ -231,12 +233,12 @@ fn is_recent(at: u64, within: Duration) -> bool {
     unix_s().abs_diff(at) <= within.as_secs()
 }
 
-/// For so long a request stands, clocks being as wrong as they are.
-const FRESH: Duration = Duration::from_secs(600);
+/// Lifetime of a join request, allowing for clock skew.
+const REQUEST_LIFETIME: Duration = Duration::from_secs(600);
 const ADMITTED_BYTES: usize = 34;
 const JOIN_ANSWER_BYTES_MAX: usize = 1 << 20;
 const JOIN_TIMEOUT: Duration = Duration::from_secs(45);
-/// For one handshake: whoever says nothing does not keep the member out for as long as it tries.
+/// Timeout for one handshake, so that a silent client cannot block the member's dial-back until that times out.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
@@ -244,18 +246,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_asks_in_the_name_of_another_node() {
-        let [node, liar] = [1, 2].map(|_| Identity::generate().unwrap());
+    fn forged_join_requests_are_rejected() {
+        let [node, attacker] = [1, 2].map(|_| Identity::generate().unwrap());
         let about = About { name: "paris".into(), address: "10.0.0.1:6000".into(), region: String::new() };
-        let asks = Candidate::new(&node, about.encoded(node.fingerprint()).unwrap()).unwrap();
-        let join = asks.join([0; 16]);
+        let candidate = Candidate::new(&node, about.encoded(node.fingerprint()).unwrap()).unwrap();
+        let join = candidate.join([0; 16]);
         let sound = shown(&join, node.certificate_der());
         assert!(is_proven(&sound) && is_fresh(&sound));
         let other_keys = ReplicatedNode { signing: [7; 32], ..sound.node };
         for forged in [
             ReplicatedCandidate { node: other_keys, ..sound },
             ReplicatedCandidate { asked_at: sound.asked_at + 1, ..sound },
-            ReplicatedCandidate { certificate: liar.certificate_der(), ..sound },
+            ReplicatedCandidate { certificate: attacker.certificate_der(), ..sound },
         ] {
             assert!(!is_proven(&forged), "{forged:?}");
         }

@@ -1,4 +1,4 @@
-//! Has this node go by the settings that the members agreed on (`dwcp config set --cluster`).
+//! Applies the cluster-wide settings (`dwcp config set --cluster`) to this node.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,21 +8,21 @@ use tokio::sync::watch;
 use super::ClusterError;
 use crate::app::App;
 
-/// Follows until the process ends.
+/// Tracks the settings until the process exits.
 pub(crate) async fn run(app: Arc<App>) {
     loop {
         let settings = app.cluster.member().map(|running| running.settings.clone());
         match settings {
             Ok(settings) => follow(&app, settings).await,
-            // Who is in no cluster goes by the settings of none.
+            // A node outside a cluster has no cluster-wide settings.
             Err(ClusterError::Alone) => app.use_common(Overrides::default()),
             Err(_) => {}
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Ends with the member.
+/// Returns when the member stops.
 async fn follow(app: &Arc<App>, mut settings: watch::Receiver<Option<Overrides>>) {
     while settings.changed().await.is_ok() {
         let agreed = settings.borrow_and_update().clone();
@@ -32,4 +32,4 @@ async fn follow(app: &Arc<App>, mut settings: watch::Receiver<Option<Overrides>>
     }
 }
 
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);

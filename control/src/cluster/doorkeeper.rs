@@ -1,4 +1,4 @@
-//! The listener for other members: takes their messages, and admits nodes that bring a token.
+//! The cluster listener. Receives messages from other members, and admits nodes that present a join token.
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
@@ -24,17 +24,17 @@ use super::links::prepare;
 use super::state::Outcome;
 use super::{Answer, ClusterError, Running, candidate};
 
-/// Secrets that admit a node, each once and for an hour.
+/// Outstanding join tokens. Each is valid once, for one hour.
 #[derive(Debug, Default)]
 pub(super) struct Tokens {
-    /// By the secret's digest: nobody who reads this memory gets in.
+    /// Keyed by the secret's hash, so that a memory dump reveals no usable token.
     valid: Mutex<BTreeMap<[u8; 32], Instant>>,
 }
 
 impl Tokens {
     pub(super) fn add(&self, secret: &[u8; 16]) {
         let mut valid = self.valid.lock().unwrap_or_else(PoisonError::into_inner);
-        valid.retain(|_, made| made.elapsed() < TOKEN_LIFE);
+        valid.retain(|_, issued| issued.elapsed() < TOKEN_LIFETIME);
         while valid.len() >= TOKENS_MAX {
             valid.pop_first();
         }
@@ -43,13 +43,13 @@ impl Tokens {
 
     fn holds(&self, secret: &[u8; 16]) -> bool {
         let valid = self.valid.lock().unwrap_or_else(PoisonError::into_inner);
-        valid.get(blake3::hash(secret).as_bytes()).is_some_and(|made| made.elapsed() < TOKEN_LIFE)
+        valid.get(blake3::hash(secret).as_bytes()).is_some_and(|issued| issued.elapsed() < TOKEN_LIFETIME)
     }
 
     fn take(&self, secret: &[u8; 16]) -> bool {
         let mut valid = self.valid.lock().unwrap_or_else(PoisonError::into_inner);
-        let made = valid.remove(blake3::hash(secret).as_bytes());
-        made.is_some_and(|made| made.elapsed() < TOKEN_LIFE)
+        let issued = valid.remove(blake3::hash(secret).as_bytes());
+        issued.is_some_and(|issued| issued.elapsed() < TOKEN_LIFETIME)
     }
 }
 
@@ -59,40 +59,40 @@ pub(super) async fn bind(address: SocketAddr) -> Result<TcpListener, ClusterErro
     listener.map_err(|error| ClusterError::Listen { address, error })
 }
 
-/// Serves until the task is ended.
+/// Accepts connections until the task is aborted.
 pub(super) async fn serve(listener: TcpListener, acceptor: TlsAcceptor, running: Arc<Running>) {
     loop {
         let Ok((stream, _)) = listener.accept().await else {
-            // Out of descriptors: they come back when connections end.
+            // Probably out of file descriptors; closing connections will free some.
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
         let (acceptor, running) = (acceptor.clone(), Arc::clone(&running));
-        let is_crowded = running.inlets.knock();
+        let evicted = running.inlets.knock();
         tokio::spawn(async move {
-            if let Err(error) = one(stream, acceptor, &running, is_crowded).await {
-                tracing::debug!(component = "acp", %error, "connection of a member ended");
+            if let Err(error) = serve_connection(stream, acceptor, &running, evicted).await {
+                tracing::debug!(component = "acp", %error, "member connection closed");
             }
         });
     }
 }
 
-async fn one(
+async fn serve_connection(
     stream: TcpStream,
     acceptor: TlsAcceptor,
     running: &Running,
-    is_crowded: oneshot::Receiver<()>,
+    evicted: oneshot::Receiver<()>,
 ) -> std::io::Result<()> {
     prepare(&stream)?;
-    let Greeted { mut stream, shown, guest } = tokio::select! {
-        greeted = tokio::time::timeout(GREETING_TIMEOUT, greet(stream, acceptor, running)) => {
-            greeted.map_err(|_| std::io::ErrorKind::TimedOut)??
+    let Authenticated { mut stream, shown, client } = tokio::select! {
+        handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, authenticate(stream, acceptor, running)) => {
+            handshake.map_err(|_| std::io::ErrorKind::TimedOut)??
         }
-        _ = is_crowded => return Ok(()),
+        _ = evicted => return Ok(()),
     };
-    let member = match guest {
-        Guest::Member(member) => member,
-        Guest::Candidate(body) => return admit(&mut stream, running, &shown, &body).await,
+    let member = match client {
+        Client::Member(member) => member,
+        Client::Candidate(body) => return admit(&mut stream, running, &shown, &body).await,
     };
     let fingerprint = Fingerprint::of_certificate(&shown);
     let mut is_replaced = running.inlets.connect(member);
@@ -102,9 +102,9 @@ async fn one(
             _ = &mut is_replaced => return Ok(()),
         };
         match kind {
-            // It was let go meanwhile, or admitted anew.
+            // The member has since been removed or readmitted.
             _ if running.links.member(&fingerprint) != Some(member) => break,
-            ClusterFrameKind::Message => hear(running, member, body).await,
+            ClusterFrameKind::Message => forward_to_driver(running, member, body).await,
             ClusterFrameKind::State => {
                 if let Some(place) = running.inlets.enter_news(member) {
                     running.states.take((member, body, place));
@@ -117,50 +117,54 @@ async fn one(
     Err(std::io::ErrorKind::PermissionDenied.into())
 }
 
-/// Who came, by the certificate that was shown.
-struct Greeted {
+/// An authenticated connection and its client.
+struct Authenticated {
     stream: TlsStream<TcpStream>,
     shown: CertificateDer<'static>,
-    guest: Guest,
+    client: Client,
 }
 
-enum Guest {
+enum Client {
     Member(ReplicaId),
-    /// Asks to be one.
+    /// A node that requests to join, with its request.
     Candidate(Vec<u8>),
 }
 
-/// Finds out who it is. A stranger has little time and little to say.
-async fn greet(stream: TcpStream, acceptor: TlsAcceptor, running: &Running) -> std::io::Result<Greeted> {
+/// Identifies the client. A non-member gets a short timeout and may send only one small frame.
+async fn authenticate(
+    stream: TcpStream,
+    acceptor: TlsAcceptor,
+    running: &Running,
+) -> std::io::Result<Authenticated> {
     let mut stream = acceptor.accept(stream).await?;
     let shown = stream.get_ref().1.peer_certificates().and_then(|certificates| certificates.first());
     let shown = shown.cloned().ok_or(std::io::ErrorKind::PermissionDenied)?;
     if let Some(member) = running.links.member(&Fingerprint::of_certificate(&shown)) {
-        return Ok(Greeted { stream, shown, guest: Guest::Member(member) });
+        return Ok(Authenticated { stream, shown, client: Client::Member(member) });
     }
     if let Ok((ClusterFrameKind::Join, body)) = read_frame(&mut stream, JOIN_BYTES_MAX).await {
-        return Ok(Greeted { stream, shown, guest: Guest::Candidate(body) });
+        return Ok(Authenticated { stream, shown, client: Client::Candidate(body) });
     }
-    // A member that was let go while it was away goes on as before until it hears of it.
+    // A member that was removed while it was down keeps running until it is notified.
     if running.links.has_plan() {
-        answer(&mut stream, ClusterFrameKind::Refused, b"this node is no member").await?;
-        // What it still says would take the answer away if nobody listened.
+        answer(&mut stream, ClusterFrameKind::Refused, b"this node is not a member").await?;
+        // Drain the input: closing with unread data would reset the connection and discard the response.
         tokio::io::copy(&mut stream, &mut tokio::io::sink()).await?;
     }
     Err(std::io::ErrorKind::PermissionDenied.into())
 }
 
-/// Hands a message to the driver.
-async fn hear(running: &Running, from: ReplicaId, bytes: Vec<u8>) {
+/// Passes a message to the driver.
+async fn forward_to_driver(running: &Running, from: ReplicaId, bytes: Vec<u8>) {
     running.links.counters.received.fetch_add(1, Ordering::Relaxed);
     let place = running.inlets.enter(from, bytes.len()).await;
     if running.inbox.try_send(Request::Message { from, bytes: bytes.into(), place }).is_err() {
-        // The driver has ended.
+        // The driver has stopped.
         running.links.counters.dropped.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-/// One frame of at most so many bytes.
+/// Reads one frame of at most `bytes_max` bytes.
 pub(super) async fn read_frame(
     stream: &mut (impl AsyncRead + Unpin),
     bytes_max: usize,
@@ -172,7 +176,7 @@ pub(super) async fn read_frame(
     if length > bytes_max {
         return Err(std::io::ErrorKind::InvalidData.into());
     }
-    // Grown as it comes: a length alone allocates nothing.
+    // The buffer grows as data arrives, so a length field alone allocates nothing.
     let mut body = Vec::new();
     stream.take(length as u64).read_to_end(&mut body).await?;
     if body.len() < length { Err(std::io::ErrorKind::UnexpectedEof.into()) } else { Ok((kind, body)) }
@@ -184,7 +188,7 @@ async fn admit(
     certificate: &[u8],
     body: &[u8],
 ) -> std::io::Result<()> {
-    let (kind, body) = match judge(running, certificate, body).await {
+    let (kind, body) = match process_join(running, certificate, body).await {
         Ok(body) => (ClusterFrameKind::Admitted, body),
         Err(reason) => {
             let fingerprint = Fingerprint::of_certificate(certificate);
@@ -192,11 +196,11 @@ async fn admit(
             (ClusterFrameKind::Refused, reason.into_bytes())
         }
     };
-    let most = if kind == ClusterFrameKind::Refused { CLUSTER_REASON_BYTES_MAX } else { usize::MAX };
-    answer(stream, kind, &body[..body.len().min(most)]).await
+    let bytes_max = if kind == ClusterFrameKind::Refused { CLUSTER_REASON_BYTES_MAX } else { usize::MAX };
+    answer(stream, kind, &body[..body.len().min(bytes_max)]).await
 }
 
-/// The last word of this end.
+/// Sends a final frame and shuts the connection down.
 async fn answer(
     stream: &mut TlsStream<TcpStream>,
     kind: ClusterFrameKind,
@@ -208,28 +212,29 @@ async fn answer(
     stream.shutdown().await
 }
 
-/// Has the node admitted by all, and waits for the epoch that it is a member of.
-async fn judge(running: &Running, certificate: &[u8], body: &[u8]) -> Result<Vec<u8>, String> {
-    let join = ClusterJoin::decode(body).map_err(|error| format!("this is no request to join: {error}"))?;
-    // Only asked where this member is: the token stays good.
+/// Submits the admission to consensus, and waits for the first epoch that includes the node.
+async fn process_join(running: &Running, certificate: &[u8], body: &[u8]) -> Result<Vec<u8>, String> {
+    let join = ClusterJoin::decode(body).map_err(|error| format!("invalid join request: {error}"))?;
+    // The node only asks for this member's address, which does not consume the token.
     if join.about.is_empty() && running.tokens.holds(&join.secret) {
         let address = running.address().map(String::into_bytes);
-        return address.ok_or_else(|| "the others let this member go: ask another one".into());
+        return address
+            .ok_or_else(|| "this member was removed from the cluster; join through another one".into());
     }
     if !running.tokens.take(&join.secret) {
         return Err(
-            "the token is unknown, used or older than an hour: make one (`dwcp cluster token`)".into()
+            "the token is unknown, used or older than an hour; create one with `dwcp cluster token`".into()
         );
     }
     let about = ClusterAbout::decode(join.about).map_err(|error| error.to_string())?;
     dial_back(running, certificate, about.address).await?;
     let keys = (join.signing, join.random);
-    // One that missed the answer counts already, and without it there may be no majority to ask.
+    // A node that missed the response is already a voter, and without it there may be no quorum to readmit it.
     let shown = running.links.member(&Fingerprint::of_certificate(certificate));
-    let counts = running.view().plan.is_some_and(|plan| {
+    let is_member = running.view().plan.is_some_and(|plan| {
         plan.members.iter().any(|member| Some(member.replica) == shown && member.keys == keys)
     });
-    let answer = match shown.filter(|_| counts) {
+    let answer = match shown.filter(|_| is_member) {
         Some(replica) => Ok(Answer::Outcome(Outcome::Admitted(replica))),
         None => running.submit(&ReplicatedCommand::Admit(candidate::shown(&join, certificate)), None).await,
     };
@@ -237,15 +242,17 @@ async fn judge(running: &Running, certificate: &[u8], body: &[u8]) -> Result<Vec
         Ok(Answer::Outcome(Outcome::Admitted(replica))) => replica,
         Ok(Answer::Outcome(Outcome::Impossible(why))) => return Err(why.into()),
         Ok(Answer::Outcome(Outcome::Wanted(support))) => {
-            return Err(format!("{support} (`dwcp cluster token`, and join there within five minutes)"));
+            return Err(format!(
+                "{support} (run `dwcp cluster token` there, and join through it within five minutes)"
+            ));
         }
-        Ok(_) => return Err("the cluster answered something else".into()),
+        Ok(_) => return Err("unexpected response from the cluster".into()),
         Err(error) => return Err(error.to_string()),
     };
     let anchor = running
         .epoch_with(replica, keys)
         .await
-        .ok_or("the cluster admitted the node, but began no epoch with it in time")?;
+        .ok_or("the cluster admitted the node, but its first epoch did not start in time")?;
     let mut answer = vec![0; 64];
     let admitted = ClusterAdmitted { cluster: running.cluster, replica: replica.0 };
     let length = admitted.encode(&mut answer).map_err(|error| error.to_string())?;
@@ -256,25 +263,26 @@ async fn judge(running: &Running, certificate: &[u8], body: &[u8]) -> Result<Vec
     Ok(answer)
 }
 
-/// Whether the node is where it says. One that nobody can speak to would count all the same, and a cluster of two could
-/// not even remove it.
+/// Checks that the node is reachable at its advertised address. An unreachable member would still count towards the
+/// quorum, and a cluster of two could not even remove it.
 async fn dial_back(running: &Running, certificate: &[u8], address: &[u8]) -> Result<(), String> {
     let fingerprint = Fingerprint::of_certificate(certificate);
-    // A member that lost its records, or the answer, counts already.
+    // A member that lost its records or missed the response already counts towards the quorum.
     if running.links.member(&fingerprint).is_some() {
         return Ok(());
     }
     let address = crate::jobs::clean(address);
     running.links.try_reach(fingerprint, &address).await.map_err(|error| {
         format!(
-            "this member does not reach the node at {address}: {error}. Open that port to the members, or name an \
-             address that they reach (--address HOST:PORT), and join with a new token (`dwcp cluster token`)"
+            "the member cannot reach the joining node at {address}: {error}. Open that port to the members, or \
+             specify an address that they can reach (--address HOST:PORT), and join with a new token (`dwcp \
+             cluster token`)"
         )
     })
 }
 
-const TOKEN_LIFE: Duration = Duration::from_secs(3600);
+const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
 const TOKENS_MAX: usize = 64;
-/// For handshake and first words.
-const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for the TLS handshake and the first frame.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const JOIN_BYTES_MAX: usize = 4096;

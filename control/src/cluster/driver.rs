@@ -1,7 +1,9 @@
-//! The thread that a replica lives in: takes what comes, makes records durable, carries the rest out, answers sessions.
+//! The thread that drives the replica: it takes inputs, persists records, performs the other outputs and responds to
+//! pending commands.
 //!
-//! One rule makes it safe: nothing of a turn leaves before all records of the turn are on disk. Many inputs share a
-//! turn and its flush. Where the disk fails, the replica is gone as in a crash, and comes back from what is durable.
+//! Safety rests on one rule: no output of a loop iteration is released before all of that iteration's records are on
+//! disk. Many inputs share one iteration and one flush. A disk error is treated as a crash: the replica restarts from
+//! its durable records.
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -24,18 +26,18 @@ use super::view::View;
 use super::wishes::{Voters, Wish};
 use super::{Answer, SubmitError, names};
 
-/// What the thread is asked for.
+/// A request to the driver thread.
 #[derive(Debug)]
 pub(super) enum Request {
-    /// A message of a member, and the place that it has in the queue.
+    /// A message from a member, with its queue permit.
     Message { from: ReplicaId, bytes: Bytes, place: Place },
-    /// A command for the order.
+    /// A command to be ordered.
     Submit { submission: Submission, place: Place },
-    /// Ends the thread.
+    /// Stops the thread.
     Stop,
 }
 
-/// Everything the thread has.
+/// The state of the driver thread.
 pub(super) struct Driver {
     pub(super) file: PathBuf,
     pub(super) identity: Identity,
@@ -43,21 +45,21 @@ pub(super) struct Driver {
     pub(super) links: Arc<Links>,
     pub(super) view: Arc<Mutex<View>>,
     pub(super) anchor: watch::Sender<Anchor>,
-    /// What members want and not enough of them said yet.
+    /// Proposals that still lack approvals.
     pub(super) wishes: watch::Sender<Vec<Wish>>,
-    /// Settings of every node, once this one knows them all; `None` before.
+    /// The cluster-wide settings; `None` until this member has caught up.
     pub(super) settings: watch::Sender<Option<Overrides>>,
-    /// Client number of this process: commands of a former life have another.
+    /// The client ID of this process. Each incarnation has a different one.
     pub(super) client: u64,
 }
 
-/// Settings and keys of each epoch.
+/// Provides the configuration and keys for each epoch.
 #[derive(Debug)]
-struct Seat {
+struct EpochFactory {
     identity: Identity,
 }
 
-impl Maker for Seat {
+impl Maker for EpochFactory {
     fn config(&self, plan: &Plan, binding: Digest) -> Option<Config> {
         Config::of_plan(ReplicaId(self.identity.replica), plan, binding, Digest(self.identity.cluster))
     }
@@ -69,35 +71,35 @@ impl Maker for Seat {
     }
 }
 
-struct Turn {
+struct Incarnation {
     store: Store,
     epochs: Epochs,
     state: State,
-    /// Of the epoch that is being applied.
+    /// The voters of the epoch that is being applied.
     voters: Voters,
     sessions: Sessions,
     wish: Option<Plan>,
     probe: Option<Probe>,
     next_probe: Instant,
-    /// Something was written in this life: the disk works.
+    /// Whether a write has succeeded since the replica started, which shows that the disk works.
     has_written: bool,
-    /// Values that every node goes by may be others than was published.
+    /// Whether the cluster-wide settings may have changed since they were last published.
     is_common_new: bool,
-    /// Since when a fault shows, and how many leaders had been given up by then.
+    /// When the current fault was first seen.
     fault: Option<Instant>,
     given_up: u64,
 }
 
-/// A command that changes nothing, on its way.
+/// A pending no-op command.
 struct Probe {
     name: TransactionId,
     since: Instant,
-    /// Held so that somebody waits for it.
+    /// Kept open, because a command without a waiter is dropped.
     _answer: oneshot::Receiver<Result<Answer, SubmitError>>,
 }
 
 impl Driver {
-    /// Runs until it is told to stop or nobody can tell it any more.
+    /// Runs until it is asked to stop or all senders are dropped.
     pub(super) fn run(mut self) {
         let start = Instant::now();
         let mut sessions = Sessions::new(self.client);
@@ -108,9 +110,9 @@ impl Driver {
                     let mut view = self.view();
                     let before = view.trouble.replace(error.to_string());
                     view.is_deciding = false;
-                    // A disk may be full for days.
+                    // Log each error once, because a disk may stay full for days.
                     if before != view.trouble {
-                        tracing::error!(component = "acp", %error, "replica stopped; it comes back from its records");
+                        tracing::error!(component = "acp", %error, "replica stopped; restarting it from its records");
                     }
                 }
             }
@@ -120,7 +122,7 @@ impl Driver {
         }
     }
 
-    /// Lets a second pass; true where the end was asked for.
+    /// Rejects requests for the duration of `pause`. Returns true if asked to stop.
     fn wait_out(&mut self, pause: Duration) -> bool {
         let end = Instant::now() + pause;
         loop {
@@ -139,22 +141,22 @@ impl Driver {
         self.view.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// One life of the replica.
+    /// Runs one incarnation of the replica.
     fn live(&mut self, start: Instant, sessions: &mut Sessions) -> Result<(), StoreError> {
         let Some((store, identity)) = Store::open(&self.file)? else { return Ok(()) };
         let records = store.records()?;
         let found = if records.is_empty() { Start::Fresh } else { Start::Resume(records) };
         let parts = EpochParts {
             me: ReplicaId(identity.replica),
-            maker: Box::new(Seat { identity: identity.clone() }),
+            maker: Box::new(EpochFactory { identity: identity.clone() }),
             anchor: identity.anchor.clone(),
             start: found,
         };
         let plan = &identity.anchor.plan;
-        let voters = Voters::of(plan).ok_or_else(|| store.damaged("where it begins"))?;
+        let voters = Voters::of(plan).ok_or_else(|| store.damaged("invalid anchor"))?;
         let state = State::of_plan(plan);
-        let epochs = Epochs::start(parts, time(start)).map_err(|_| store.damaged("what the replica kept"))?;
-        let mut turn = Turn {
+        let epochs = Epochs::start(parts, time(start)).map_err(|_| store.damaged("invalid replica state"))?;
+        let mut incarnation = Incarnation {
             store,
             epochs,
             state,
@@ -168,22 +170,22 @@ impl Driver {
             fault: None,
             given_up: 0,
         };
-        let ended = self.work(&mut turn, start);
-        *sessions = turn.sessions;
+        let ended = self.work(&mut incarnation, start);
+        *sessions = incarnation.sessions;
         ended
     }
 
-    /// Until the thread is to end, or the disk fails.
-    fn work(&mut self, turn: &mut Turn, start: Instant) -> Result<(), StoreError> {
-        self.carry_out(turn, start)?;
+    /// Runs the event loop until the thread must stop or the disk fails.
+    fn work(&mut self, incarnation: &mut Incarnation, start: Instant) -> Result<(), StoreError> {
+        self.carry_out(incarnation, start)?;
         loop {
             let now = time(start);
-            let due = turn.epochs.poll_timeout().min(now + 50 * MILLISECOND);
+            let due = incarnation.epochs.poll_timeout().min(now + 50 * MILLISECOND);
             let wait = Duration::from_nanos(due.saturating_sub(now));
             match self.inbox.recv_timeout(wait) {
                 Ok(first) => {
                     for request in std::iter::once(first).chain(self.inbox.try_iter().take(REQUESTS_MAX)) {
-                        if !take(turn, request, time(start)) {
+                        if !take(incarnation, request, time(start)) {
                             return Ok(());
                         }
                     }
@@ -191,36 +193,36 @@ impl Driver {
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
-            if turn.epochs.poll_timeout() <= time(start) {
-                turn.epochs.handle(time(start), Input::Tick);
+            if incarnation.epochs.poll_timeout() <= time(start) {
+                incarnation.epochs.handle(time(start), Input::Tick);
             }
-            turn.probe(&self.view, time(start));
-            turn.submit_again(time(start));
-            // First the state that belongs to the plan: by an older one, members that are gone would be wanted back.
-            self.carry_out(turn, start)?;
-            self.wish(turn, time(start));
-            self.carry_out(turn, start)?;
-            self.publish(turn);
+            incarnation.probe(&self.view, time(start));
+            incarnation.submit_again(time(start));
+            // Bring the state up to date with the epoch first. A stale state would propose removed members again.
+            self.carry_out(incarnation, start)?;
+            self.wish(incarnation, time(start));
+            self.carry_out(incarnation, start)?;
+            self.publish(incarnation);
         }
     }
 
-    /// What the members want is what the state says: the same at all of them.
-    fn wish(&self, turn: &mut Turn, now: Time) {
-        let wanted = turn.state.wanted(turn.epochs.plan());
-        if wanted.is_some() && wanted != turn.wish {
-            turn.wish.clone_from(&wanted);
+    /// Requests the next epoch that the state calls for, which is the same on every member.
+    fn wish(&self, incarnation: &mut Incarnation, now: Time) {
+        let wanted = incarnation.state.wanted(incarnation.epochs.plan());
+        if wanted.is_some() && wanted != incarnation.wish {
+            incarnation.wish.clone_from(&wanted);
             if let Some(plan) = wanted {
-                turn.epochs.handle(now, Input::Succeed(plan));
+                incarnation.epochs.handle(now, Input::Succeed(plan));
             }
         }
     }
 
-    /// Makes records durable, then does the rest, until nothing is left to do.
-    fn carry_out(&self, turn: &mut Turn, start: Instant) -> Result<(), StoreError> {
+    /// Persists records and then performs the other outputs, until none are left.
+    fn carry_out(&self, incarnation: &mut Incarnation, start: Instant) -> Result<(), StoreError> {
         loop {
             let mut changes = Vec::new();
             let mut rest = Vec::new();
-            while let Some(output) = turn.epochs.poll_output() {
+            while let Some(output) = incarnation.epochs.poll_output() {
                 match output {
                     Output::Persist { key, value } => changes.push(Change::Put(key, value)),
                     Output::Forget { key } => changes.push(Change::Remove(key)),
@@ -231,49 +233,52 @@ impl Driver {
                 return Ok(());
             }
             if !changes.is_empty() {
-                turn.store.commit(&changes)?;
-                turn.has_written = true;
+                incarnation.store.commit(&changes)?;
+                incarnation.has_written = true;
             }
             for output in rest {
-                self.perform(turn, output, start)?;
+                self.perform(incarnation, output, start)?;
             }
         }
     }
 
-    fn perform(&self, turn: &mut Turn, output: Output, start: Instant) -> Result<(), StoreError> {
+    fn perform(
+        &self,
+        incarnation: &mut Incarnation,
+        output: Output,
+        start: Instant,
+    ) -> Result<(), StoreError> {
         match output {
             Output::Send { to, bytes } => self.links.send(to, ClusterFrameKind::Message, bytes),
-            Output::Apply(apply) => turn.apply(&apply, &self.view),
+            Output::Apply(apply) => incarnation.apply(&apply, &self.view),
             Output::TakeSnapshot { position } => {
-                let state = turn.state.snapshot().into();
-                turn.epochs.handle(time(start), Input::Snapshot { position, state });
+                let state = incarnation.state.snapshot().into();
+                incarnation.epochs.handle(time(start), Input::Snapshot { position, state });
             }
             Output::Restore { position, state } => {
-                turn.state = match state {
+                incarnation.state = match state {
                     None => State::of_plan(&self.identity.anchor.plan),
                     Some(state) => State::from_snapshot(&state)
-                        .map_err(|_| turn.store.damaged("the state of a checkpoint"))?,
+                        .map_err(|_| incarnation.store.damaged("invalid checkpoint"))?,
                 };
-                turn.is_common_new = true;
-                tracing::info!(component = "acp", position, "state taken over");
+                incarnation.is_common_new = true;
+                tracing::info!(component = "acp", position, "state restored from a checkpoint");
             }
-            Output::Refused { transaction, refusal } => turn.sessions.handle_refused(&transaction, refusal),
+            Output::Refused { transaction, refusal } => {
+                incarnation.sessions.handle_refused(&transaction, refusal)
+            }
             Output::Evidence(evidence) => {
                 let culprit = evidence.culprit.0;
                 if self.view().suspects.insert(culprit) {
-                    tracing::error!(
-                        component = "acp",
-                        culprit,
-                        "a member signed two statements that exclude each other"
-                    );
+                    tracing::error!(component = "acp", culprit, "a member signed two conflicting statements");
                 }
             }
-            Output::Began(began) => self.begin(turn, &began),
+            Output::Began(began) => self.begin(incarnation, &began),
             Output::Probable(probable) => {
                 let mut view = self.view();
                 view.forecasts += 1;
                 for name in &probable.transactions {
-                    if let Some(since) = turn.sessions.since(name) {
+                    if let Some(since) = incarnation.sessions.since(name) {
                         view.probable_after.observe(since.elapsed());
                     }
                 }
@@ -284,7 +289,7 @@ impl Driver {
         Ok(())
     }
 
-    fn begin(&self, turn: &mut Turn, began: &Began) {
+    fn begin(&self, incarnation: &mut Incarnation, began: &Began) {
         let (epoch, protocol) = (began.plan.epoch, began.plan.protocol.name());
         let (members, voting) = (began.plan.members.len(), began.plan.committee.len());
         tracing::info!(component = "acp", epoch, protocol, members, voting, "epoch began");
@@ -293,46 +298,46 @@ impl Driver {
         view.switches += u64::from(view.plan.as_ref().is_some_and(|plan| plan.epoch < epoch));
         view.began(began);
         drop(view);
-        turn.wish = None;
+        incarnation.wish = None;
         if let Some(voters) = Voters::of(&began.plan) {
-            turn.voters = voters;
+            incarnation.voters = voters;
         }
-        self.anchor.send_replace(turn.epochs.anchor().clone());
+        self.anchor.send_replace(incarnation.epochs.anchor().clone());
     }
 
-    fn publish(&self, turn: &mut Turn) {
+    fn publish(&self, incarnation: &mut Incarnation) {
         let [sent, received, dropped] = self.links.counters.so_far();
         let mut view = self.view();
-        view.figures = turn.epochs.figures();
+        view.figures = incarnation.epochs.figures();
         let refused = view.figures.refused;
-        view.count_messages(turn.epochs.plan().protocol, [sent, received, dropped, refused]);
-        view.is_running = turn.epochs.is_running();
-        view.waiting = turn.sessions.len();
-        view.values = turn.state.values.len();
-        if turn.has_written {
+        view.count_messages(incarnation.epochs.plan().protocol, [sent, received, dropped, refused]);
+        view.is_running = incarnation.epochs.is_running();
+        view.waiting = incarnation.sessions.len();
+        view.values = incarnation.state.values.len();
+        if incarnation.has_written {
             view.trouble = None;
         }
-        if view.figures.leaders_given_up > turn.given_up {
-            turn.given_up = view.figures.leaders_given_up;
-            turn.fault.get_or_insert_with(Instant::now);
+        if view.figures.leaders_given_up > incarnation.given_up {
+            incarnation.given_up = view.figures.leaders_given_up;
+            incarnation.fault.get_or_insert_with(Instant::now);
         }
         let is_deciding = view.is_deciding;
         drop(view);
         self.wishes.send_if_modified(|wishes| {
-            let is_new = *wishes != turn.state.wishes.standing();
+            let is_new = *wishes != incarnation.state.wishes.standing();
             if is_new {
-                *wishes = turn.state.wishes.standing().to_vec();
+                *wishes = incarnation.state.wishes.standing().to_vec();
             }
             is_new
         });
-        // Before a probe came through this member may be catching up, and would go by what is long out of date.
-        if is_deciding && turn.is_common_new {
-            turn.is_common_new = false;
-            self.publish_common(&turn.state);
+        // Until a probe succeeds, this member may be catching up and its settings may be long out of date.
+        if is_deciding && incarnation.is_common_new {
+            incarnation.is_common_new = false;
+            self.publish_common(&incarnation.state);
         }
     }
 
-    /// What every node goes by: its settings, and how much is rolled out.
+    /// Publishes the cluster-wide settings and the rollout percentage.
     fn publish_common(&self, state: &State) {
         self.settings.send_replace(Some(state.values.settings()));
         let percent = state.values.get(ROLLOUT_PERCENT);
@@ -341,15 +346,15 @@ impl Driver {
     }
 }
 
-/// False where the end is asked for.
-fn take(turn: &mut Turn, request: Request, now: Time) -> bool {
+/// Handles one request. Returns false if asked to stop.
+fn take(incarnation: &mut Incarnation, request: Request, now: Time) -> bool {
     match request {
         Request::Message { from, bytes, place } => {
-            turn.epochs.handle(now, Input::Message { from, bytes: &bytes });
+            incarnation.epochs.handle(now, Input::Message { from, bytes: &bytes });
             drop(place);
         }
         Request::Submit { submission, place } => {
-            turn.submit(submission, now);
+            incarnation.submit(submission, now);
             drop(place);
         }
         Request::Stop => return false,
@@ -357,7 +362,7 @@ fn take(turn: &mut Turn, request: Request, now: Time) -> bool {
     true
 }
 
-impl Turn {
+impl Incarnation {
     fn submit(&mut self, submission: Submission, now: Time) -> Option<TransactionId> {
         let name = self.sessions.add(submission, now)?;
         self.say(name, now);
@@ -379,8 +384,8 @@ impl Turn {
         let author = apply.batch.name().author;
         let (mut count, mut waited) = (0, Vec::new());
         for (name, command) in apply.transactions() {
-            let said = Said { position: apply.position, author, voters: &self.voters, command };
-            let outcome = self.state.apply(&said);
+            let ordered = Said { position: apply.position, author, voters: &self.voters, command };
+            let outcome = self.state.apply(&ordered);
             count += 1;
             self.is_common_new |= matches!(outcome, Outcome::Done(_)) && is_common_value(command);
             waited.extend(self.sessions.handle_applied(&name, command, &outcome, &self.state));
@@ -394,11 +399,11 @@ impl Turn {
         }
     }
 
-    /// A command that changes nothing, now and then: whether the cluster still decides, and how fast.
+    /// Periodically submits a no-op command, to measure whether and how fast the cluster makes progress.
     fn probe(&mut self, view: &Mutex<View>, at: Time) {
         let now = Instant::now();
         let is_over =
-            |probe: &mut Probe| !self.sessions.is_waiting(&probe.name) || now > probe.since + PROBE_PATIENCE;
+            |probe: &mut Probe| !self.sessions.is_waiting(&probe.name) || now > probe.since + PROBE_TIMEOUT;
         if let Some(probe) = self.probe.take_if(is_over) {
             let is_deciding = !self.sessions.is_waiting(&probe.name);
             let mut view = view.lock().unwrap_or_else(PoisonError::into_inner);
@@ -418,12 +423,12 @@ impl Turn {
     }
 }
 
-/// Nanoseconds since the thread began; never 0.
+/// Nanoseconds since the thread started; never 0.
 fn time(start: Instant) -> Time {
     u64::try_from(start.elapsed().as_nanos()).unwrap_or(Time::MAX).saturating_add(1)
 }
 
-/// Requests of one turn, and of one flush.
+/// The most requests per loop iteration, and therefore per flush.
 const REQUESTS_MAX: usize = 512;
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-const PROBE_PATIENCE: Duration = Duration::from_secs(15);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(15);

@@ -1,34 +1,33 @@
-//! How much of the driver's queue and of this member's connections each other member may fill. One that floods holds up
-//! itself, and nobody else.
+//! Per-member quotas for the driver's queue and for incoming connections, so that a flooding member delays only itself.
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use dwcp_consensus::{REPLICAS_MAX, ReplicaId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-/// Places in a queue, until they are dropped.
+/// A share of a queue's capacity, released on drop.
 #[derive(Debug)]
 pub(crate) struct Place {
     _permit: Option<OwnedSemaphorePermit>,
 }
 
-/// Everybody's way in.
+/// The quotas of all senders.
 #[derive(Debug)]
 pub(super) struct Inlets {
     members: Mutex<BTreeMap<ReplicaId, Inlet>>,
     /// For this node's own commands.
     own: Arc<Semaphore>,
-    /// Connections of those who have not shown yet who they are.
+    /// Connections that have not authenticated yet.
     strangers: Mutex<Connections>,
 }
 
-/// Each ends when it is dropped here; oldest first.
+/// Open connections, oldest first. Dropping a sender closes its connection.
 type Connections = VecDeque<oneshot::Sender<()>>;
 
 #[derive(Debug)]
 struct Inlet {
     places: Arc<Semaphore>,
-    /// For what it says of itself, which needs no order.
+    /// For gossip messages.
     news: Arc<Semaphore>,
     connections: Connections,
 }
@@ -36,77 +35,77 @@ struct Inlet {
 impl Default for Inlets {
     fn default() -> Self {
         let (members, strangers) = Default::default();
-        Self { members, own: Arc::new(Semaphore::new(OWN_PLACES)), strangers }
+        Self { members, own: Arc::new(Semaphore::new(OWN_PERMITS)), strangers }
     }
 }
 
 impl Inlets {
-    /// Places for a message of a member, more for a long one. Where it has as many as it may, its connection waits, and
-    /// TCP holds it back.
+    /// Acquires permits for a member's message, in proportion to its length. If the member's quota is used up, its
+    /// connection waits and TCP applies backpressure.
     pub(super) async fn enter(&self, member: ReplicaId, length: usize) -> Place {
         let places = self.with(member, |inlet| Arc::clone(&inlet.places));
-        let needed = (1 + length / PLACE_BYTES).min(PLACES);
-        // Nobody closes them.
+        let needed = (1 + length / PERMIT_BYTES).min(MEMBER_PERMITS);
+        // The semaphore is never closed.
         Place { _permit: places.acquire_many_owned(needed as u32).await.ok() }
     }
 
-    /// A place for what a member says of itself, if it has one left.
+    /// Acquires a permit for a gossip message, if the member has one left.
     pub(super) fn enter_news(&self, member: ReplicaId) -> Option<Place> {
         let places = self.with(member, |inlet| Arc::clone(&inlet.news));
         Some(Place { _permit: Some(places.try_acquire_owned().ok()?) })
     }
 
-    /// A place for a command of this node, if there is one.
+    /// Acquires a permit for one of this node's commands, if one is left.
     pub(super) fn enter_own(&self) -> Option<Place> {
         let permit = Arc::clone(&self.own).try_acquire_owned().ok()?;
         Some(Place { _permit: Some(permit) })
     }
 
-    /// A member has one more connection: with too many its oldest ends. A peer that vanished leaves connections behind
-    /// that nobody closes, so it is not the newest that has to go.
+    /// Registers a member's connection, and closes its oldest if it has too many. The oldest goes because a peer that
+    /// crashed leaves half-open connections behind.
     pub(super) fn connect(&self, member: ReplicaId) -> oneshot::Receiver<()> {
-        self.with(member, |inlet| add(&mut inlet.connections, CONNECTIONS_OF_ONE_MAX))
+        self.with(member, |inlet| add(&mut inlet.connections, CONNECTIONS_PER_MEMBER_MAX))
     }
 
-    /// Somebody connects. With too many of whom nobody knows who they are the oldest has to go, so that strangers who
-    /// say nothing keep no member out.
+    /// Registers an unauthenticated connection, and closes the oldest if there are too many, so that silent clients
+    /// cannot lock members out.
     pub(super) fn knock(&self) -> oneshot::Receiver<()> {
-        add(&mut self.strangers.lock().unwrap_or_else(PoisonError::into_inner), STRANGERS_MAX)
+        add(&mut self.strangers.lock().unwrap_or_else(PoisonError::into_inner), UNAUTHENTICATED_MAX)
     }
 
     fn with<T>(&self, member: ReplicaId, work: impl FnOnce(&mut Inlet) -> T) -> T {
         let mut members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
         let new = || Inlet {
-            places: Arc::new(Semaphore::new(PLACES)),
-            news: Arc::new(Semaphore::new(NEWS_PLACES)),
+            places: Arc::new(Semaphore::new(MEMBER_PERMITS)),
+            news: Arc::new(Semaphore::new(GOSSIP_PERMITS)),
             connections: Connections::new(),
         };
         work(members.entry(member).or_insert_with(new))
     }
 }
 
-/// One connection more, and of too many the oldest less.
-fn add(connections: &mut Connections, most: usize) -> oneshot::Receiver<()> {
+/// Adds a connection, and evicts the oldest if there are more than `limit`.
+fn add(connections: &mut Connections, limit: usize) -> oneshot::Receiver<()> {
     let (connection, is_replaced) = oneshot::channel();
     connections.retain(|connection| !connection.is_closed());
     connections.push_back(connection);
-    if connections.len() > most {
+    if connections.len() > limit {
         connections.pop_front();
     }
     is_replaced
 }
 
-const PLACES: usize = 64;
-/// What one place holds of a message: a member never has more than 16 MiB waiting.
-const PLACE_BYTES: usize = 256 << 10;
-const NEWS_PLACES: usize = 16;
-/// For what all members say of themselves.
-pub(super) const NEWS_MAX: usize = REPLICAS_MAX * NEWS_PLACES;
-const OWN_PLACES: usize = 256;
-const CONNECTIONS_OF_ONE_MAX: usize = 3;
-const STRANGERS_MAX: usize = 256;
-/// All of them, and the word to stop: who has a place finds room.
-pub(super) const QUEUE_MAX: usize = REPLICAS_MAX * PLACES + OWN_PLACES + 1;
+const MEMBER_PERMITS: usize = 64;
+/// Message bytes per permit, which limits each member to 16 MiB of queued input.
+const PERMIT_BYTES: usize = 256 << 10;
+const GOSSIP_PERMITS: usize = 16;
+/// The capacity for the gossip messages of all members.
+pub(super) const NEWS_MAX: usize = REPLICAS_MAX * GOSSIP_PERMITS;
+const OWN_PERMITS: usize = 256;
+const CONNECTIONS_PER_MEMBER_MAX: usize = 3;
+const UNAUTHENTICATED_MAX: usize = 256;
+/// The sum of all quotas plus the stop request, so that a permit holder always finds space in the queue.
+pub(super) const QUEUE_MAX: usize = REPLICAS_MAX * MEMBER_PERMITS + OWN_PERMITS + 1;
 
 #[cfg(test)]
 mod tests {
@@ -116,32 +115,32 @@ mod tests {
     const SHORT: Duration = Duration::from_millis(20);
 
     #[tokio::test]
-    async fn one_that_floods_waits_and_nobody_else_does() {
+    async fn flooding_member_blocks_only_itself() {
         let inlets = Inlets::default();
-        let (liar, other) = (ReplicaId(1), ReplicaId(2));
+        let (flooder, other) = (ReplicaId(1), ReplicaId(2));
         let mut held = Vec::new();
-        while let Ok(place) = tokio::time::timeout(SHORT, inlets.enter(liar, 0)).await {
+        while let Ok(place) = tokio::time::timeout(SHORT, inlets.enter(flooder, 0)).await {
             held.push(place);
         }
-        assert_eq!(held.len(), PLACES);
+        assert_eq!(held.len(), MEMBER_PERMITS);
         inlets.enter(other, 0).await;
         assert!(inlets.enter_own().is_some());
         held.pop();
-        inlets.enter(liar, 0).await;
-        // Few long messages are as much as many short ones, and none is too long to get in.
+        inlets.enter(flooder, 0).await;
+        // A few long messages use the same quota as many short ones, and no message is too long to be accepted.
         let long = inlets.enter(other, usize::MAX).await;
         assert!(tokio::time::timeout(SHORT, inlets.enter(other, 0)).await.is_err());
         drop(long);
-        let news: Vec<_> = std::iter::from_fn(|| inlets.enter_news(liar)).collect();
-        assert_eq!(news.len(), NEWS_PLACES);
+        let news: Vec<_> = std::iter::from_fn(|| inlets.enter_news(flooder)).collect();
+        assert_eq!(news.len(), GOSSIP_PERMITS);
         assert!(inlets.enter_news(other).is_some());
     }
 
     #[tokio::test]
-    async fn the_oldest_connection_makes_room() {
+    async fn oldest_connection_is_evicted() {
         let inlets = Inlets::default();
         let mut connections: Vec<_> =
-            (0..=CONNECTIONS_OF_ONE_MAX).map(|_| inlets.connect(ReplicaId(1))).collect();
+            (0..=CONNECTIONS_PER_MEMBER_MAX).map(|_| inlets.connect(ReplicaId(1))).collect();
         let other = inlets.connect(ReplicaId(2));
         let is_open = |connection: &mut oneshot::Receiver<()>| {
             connection.try_recv() == Err(oneshot::error::TryRecvError::Empty)

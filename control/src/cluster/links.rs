@@ -1,6 +1,6 @@
-//! Connections between members. Each dials every other and only sends on that connection; what comes in on the
-//! connections of others goes to the driver. Nothing waits for anybody: a queue that is full loses its newest message,
-//! which consensus says again.
+//! Outgoing connections to the other members. Each member dials every other and only sends on that connection; the
+//! listener passes incoming messages to the driver. Sending never blocks: a full queue drops the new message, and
+//! consensus retransmits it.
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -29,7 +29,7 @@ pub(super) struct Links {
     pub(super) counters: Arc<Counters>,
 }
 
-/// Messages of the order, counted.
+/// Counters of consensus messages.
 #[derive(Debug, Default)]
 pub(super) struct Counters {
     pub(super) sent: AtomicU64,
@@ -38,13 +38,13 @@ pub(super) struct Counters {
 }
 
 impl Counters {
-    /// In this order.
+    /// Returns `[sent, received, dropped]`.
     pub(super) fn so_far(&self) -> [u64; 3] {
         [&self.sent, &self.received, &self.dropped].map(|count| count.load(Ordering::Relaxed))
     }
 }
 
-/// What waits to be sent.
+/// A queued frame.
 type Frame = (ClusterFrameKind, Bytes);
 
 #[derive(Debug)]
@@ -53,7 +53,7 @@ struct Outgoing {
     address: String,
     queue: mpsc::Sender<Frame>,
     queued_bytes: Arc<AtomicUsize>,
-    /// One of the below.
+    /// `DOWN`, `UP` or `REFUSED`.
     way: Arc<AtomicU8>,
     task: JoinHandle<()>,
     runtime: tokio::runtime::Handle,
@@ -62,16 +62,16 @@ struct Outgoing {
 /// There is no connection.
 const DOWN: u8 = 0;
 const UP: u8 = 1;
-/// The other end says that this node is no member.
+/// The remote side reports that this node is not a member.
 const REFUSED: u8 = 2;
 
 impl Drop for Outgoing {
-    /// What was said before still goes out, and the task ends with it: a member that is let go counts these last votes
-    /// itself, and of two members there is nobody else to tell it.
+    /// Lets the task send its queued messages before it ends. A removed member counts these last votes itself, and in a
+    /// cluster of two there is no other member to notify it.
     fn drop(&mut self) {
         let task = self.task.abort_handle();
         self.runtime.spawn(async move {
-            tokio::time::sleep(LAST_WORDS_TIMEOUT).await;
+            tokio::time::sleep(LINGER_TIMEOUT).await;
             task.abort();
         });
     }
@@ -82,17 +82,17 @@ impl Links {
         Self { tls, runtime, outgoing: Mutex::default(), known: RwLock::default(), counters: Arc::default() }
     }
 
-    /// Whose number a certificate is.
+    /// Looks up a member by its certificate's fingerprint.
     pub(super) fn member(&self, fingerprint: &Fingerprint) -> Option<ReplicaId> {
         self.known.read().unwrap_or_else(PoisonError::into_inner).get(&fingerprint.0).copied()
     }
 
-    /// Whether the members are known: before, nobody can be told to be none.
+    /// Whether the member list is known. Until it is, no client may be told that it is not a member.
     pub(super) fn has_plan(&self) -> bool {
         !self.known.read().unwrap_or_else(PoisonError::into_inner).is_empty()
     }
 
-    /// Speaks with the members of a plan from now on, and with nobody else.
+    /// Connects to the members of `plan`, and closes all other connections.
     pub(super) fn use_plan(&self, me: ReplicaId, plan: &Plan) {
         let mut outgoing = self.outgoing.lock().unwrap_or_else(PoisonError::into_inner);
         let mut known = BTreeMap::new();
@@ -116,34 +116,34 @@ impl Links {
         }
     }
 
-    /// Whether a node answers at an address.
+    /// Checks that the node accepts a connection at `address`.
     pub(super) async fn try_reach(&self, fingerprint: Fingerprint, address: &str) -> std::io::Result<()> {
         connect(&self.tls, fingerprint, address).await.map(drop)
     }
 
-    /// Members to whom a connection stands.
+    /// Members with an established connection.
     pub(super) fn reached(&self) -> Vec<ReplicaId> {
         self.which_are(UP)
     }
 
-    /// Members that say that this node is none.
+    /// Members that report that this node is not a member.
     pub(super) fn refusing(&self) -> Vec<ReplicaId> {
         self.which_are(REFUSED)
     }
 
     fn which_are(&self, way: u8) -> Vec<ReplicaId> {
         let outgoing = self.outgoing.lock().unwrap_or_else(PoisonError::into_inner);
-        let such = outgoing.iter().filter(|(_, link)| link.way.load(Ordering::Relaxed) == way);
-        such.map(|(replica, _)| *replica).collect()
+        let matching = outgoing.iter().filter(|(_, link)| link.way.load(Ordering::Relaxed) == way);
+        matching.map(|(replica, _)| *replica).collect()
     }
 
-    /// Ends all connections.
+    /// Closes all connections.
     pub(super) fn close(&self) {
         self.outgoing.lock().unwrap_or_else(PoisonError::into_inner).clear();
         self.known.write().unwrap_or_else(PoisonError::into_inner).clear();
     }
 
-    /// Sends a message, or loses it.
+    /// Queues a message, or drops it if the queue is full.
     pub(super) fn send(&self, to: ReplicaId, kind: ClusterFrameKind, bytes: Bytes) {
         let outgoing = self.outgoing.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(link) = outgoing.get(&to) else { return };
@@ -173,7 +173,7 @@ impl Links {
     }
 }
 
-/// Keeps one connection up.
+/// Maintains one connection, reconnecting with backoff.
 struct Dialler {
     tls: Tls,
     fingerprint: Fingerprint,
@@ -185,13 +185,13 @@ struct Dialler {
 
 impl Dialler {
     async fn run(self, mut inbox: mpsc::Receiver<Frame>) {
-        let (mut pause, mut trouble) = (PAUSE_MIN, String::new());
+        let (mut pause, mut last_error) = (PAUSE_MIN, String::new());
         loop {
             let (way, error) = match connect(&self.tls, self.fingerprint, &self.address).await {
                 Ok(stream) => {
                     if self.way.swap(UP, Ordering::Relaxed) != REFUSED {
-                        tracing::info!(component = "acp", address = self.address, "member reached");
-                        trouble.clear();
+                        tracing::info!(component = "acp", address = self.address, "connected to member");
+                        last_error.clear();
                     }
                     match self.carry(stream, &mut inbox).await {
                         Ok(()) => return,
@@ -207,18 +207,23 @@ impl Dialler {
                 Err(error) => (DOWN, error),
             };
             self.way.store(way, Ordering::Relaxed);
-            // Said once, not at every attempt.
+            // Log each error once, not on every attempt.
             let text = error.to_string();
-            if text != trouble {
-                tracing::warn!(component = "acp", address = self.address, error = text, "member not reached");
-                trouble = text;
+            if text != last_error {
+                tracing::warn!(
+                    component = "acp",
+                    address = self.address,
+                    error = text,
+                    "member is unreachable"
+                );
+                last_error = text;
             }
             tokio::time::sleep(pause).await;
             pause = (2 * pause).min(if way == REFUSED { PAUSE_REFUSED_MAX } else { PAUSE_MAX });
         }
     }
 
-    /// Ends well when nobody wants to send any more.
+    /// Sends queued frames. Returns `Ok` once the queue is closed and empty.
     async fn carry(
         &self,
         stream: TlsStream<TcpStream>,
@@ -229,10 +234,10 @@ impl Dialler {
         loop {
             let first = tokio::select! {
                 message = inbox.recv() => message,
-                read = reader.read(&mut nothing) => return Err(last_word(read)),
+                read = reader.read(&mut nothing) => return Err(close_reason(read)),
             };
             let Some(first) = first else {
-                // Shows the other end that this was all. Whether it sees that changes nothing here.
+                // Signal a clean close. It does not matter here whether the remote side receives it.
                 drop(writer.shutdown().await);
                 return Ok(());
             };
@@ -259,20 +264,23 @@ impl Dialler {
     }
 }
 
-/// Why a connection has ended. The other end never speaks on it, but to say that it knows no such member.
-fn last_word(read: std::io::Result<usize>) -> std::io::Error {
+/// Returns the reason for a closed connection. The remote side sends data only to reject this node as a non-member.
+fn close_reason(read: std::io::Result<usize>) -> std::io::Error {
     match read {
         Ok(0) | Err(_) => std::io::ErrorKind::ConnectionReset.into(),
-        Ok(_) => std::io::Error::new(std::io::ErrorKind::PermissionDenied, "it knows no such member"),
+        Ok(_) => std::io::Error::new(
+            std::io::ErrorKind::PermissionDenied,
+            "it does not recognise this node as a member",
+        ),
     }
 }
 
-/// What a frame counts as a message of the order.
+/// Returns 1 for a consensus message and 0 for any other frame.
 fn ordered(kind: ClusterFrameKind) -> u64 {
     u64::from(kind == ClusterFrameKind::Message)
 }
 
-/// A connection to the node with this certificate.
+/// Connects to the node with this fingerprint.
 pub(super) async fn connect(
     tls: &Tls,
     fingerprint: Fingerprint,
@@ -285,11 +293,11 @@ pub(super) async fn connect(
         let name = rustls::pki_types::ServerName::IpAddress(stream.peer_addr()?.ip().into());
         connector.connect(name, stream).await
     };
-    let late = |_| std::io::Error::from(std::io::ErrorKind::TimedOut);
-    tokio::time::timeout(CONNECT_TIMEOUT, attempt).await.map_err(late)?
+    let timed_out = |_| std::io::Error::from(std::io::ErrorKind::TimedOut);
+    tokio::time::timeout(CONNECT_TIMEOUT, attempt).await.map_err(timed_out)?
 }
 
-/// Small messages at once, and the end of a connection whose other end takes nothing for long.
+/// Disables Nagle's algorithm, and sets a timeout for unacknowledged data.
 pub(super) fn prepare(stream: &TcpStream) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
     nix::sys::socket::setsockopt(stream, nix::sys::socket::sockopt::TcpUserTimeout, &USER_TIMEOUT_MS)?;
@@ -303,4 +311,4 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 const PAUSE_REFUSED_MAX: Duration = Duration::from_secs(30);
 const USER_TIMEOUT_MS: u32 = 10_000;
-const LAST_WORDS_TIMEOUT: Duration = Duration::from_secs(5);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,4 +1,4 @@
-//! What a connection to another member still says when it is dropped.
+//! Tests that a dropped connection still delivers its queued messages.
 use dwcp_abi::wire::ClusterFrameKind;
 use dwcp_consensus::{Member, Plan, ProtocolKind, ReplicaId};
 use dwcp_sys::identity::Identity;
@@ -11,7 +11,7 @@ use super::links::Links;
 use super::tls::Tls;
 
 #[tokio::test]
-async fn who_is_let_go_still_hears_what_was_said_before() {
+async fn removed_member_still_receives_queued_messages() {
     let (me, other) = (Identity::generate().unwrap(), Identity::generate().unwrap());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -28,8 +28,8 @@ async fn who_is_let_go_still_hears_what_was_said_before() {
     let mut stream = Tls::new(&other).acceptor().unwrap().accept(stream).await.unwrap();
     links.send(ReplicaId(1), ClusterFrameKind::Message, b"the last vote".to_vec().into());
     links.use_plan(ReplicaId(0), &plan(1, members[..1].to_vec()));
-    let (_, heard) = read_frame(&mut stream, usize::MAX).await.unwrap();
-    assert_eq!(heard, b"the last vote");
-    // A connection that ran into the limit of last words would end without TLS's own word for an end.
-    assert_eq!(stream.read(&mut [0]).await.unwrap(), 0, "nothing more is said");
+    let (_, received) = read_frame(&mut stream, usize::MAX).await.unwrap();
+    assert_eq!(received, b"the last vote");
+    // A connection that hit the linger timeout would close without a TLS `close_notify`.
+    assert_eq!(stream.read(&mut [0]).await.unwrap(), 0, "the connection closes cleanly");
 }

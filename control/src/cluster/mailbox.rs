@@ -1,5 +1,5 @@
-//! Where messages wait that need no order, as long as anybody wants them. What a member has no place for is lost: it is
-//! said again.
+//! The queue for incoming gossip. Messages are dropped if there is no subscriber or their sender is over its quota; a
+//! later gossip round repairs the loss.
 use std::sync::{Mutex, PoisonError};
 
 use dwcp_consensus::ReplicaId;
@@ -7,31 +7,31 @@ use tokio::sync::mpsc;
 
 use super::inlets::{NEWS_MAX, Place};
 
-/// Whose it is, the message, and its member's place.
+/// The sender, the message and its queue permit.
 pub(crate) type Letter = (ReplicaId, Vec<u8>, Place);
 
-/// The way to whoever listens.
+/// The channel to the current subscriber.
 #[derive(Debug, Default)]
 pub(crate) struct Mailbox(Mutex<Option<mpsc::Sender<Letter>>>);
 
 impl Mailbox {
-    /// From now on messages come here, and nowhere else.
+    /// Subscribes to gossip, replacing any previous subscriber.
     pub(crate) fn listen(&self) -> mpsc::Receiver<Letter> {
         let (sender, receiver) = mpsc::channel(NEWS_MAX);
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
         receiver
     }
 
-    pub(super) fn take(&self, letter: Letter) {
+    pub(super) fn take(&self, message: Letter) {
         let slot = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(sender) = slot.as_ref()
-            && letter.1.len() <= LETTER_BYTES_MAX
+            && message.1.len() <= MESSAGE_BYTES_MAX
         {
-            // Where nobody listens any more the message is lost.
-            drop(sender.try_send(letter));
+            // The message is dropped if the subscriber is gone.
+            drop(sender.try_send(message));
         }
     }
 }
 
-/// More than any answer of `crates/crdt` has.
-const LETTER_BYTES_MAX: usize = 128 << 10;
+/// Larger than any response that `crates/crdt` produces.
+const MESSAGE_BYTES_MAX: usize = 128 << 10;

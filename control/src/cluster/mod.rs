@@ -1,7 +1,8 @@
-//! A cluster: nodes that agree on members, protocol and a map of values. This node may be a member of one; without it
-//! everything else works the same.
+//! Cluster membership. The members of a cluster replicate the member list, the protocol and a key-value map. Membership
+//! is optional; everything else works the same without it.
 //!
-//! [`Cluster`] begins, joins and leaves, and hands commands to the [`driver`]'s thread. HTTP is the only caller.
+//! [`Cluster`] creates, joins and leaves a cluster, and passes commands to the [`driver`] thread. The HTTP API is its
+//! only caller.
 pub(crate) mod adapt;
 mod candidate;
 pub(crate) mod common;
@@ -46,51 +47,51 @@ pub(crate) use token::Token;
 pub(crate) use values::Value;
 pub(crate) use view::{LATENCY_BOUNDS_S, Latency, MESSAGES, View};
 
-/// This node's part in a cluster, if it has any.
+/// This node's cluster membership, if any.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     directory: PathBuf,
     running: Mutex<Option<Arc<Running>>>,
-    /// How this node asked to be a member last, and was not admitted yet.
+    /// The last join request, until it is accepted.
     asked: Mutex<Option<Candidate>>,
-    /// What keeps a member from its part for now.
+    /// The error that currently prevents this member from starting.
     obstacle: Mutex<Option<String>>,
-    /// One of begin, join and leave at a time.
+    /// Serialises init, join and leave.
     changing: tokio::sync::Mutex<()>,
 }
 
-/// Whether the members agree, as health wants it.
+/// The state of consensus, for health checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Agreement {
-    /// The last probe came through.
+    /// The last probe succeeded.
     Decides,
-    /// None had the time to.
+    /// No probe has completed yet.
     Starts,
-    /// Why not.
+    /// Consensus is failing, for this reason.
     Fails(String),
 }
 
-/// Why something about the cluster was not done.
+/// Why a cluster operation failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ClusterError {
-    #[error("this node is a member of a cluster already: `dwcp cluster leave` first")]
+    #[error("this node is already in a cluster; run `dwcp cluster leave` first")]
     Member,
     #[error(
-        "this node is a member of a cluster and cannot take its part for now: {0}. It is tried again every few seconds; its \
-         records in {1} are worth keeping"
+        "this node is in a cluster, but its member cannot start: {0}. Control retries every few seconds; do not \
+         delete its records in {1}"
     )]
     Held(String, String),
-    #[error("this node is in no cluster: `dwcp cluster init` begins one, `dwcp cluster join` joins one")]
+    #[error("this node is not in a cluster; create one with `dwcp cluster init`, or run `dwcp cluster join`")]
     Alone,
     #[error("{0}")]
     Identity(#[from] IdentityError),
     #[error("{0}")]
     Store(#[from] StoreError),
     #[error(
-        "members cannot be heard on {address}: {error}. `ss -ltnp` says who has the port; free it, or set consensus.listen"
+        "cannot listen for members on {address}: {error}. Free the port (see `ss -ltnp`), or set consensus.listen"
     )]
     Listen { address: SocketAddr, error: std::io::Error },
-    #[error("{peer} cannot be asked: {error}. The token names the member that made it: is it that one?")]
+    #[error("cannot contact {peer}: {error}. Check that it is the member that issued the token")]
     Peer { peer: String, error: std::io::Error },
     #[error("another service answers at {0}: members listen at `consensus.listen`, usually port 6000")]
     Foreign(String),
@@ -99,18 +100,18 @@ pub(crate) enum ClusterError {
     #[error("{0}")]
     Submit(#[from] SubmitError),
     #[error(
-        "{0}. `dwcp cluster leave --force` goes without asking; the others count this node until they remove it"
+        "{0}. `dwcp cluster leave --force` leaves anyway; this node then counts towards the quorum until it is removed"
     )]
     Unheard(SubmitError),
     #[error("{0}")]
     Impossible(String),
-    #[error("no random bytes: {0}")]
+    #[error("cannot read random bytes: {0}")]
     Random(std::io::Error),
     #[error("{0}")]
     Tls(#[from] rustls::Error),
 }
 
-/// Why a command got no answer.
+/// Why a command has no result.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SubmitError {
     #[error("too many pending cluster commands on this node (the limit is 128); retry later")]
@@ -118,30 +119,30 @@ pub(crate) enum SubmitError {
     #[error("the command is too large: a key is limited to 128 bytes and a value to 8192 bytes")]
     TooLarge,
     #[error(
-        "the cluster did not decide in time: more than a third of it may be away. Whether the command will be applied is open"
+        "the cluster did not decide in time: more than a third of its members may be down. The command may still be applied"
     )]
     Late,
     #[error(
-        "no majority of the cluster answers in time: {needed} of {voters} members have to. Reached: {reached}; not \
-         reached: {missing}. Whether the command will be applied is open"
+        "the cluster has no quorum: {needed} of {voters} members must respond in time. Reachable: {reached}; \
+         unreachable: {missing}. The command may still be applied"
     )]
     Apart { needed: usize, voters: usize, reached: String, missing: String },
-    #[error("the others let this node go: `dwcp cluster leave`, then join again")]
+    #[error("this node was removed from the cluster; run `dwcp cluster leave`, then join again")]
     LetGo,
 }
 
-/// What a command came to.
+/// The result of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Answer {
     Outcome(Outcome),
-    /// The value after everything that was applied before.
+    /// The value after all earlier commands were applied.
     Value(Option<Value>),
-    /// It was applied before, and what it came to then is forgotten.
+    /// The command was already applied, and its outcome is no longer known.
     Repeated,
 }
 
 impl Cluster {
-    /// A node that keeps its records in a directory, and has begun nothing yet.
+    /// Creates the handle for the records in `directory`. Does not start the member.
     pub(crate) fn new(directory: &Path) -> Self {
         Self {
             directory: directory.to_owned(),
@@ -165,7 +166,7 @@ impl Cluster {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The member, where this node is one.
+    /// Returns the running member, or the reason why there is none.
     pub(crate) fn member(&self) -> Result<Arc<Running>, ClusterError> {
         self.slot().clone().ok_or_else(|| match self.obstacle() {
             Some(obstacle) => self.held(obstacle),
@@ -173,7 +174,7 @@ impl Cluster {
         })
     }
 
-    /// Begins a cluster of one.
+    /// Creates a cluster with this node as its only member.
     pub(crate) async fn init(
         &self,
         about: &About,
@@ -188,19 +189,20 @@ impl Cluster {
         let about = about.encoded(node.fingerprint())?;
         let member = Member { replica: ReplicaId(0), keys: public, about: about.into() };
         let plan = Plan::composed(0, protocol, vec![member], rotation);
-        let plan = plan.ok_or_else(|| ClusterError::Impossible("this makes no plan of an epoch".into()))?;
+        let plan =
+            plan.ok_or_else(|| ClusterError::Impossible("invalid protocol or committee settings".into()))?;
         let anchor = Anchor { plan, position: 0, origin: Digest::default() };
         let identity = store::Identity { replica: 0, cluster, signing, random, anchor };
         store::Store::create(&self.file(), &identity)?;
         let begun = self.run(identity, listen).await;
         if begun.is_err() {
-            // Nobody else knows of this cluster: the next try begins another one.
+            // No other node knows this cluster yet, so the next attempt can create a new one.
             store::remove(&self.file())?;
         }
         begun
     }
 
-    /// Asks a member that made a token to be admitted.
+    /// Joins a cluster through the member that issued `token`.
     pub(crate) async fn join(
         &self,
         about: &About,
@@ -220,7 +222,7 @@ impl Cluster {
         let Keys { signing, random, public } = candidate.keys;
         let mine = anchor.plan.members.iter().find(|member| member.replica.0 == admitted.replica);
         if mine.is_none_or(|mine| mine.keys != public) {
-            return Err(ClusterError::Refused("the epoch that was answered does not know this node".into()));
+            return Err(ClusterError::Refused("the epoch in the response does not include this node".into()));
         }
         let ClusterAdmitted { cluster, replica } = admitted;
         let identity = store::Identity { replica, cluster, signing, random, anchor };
@@ -229,7 +231,7 @@ impl Cluster {
         self.run(identity, listen).await
     }
 
-    /// How this node asks. Where it asked lately and one member was not enough, it says the same to the next one.
+    /// Returns the join request. A recent request that lacked approvals is reused, so that the approvals add up.
     fn candidate(&self, node: &Identity, about: Vec<u8>) -> Result<Candidate, ClusterError> {
         let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(candidate) = asked.as_ref().filter(|candidate| candidate.may_ask_again(&about)) {
@@ -238,14 +240,14 @@ impl Cluster {
         Ok(asked.insert(Candidate::new(node, about)?).clone())
     }
 
-    /// Has the others let this node go, if they decide that in time; then it is alone. The last member just ends the
+    /// Asks the other members to remove this node, and leaves if they do so in time. The last member simply deletes the
     /// cluster.
-    pub(crate) async fn leave(&self, patience: Duration) -> Result<(), ClusterError> {
+    pub(crate) async fn leave(&self, timeout: Duration) -> Result<(), ClusterError> {
         let _one_at_a_time = self.changing.lock().await;
         let running = self.member()?;
         let members = running.view().plan.map_or(0, |plan| plan.members.len());
         if members > 1 && !running.is_let_go() {
-            let answer = tokio::time::timeout(patience, running.remove(running.me)).await;
+            let answer = tokio::time::timeout(timeout, running.remove(running.me)).await;
             match answer.unwrap_or_else(|_| Err(running.late())) {
                 Ok(Answer::Outcome(Outcome::Impossible(why))) => {
                     return Err(ClusterError::Impossible(why.into()));
@@ -256,14 +258,14 @@ impl Cluster {
                 Ok(Answer::Outcome(_) | Answer::Value(_) | Answer::Repeated) | Err(SubmitError::LetGo) => {}
                 Err(error) => return Err(ClusterError::Unheard(error)),
             }
-            // The others may still need to hear how the epoch ended.
+            // The others may still need this member's last messages of the epoch.
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
         self.end()
     }
 
-    /// Ends this node's part without a word to the others, whether it can take it or not: the way out of a cluster that
-    /// cannot decide any more.
+    /// Leaves without notifying the others, whether or not the member is running. This is how to leave a cluster that
+    /// has lost its quorum.
     pub(crate) async fn forget(&self) -> Result<(), ClusterError> {
         let _one_at_a_time = self.changing.lock().await;
         if self.slot().is_none() && !self.file().exists() {
@@ -272,7 +274,7 @@ impl Cluster {
         self.end()
     }
 
-    /// This node is no member any more.
+    /// Stops the member and deletes its records.
     fn end(&self) -> Result<(), ClusterError> {
         self.stop();
         store::remove(&self.file())?;
@@ -280,7 +282,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Ends the threads; the node stays a member.
+    /// Stops the threads; the node remains a member.
     pub(crate) fn stop(&self) {
         let running = self.slot().take();
         if let Some(running) = running {
@@ -288,29 +290,30 @@ impl Cluster {
         }
     }
 
-    /// Whether the members agree; `None` where this node is alone.
+    /// The state of consensus, or `None` if this node is not in a cluster.
     pub(crate) fn agreement(&self) -> Option<Agreement> {
         let Some(running) = self.slot().clone() else { return self.obstacle().map(Agreement::Fails) };
         let view = running.view();
         Some(match (view.trouble, view.is_deciding, view.failures) {
-            (Some(trouble), ..) => Agreement::Fails(trouble),
+            (Some(error), ..) => Agreement::Fails(error),
             (None, true, _) => Agreement::Decides,
             (None, false, 0) => Agreement::Starts,
             (None, false, _) if running.is_let_go() => Agreement::Fails(SubmitError::LetGo.to_string()),
-            (None, false, _) => {
-                Agreement::Fails("a probe was not decided within 15 s: too many members are away".into())
-            }
+            (None, false, _) => Agreement::Fails(
+                "a probe was not decided within 15 s: too many members are unreachable".into(),
+            ),
         })
     }
 
-    /// Records of a member are never replaced, whether it takes its part or not: the others know it by them.
+    /// Fails if this node has member records, even if the member is not running. They are never overwritten, because
+    /// they hold the keys that the others know it by.
     fn is_alone(&self) -> Result<(), ClusterError> {
         if self.slot().is_some() {
             return Err(ClusterError::Member);
         }
         match store::Store::open(&self.file())? {
             None => Ok(()),
-            Some(_) => Err(self.held(self.obstacle().unwrap_or_else(|| "it is just starting".into()))),
+            Some(_) => Err(self.held(self.obstacle().unwrap_or_else(|| "it is still starting".into()))),
         }
     }
 

@@ -1,16 +1,16 @@
-//! Where the other members reach this node, if nobody has said so. Asked when it begins or joins a cluster.
+//! Chooses the address to advertise to other members if the operator gave none. Used by init and join.
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use dwcp_sys::socket::ip_of;
 use nix::ifaddrs::getifaddrs;
 
-/// An address of this host, and the mask of the network that it is in.
-type Own = (IpAddr, IpAddr);
+/// An address of this host and its netmask.
+type HostAddress = (IpAddr, IpAddr);
 
-/// The address that it listens on. Where that is every one of the host, the only one that others may know it by, if
-/// `others` (`host:port`) can speak to it: a private one means something in its own network alone. Else a person has to
-/// say.
+/// Returns the listen address if it is specific. For a wildcard, returns the host's only global address, provided that
+/// it is public or in the same subnet as all `others` (`host:port`). Otherwise returns `None`, and the operator must
+/// specify one.
 pub(crate) async fn reached_at(listen: SocketAddr, others: &[&str]) -> Option<SocketAddr> {
     if !listen.ip().is_unspecified() {
         return Some(listen);
@@ -18,13 +18,13 @@ pub(crate) async fn reached_at(listen: SocketAddr, others: &[&str]) -> Option<So
     let addresses = addresses();
     let is_ipv4 = listen.is_ipv4() || prefers_ipv4(&addresses, others).await;
     let own = only(addresses, is_ipv4)?;
-    let is_reached = is_public(own.0) || are_beside(own, others).await;
+    let is_reached = is_public(own.0) || all_in_subnet(own, others).await;
     is_reached.then(|| SocketAddr::new(own.0, listen.port()))
 }
 
 /// Chooses the family for a listener on `[::]`, which accepts both. IPv4 is preferred, unless this host has no IPv4 address
 /// or the other members only have IPv6 addresses.
-async fn prefers_ipv4(addresses: &[Own], others: &[&str]) -> bool {
+async fn prefers_ipv4(addresses: &[HostAddress], others: &[&str]) -> bool {
     if !addresses.iter().any(|(ip, _)| ip.is_ipv4() && is_global(ip)) {
         return false;
     }
@@ -43,39 +43,39 @@ fn is_global(ip: &IpAddr) -> bool {
     }
 }
 
-fn addresses() -> Vec<Own> {
+fn addresses() -> Vec<HostAddress> {
     let entries = getifaddrs().into_iter().flatten();
     entries.filter_map(|entry| Some((ip_of(&entry.address?)?, ip_of(&entry.netmask?)?))).collect()
 }
 
-/// The one of this family that means something beyond its host and its link.
-fn only(addresses: Vec<Own>, is_ipv4: bool) -> Option<Own> {
+/// Returns the address of this family that is neither loopback nor link-local, if there is exactly one.
+fn only(addresses: Vec<HostAddress>, is_ipv4: bool) -> Option<HostAddress> {
     let global = addresses.into_iter().filter(|(ip, _)| ip.is_ipv4() == is_ipv4 && is_global(ip));
     let mut global: BTreeMap<IpAddr, IpAddr> = global.collect();
     if global.len() == 1 { global.pop_first() } else { None }
 }
 
-/// Whether it means this host everywhere. Behind NAT there is no such address.
+/// Whether the address is globally routable. A host behind NAT has no such address.
 fn is_public(ip: IpAddr) -> bool {
     match ip {
-        // 100.64.0.0/10 lies behind the NAT of a carrier (RFC 6598).
+        // 100.64.0.0/10 is used for carrier-grade NAT (RFC 6598).
         IpAddr::V4(ip) => !ip.is_private() && !matches!(ip.octets(), [100, 64..=127, ..]),
         IpAddr::V6(ip) => !ip.is_unique_local(),
     }
 }
 
-/// Whether all others are in the network of this address. Of nobody, and of one that is not found, that is not known.
-async fn are_beside(own: Own, others: &[&str]) -> bool {
+/// Whether all `others` are in this address's subnet. False if the list is empty or a name does not resolve.
+async fn all_in_subnet(own: HostAddress, others: &[&str]) -> bool {
     for other in others {
         let found = tokio::net::lookup_host(*other).await;
-        if !found.is_ok_and(|mut found| found.any(|other| is_beside(own, other.ip()))) {
+        if !found.is_ok_and(|mut found| found.any(|other| in_subnet(own, other.ip()))) {
             return false;
         }
     }
     !others.is_empty()
 }
 
-fn is_beside((ip, mask): Own, other: IpAddr) -> bool {
+fn in_subnet((ip, mask): HostAddress, other: IpAddr) -> bool {
     match (ip, mask, other) {
         (IpAddr::V4(ip), IpAddr::V4(mask), IpAddr::V4(other)) => ip & mask == other & mask,
         (IpAddr::V6(ip), IpAddr::V6(mask), IpAddr::V6(other)) => ip & mask == other & mask,
@@ -87,12 +87,12 @@ fn is_beside((ip, mask): Own, other: IpAddr) -> bool {
 mod tests {
     use super::*;
 
-    fn own(ip: &str, mask: &str) -> Own {
+    fn own(ip: &str, mask: &str) -> HostAddress {
         (ip.parse().unwrap(), mask.parse().unwrap())
     }
 
     #[tokio::test]
-    async fn an_address_is_taken_only_where_there_is_no_choice() {
+    async fn address_is_chosen_only_if_unambiguous() {
         let only = |texts: &[&str], is_ipv4| {
             let addresses = texts.iter().map(|text| own(text, "255.255.255.0")).collect();
             only(addresses, is_ipv4).map(|(ip, _)| ip.to_string())
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_private_address_is_one_for_its_own_network_alone() {
+    async fn private_address_is_used_only_within_its_subnet() {
         for (ip, expected) in [
             ("192.0.2.7", true),
             ("2001:db8::7", true),
@@ -127,11 +127,11 @@ mod tests {
             (four, &["[fd00::1]:6000"], false),
             (six, &["[fd00::1]:6000"], true),
             (six, &["[fd00:0:0:1::1]:6000"], false),
-            // Nobody is known, or one that only dials.
+            // No peers, or a peer without an address.
             (four, &[], false),
             (four, &["10.0.0.1:6000", ""], false),
         ] {
-            assert_eq!(are_beside(own, others).await, expected, "{own:?} {others:?}");
+            assert_eq!(all_in_subnet(own, others).await, expected, "{own:?} {others:?}");
         }
     }
 

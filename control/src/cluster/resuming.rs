@@ -1,5 +1,5 @@
-//! A member takes its part again after a start, at once or as soon as it can: its port may be taken, its disk full.
-//! Started by `main`; what stands in the way degrades health and keeps nothing else from working.
+//! Restarts the member after control starts, retrying while its port is in use or its disk is full. Called by `main`. A
+//! failure degrades health but does not affect anything else.
 use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -7,33 +7,34 @@ use std::time::Duration;
 use super::{Cluster, ClusterError, store};
 use crate::app::App;
 
-/// Tries once before it returns, then again and again in the background: a member that has just joined may be kept from
-/// its part as well.
+/// Makes one attempt before it returns, then keeps retrying in the background, because a member that joins later may
+/// also fail to start.
 pub(crate) async fn start(app: &Arc<App>) {
     let mut reported = None;
     attempt(app, &mut reported).await;
     let app = Arc::clone(app);
     tokio::spawn(async move {
         loop {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
             attempt(&app, &mut reported).await;
         }
     });
 }
 
-/// With the address of the present configuration: another one may be the way out. Each obstacle is reported once.
+/// Makes one attempt with the currently configured address, so that changing it can fix the failure. Each error is
+/// logged once.
 async fn attempt(app: &App, reported: &mut Option<String>) {
     let listen = app.settings().config.consensus.listen;
     let obstacle = app.cluster.resume(listen).await.err().map(|error| error.to_string());
     if let Some(error) = obstacle.as_deref().filter(|_| obstacle != *reported) {
-        tracing::error!(component = "acp", error, "no part in the cluster for now; tried again");
+        tracing::error!(component = "acp", error, "cannot start the cluster member; retrying");
         app.note_error("acp", "cluster", error);
     }
     *reported = obstacle;
 }
 
 impl Cluster {
-    /// Goes on where this node is a member; what keeps it from that is remembered until it can.
+    /// Starts the member if this node has records, and remembers the error if that fails.
     async fn resume(&self, listen: SocketAddr) -> Result<(), ClusterError> {
         let _one_at_a_time = self.changing.lock().await;
         let resumed = self.take_part(listen).await;
@@ -45,7 +46,7 @@ impl Cluster {
     async fn take_part(&self, listen: SocketAddr) -> Result<(), ClusterError> {
         let running = self.slot().clone();
         if let Some(running) = running {
-            // Somebody took its records away: it is a member no more.
+            // Its records were deleted, so the node is no longer a member.
             if running.has_ended() {
                 self.stop();
             }
@@ -56,7 +57,7 @@ impl Cluster {
         self.run(identity, listen).await
     }
 
-    /// What keeps this node from its part, where it has one.
+    /// The error that prevents this member from starting, if any.
     pub(super) fn obstacle(&self) -> Option<String> {
         self.obstacle.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -66,4 +67,4 @@ impl Cluster {
     }
 }
 
-const PAUSE: Duration = Duration::from_secs(3);
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);

@@ -1,5 +1,5 @@
-//! A member at work: the ways to its driver, and what is to be seen of it. Begun and ended by
-//! [`Cluster`](super::Cluster); HTTP asks it.
+//! The running local member: the channels to its driver, and its status. [`Cluster`](super::Cluster) starts and stops
+//! it, and the HTTP API queries it.
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::mpsc::{SyncSender, TrySendError};
@@ -27,7 +27,7 @@ use super::{
     Answer, Cluster, ClusterError, Outcome, SubmitError, Value, candidate, doorkeeper, mailbox, names, store,
 };
 
-/// The member.
+/// This node as a running cluster member.
 #[derive(Debug)]
 pub(crate) struct Running {
     pub(crate) me: ReplicaId,
@@ -37,12 +37,12 @@ pub(crate) struct Running {
     pub(super) links: Arc<Links>,
     view: Arc<Mutex<View>>,
     anchor: watch::Receiver<Anchor>,
-    /// What members want and not enough of them said yet.
+    /// Proposals that still lack approvals.
     pub(super) wishes: watch::Receiver<Vec<Wish>>,
-    /// Settings of every node, once this one knows them all.
+    /// The cluster-wide settings; `None` until this member has caught up.
     pub(super) settings: watch::Receiver<Option<Overrides>>,
     pub(super) tokens: doorkeeper::Tokens,
-    /// For what members tell each other without any order.
+    /// Incoming gossip.
     pub(crate) states: mailbox::Mailbox,
     doorkeeper: Mutex<Option<JoinHandle<()>>>,
     thread: Mutex<Option<std::thread::JoinHandle<()>>>,
@@ -80,7 +80,8 @@ impl Running {
             client: names::of_life(me, u64::from_le_bytes([a, b, c, d, e, f, g, h])),
         };
         let thread = std::thread::Builder::new().name("cluster".into()).spawn(move || driver.run());
-        let thread = thread.map_err(|error| ClusterError::Impossible(format!("no thread: {error}")))?;
+        let thread = thread
+            .map_err(|error| ClusterError::Impossible(format!("cannot start the cluster thread: {error}")))?;
         let running = Arc::new(Self {
             me,
             cluster,
@@ -99,21 +100,21 @@ impl Running {
         let task = tokio::spawn(doorkeeper::serve(listener, acceptor, Arc::clone(&running)));
         *running.doorkeeper.lock().unwrap_or_else(PoisonError::into_inner) = Some(task);
         let (replica, address) = (me.0, listen.to_string());
-        tracing::info!(component = "acp", replica, address, "member of a cluster");
+        tracing::info!(component = "acp", replica, address, "cluster member started");
         Ok(running)
     }
 
-    /// What is to be seen of it.
+    /// A snapshot of the member's status.
     pub(crate) fn view(&self) -> View {
         self.view.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// The cluster's name.
+    /// The cluster's ID.
     pub(crate) fn cluster(&self) -> &[u8; 32] {
         &self.cluster
     }
 
-    /// Where the others reach this member; `None` once they let it go.
+    /// This member's advertised address; `None` once it has been removed.
     pub(crate) fn address(&self) -> Option<String> {
         let plan = self.view().plan?;
         let own = plan.members.iter().find(|member| member.replica == self.me)?;
@@ -121,36 +122,36 @@ impl Running {
         Some(crate::jobs::clean(about.address))
     }
 
-    /// Other members that are reached.
+    /// The other members that are connected.
     pub(crate) fn reached(&self) -> Vec<ReplicaId> {
         self.links.reached()
     }
 
-    /// Sends what needs no order, or loses it.
+    /// Sends a gossip message on a best-effort basis.
     pub(crate) fn send_state(&self, to: ReplicaId, bytes: Vec<u8>) {
         self.links.send(to, ClusterFrameKind::State, bytes.into());
     }
 
-    /// Whether the others go on without this node: so many say so that one of them is honest, and a probe has failed.
-    /// Who is new is refused for a moment by members that have not heard of it.
+    /// Whether this node has been removed: either the epoch excludes it, or f + 1 members reject it and a probe has
+    /// failed. Rejections alone are not enough, because members briefly reject a new node that they do not know yet.
     pub(crate) fn is_let_go(&self) -> bool {
         let view = self.view();
         let Some(plan) = view.plan else { return false };
-        let is_apart = !view.is_deciding && view.failures > 0;
-        !plan.contains(self.me) || is_apart && self.is_refused(&plan)
+        let is_stalled = !view.is_deciding && view.failures > 0;
+        !plan.contains(self.me) || is_stalled && self.is_refused(&plan)
     }
 
     fn is_refused(&self, plan: &Plan) -> bool {
         plan.voters().is_some_and(|voters| self.links.refusing().len() >= voters.one_correct())
     }
 
-    /// Whether nobody drives the replica any more, as its records were taken away.
+    /// Whether the driver has exited because its records were deleted.
     pub(super) fn has_ended(&self) -> bool {
         let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner);
         thread.as_ref().is_none_or(std::thread::JoinHandle::is_finished)
     }
 
-    /// A token that admits one node at this member, for an hour.
+    /// Issues a token with which one node can join through this member within an hour.
     pub(crate) fn token(&self, directory: &Cluster) -> Result<Token, ClusterError> {
         let node = Identity::load_or_create(directory.directory())?;
         let mut secret = [0; 16];
@@ -159,9 +160,9 @@ impl Running {
         Ok(Token { secret, fingerprint: node.fingerprint() })
     }
 
-    /// Puts a command into the common order; the answer comes when it was applied here, or when it is clear that more
-    /// members must want it. With a name of the caller's it is applied once however often it is submitted; what
-    /// concerns all members needs none.
+    /// Submits a command to consensus. Returns once it is applied locally, or once it is clear that it needs more
+    /// approvals. A command with a `name` is applied once however often it is submitted. Commands that need approval
+    /// ignore the name.
     pub(crate) async fn submit(
         &self,
         command: &ReplicatedCommand<'_>,
@@ -176,8 +177,8 @@ impl Running {
         self.ask(named, Some(name), None).await
     }
 
-    /// A value as it is after everything that any member had answered before this was asked: the question takes its
-    /// place in the order.
+    /// Reads a value linearisably: the read is ordered like a write, so it sees every command that any member has
+    /// acknowledged.
     pub(crate) async fn read(&self, key: &str) -> Result<Option<Value>, SubmitError> {
         match self.ask(vec![0, 0], None, Some(key.to_owned())).await? {
             Answer::Value(value) => Ok(value),
@@ -205,7 +206,7 @@ impl Running {
         }
     }
 
-    /// Why the members have not decided yet. Where too few of them are reached, it says who.
+    /// Returns the error for a timeout. If there is no quorum, it lists the reachable and unreachable members.
     pub(crate) fn late(&self) -> SubmitError {
         if self.is_let_go() {
             return SubmitError::LetGo;
@@ -213,21 +214,21 @@ impl Running {
         let Some(plan) = self.view().plan else { return SubmitError::Late };
         let Some(voters) = plan.voters() else { return SubmitError::Late };
         let reached = self.reached();
-        let is_near = |member: &&Member| member.replica == self.me || reached.contains(&member.replica);
+        let is_reachable = |member: &&Member| member.replica == self.me || reached.contains(&member.replica);
         let voting = plan.members.iter().filter(|member| voters.contains(member.replica));
-        let (near, far): (Vec<&Member>, Vec<&Member>) = voting.partition(is_near);
-        if near.len() >= voters.quorum() {
+        let (reachable, unreachable): (Vec<&Member>, Vec<&Member>) = voting.partition(is_reachable);
+        if reachable.len() >= voters.quorum() {
             return SubmitError::Late;
         }
         SubmitError::Apart {
             needed: voters.quorum(),
-            voters: near.len() + far.len(),
-            reached: listed(&near),
-            missing: listed(&far),
+            voters: reachable.len() + unreachable.len(),
+            reached: listed(&reachable),
+            missing: listed(&unreachable),
         }
     }
 
-    /// Where the first epoch begins that has a member with these keys.
+    /// Waits for the first epoch that includes a member with these keys, and returns its anchor.
     pub(super) async fn epoch_with(&self, replica: ReplicaId, keys: ([u8; 32], [u8; 32])) -> Option<Anchor> {
         let has = |anchor: &Anchor| {
             anchor.plan.members.iter().any(|member| member.replica == replica && member.keys == keys)
@@ -235,12 +236,12 @@ impl Running {
         self.epoch(has).await
     }
 
-    /// Has the members let one go. Where they do, it counts until the next epoch begins.
+    /// Proposes to remove a member. The removal takes effect when the next epoch begins.
     pub(crate) async fn remove(&self, replica: ReplicaId) -> Result<Answer, SubmitError> {
         let answer = self.submit(&ReplicatedCommand::Remove(replica.0), None).await?;
         let is_refused = matches!(answer, Answer::Outcome(Outcome::Impossible(_) | Outcome::Wanted(_)));
         let is_over = is_refused || self.epoch(|anchor| !anchor.plan.contains(replica)).await.is_some();
-        // Who has asked to go itself, and is refused by now, has only missed how the epoch ended.
+        // A member that asked to leave and is now rejected by the others has only missed the end of the epoch.
         let has_gone = || replica == self.me && self.view().plan.is_some_and(|plan| self.is_refused(&plan));
         if is_over || has_gone() { Ok(answer) } else { Err(SubmitError::Late) }
     }
@@ -255,25 +256,26 @@ impl Running {
         if let Some(task) = self.doorkeeper.lock().unwrap_or_else(PoisonError::into_inner).take() {
             task.abort();
         }
-        // There is a place for this word. Where the thread has ended, nobody needs it.
+        // The queue reserves space for this request. Sending fails only if the thread has already exited.
         drop(self.inbox.send(Request::Stop));
         let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
         if thread.is_some_and(|thread| thread.join().is_err()) {
             tracing::error!(component = "acp", "the replica's thread panicked");
         }
-        // Not before: a last epoch would make new ones, and the others would go on speaking to this end.
+        // Close only after the thread has exited: a final epoch would open new connections, and the others would keep
+        // sending to this node.
         self.links.close();
     }
 }
 
-/// Members by name, for people.
+/// Formats the members' names for an error message.
 fn listed(members: &[&Member]) -> String {
     let name = |member: &&Member| match ClusterAbout::decode(&member.about) {
         Ok(about) => crate::jobs::clean(about.name),
         Err(_) => member.replica.0.to_string(),
     };
     let names: Vec<String> = members.iter().map(name).collect();
-    if names.is_empty() { "nobody".to_owned() } else { names.join(", ") }
+    if names.is_empty() { "none".to_owned() } else { names.join(", ") }
 }
 
 fn encoded(command: &ReplicatedCommand<'_>) -> Result<Vec<u8>, SubmitError> {

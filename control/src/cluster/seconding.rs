@@ -1,6 +1,6 @@
-//! Whether this member wants what another one wants. A change that concerns all needs the word of so many members that
-//! one of them is honest, and an operator gives it at one. The others look for themselves, and say the same where they
-//! need not believe that one. What none can see, such as settings, takes operators at more than one member.
+//! Automatic approval of other members' proposals. A cluster-wide change needs f + 1 approvals, but an operator submits
+//! it on only one member. The others approve it if they can verify it themselves. Changes that they cannot verify, such
+//! as settings, must be submitted by an operator on several members.
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::Arc;
@@ -14,61 +14,61 @@ use dwcp_consensus::{Plan, ProtocolKind, ReplicaId};
 use super::{Running, View, candidate};
 use crate::app::App;
 
-/// Looks until the process ends.
+/// Reviews open proposals until the process exits.
 pub(crate) async fn run(app: Arc<App>) {
-    let mut memory = Memory::new(Instant::now());
+    let mut approver = Approver::new(Instant::now());
     loop {
         let Ok(running) = app.cluster.member() else {
-            memory = Memory::new(Instant::now());
-            tokio::time::sleep(LOOK).await;
+            approver = Approver::new(Instant::now());
+            tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         };
         let mut wishes = running.wishes.clone();
-        let standing = wishes.borrow_and_update().clone();
+        let open = wishes.borrow_and_update().clone();
         let view = running.view();
-        memory.handle_reached(Instant::now(), &view, running.me, &running.reached());
-        for wish in standing.iter().filter(|wish| !wish.members.contains(&running.me)) {
+        approver.handle_reached(Instant::now(), &view, running.me, &running.reached());
+        for wish in open.iter().filter(|wish| !wish.members.contains(&running.me)) {
             let Ok(command) = ReplicatedCommand::decode(&wish.command) else { continue };
-            if memory.seconds(&command, &app.settings().config, &view) {
-                second(&running, &command).await;
+            if approver.seconds(&command, &app.settings().config, &view) {
+                approve(&running, &command).await;
             }
         }
-        // Something new is wanted, or some time has passed that makes a difference. A replica that has ended says
-        // nothing.
-        let news = async {
+        // Wake up for a new proposal, or periodically because some conditions depend on time. A stopped replica closes
+        // the channel, which is not a change.
+        let changed = async {
             if wishes.changed().await.is_err() {
                 pending::<()>().await;
             }
         };
-        drop(tokio::time::timeout(LOOK, news).await);
+        drop(tokio::time::timeout(POLL_INTERVAL, changed).await);
     }
 }
 
-async fn second(running: &Running, command: &ReplicatedCommand<'_>) {
+async fn approve(running: &Running, command: &ReplicatedCommand<'_>) {
     let what = match command {
         ReplicatedCommand::Admit(_) => "admit a node",
         ReplicatedCommand::Remove(_) => "remove a member",
         ReplicatedCommand::Protocol(_) => "change the protocol",
-        ReplicatedCommand::Put(_) | ReplicatedCommand::Delete(_) => "change a common setting",
+        ReplicatedCommand::Put(_) | ReplicatedCommand::Delete(_) => "change a cluster-wide setting",
         ReplicatedCommand::Pass(_) | ReplicatedCommand::Named(_) => return,
     };
     match running.submit(command, None).await {
-        Ok(_) => tracing::info!(component = "acp", what, "wanted by another member, and seconded"),
-        Err(error) => tracing::warn!(component = "acp", what, %error, "not seconded"),
+        Ok(_) => tracing::info!(component = "acp", what, "approved another member's proposal"),
+        Err(error) => tracing::warn!(component = "acp", what, %error, "cannot submit approval"),
     }
 }
 
-/// What this member has seen over time.
+/// The observations on which approvals are based.
 #[derive(Debug)]
-struct Memory {
+struct Approver {
     now: Instant,
-    /// Since when members are not reached.
+    /// When each unreachable member was first seen to be unreachable.
     away: BTreeMap<ReplicaId, Instant>,
-    /// When a change of protocol was seconded last.
+    /// When a protocol change was last approved.
     changed: Option<Instant>,
 }
 
-impl Memory {
+impl Approver {
     fn new(now: Instant) -> Self {
         Self { now, away: BTreeMap::new(), changed: None }
     }
@@ -82,7 +82,7 @@ impl Memory {
     }
 
     fn seconds(&mut self, command: &ReplicatedCommand<'_>, config: &Config, view: &View) -> bool {
-        // In a datacenter members stop and do not lie, as `consensus.adaptive_mode` assumes too.
+        // Datacenter mode assumes crash faults only, as `consensus.adaptive_mode` does.
         if config.mode == Mode::Datacenter {
             return true;
         }
@@ -90,8 +90,8 @@ impl Memory {
             ReplicatedCommand::Admit(candidate) => self.knows(candidate, config, view),
             ReplicatedCommand::Remove(replica) => {
                 let member = ReplicaId(*replica);
-                let may_be_missed = || bears_as_many_without(view, member).unwrap_or(false);
-                view.suspects.contains(replica) || (self.is_away(member, GONE) && may_be_missed())
+                let is_dispensable = || keeps_fault_tolerance_without(view, member).unwrap_or(false);
+                view.suspects.contains(replica) || (self.is_away(member, REMOVABLE_AFTER) && is_dispensable())
             }
             ReplicatedCommand::Protocol(wanted) => self.may_change_to(*wanted, config),
             ReplicatedCommand::Put(_)
@@ -101,27 +101,28 @@ impl Memory {
         }
     }
 
-    fn is_away(&self, member: ReplicaId, for_so_long: Duration) -> bool {
-        self.away.get(&member).is_some_and(|since| self.now - *since >= for_so_long)
+    fn is_away(&self, member: ReplicaId, duration: Duration) -> bool {
+        self.away.get(&member).is_some_and(|since| self.now - *since >= duration)
     }
 
-    /// A node that this one's operator named as a peer, or a member that is away and comes back without its records.
-    /// That it is the node itself that asks was proven before its request became a wish.
-    fn knows(&self, asks: &ReplicatedCandidate<'_>, config: &Config, view: &View) -> bool {
-        let Ok(about) = ClusterAbout::decode(asks.node.about) else { return false };
+    /// Whether the candidate is a configured peer, or an unreachable member that rejoins after losing its records. The
+    /// state machine verified the request's signature before it became a proposal.
+    fn knows(&self, request: &ReplicatedCandidate<'_>, config: &Config, view: &View) -> bool {
+        let Ok(about) = ClusterAbout::decode(request.node.about) else { return false };
         let is_peer = config.peers.iter().any(|peer| peer.identity.0 == about.fingerprint);
         let mut members = view.plan.iter().flat_map(|plan| &plan.members);
         let member = members.find(|member| {
             ClusterAbout::decode(&member.about).is_ok_and(|known| known.fingerprint == about.fingerprint)
         });
-        let may_come = member.map_or(is_peer, |member| self.is_away(member.replica, Duration::ZERO));
-        may_come && candidate::is_fresh(asks)
+        let may_join = member.map_or(is_peer, |member| self.is_away(member.replica, Duration::ZERO));
+        may_join && candidate::is_fresh(request)
     }
 
-    /// One that bears liars as the present one does, and not all the time: each change costs an epoch.
+    /// Approves only protocols that tolerate Byzantine faults, and limits the rate of changes because each costs an
+    /// epoch.
     fn may_change_to(&mut self, wanted: ReplicatedProtocol, config: &Config) -> bool {
         let consensus = &config.consensus;
-        let is_bearable = match ProtocolKind::ALL.into_iter().find(|kind| *kind as u8 == wanted.protocol) {
+        let is_tolerant = match ProtocolKind::ALL.into_iter().find(|kind| *kind as u8 == wanted.protocol) {
             Some(ProtocolKind::Pbft | ProtocolKind::Bullshark | ProtocolKind::ProBft) => true,
             Some(ProtocolKind::TPbft) => {
                 wanted.seats >= consensus.committee_size
@@ -129,8 +130,8 @@ impl Memory {
             }
             Some(ProtocolKind::Raft) | None => false,
         };
-        let rests = self.changed.is_some_and(|changed| self.now - changed < CHANGE_INTERVAL);
-        let seconds = is_bearable && !rests;
+        let is_too_soon = self.changed.is_some_and(|changed| self.now - changed < CHANGE_INTERVAL);
+        let seconds = is_tolerant && !is_too_soon;
         if seconds {
             self.changed = Some(self.now);
         }
@@ -138,19 +139,19 @@ impl Memory {
     }
 }
 
-/// Whether the others bear as many liars without a member. Else a liar could wait until one is away, have it removed,
-/// and rule alone.
-fn bears_as_many_without(view: &View, gone: ReplicaId) -> Option<bool> {
+/// Whether the cluster tolerates as many Byzantine members without `gone`. Otherwise a Byzantine member could wait for
+/// another to go down, remove it, and then decide alone.
+fn keeps_fault_tolerance_without(view: &View, gone: ReplicaId) -> Option<bool> {
     let plan = view.plan.as_ref()?;
     let rest = plan.members.iter().filter(|member| member.replica != gone).cloned().collect();
     let rest = Plan::composed(plan.epoch, plan.protocol, rest, plan.rotation)?;
     Some(rest.voters()?.faulty_max() >= plan.voters()?.faulty_max())
 }
 
-const LOOK: Duration = Duration::from_secs(1);
-/// A member that is not reached for so long may be let go.
-const GONE: Duration = Duration::from_secs(300);
-/// Who sleeps through 256 epochs must be admitted anew: no liar is to bring that about in a night.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A member may be removed after being unreachable for this long.
+const REMOVABLE_AFTER: Duration = Duration::from_secs(300);
+/// A member that misses 256 epochs must rejoin. This interval keeps a Byzantine member from forcing that overnight.
 const CHANGE_INTERVAL: Duration = Duration::from_secs(3600);
 
 #[cfg(test)]
@@ -175,53 +176,60 @@ mod tests {
     }
 
     #[test]
-    fn no_liar_talks_this_member_into_what_it_cannot_see() {
+    fn unverifiable_proposals_are_not_approved() {
         let (config, now) = (Config::default(), Instant::now());
-        let mut memory = Memory::new(now);
+        let mut approver = Approver::new(now);
         let view = view(&[0, 1, 2, 3].map(|byte| Fingerprint([byte; 32])));
         let reached = [1, 2, 3].map(ReplicaId);
-        memory.handle_reached(now, &view, ReplicaId(0), &reached);
+        approver.handle_reached(now, &view, ReplicaId(0), &reached);
         for command in [
             ReplicatedCommand::Remove(2),
             protocol(ProtocolKind::Raft, 0, 0),
-            // One seat: its holder would decide alone.
+            // With one seat, its holder would decide alone.
             protocol(ProtocolKind::TPbft, 1000, 1),
             protocol(ProtocolKind::TPbft, 1, 10),
             ReplicatedCommand::Delete(b"config/mode"),
         ] {
-            assert!(!memory.seconds(&command, &config, &view), "{command:?}");
+            assert!(!approver.seconds(&command, &config, &view), "{command:?}");
             let datacenter = Config { mode: Mode::Datacenter, ..Config::default() };
-            assert!(memory.seconds(&command, &datacenter, &view), "{command:?}");
+            assert!(approver.seconds(&command, &datacenter, &view), "{command:?}");
         }
-        assert!(memory.seconds(&protocol(ProtocolKind::Bullshark, 0, 0), &config, &view));
-        assert!(!memory.seconds(&protocol(ProtocolKind::Pbft, 0, 0), &config, &view), "so soon");
+        assert!(approver.seconds(&protocol(ProtocolKind::Bullshark, 0, 0), &config, &view));
+        assert!(
+            !approver.seconds(&protocol(ProtocolKind::Pbft, 0, 0), &config, &view),
+            "too soon after the last change"
+        );
     }
 
     #[test]
-    fn who_is_gone_or_lied_may_be_removed() {
+    fn removal_of_unreachable_or_byzantine_member_is_approved() {
         let (config, now) = (Config::default(), Instant::now());
-        let mut memory = Memory::new(now);
+        let mut approver = Approver::new(now);
         let mut view = view(&[0, 1].map(|byte| Fingerprint([byte; 32])));
-        memory.handle_reached(now, &view, ReplicaId(0), &[]);
-        assert!(!memory.seconds(&ReplicatedCommand::Remove(1), &config, &view), "it may be starting again");
-        memory.handle_reached(now + GONE, &view, ReplicaId(0), &[]);
-        assert!(memory.seconds(&ReplicatedCommand::Remove(1), &config, &view));
-        memory.handle_reached(now + GONE, &view, ReplicaId(0), &[ReplicaId(1)]);
-        assert!(!memory.seconds(&ReplicatedCommand::Remove(1), &config, &view));
+        approver.handle_reached(now, &view, ReplicaId(0), &[]);
+        assert!(!approver.seconds(&ReplicatedCommand::Remove(1), &config, &view), "it may be restarting");
+        approver.handle_reached(now + REMOVABLE_AFTER, &view, ReplicaId(0), &[]);
+        assert!(approver.seconds(&ReplicatedCommand::Remove(1), &config, &view));
+        approver.handle_reached(now + REMOVABLE_AFTER, &view, ReplicaId(0), &[ReplicaId(1)]);
+        assert!(!approver.seconds(&ReplicatedCommand::Remove(1), &config, &view));
         view.suspects.insert(1);
-        assert!(memory.seconds(&ReplicatedCommand::Remove(1), &config, &view));
+        assert!(approver.seconds(&ReplicatedCommand::Remove(1), &config, &view));
     }
 
     #[test]
-    fn who_is_away_is_removed_only_where_the_rest_bears_as_many_liars() {
+    fn removal_must_not_lower_fault_tolerance() {
         let (config, now) = (Config::default(), Instant::now());
         for (members, expected) in [(4, false), (5, true), (7, false)] {
-            let mut memory = Memory::new(now);
+            let mut approver = Approver::new(now);
             let fingerprints: Vec<_> = (0..members).map(|byte| Fingerprint([byte; 32])).collect();
             let view = view(&fingerprints);
-            memory.handle_reached(now, &view, ReplicaId(0), &[]);
-            memory.handle_reached(now + GONE, &view, ReplicaId(0), &[]);
-            assert_eq!(memory.seconds(&ReplicatedCommand::Remove(1), &config, &view), expected, "{members}");
+            approver.handle_reached(now, &view, ReplicaId(0), &[]);
+            approver.handle_reached(now + REMOVABLE_AFTER, &view, ReplicaId(0), &[]);
+            assert_eq!(
+                approver.seconds(&ReplicatedCommand::Remove(1), &config, &view),
+                expected,
+                "{members}"
+            );
         }
     }
 
@@ -229,21 +237,21 @@ mod tests {
     fn peers_are_admitted_and_members_that_lost_their_records() {
         let node = Identity::generate().unwrap();
         let about = About { name: "new".into(), address: "127.0.0.1:1".into(), region: String::new() };
-        let asks = Candidate::new(&node, about.encoded(node.fingerprint()).unwrap()).unwrap();
-        let join = asks.join([0; 16]);
+        let request = Candidate::new(&node, about.encoded(node.fingerprint()).unwrap()).unwrap();
+        let join = request.join([0; 16]);
         let command = ReplicatedCommand::Admit(shown(&join, node.certificate_der()));
         let strangers = view(&[Fingerprint([0; 32]), Fingerprint([1; 32])]);
         let (mut config, now) = (Config::default(), Instant::now());
-        let mut memory = Memory::new(now);
-        assert!(!memory.seconds(&command, &config, &strangers));
+        let mut approver = Approver::new(now);
+        assert!(!approver.seconds(&command, &config, &strangers));
         let identity = dwcp_config::Identity(node.fingerprint().0);
         config.peers.push(dwcp_config::Peer { identity, ..Default::default() });
-        assert!(memory.seconds(&command, &config, &strangers));
+        assert!(approver.seconds(&command, &config, &strangers));
 
         let members = view(&[Fingerprint([0; 32]), node.fingerprint()]);
-        memory.handle_reached(now, &members, ReplicaId(0), &[ReplicaId(1)]);
-        assert!(!memory.seconds(&command, &config, &members), "it is there, with other keys");
-        memory.handle_reached(now, &members, ReplicaId(0), &[]);
-        assert!(memory.seconds(&command, &Config::default(), &members));
+        approver.handle_reached(now, &members, ReplicaId(0), &[ReplicaId(1)]);
+        assert!(!approver.seconds(&command, &config, &members), "it is still connected with its old keys");
+        approver.handle_reached(now, &members, ReplicaId(0), &[]);
+        assert!(approver.seconds(&command, &Config::default(), &members));
     }
 }

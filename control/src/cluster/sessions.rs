@@ -1,5 +1,5 @@
-//! Who waits for what: the commands of this member that are on their way, and those that were applied and still lack
-//! the word of other members. Kept by the driver, through all lives of its replica.
+//! This member's pending commands: those being ordered, and those that were ordered but still lack approvals. The
+//! driver keeps them across restarts of the replica.
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -9,24 +9,24 @@ use tokio::sync::oneshot;
 use super::state::{Outcome, State};
 use super::{Answer, SubmitError};
 
-/// A command, and who waits for it.
+/// A command and the channel for its result.
 #[derive(Debug)]
 pub(super) struct Submission {
     pub(super) command: Vec<u8>,
-    /// The command's own name: the same name is applied once.
+    /// The ID of a named command, which is applied only once.
     pub(super) name: Option<TransactionId>,
-    /// Then read this value.
+    /// A key to read after the command is applied.
     pub(super) then: Option<String>,
     pub(super) reply: Reply,
 }
 
-/// The way back to who asked.
+/// The channel for a command's result.
 pub(super) type Reply = oneshot::Sender<Result<Answer, SubmitError>>;
 
-/// Everybody who waits.
+/// All pending commands.
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
-    /// Client number of this process.
+    /// The client ID of this process.
     client: u64,
     used: u64,
     waiting: BTreeMap<TransactionId, Waiting>,
@@ -41,7 +41,7 @@ struct Waiting {
     said: Time,
 }
 
-/// What is not done before more members want it.
+/// A command that is waiting for approvals.
 #[derive(Debug)]
 struct Wanted {
     command: Vec<u8>,
@@ -63,17 +63,17 @@ impl Sessions {
         self.waiting.contains_key(name)
     }
 
-    /// Since when a command waits.
+    /// When a pending command was first submitted.
     pub(super) fn since(&self, name: &TransactionId) -> Option<Instant> {
         self.waiting.get(name).map(|waiting| waiting.since)
     }
 
-    /// Takes a submission. Returns its name where it is new, to be put into the order; where too much waits, it is
-    /// answered.
+    /// Registers a submission. Returns its ID if it is new and must be ordered. Responds with `Busy` if too many
+    /// commands are pending.
     pub(super) fn add(&mut self, submission: Submission, now: Time) -> Option<TransactionId> {
         let Submission { command, name, then, reply } = submission;
-        let has_room = self.waiting.len() < WAITING_MAX;
-        let Some(name) = has_room.then(|| name.or_else(|| self.next())).flatten() else {
+        let has_capacity = self.waiting.len() < WAITING_MAX;
+        let Some(name) = has_capacity.then(|| name.or_else(|| self.next())).flatten() else {
             drop(reply.send(Err(SubmitError::Busy)));
             return None;
         };
@@ -87,8 +87,8 @@ impl Sessions {
         (waiting.replies.len() == 1).then_some(name)
     }
 
-    /// The next count of this client. None while the oldest command that waits is so far behind that, overtaken by one
-    /// more, it would count as applied.
+    /// Returns the next ID. Returns `None` if using it would push the oldest pending command out of the deduplication
+    /// window, where it would count as applied.
     fn next(&mut self) -> Option<TransactionId> {
         let name = |sequence| TransactionId { client: self.client, sequence };
         let oldest = self.waiting.range(name(0)..=name(u64::MAX)).next();
@@ -100,24 +100,24 @@ impl Sessions {
         Some(name(next))
     }
 
-    /// What is submitted under a name.
+    /// The command with this ID.
     pub(super) fn command(&self, name: &TransactionId) -> &[u8] {
         self.waiting.get(name).map_or(&[], |waiting| &waiting.command)
     }
 
-    /// Names of what was not answered for long, to be submitted again. Gives up what nobody waits for any more, and
-    /// answers who waited in vain for the word of others.
+    /// Returns the IDs of overdue commands, to be resubmitted. Also drops commands without a waiter, and responds to
+    /// those whose wait for approvals has timed out.
     pub(super) fn take_late(&mut self, now: Time) -> Vec<TransactionId> {
         self.waiting.retain(|_, waiting| {
             waiting.replies.retain(|(_, reply)| !reply.is_closed());
             !waiting.replies.is_empty()
         });
-        for wanted in self.wanted.extract_if(.., |wanted| wanted.since.elapsed() > WANTED_PATIENCE) {
+        for wanted in self.wanted.extract_if(.., |wanted| wanted.since.elapsed() > APPROVAL_TIMEOUT) {
             wanted.replies.into_iter().for_each(|(_, reply)| {
                 drop(reply.send(Ok(Answer::Outcome(wanted.outcome.clone()))));
             });
         }
-        let late = self.waiting.iter_mut().filter(|(_, waiting)| waiting.said + SUBMITTED_AGAIN <= now);
+        let late = self.waiting.iter_mut().filter(|(_, waiting)| waiting.said + RESUBMIT_INTERVAL <= now);
         late.map(|(name, waiting)| {
             waiting.said = now;
             *name
@@ -125,7 +125,7 @@ impl Sessions {
         .collect()
     }
 
-    /// A command was applied, of this member or another one. Returns for how long it was waited for here.
+    /// Handles an applied command from any member. Returns its latency if it was pending here.
     pub(super) fn handle_applied(
         &mut self,
         name: &TransactionId,
@@ -143,7 +143,7 @@ impl Sessions {
             }
             return took;
         }
-        // Others said the same, and now it is done.
+        // Other members approved the same command, so it has taken effect.
         for wanted in self.wanted.extract_if(.., |wanted| wanted.command == command) {
             replies.extend(wanted.replies);
         }
@@ -152,7 +152,7 @@ impl Sessions {
                 None => Answer::Outcome(outcome.clone()),
                 Some(key) => Answer::Value(state.values.get(&key).cloned()),
             };
-            // Who went away needs no answer.
+            // The requester may have gone away.
             drop(reply.send(Ok(answer)));
         }
         took
@@ -164,7 +164,7 @@ impl Sessions {
             Refusal::TooLarge => Err(SubmitError::TooLarge),
             Refusal::Busy => Err(SubmitError::Busy),
         };
-        // What was refused because much is under way is submitted again.
+        // A command that was refused as `Busy` stays pending and is resubmitted.
         if refusal != Refusal::Busy
             && let Some(waiting) = self.waiting.remove(name)
         {
@@ -173,12 +173,11 @@ impl Sessions {
     }
 }
 
-/// Commands that wait at a time.
+/// The most commands that may be pending.
 const WAITING_MAX: usize = 128;
-const SUBMITTED_AGAIN: Time = 2000 * MILLISECOND;
-/// So long a wish waits for members that may see for themselves that it is right, before its author is told what is
-/// missing.
-const WANTED_PATIENCE: Duration = Duration::from_secs(3);
+const RESUBMIT_INTERVAL: Time = 2000 * MILLISECOND;
+/// How long a proposal waits for automatic approvals before its author is told how many are missing.
+const APPROVAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[cfg(test)]
 mod tests {
@@ -192,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn no_command_is_overtaken_by_so_many_that_it_counts_as_applied() {
+    fn pending_command_stays_in_the_deduplication_window() {
         let mut sessions = Sessions::new(7);
         let (first, _waits) = submission(None);
         let first = sessions.add(first, 0).unwrap();
@@ -210,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn who_repeats_a_named_command_hears_of_the_same_one() {
+    fn duplicates_of_a_named_command_share_its_result() {
         let mut sessions = Sessions::new(7);
         let name = TransactionId { client: 9, sequence: 1 };
         let [(first, mut one), (second, mut other)] = [0, 1].map(|_| submission(Some(name)));

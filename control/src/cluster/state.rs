@@ -1,8 +1,9 @@
-//! What the cluster agrees on: members, protocol, and a map of values. Applied in the order that consensus decides, the
-//! same at every member; it reads no clock and knows nothing of this node.
+//! The replicated state machine: members, protocol and a key-value map. It is deterministic: it applies commands in
+//! consensus order, and reads neither a clock nor local state.
 //!
-//! A command comes in a batch of one member, and that one may lie. What concerns all members is a wish of its author's
-//! and no more, until enough others say the same ([`wishes`](super::wishes)). Each may leave by its own word.
+//! Each command arrives in the batch of one member, which may be Byzantine. A cluster-wide change is therefore only a
+//! proposal until enough members submit the same command ([`wishes`](super::wishes)). A member may remove itself
+//! without approval.
 use std::collections::BTreeMap;
 
 use dwcp_abi::codec::{CodecError, Encoded, Reader, Writer};
@@ -17,7 +18,7 @@ use super::candidate::is_proven;
 use super::values::{Room, Value, Values};
 use super::wishes::{Support, Voters, Wishes};
 
-/// The state after some position.
+/// The state after some position in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct State {
     pub(super) protocol: ProtocolKind,
@@ -27,33 +28,33 @@ pub(super) struct State {
     pub(super) wishes: Wishes,
 }
 
-/// A command at its place in the order.
+/// A command and its position in the log.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Said<'a> {
     pub(super) position: u64,
-    /// Who put it there.
+    /// The member that submitted it.
     pub(super) author: ReplicaId,
-    /// Of the epoch that the position is in.
+    /// The voters of the epoch that contains the position.
     pub(super) voters: &'a Voters,
     pub(super) command: &'a [u8],
 }
 
-/// What became of a command.
+/// The outcome of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// Done, at this position.
+    /// Applied at this position.
     Done(u64),
-    /// Admitted under this number.
+    /// The node was admitted with this replica ID.
     Admitted(ReplicaId),
-    /// The value has another version than was expected.
+    /// The value has this version instead of the expected one.
     Changed(u64),
-    /// It cannot be done.
+    /// Rejected, for this reason.
     Impossible(&'static str),
-    /// It is not done before more members want it.
+    /// The command needs more approvals.
     Wanted(Support),
 }
 
-/// What a command comes down to.
+/// The effect of a valid command.
 enum Change<'a> {
     Nothing,
     Put(&'a str, &'a [u8]),
@@ -63,12 +64,12 @@ enum Change<'a> {
     Protocol(ProtocolKind, Option<Rotation>),
 }
 
-/// Values below this are settings of every node (`dwcp config set --cluster`).
+/// The key prefix of cluster-wide settings (`dwcp config set --cluster`).
 pub(crate) const SETTINGS: &str = "config/";
-/// How much of something is rolled out, in percent: for whoever rolls it out.
+/// The key of the rollout percentage, for use by deployment tools.
 pub(crate) const ROLLOUT_PERCENT: &str = "rollout/percent";
 
-/// Whether a command concerns all members, so that the word of one is not enough.
+/// Whether a command is a cluster-wide change, which needs approvals.
 pub(super) fn concerns_all(command: &ReplicatedCommand<'_>) -> bool {
     match command {
         ReplicatedCommand::Admit(_) | ReplicatedCommand::Remove(_) | ReplicatedCommand::Protocol(_) => true,
@@ -77,7 +78,7 @@ pub(super) fn concerns_all(command: &ReplicatedCommand<'_>) -> bool {
     }
 }
 
-/// Whether a command is about a value that every node goes by.
+/// Whether a command changes a cluster-wide setting.
 pub(super) fn is_common_value(command: &[u8]) -> bool {
     match ReplicatedCommand::decode(command) {
         Ok(ReplicatedCommand::Put(ReplicatedPut { key, .. }) | ReplicatedCommand::Delete(key)) => {
@@ -91,7 +92,8 @@ fn is_common(key: &[u8]) -> bool {
     key.starts_with(SETTINGS.as_bytes()) || key == ROLLOUT_PERCENT.as_bytes()
 }
 
-/// What a command says, under a name of its own or without. What concerns all has none: it is said more than once.
+/// Decodes a command, unwrapping it if it is named. A command that needs approvals must not be named, because several
+/// members submit it.
 fn read(bytes: &[u8]) -> Option<ReplicatedCommand<'_>> {
     let ReplicatedCommand::Named(named) = ReplicatedCommand::decode(bytes).ok()? else {
         return ReplicatedCommand::decode(bytes).ok();
@@ -101,7 +103,7 @@ fn read(bytes: &[u8]) -> Option<ReplicatedCommand<'_>> {
 }
 
 impl State {
-    /// The state before the first command of a cluster.
+    /// The initial state of a cluster.
     pub(super) fn of_plan(plan: &Plan) -> Self {
         let members = plan.members.iter().map(|member| (member.replica, member.clone())).collect();
         let (values, wishes) = Default::default();
@@ -109,28 +111,28 @@ impl State {
     }
 
     /// Applies a command.
-    pub(super) fn apply(&mut self, said: &Said<'_>) -> Outcome {
-        let Some(command) = read(said.command) else {
-            return Outcome::Impossible("no member knows this command");
+    pub(super) fn apply(&mut self, ordered: &Said<'_>) -> Outcome {
+        let Some(command) = read(ordered.command) else {
+            return Outcome::Impossible("unknown command");
         };
-        let change = match self.judge(said.position, &command) {
+        let change = match self.judge(ordered.position, &command) {
             Ok(change) => change,
             Err(outcome) => return outcome,
         };
-        let leaves = matches!(change, Change::Remove(replica) if replica == said.author);
+        let leaves = matches!(change, Change::Remove(replica) if replica == ordered.author);
         if concerns_all(&command) && !leaves {
-            if said.command.len() > WISH_BYTES_MAX {
+            if ordered.command.len() > PROPOSAL_BYTES_MAX {
                 return Outcome::Impossible("the proposal exceeds the limit of 9216 bytes");
             }
-            let support = self.wishes.say(said.author, said.voters, said.command);
+            let support = self.wishes.say(ordered.author, ordered.voters, ordered.command);
             if !support.is_enough() {
                 return Outcome::Wanted(support);
             }
         }
-        self.make(said.position, change)
+        self.make(ordered.position, change)
     }
 
-    /// What a command would change, or why it changes nothing.
+    /// Returns the change that a command would make, or its outcome if it changes nothing.
     fn judge<'a>(&self, position: u64, command: &ReplicatedCommand<'a>) -> Result<Change<'a>, Outcome> {
         match command {
             ReplicatedCommand::Pass(_) => Ok(Change::Nothing),
@@ -141,7 +143,7 @@ impl State {
             }
             ReplicatedCommand::Admit(candidate) => self.judge_candidate(candidate),
             ReplicatedCommand::Remove(_) if self.members.len() == 1 => {
-                Err(Outcome::Impossible("the last member cannot go"))
+                Err(Outcome::Impossible("the last member cannot be removed"))
             }
             ReplicatedCommand::Remove(replica) => {
                 let known = self.members.get(&ReplicaId(*replica));
@@ -149,7 +151,7 @@ impl State {
                 gone.ok_or(Outcome::Impossible("there is no such member"))
             }
             ReplicatedCommand::Protocol(wanted) => self.judge_protocol(position, *wanted),
-            ReplicatedCommand::Named(_) => Err(Outcome::Impossible("a name stands in front of a name")),
+            ReplicatedCommand::Named(_) => Err(Outcome::Impossible("named commands cannot be nested")),
         }
     }
 
@@ -172,7 +174,7 @@ impl State {
     }
 
     fn judge_put<'a>(&self, put: &ReplicatedPut<'a>) -> Result<Change<'a>, Outcome> {
-        let key = key(put.key).ok_or(Outcome::Impossible("this is no key"))?;
+        let key = key(put.key).ok_or(Outcome::Impossible("invalid key"))?;
         if put.value.len() > REPLICATED_VALUE_BYTES_MAX {
             return Err(Outcome::Impossible("the value exceeds the limit of 8192 bytes"));
         }
@@ -190,16 +192,16 @@ impl State {
         Ok(Change::Put(key, put.value))
     }
 
-    /// A node that is a member already gets its number again, with its new keys: it lost the old ones.
+    /// An existing member that lost its keys keeps its replica ID and gets the new keys.
     fn judge_candidate<'a>(&self, candidate: &ReplicatedCandidate<'_>) -> Result<Change<'a>, Outcome> {
         let node = &candidate.node;
         let about = ClusterAbout::decode(node.about)
-            .map_err(|_| Outcome::Impossible("no member understands what the node says of itself"))?;
+            .map_err(|_| Outcome::Impossible("the node's description is invalid"))?;
         if !Ed25519::are_keys(&(node.signing, node.random)) {
-            return Err(Outcome::Impossible("these are no public keys"));
+            return Err(Outcome::Impossible("the node's public keys are invalid"));
         }
         if !is_proven(candidate) {
-            return Err(Outcome::Impossible("the node itself has not asked to be a member"));
+            return Err(Outcome::Impossible("the join request is not signed by the node"));
         }
         let fingerprint =
             |member: &Member| ClusterAbout::decode(&member.about).map(|about| about.fingerprint);
@@ -221,14 +223,14 @@ impl State {
         let mut members = self.members.clone();
         members.insert(replica, member.clone());
         if Plan::composed(0, self.protocol, members.into_values().collect(), self.rotation).is_none() {
-            return Err(Outcome::Impossible("no epoch can be made with this member"));
+            return Err(Outcome::Impossible("adding this member would make the epoch invalid"));
         }
         Ok(Change::Seat(member))
     }
 
     fn judge_protocol<'a>(&self, position: u64, wanted: ReplicatedProtocol) -> Result<Change<'a>, Outcome> {
         let protocol = ProtocolKind::ALL.into_iter().find(|kind| *kind as u8 == wanted.protocol);
-        let protocol = protocol.ok_or(Outcome::Impossible("no member knows this protocol"))?;
+        let protocol = protocol.ok_or(Outcome::Impossible("unknown protocol"))?;
         let rotation = Rotation { positions: wanted.positions, seats: wanted.seats };
         let rotation = (protocol == ProtocolKind::TPbft).then_some(rotation);
         if (protocol, rotation) == (self.protocol, self.rotation) {
@@ -241,16 +243,20 @@ impl State {
         Ok(Change::Protocol(protocol, rotation))
     }
 
-    /// The plan of the next epoch, where the present one is not what the state wants.
+    /// Returns the plan of the next epoch, if the current one does not match the state.
     pub(super) fn wanted(&self, present: &Plan) -> Option<Plan> {
         let members: Vec<Member> = self.members.values().cloned().collect();
-        let is_so = present.protocol == self.protocol
+        let is_current = present.protocol == self.protocol
             && present.rotation == self.rotation
             && present.members == members;
-        if is_so { None } else { Plan::composed(present.epoch + 1, self.protocol, members, self.rotation) }
+        if is_current {
+            None
+        } else {
+            Plan::composed(present.epoch + 1, self.protocol, members, self.rotation)
+        }
     }
 
-    /// All facts, one behind the other.
+    /// Serialises the state as a sequence of records.
     pub(super) fn snapshot(&self) -> Vec<u8> {
         let rotation = self.rotation.unwrap_or(Rotation { positions: 0, seats: 0 });
         let protocol = ReplicatedProtocol {
@@ -274,10 +280,10 @@ impl State {
         bytes
     }
 
-    /// A state from its facts.
+    /// Restores a state from a snapshot.
     ///
     /// # Errors
-    /// Where they are none.
+    /// Fails if the snapshot is malformed.
     pub(super) fn from_snapshot(bytes: &[u8]) -> Result<Self, CodecError> {
         let mut state = Self {
             protocol: ProtocolKind::Pbft,
@@ -316,13 +322,13 @@ impl State {
     }
 }
 
-/// A key as text, where it may be one.
+/// Returns the key as text, if it is valid.
 fn key(bytes: &[u8]) -> Option<&str> {
     let text = std::str::from_utf8(bytes).ok()?;
     is_key(text).then_some(text)
 }
 
-/// Whether text may be the key of a value: letters, digits and `._-/`.
+/// Whether `text` is a valid key: letters, digits and `._-/`.
 pub(crate) fn is_key(text: &str) -> bool {
     let usable = |c: char| c.is_ascii_alphanumeric() || "._-/".contains(c);
     (1..=REPLICATED_KEY_BYTES_MAX).contains(&text.len()) && text.chars().all(usable)
@@ -331,15 +337,15 @@ pub(crate) fn is_key(text: &str) -> bool {
 fn fact(fact: &ReplicatedFact<'_>) -> Vec<u8> {
     let mut bytes = vec![0; FACT_BYTES_MAX];
     let mut writer = Writer::new(&mut bytes);
-    // Nothing gets into a state that is longer than its place.
+    // Sizes are checked before anything enters the state, so every record fits.
     let length = fact.write(&mut writer).map_or(0, |()| writer.written());
     bytes.truncate(length);
     bytes
 }
 
-/// A key, a value, and what stands around them.
-const WISH_BYTES_MAX: usize = REPLICATED_VALUE_BYTES_MAX + 1024;
-const FACT_BYTES_MAX: usize = WISH_BYTES_MAX + 1024;
+/// The largest value, plus its key and framing.
+const PROPOSAL_BYTES_MAX: usize = REPLICATED_VALUE_BYTES_MAX + 1024;
+const FACT_BYTES_MAX: usize = PROPOSAL_BYTES_MAX + 1024;
 
 #[cfg(test)]
 mod tests {
@@ -359,14 +365,14 @@ mod tests {
         command(&ReplicatedCommand::Put(ReplicatedPut { key: key.as_bytes(), value, expected }))
     }
 
-    /// The request of a node to be a member.
+    /// Encodes a node's join request.
     fn admission(node: &Identity, name: &str) -> Vec<u8> {
         let about = About { name: name.into(), address: "127.0.0.1:1".into(), region: String::new() };
         let candidate = Candidate::new(node, about.encoded(node.fingerprint()).unwrap()).unwrap();
         command(&ReplicatedCommand::Admit(shown(&candidate.join([0; 16]), node.certificate_der())))
     }
 
-    /// A state, and whose words count for it.
+    /// A state and its voters.
     struct Cluster {
         state: State,
         voters: Voters,
@@ -419,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn one_member_of_four_changes_nothing_that_concerns_all() {
+    fn one_member_of_four_cannot_make_cluster_wide_changes() {
         let raft = ReplicatedProtocol { protocol: ProtocolKind::Raft as u8, positions: 0, seats: 0 };
         for wanted in [
             admission(&Identity::generate().unwrap(), "accomplice"),
@@ -436,7 +442,7 @@ mod tests {
             }
             four.state.wishes = Wishes::default();
             assert_eq!(four.state, before);
-            // Two of them can: one is honest.
+            // Two members suffice, because one of them is honest.
             four.apply(3, 5, &wanted);
             let outcome = four.apply(2, 6, &wanted);
             assert!(matches!(outcome, Outcome::Done(6) | Outcome::Admitted(ReplicaId(4))), "{outcome:?}");
@@ -446,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn a_named_command_is_what_it_says_and_nothing_that_concerns_all() {
+    fn named_command_cannot_be_nested_or_cluster_wide() {
         let mut one = Cluster::of(1);
         let named = |inner: &[u8]| {
             command(&ReplicatedCommand::Named(ReplicatedNamed { name: [1; 16], command: inner }))
@@ -458,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_comes_back_from_its_snapshot() {
+    fn snapshot_round_trips() {
         let mut four = Cluster::of(4);
         four.apply(0, 2, &put("x", &[7; REPLICATED_VALUE_BYTES_MAX], 0));
         let tpbft = ReplicatedProtocol { protocol: ProtocolKind::TPbft as u8, positions: 9, seats: 4 };

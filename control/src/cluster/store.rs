@@ -1,6 +1,6 @@
-//! What a member keeps on disk: who it is in its cluster, and the records of its replica. SQLite in a file of its own,
-//! in WAL mode with a flush at every commit; what waits together is made durable together. Used by the driver's thread
-//! only. It is no part of `dwcp backup`: a replica that went back in time could vote twice.
+//! A member's durable state: its identity in the cluster and its replica's records. They are in a separate SQLite file,
+//! in WAL mode with a flush on every commit; concurrent changes share a commit. Only the driver thread uses it. `dwcp
+//! backup` excludes it, because a replica that went back in time could vote twice.
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
@@ -10,28 +10,30 @@ use rusqlite::{Connection, OptionalExtension};
 /// Why the records cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StoreError {
-    /// SQLite or the system says no.
-    #[error("the cluster's records in {file} cannot be used: {reason}. Free the disk or mend its rights")]
+    /// SQLite or the operating system returned an error.
+    #[error(
+        "the cluster's records in {file} cannot be used: {reason}. Free disk space or fix the file's permissions"
+    )]
     Unusable {
         /// The file.
         file: String,
-        /// Why.
+        /// The underlying error.
         reason: String,
     },
-    /// They are not what was written.
+    /// The records are corrupt.
     #[error(
-        "the cluster's records in {file} are damaged ({what}): `dwcp cluster leave --force`, then join \
-         the cluster again (`dwcp cluster token` at another member); it admits this node anew"
+        "the cluster's records in {file} are damaged ({what}): run `dwcp cluster leave --force`, then join again \
+         with a token from another member (`dwcp cluster token`)"
     )]
     Damaged {
         /// The file.
         file: String,
-        /// What is.
+        /// The corrupt part.
         what: &'static str,
     },
 }
 
-/// Who this node is in its cluster.
+/// This node's identity in its cluster.
 #[derive(Debug, Clone)]
 pub(super) struct Identity {
     pub(super) replica: u16,
@@ -41,14 +43,14 @@ pub(super) struct Identity {
     pub(super) anchor: Anchor,
 }
 
-/// The open file.
+/// The open database.
 #[derive(Debug)]
 pub(super) struct Store {
     file: PathBuf,
     connection: Connection,
 }
 
-/// One change of the records.
+/// One change to the records.
 #[derive(Debug)]
 pub(super) enum Change {
     Put(Key, Bytes),
@@ -56,7 +58,7 @@ pub(super) enum Change {
 }
 
 impl Store {
-    /// Opens the records of a member; `None` where this node is none.
+    /// Opens a member's records. Returns `None` if this node is not a member.
     pub(super) fn open(file: &Path) -> Result<Option<(Self, Identity)>, StoreError> {
         if !file.exists() {
             return Ok(None);
@@ -70,13 +72,13 @@ impl Store {
                 })
                 .optional()
         })?;
-        // The file is made in one step: without an identity it was never used.
+        // The identity is written first and atomically, so a file without one was never used.
         let Some((replica, cluster, signing, random, anchor)) = row else { return Ok(None) };
-        let anchor = Anchor::decoded(&anchor).map_err(|_| store.damaged("where it begins"))?;
+        let anchor = Anchor::decoded(&anchor).map_err(|_| store.damaged("invalid anchor"))?;
         Ok(Some((store, Identity { replica, cluster, signing, random, anchor })))
     }
 
-    /// Makes the records of a new member, in place of any others.
+    /// Creates the records of a new member, replacing any existing ones.
     pub(super) fn create(file: &Path, identity: &Identity) -> Result<(), StoreError> {
         remove(file)?;
         let store = Self { file: file.to_owned(), connection: connect(file)? };
@@ -89,7 +91,7 @@ impl Store {
         Ok(())
     }
 
-    /// Every record.
+    /// Reads and verifies all records.
     pub(super) fn records(&self) -> Result<Vec<(Key, Vec<u8>)>, StoreError> {
         let rows: Vec<(Vec<u8>, Vec<u8>, Vec<u8>)> = self.unusable(|connection| {
             let mut statement = connection.prepare("SELECT key, sum, value FROM records")?;
@@ -97,14 +99,14 @@ impl Store {
             rows.collect()
         })?;
         let sound = rows.into_iter().map(|(key, sum, value)| {
-            let key = Key::decoded(&key).map_err(|_| self.damaged("a record's name"))?;
-            let is_whole = checksum(&value)[..] == sum[..];
-            if is_whole { Ok((key, value)) } else { Err(self.damaged("a record's checksum")) }
+            let key = Key::decoded(&key).map_err(|_| self.damaged("invalid record key"))?;
+            let is_intact = checksum(&value)[..] == sum[..];
+            if is_intact { Ok((key, value)) } else { Err(self.damaged("checksum mismatch")) }
         });
         sound.collect()
     }
 
-    /// Makes changes durable, all or none.
+    /// Commits the changes atomically and durably.
     pub(super) fn commit(&mut self, changes: &[Change]) -> Result<(), StoreError> {
         let file = self.file.display().to_string();
         let commit = |connection: &mut Connection| {
@@ -141,11 +143,11 @@ impl Store {
     }
 }
 
-/// Removes the records: this node is no member any more.
+/// Deletes the records, which ends this node's membership.
 pub(super) fn remove(file: &Path) -> Result<(), StoreError> {
-    for ending in ["", "-wal", "-shm"] {
+    for suffix in ["", "-wal", "-shm"] {
         let mut name = file.as_os_str().to_owned();
-        name.push(ending);
+        name.push(suffix);
         match std::fs::remove_file(&name) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 let (file, reason) = (file.display().to_string(), error.to_string());
@@ -160,7 +162,7 @@ pub(super) fn remove(file: &Path) -> Result<(), StoreError> {
 fn connect(file: &Path) -> Result<Connection, StoreError> {
     let open = || -> Result<Connection, Box<dyn std::error::Error>> {
         let connection = Connection::open(file)?;
-        // The keys stand in it.
+        // The file contains secret keys.
         std::fs::set_permissions(file, std::fs::Permissions::from_mode(0o600))?;
         connection.pragma_update(None, "journal_mode", "WAL")?;
         connection.pragma_update(None, "synchronous", "FULL")?;
@@ -177,7 +179,8 @@ fn checksum(value: &[u8]) -> [u8; 16] {
     sum
 }
 
-/// Where a record begins that is not whole, the whole record is refused: a vote that was forgotten could be cast twice.
+/// Each record has a checksum. A corrupt record is an error and is never skipped, because a forgotten vote could be
+/// cast twice.
 const TABLES: &str = "CREATE TABLE IF NOT EXISTS identity (
     replica INTEGER NOT NULL,
     cluster BLOB NOT NULL,
@@ -191,7 +194,7 @@ CREATE TABLE IF NOT EXISTS records (
     value BLOB NOT NULL
 ) STRICT, WITHOUT ROWID";
 
-/// Reads an anchor that another member wrote.
+/// Decodes and validates an anchor from another member.
 pub(super) fn read_anchor(bytes: &[u8]) -> Option<Anchor> {
     let mut reader = Reader::new(bytes);
     let anchor = Anchor::read(&mut reader).ok()?;
@@ -212,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn records_come_back_and_damage_is_seen() {
+    fn records_round_trip_and_corruption_is_detected() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("cluster.db");
         assert!(Store::open(&file).unwrap().is_none());

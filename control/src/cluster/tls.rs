@@ -1,5 +1,5 @@
-//! TLS 1.3 between members: both ends show their node's certificate, and are known by its fingerprint or not at all.
-//! Who may say what follows from the fingerprint, and is decided where the connection is used.
+//! Mutual TLS 1.3 between members. Each side presents its node certificate and is identified only by its fingerprint.
+//! The user of the connection decides what that fingerprint is authorised to do.
 use std::sync::Arc;
 
 use dwcp_abi::wire::CLUSTER_ALPN;
@@ -12,7 +12,7 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, Error, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-/// What every handshake of this node has in common.
+/// The TLS settings that all of this node's handshakes share.
 #[derive(Debug, Clone)]
 pub(super) struct Tls {
     provider: Arc<CryptoProvider>,
@@ -25,7 +25,7 @@ impl Tls {
         Self { provider: Arc::new(rustls::crypto::ring::default_provider()), shown }
     }
 
-    /// For connections to the one node with this fingerprint.
+    /// A connector that accepts only the node with this fingerprint.
     pub(super) fn connector(&self, expected: Fingerprint) -> Result<TlsConnector, Error> {
         let mut config = ClientConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&[&TLS13])?
@@ -38,7 +38,7 @@ impl Tls {
         Ok(TlsConnector::from(Arc::new(config)))
     }
 
-    /// For connections from anybody who holds the key of the certificate that it shows.
+    /// An acceptor for any client that holds the key of its certificate.
     pub(super) fn acceptor(&self) -> Result<TlsAcceptor, Error> {
         let mut config = ServerConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&[&TLS13])?
@@ -55,7 +55,7 @@ impl Tls {
     }
 }
 
-/// The one node that is expected, or anybody who holds the key of what it shows.
+/// The expected fingerprint; `None` accepts any.
 #[derive(Debug)]
 struct Expected(Option<Fingerprint>);
 

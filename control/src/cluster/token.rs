@@ -1,11 +1,11 @@
-//! What a node needs to be admitted: a secret, and the fingerprint of the member that made it, so that the node knows
-//! whom it asks. As text: `dwcp1-`, then 96 hexadecimal digits.
+//! Join tokens. A token holds a secret and the fingerprint of the member that issued it, with which the joining node
+//! authenticates that member. Its text form is `dwcp1-` followed by 96 hexadecimal digits.
 use std::fmt;
 use std::str::FromStr;
 
 use dwcp_sys::identity::Fingerprint;
 
-/// A token.
+/// A join token.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Token {
     pub(crate) secret: [u8; 16],
@@ -19,7 +19,7 @@ impl fmt::Display for Token {
     }
 }
 
-/// Never whole: it would get into logs.
+/// Omits the secret, to keep it out of logs.
 impl fmt::Debug for Token {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "token of {}", self.fingerprint)
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_come_back_from_text() {
+    fn tokens_round_trip_through_text() {
         let token = Token { secret: [0xab; 16], fingerprint: Fingerprint([7; 32]) };
         let text = token.to_string();
         assert_eq!(text.parse(), Ok(token.clone()));

@@ -1,5 +1,5 @@
-//! The map of values that the members agree on. It is bounded by its bytes, because the whole state travels to members
-//! that were away, and is taken by none where it is too large.
+//! The replicated key-value map. Its size is bounded because lagging members receive the whole state as a snapshot, and
+//! reject one that is too large.
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -11,7 +11,7 @@ use super::state::SETTINGS;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Values {
     by_key: BTreeMap<String, Value>,
-    /// Of all keys and values together.
+    /// The total size of all keys and values.
     bytes: usize,
 }
 
@@ -19,11 +19,11 @@ pub(super) struct Values {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Value {
     pub(crate) bytes: Vec<u8>,
-    /// The position that set it last.
+    /// The log position of the last write.
     pub(crate) version: u64,
 }
 
-/// How much there may be in all.
+/// Limits on the whole map.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Room {
     values: usize,
@@ -31,11 +31,11 @@ pub(super) struct Room {
 }
 
 impl Room {
-    /// For what each member sets by itself. Its bytes are half of the largest state that a member takes
-    /// (`snapshot_bytes_max` in `crates/consensus`): the rest is for members, their wishes and what is remembered of
-    /// clients.
+    /// The limits for ordinary writes. The byte limit is half of the largest snapshot (`snapshot_bytes_max` in
+    /// `crates/consensus`); the rest is for members, proposals and client deduplication state.
     pub(super) const OF_EACH: Self = Self { values: 10_000, bytes: 32 << 20 };
-    /// For what concerns all: a member that fills the other leaves this.
+    /// The limits for cluster-wide settings. They are higher, so that a member that fills the map cannot block
+    /// settings.
     pub(super) const OF_ALL: Self = Self { values: 11_000, bytes: 34 << 20 };
 }
 
@@ -52,23 +52,23 @@ impl Values {
         self.by_key.iter()
     }
 
-    /// Those whose keys begin so, without the beginning.
+    /// The entries whose keys start with `prefix`, with the prefix removed.
     pub(super) fn below(&self, prefix: &str) -> impl Iterator<Item = (&str, &Value)> {
         let from = self.by_key.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
         from.map_while(move |(key, value)| Some((key.strip_prefix(prefix)?, value)))
     }
 
-    /// What every node goes by. Who the peers of one are, and what they reach there, is not for others to say.
+    /// The cluster-wide settings. Peers and exports are excluded, because each node controls access to itself.
     pub(super) fn settings(&self) -> Overrides {
         let common = self.below(SETTINGS).filter(|(key, _)| entry_of(key).is_none());
         let text = |value: &Value| String::from_utf8_lossy(&value.bytes).into_owned();
         Overrides::default().with(&common.map(|(key, value)| (key.to_owned(), Some(text(value)))).collect())
     }
 
-    /// Whether there is room for a value.
+    /// Checks that a value fits within the limits.
     ///
     /// # Errors
-    /// Why not.
+    /// Names the limit that would be exceeded.
     pub(super) fn has_room(&self, key: &str, length: usize, room: Room) -> Result<(), &'static str> {
         let before = self.by_key.get(key);
         if before.is_none() && self.by_key.len() >= room.values {
@@ -76,12 +76,12 @@ impl Values {
         }
         let bytes = self.bytes - before.map_or(0, |value| size(key, value.bytes.len())) + size(key, length);
         if bytes > room.bytes {
-            return Err("all values together would have more than 32 MiB: remove some, or make them shorter");
+            return Err("the values would exceed the total limit of 32 MiB; remove or shorten some");
         }
         Ok(())
     }
 
-    /// Sets a value, for which there is room.
+    /// Sets a value. The caller has checked the limits.
     pub(super) fn put(&mut self, key: String, value: Value) {
         self.bytes += size(&key, value.bytes.len());
         let length = key.len();
@@ -118,8 +118,8 @@ mod tests {
             count += 1;
         }
         assert_eq!(count, Room::OF_EACH.bytes / (4 + 8192));
-        assert!(values.has_room("0000", 8192, Room::OF_EACH).is_ok(), "in place of itself");
-        assert!(values.has_room("more", 8192, Room::OF_ALL).is_ok(), "what concerns all has its own");
+        assert!(values.has_room("0000", 8192, Room::OF_EACH).is_ok(), "an overwrite needs no extra space");
+        assert!(values.has_room("more", 8192, Room::OF_ALL).is_ok(), "settings have a higher limit");
         values.put("0000".into(), value(1));
         assert!(values.has_room("more", 8000, Room::OF_EACH).is_ok());
         values.remove("0001");
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn others_open_nothing_at_a_node() {
+    fn cluster_settings_exclude_peers_and_exports() {
         let mut values = Values::default();
         for key in ["config/exports.all", "config/mode", "config/peers.rome", "mode"] {
             values.put(key.into(), value(0));
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn those_below_a_prefix_are_found() {
+    fn entries_are_found_by_prefix() {
         let mut values = Values::default();
         for key in ["config", "config/", "config/a", "config/b", "config0", "a"] {
             values.put(key.into(), value(0));

@@ -1,73 +1,72 @@
-//! What is shown of a member: kept by the driver, read by HTTP and metrics. Never holds anything up.
+//! A member's status. The driver updates it, and the HTTP API and metrics read copies, so they never block the driver.
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dwcp_consensus::{Began, Figures, Plan, ProtocolKind, Reached, ReplicaId, Stage};
 
-/// The member as it was after its last turn.
+/// The member's status after the driver's last loop iteration.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct View {
-    /// Of the present epoch.
+    /// The plan of the current epoch.
     pub(crate) plan: Option<Plan>,
     pub(crate) figures: Figures,
-    /// Whether the state is here that the epoch began with.
+    /// Whether this member has the state that the epoch started from.
     pub(crate) is_running: bool,
-    /// Whether the last probe came through.
+    /// Whether the last probe succeeded.
     pub(crate) is_deciding: bool,
-    /// Probes that did not come through in time.
+    /// Probes that timed out.
     pub(crate) failures: u64,
     /// Commands applied since the start of the process, by protocol.
     pub(crate) applied: [u64; ProtocolKind::ALL.len()],
-    /// Messages since then, by protocol and as [`MESSAGES`] has them.
+    /// Messages since the start of the process, by protocol and in the order of [`MESSAGES`].
     pub(crate) messages: [[u64; MESSAGES.len()]; ProtocolKind::ALL.len()],
-    /// What had been counted of them after the last turn.
+    /// The raw message counters at the last update.
     pub(super) counted: [u64; MESSAGES.len()],
-    /// Epochs begun since then, but the first.
+    /// Epoch changes since the start of the process.
     pub(crate) switches: u64,
-    /// Commands of this node that wait.
+    /// This node's pending commands.
     pub(crate) waiting: usize,
     pub(crate) values: usize,
     /// From submission at this node to application, by protocol.
     pub(crate) latency: [Latency; ProtocolKind::ALL.len()],
-    /// From the first sign of a fault (a leader given up, a probe not decided) to the next command applied, by
-    /// protocol.
+    /// From the first sign of a fault (a view change or a failed probe) to the next applied command, by protocol.
     pub(crate) recovery: [Latency; ProtocolKind::ALL.len()],
     /// From submission at this node to a sampled quorum's decision.
     pub(crate) probable_after: Latency,
-    /// Such decisions seen.
+    /// The number of such decisions.
     pub(crate) forecasts: u64,
-    /// From a proposal to each stage of it.
+    /// From a proposal to each of its stages.
     pub(crate) quorum: Latency,
     pub(crate) probable: Latency,
     pub(crate) certain: Latency,
-    /// From one own vertex of the DAG to the next.
+    /// Between this member's consecutive DAG vertices.
     pub(crate) round: Latency,
-    /// Members that were shown to lie.
+    /// Members that were proven to be Byzantine.
     pub(crate) suspects: BTreeSet<u16>,
     /// Trust in each member in millionths.
     pub(crate) trust: Vec<(ReplicaId, u32)>,
     pub(crate) trust_rounds: u32,
-    /// Why the replica does not run.
+    /// Why the replica is not running.
     pub(crate) trouble: Option<String>,
-    /// As the members agreed on it (`rollout/percent`).
+    /// The replicated value of `rollout/percent`.
     pub(crate) rollout_percent: u8,
 }
 
-/// What becomes of messages between members.
+/// The labels of the message counters.
 pub(crate) const MESSAGES: [&str; 4] = ["sent", "received", "dropped", "refused"];
 
 impl View {
-    /// Takes counters as they stand: what is new belongs to the present protocol.
+    /// Attributes the growth of the counters since the last call to `protocol`.
     pub(super) fn count_messages(&mut self, protocol: ProtocolKind, counters: [u64; MESSAGES.len()]) {
         let sums = &mut self.messages[protocol as usize];
         for ((sum, now), before) in sums.iter_mut().zip(counters).zip(&mut self.counted) {
-            // Each life of the replica counts anew what it refuses.
+            // The count of refused messages resets when the replica restarts.
             *sum += now.checked_sub(*before).unwrap_or(now);
             *before = now;
         }
     }
 
-    /// A proposal came so far.
+    /// Records how long a proposal took to reach a stage.
     pub(super) fn reached(&mut self, reached: Reached) {
         let latency = match reached.stage {
             Stage::Quorum => &mut self.quorum,
@@ -78,9 +77,9 @@ impl View {
         latency.observe(Duration::from_nanos(reached.took));
     }
 
-    /// An epoch began.
+    /// Records the start of an epoch.
     pub(super) fn began(&mut self, began: &Began) {
-        // Who has the number of a liar next has not lied.
+        // A new member that reuses a suspect's replica ID is not a suspect.
         let same = |before: &Plan, number: u16| {
             let member = |plan: &Plan| plan.members.iter().find(|one| one.replica.0 == number).cloned();
             member(before) == member(&began.plan)
@@ -94,27 +93,27 @@ impl View {
     }
 }
 
-/// Times from submission to application, counted.
+/// A latency histogram.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Latency {
-    /// By bound, not summed up; the last is for all above.
+    /// Non-cumulative bucket counts. The last bucket is for values above all bounds.
     pub(crate) counts: [u64; LATENCY_BOUNDS_S.len() + 1],
     pub(crate) sum_s: f64,
 }
 
-/// Bounds of the counted times in seconds.
+/// The upper bounds of the buckets, in seconds.
 pub(crate) const LATENCY_BOUNDS_S: [f64; 12] =
     [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0];
 
 impl Latency {
     pub(crate) fn observe(&mut self, took: Duration) {
         let seconds = took.as_secs_f64();
-        let place = LATENCY_BOUNDS_S.iter().position(|bound| seconds <= *bound);
-        self.counts[place.unwrap_or(LATENCY_BOUNDS_S.len())] += 1;
+        let bucket = LATENCY_BOUNDS_S.iter().position(|bound| seconds <= *bound);
+        self.counts[bucket.unwrap_or(LATENCY_BOUNDS_S.len())] += 1;
         self.sum_s += seconds;
     }
 
-    /// All of them together.
+    /// Merges histograms.
     pub(crate) fn sum(all: &[Self]) -> Self {
         all.iter().fold(Self::default(), |mut sum, one| {
             sum.counts.iter_mut().zip(one.counts).for_each(|(sum, count)| *sum += count);
@@ -123,16 +122,16 @@ impl Latency {
         })
     }
 
-    /// The bound below which so many of a thousand are; `None` before the first.
+    /// The upper bound of the bucket that contains the quantile; `None` if the histogram is empty.
     pub(crate) fn quantile_s(&self, per_mille: u64) -> Option<f64> {
         let total: u64 = self.counts.iter().sum();
         let wanted = (total * per_mille).div_ceil(1000);
         let mut seen = 0;
-        let place = self.counts.iter().position(|count| {
+        let bucket = self.counts.iter().position(|count| {
             seen += count;
             seen >= wanted && wanted > 0
         });
-        place.map(|place| LATENCY_BOUNDS_S.get(place).copied().unwrap_or(f64::INFINITY))
+        bucket.map(|bucket| LATENCY_BOUNDS_S.get(bucket).copied().unwrap_or(f64::INFINITY))
     }
 }
 
@@ -142,7 +141,7 @@ mod tests {
     use dwcp_consensus::Member;
 
     #[test]
-    fn a_liar_leaves_its_number_without_its_name() {
+    fn reused_replica_id_is_not_suspect() {
         let began = |keys: &[u8]| {
             let member = |(number, key): (u16, &u8)| Member {
                 replica: ReplicaId(number),
@@ -161,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_count_for_the_protocol_that_they_were_of() {
+    fn messages_are_attributed_to_their_protocol() {
         let mut view = View::default();
         view.count_messages(ProtocolKind::Pbft, [5, 4, 0, 2]);
         view.count_messages(ProtocolKind::Raft, [7, 4, 1, 1]);
@@ -170,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_are_the_bounds_above_them() {
+    fn quantiles_are_bucket_upper_bounds() {
         let mut latency = Latency::default();
         assert_eq!(latency.quantile_s(500), None);
         for milliseconds in [1, 4, 4, 40, 20_000] {

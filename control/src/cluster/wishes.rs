@@ -1,12 +1,11 @@
-//! What members want to change that concerns them all: who is a member, how they agree, settings of all nodes. One of
-//! them may lie, so nothing of it happens before so many voters want the same that one of them is honest. Part of the
-//! state: the same at every member.
+//! Proposals for cluster-wide changes: membership, protocol and settings. A member may be Byzantine, so a change takes
+//! effect only after f + 1 voters have submitted it. Proposals are part of the replicated state.
 use std::collections::BTreeSet;
 use std::fmt;
 
 use dwcp_consensus::{Committee, Plan, ReplicaId};
 
-/// Whose word counts in an epoch.
+/// The members whose approvals count in an epoch.
 #[derive(Debug, Clone)]
 pub(super) struct Voters {
     epoch: u64,
@@ -14,7 +13,7 @@ pub(super) struct Voters {
 }
 
 impl Voters {
-    /// `None` where the plan is not sound.
+    /// Returns `None` if the plan is invalid.
     pub(super) fn of(plan: &Plan) -> Option<Self> {
         Some(Self { epoch: plan.epoch, committee: plan.voters()? })
     }
@@ -25,7 +24,7 @@ impl Voters {
     }
 }
 
-/// How many voters want something, and how many must.
+/// How many approvals a proposal has, and how many it needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Support {
     pub(crate) said: usize,
@@ -38,18 +37,18 @@ impl Support {
     }
 }
 
-/// What to do about it.
+/// Tells the operator how to proceed.
 impl fmt::Display for Support {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { said, needed } = self;
         write!(
             formatter,
-            "{said} of {needed} members that must want this do, as any one may lie: say the same at another member"
+            "change has {said} of {needed} required approvals; run the same command on another member"
         )
     }
 }
 
-/// Something that is wanted, and by whom.
+/// A proposed command and the members that approved it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Wish {
     epoch: u64,
@@ -57,7 +56,7 @@ pub(crate) struct Wish {
     pub(crate) members: BTreeSet<ReplicaId>,
 }
 
-/// All that stands, oldest first.
+/// The open proposals, oldest first.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Wishes(Vec<Wish>);
 
@@ -66,9 +65,9 @@ impl Wishes {
         &self.0
     }
 
-    /// A member wants a command executed. With enough support nothing is wanted any more, and it is to be done.
+    /// Records a member's approval. If that is enough, the proposal is removed and the caller applies the command.
     pub(super) fn say(&mut self, member: ReplicaId, voters: &Voters, command: &[u8]) -> Support {
-        // Each epoch begins with a clean slate, or a word of last year would count today.
+        // Approvals expire with their epoch; otherwise a year-old approval would still count.
         self.0.retain(|wish| wish.epoch == voters.epoch);
         self.add(member, voters.epoch, command);
         let at = self.0.iter().position(|wish| wish.command == command);
@@ -80,14 +79,14 @@ impl Wishes {
         support
     }
 
-    /// Notes a member's word, in place of its oldest where it wants too much.
+    /// Adds an approval, and evicts the member's oldest ones if it exceeds its quota.
     pub(super) fn add(&mut self, member: ReplicaId, epoch: u64, command: &[u8]) {
         match self.0.iter_mut().find(|wish| wish.command == command) {
             Some(wish) => drop(wish.members.insert(member)),
             None => self.0.push(Wish { epoch, command: command.to_vec(), members: [member].into() }),
         }
         let is_other = |wish: &&mut Wish| wish.command != command && wish.members.contains(&member);
-        while self.cost_of(member) > COST_OF_ONE_MAX
+        while self.cost_of(member) > COST_PER_MEMBER_MAX
             && let Some(oldest) = self.0.iter_mut().find(is_other)
         {
             oldest.members.remove(&member);
@@ -95,13 +94,13 @@ impl Wishes {
         self.0.retain(|wish| !wish.members.is_empty());
     }
 
-    /// What a member's words take of every state.
+    /// The bytes of state that are charged to a member's approvals.
     fn cost_of(&self, member: ReplicaId) -> usize {
         let own = self.0.iter().filter(|wish| wish.members.contains(&member));
-        own.map(|wish| wish.command.len() + WORD_COST).sum()
+        own.map(|wish| wish.command.len() + APPROVAL_COST).sum()
     }
 
-    /// Each word, for a snapshot: by whom, in which epoch, and for what.
+    /// Each approval as (member, epoch, command), for a snapshot.
     pub(super) fn words(&self) -> impl Iterator<Item = (ReplicaId, u64, &[u8])> {
         self.0
             .iter()
@@ -109,10 +108,10 @@ impl Wishes {
     }
 }
 
-/// Four of the longest, or some seventy settings.
-const COST_OF_ONE_MAX: usize = 40 << 10;
-/// Beside its bytes: many short ones are much, too.
-const WORD_COST: usize = 512;
+/// The quota per member: four of the largest commands, or about seventy settings.
+const COST_PER_MEMBER_MAX: usize = 40 << 10;
+/// A fixed charge per approval, which also bounds the number of short commands.
+const APPROVAL_COST: usize = 512;
 
 #[cfg(test)]
 mod tests {
@@ -127,26 +126,29 @@ mod tests {
     }
 
     #[test]
-    fn one_of_four_is_not_enough_however_often_it_speaks() {
+    fn repeated_approvals_from_one_member_count_once() {
         let (mut wishes, voters) = (Wishes::default(), voters(1));
         for _ in 0..3 {
             assert_eq!(wishes.say(ReplicaId(1), &voters, b"x"), Support { said: 1, needed: 2 });
         }
-        assert!(!wishes.say(ReplicaId(9), &voters, b"x").is_enough(), "a stranger's word does not count");
+        assert!(
+            !wishes.say(ReplicaId(9), &voters, b"x").is_enough(),
+            "a non-member's approval does not count"
+        );
         assert!(!wishes.say(ReplicaId(2), &voters, b"y").is_enough());
         assert!(wishes.say(ReplicaId(2), &voters, b"x").is_enough());
-        assert_eq!(wishes.standing().len(), 1, "what is done is wanted no more");
+        assert_eq!(wishes.standing().len(), 1, "an approved proposal is removed");
     }
 
     #[test]
-    fn words_are_void_after_their_epoch_and_few_at_a_time() {
+    fn approvals_expire_with_their_epoch_and_are_bounded() {
         let mut wishes = Wishes::default();
         wishes.say(ReplicaId(1), &voters(1), b"x");
         assert!(!wishes.say(ReplicaId(2), &voters(2), b"x").is_enough());
         for command in 0..100_u8 {
             wishes.say(ReplicaId(3), &voters(2), &[command]);
         }
-        assert_eq!(wishes.standing().len(), 1 + COST_OF_ONE_MAX / (WORD_COST + 1));
+        assert_eq!(wishes.standing().len(), 1 + COST_PER_MEMBER_MAX / (APPROVAL_COST + 1));
         assert!(wishes.say(ReplicaId(3), &voters(2), b"x").is_enough());
     }
 }

@@ -1,4 +1,4 @@
-//! Attempts of a job: when the next one begins, what follows when one comes to nothing, and the job's end.
+//! Job attempts: starting them, retrying after an interruption, and ending the job.
 use std::time::Duration;
 
 use dwcp_api::{Priority, TransferState};
@@ -12,21 +12,21 @@ use super::record::unmarked;
 use super::request_errors::is_request_error;
 use super::{Jobs, Now};
 
-/// Whether an interrupted job waits before its next attempt.
+/// How an interrupted job backs off before its next attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pause {
-    /// The cause is gone already.
+    /// No backoff, because the cause is already gone.
     None,
-    /// As the policy says.
+    /// Back off according to the retry policy.
     Policy,
-    /// The same, and it says nothing about the peer: this node's dataplane did not take it.
+    /// The local dataplane refused the attempt, which is not held against the peer.
     PolicyAlone,
-    /// As long as the peer begins no jobs, or has no place for one more, which is nobody's failure.
+    /// The peer is draining or has no free slot. This does not count as a failure.
     Peer,
 }
 
 impl Pause {
-    /// Who refused the attempt before it began.
+    /// Which side refused the attempt before it started.
     fn refused_by(self) -> Option<Full> {
         match self {
             Self::None | Self::Policy => None,
@@ -37,7 +37,7 @@ impl Pause {
 }
 
 impl Jobs {
-    /// Decides the next attempt of every job that waits and may start, where there is a dataplane.
+    /// Starts the next attempt of every waiting job that may run, if a dataplane is attached.
     pub(super) fn submit_waiting(&mut self, now: Now) {
         let Some(home) = &self.home else { return };
         let instance = home.instance;
@@ -46,15 +46,15 @@ impl Jobs {
             let was_tried = live.record.attempt > 0;
             live.begin_attempt(instance);
             if was_tried {
-                // The attempt before may have been stored by a control that died before it said so.
+                // A previous control may have stored the last attempt's result and died before it sent `Forget`.
                 self.command_forget(id);
             }
             self.store(id, Then::Submit);
         }
     }
 
-    /// The attempt is durable: the dataplane may have it. Where that dataplane is gone by now, another one has it anew,
-    /// at once or when it attaches.
+    /// Submits a durable attempt to the dataplane. If that instance is gone, the job is retried on its successor,
+    /// immediately or when that attaches.
     pub(super) fn hand_over(&mut self, id: u64, now: Now) {
         let Some(live) = self.live.get_mut(&id) else { return };
         live.begun = now.uptime;
@@ -70,64 +70,64 @@ impl Jobs {
         self.halt(id);
     }
 
-    /// The attempt came to nothing: another one follows after a pause, or the job has failed.
-    pub(super) fn interrupt(&mut self, id: u64, reason: &str, first: Pause, now: Now) {
-        if self.is_the_last(id, reason, first, now) {
+    /// Handles an interrupted attempt: schedules a retry, or fails the job.
+    pub(super) fn interrupt(&mut self, id: u64, reason: &str, backoff: Pause, now: Now) {
+        if self.is_the_last(id, reason, backoff, now) {
             return;
         }
         let Some(live) = self.live.get_mut(&id) else { return };
         let attempt = live.record.attempt;
         live.room_pause = Duration::ZERO;
         live.excuse_progress();
-        if first == Pause::Peer {
+        if backoff == Pause::Peer {
             live.excused = attempt;
             live.held_since.get_or_insert(now.uptime);
-        } else if first == Pause::PolicyAlone {
-            // Our own worker had no room: that is no failure of the job, and it may last.
+        } else if backoff == Pause::PolicyAlone {
+            // The local worker had no free slot. That may last, and does not count against the job.
             live.excused = attempt;
             live.forget_held();
         }
-        if first == Pause::Policy {
+        if backoff == Pause::Policy {
             self.handle_sign(id, Sign::Fails, now);
             let is_held_back = self.is_held_back(id, now);
             if let Some(live) = self.live.get_mut(&id).filter(|_| is_held_back) {
-                // It is the peer that fails, not the job: the job waits for it.
+                // The peer is failing, not the job, so the job waits for it.
                 live.excused = live.excused.saturating_add(1).min(attempt);
                 live.held_since.get_or_insert(now.uptime);
             }
         }
         let Some(live) = self.live.get(&id) else { return };
         let slot_pause = match live.record.request.options.priority {
-            Priority::High => place_pause(attempt).min(URGENT_PAUSE),
-            Priority::Normal | Priority::Low => place_pause(attempt),
+            Priority::High => slot_backoff(attempt).min(URGENT_PAUSE),
+            Priority::Normal | Priority::Low => slot_backoff(attempt),
         };
         let counted = attempt.saturating_sub(live.excused).max(1);
         match self.retry.decide(counted, now.uptime) {
             RetryDecision::GiveUp => {
-                let text = format!("given up after {attempt} attempts; the last one: {reason}");
+                let text = format!("gave up after {attempt} attempts; last error: {reason}");
                 self.end(id, TransferState::Failed, Some(text), now);
             }
             RetryDecision::At(until) => {
-                let until = match first {
+                let until = match backoff {
                     Pause::None => now.uptime,
                     Pause::Policy => until,
                     Pause::PolicyAlone => now.uptime.saturating_add(slot_pause),
-                    // It may only have no place for the moment.
+                    // The peer may only be short of slots for a moment.
                     Pause::Peer => now.uptime.saturating_add(slot_pause.min(POSTPONED_PAUSE)),
                 };
-                self.pause_until(id, until, (first, reason), now);
+                self.pause_until(id, until, (backoff, reason), now);
             }
         }
     }
 
-    /// Whether no attempt follows this one by itself: the job is cancelled or is to rest, or it is a stream that nobody
-    /// can read again. Then that is decided.
-    pub(super) fn is_the_last(&mut self, id: u64, reason: &str, first: Pause, now: Now) -> bool {
+    /// Handles the cases without an automatic retry: the job is cancelled or paused, or is a stream that cannot be read
+    /// again. Returns whether one applied.
+    pub(super) fn is_the_last(&mut self, id: u64, reason: &str, backoff: Pause, now: Now) -> bool {
         let Some(live) = self.live.get_mut(&id) else { return true };
-        // No other instance has what a program brought this one.
-        let is_kept = live.record.request.is_brought() && first != Pause::None;
+        // Only the dataplane instance that read an outgoing stream has its data.
+        let is_kept = live.record.request.is_brought() && backoff != Pause::None;
         if live.record.is_cancelled {
-            // Nobody has it any more: it is no attempt that the breakers wait for.
+            // No dataplane has the attempt, so the breakers must not count it as in flight.
             live.phase = Phase::Waiting;
             if !live.is_clearing && self.begin_clearing(id, now) {
                 self.store(id, Then::Submit);
@@ -136,7 +136,7 @@ impl Jobs {
             }
         } else if live.record.is_paused || live.is_halted {
             self.rest(id);
-        } else if live.record.request.is_stream() && !is_kept && first != Pause::PolicyAlone {
+        } else if live.record.request.is_stream() && !is_kept && backoff != Pause::PolicyAlone {
             let text = format!("{reason}; a stream can be read only once: start it again from its beginning");
             self.end(id, TransferState::Failed, Some(text), now);
         } else {
@@ -145,12 +145,12 @@ impl Jobs {
         true
     }
 
-    fn pause_until(&mut self, id: u64, until: Duration, (first, reason): (Pause, &str), now: Now) {
+    fn pause_until(&mut self, id: u64, until: Duration, (backoff, reason): (Pause, &str), now: Now) {
         let Some(live) = self.live.get_mut(&id) else { return };
         live.pause_until(until, reason);
         let attempt = live.record.attempt;
         let pause_ms = until.saturating_sub(now.uptime).as_millis() as u64;
-        let refused_before = std::mem::replace(&mut live.lacks_place, first.refused_by());
+        let refused_before = std::mem::replace(&mut live.lacks_place, backoff.refused_by());
         if live.lacks_place.is_none() {
             tracing::warn!(
                 component = "jobs",
@@ -161,10 +161,16 @@ impl Jobs {
                 "transfer interrupted, retrying"
             );
         } else if refused_before.is_none() {
-            tracing::info!(component = "jobs", job = id, reason, "transfer waits for a place");
+            tracing::info!(component = "jobs", job = id, reason, "transfer is waiting for a free slot");
         } else {
-            // Hundreds may wait, and each asks again and again.
-            tracing::debug!(component = "jobs", job = id, attempt, reason, "transfer is refused a place");
+            // Hundreds of jobs may be waiting, and each retries repeatedly.
+            tracing::debug!(
+                component = "jobs",
+                job = id,
+                attempt,
+                reason,
+                "transfer is still waiting for a free slot"
+            );
         }
         self.store(id, Then::Forget);
     }
@@ -193,12 +199,12 @@ impl Jobs {
     }
 }
 
-/// Transfers that ended since control started. An interruption is no end, and only control knows which was the last.
+/// Transfers that ended since control started. Control counts them because only it knows which attempt was the last.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Ends {
     /// Successful or not. Cancelled transfers and dry runs are not counted.
     pub(crate) all: u64,
-    /// Wholly or in part.
+    /// Failed completely or partially.
     pub(crate) failed: u64,
 }
 
@@ -210,20 +216,20 @@ impl Ends {
     }
 }
 
-/// Whether a job has ended so that somebody should look, wholly or in part.
+/// Whether the job failed completely or partially.
 fn has_failed(state: TransferState) -> bool {
     matches!(state, TransferState::Partial | TransferState::Failed)
 }
 
-/// Why an attempt came to nothing that another instance of the dataplane had, or would have had.
-pub(super) const STARTED_ANEW: &str = "the dataplane was started anew";
+/// The error of an attempt that belonged to a previous dataplane instance.
+pub(super) const STARTED_ANEW: &str = "the dataplane restarted";
 
-/// Until a worker that had no place for an attempt is asked again. Many may wait for one: not all of them each second.
-fn place_pause(attempt: u32) -> Duration {
+/// The backoff after a refusal for lack of slots. It grows so that many waiting jobs do not all retry every second.
+fn slot_backoff(attempt: u32) -> Duration {
     Duration::from_secs(1 << attempt.saturating_sub(1).min(4))
 }
 
 /// The longest pause of a high-priority job that was refused a slot.
 const URGENT_PAUSE: Duration = Duration::from_secs(4);
-/// Most until a peer that begins no jobs is asked again.
+/// The longest backoff after a refusal by the peer.
 const POSTPONED_PAUSE: Duration = Duration::from_secs(15);

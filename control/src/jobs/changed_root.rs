@@ -1,5 +1,5 @@
-//! Jobs whose source or destination is not the directory that they pinned, at either node. They retry until it is back.
-//! Part of the jobs' state machine.
+//! Jobs whose source or destination, on either node, is no longer the directory that they pinned. They retry until it
+//! is back. Part of the jobs' state machine.
 use std::time::Duration;
 
 use super::attempts::Pause;
@@ -7,8 +7,8 @@ use super::durable::Then;
 use super::{Jobs, Now};
 
 impl Jobs {
-    /// An attempt has stopped before it could do harm. That counts against neither the job nor its peer. The job waits
-    /// as long as a job waits for its peer.
+    /// Handles an attempt that stopped because its root changed. This counts against neither the job nor its peer. The
+    /// job times out like one that waits for its peer.
     pub(super) fn wait_for_root(&mut self, id: u64, reason: &str, now: Now) {
         if self.is_the_last(id, reason, Pause::Policy, now) {
             return;
@@ -21,7 +21,7 @@ impl Jobs {
                 component = "jobs",
                 job = id,
                 reason,
-                "transfer waits for its original file system"
+                "transfer is waiting for its original file system"
             );
         }
         live.pause_until(now.uptime.saturating_add(waited.clamp(PAUSE_MIN, PAUSE_MAX)), reason);

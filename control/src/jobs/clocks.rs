@@ -1,12 +1,12 @@
-//! When a job has started and ended. That is said by the clock that people read, which somebody may set meanwhile: how
-//! long the job took goes by the one that only grows. Part of the jobs' state machine.
+//! A job's start and end times. They are reported in wall-clock time, which may be stepped while the job runs, so the
+//! duration comes from the monotonic clock. Part of the jobs' state machine.
 use std::time::Duration;
 
 use super::Now;
 use super::live::Live;
 
 impl Live {
-    /// An attempt is under way.
+    /// Records that an attempt is running.
     pub(super) fn note_start(&mut self, now: Now) {
         if self.record.started_ms.is_none() {
             self.set_start(0, now);
@@ -14,7 +14,8 @@ impl Live {
         self.follow_clock(now);
     }
 
-    /// An attempt is over that took so long. Short jobs end before their first progress, or right behind it.
+    /// Derives the start time from a finished attempt's duration. Short jobs end before their first progress event, or
+    /// just after it.
     pub(super) fn note_taken(&mut self, took: Duration, now: Now) {
         let took_ms = took.as_millis() as i64;
         let is_start = if self.record.attempt <= 1 {
@@ -27,15 +28,15 @@ impl Live {
         }
     }
 
-    /// The job is over.
+    /// Records the end of the job.
     pub(super) fn note_end(&mut self, now: Now) {
         let created_ms = self.record.created_ms;
         if now.unix_ms >= created_ms {
             self.record.finished_ms = Some(now.unix_ms);
             return self.follow_clock(now);
         }
-        // The clock was set back, and no job ends before it was ordered: what it took is counted from there. Where it
-        // has started under a control before this one, nobody knows that.
+        // The clock was set back. A job must not end before it was created, so count its duration from its creation.
+        // The duration is unknown if it started under a previous control.
         let took_ms = self.took_ms(now);
         self.record.started_ms = took_ms.map(|_| created_ms);
         self.record.finished_ms = Some(created_ms.saturating_add(took_ms.unwrap_or(0)));
@@ -46,25 +47,25 @@ impl Live {
         self.started_uptime_ms = Some(uptime_ms(now) - ago_ms);
     }
 
-    /// Says the start by the time that it is now, where that was set since.
+    /// Recomputes the start time if the wall clock was stepped.
     fn follow_clock(&mut self, now: Now) {
         let Some(took_ms) = self.took_ms(now) else { return };
         let start_ms = now.unix_ms.saturating_sub(took_ms);
-        if self.record.started_ms.is_some_and(|said_ms| said_ms.abs_diff(start_ms) > CLOCK_STEP_MS) {
+        if self.record.started_ms.is_some_and(|recorded_ms| recorded_ms.abs_diff(start_ms) > CLOCK_STEP_MS) {
             self.record.started_ms = Some(start_ms);
         }
     }
 
-    /// Since its first start.
+    /// The time since the job first started.
     fn took_ms(&self, now: Now) -> Option<u64> {
         self.started_uptime_ms.map(|started_ms| u64::try_from(uptime_ms(now) - started_ms).unwrap_or(0))
     }
 }
 
-/// Signed: what has started under a former control did so before this one's time began.
+/// Signed, because a job that started under a previous control has a negative start uptime.
 fn uptime_ms(now: Now) -> i64 {
     now.uptime.as_millis() as i64
 }
 
-/// Clocks that differ by less were not set: they drift.
+/// A smaller difference between the clocks is drift, not a step.
 const CLOCK_STEP_MS: u64 = 60_000;

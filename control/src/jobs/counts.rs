@@ -1,4 +1,4 @@
-//! What a job has moved, over all its attempts: the dataplane counts each of them from nothing. Part of the jobs' state
+//! A job's progress over all its attempts. The dataplane counts each attempt from zero. Part of the jobs' state
 //! machine.
 use dwcp_abi::link;
 use dwcp_api::Counts;
@@ -6,8 +6,9 @@ use dwcp_api::Counts;
 use super::live::Live;
 
 impl Live {
-    /// Takes over what the current attempt has counted. What it has moved is added to what those before have. How far
-    /// they came stays shown until this one has anything done: it has yet to hear what is there.
+    /// Updates the record from the current attempt's counters. Transferred bytes are added to those of earlier
+    /// attempts. The earlier progress stays visible until this attempt reports any, because it first has to learn what
+    /// the receiver has.
     pub(super) fn count(&mut self, counted: &link::Counts, is_scanned: bool) {
         self.counted = *counted;
         let is_done = counted.bytes_done > 0 || counted.entries_done > 0 || counted.failures > 0;
@@ -21,7 +22,8 @@ impl Live {
         record.counts.bytes_resent = before.bytes_resent.saturating_add(counted.bytes_resent);
     }
 
-    /// What a control after this one begins with while the attempt is under way: it hears of all of it again.
+    /// The counts to store while an attempt is running. They exclude that attempt, because the dataplane reports all of
+    /// it again to a restarted control.
     pub(super) fn counts_without_current(&self) -> Counts {
         let Counts { bytes_moved, bytes_wire, bytes_resent, .. } = self.before;
         Counts { bytes_moved, bytes_wire, bytes_resent, ..self.record.counts }

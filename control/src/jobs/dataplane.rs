@@ -1,5 +1,5 @@
-//! Jobs and the dataplane: attaching, reconciling, events. Everything that comes from there is checked against what
-//! is known here; a report that does not fit changes nothing.
+//! The jobs' interface to the dataplane: attaching, reconciling and events. Every event is checked against the job
+//! table, and one that does not match changes nothing.
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use super::live::Phase;
 use super::record::unmarked;
 use super::{Jobs, Now, encode};
 
-/// The dataplane that is attached.
+/// The attached dataplane.
 pub(crate) struct Home {
     pub(crate) instance: u64,
     workers: Vec<Worker>,
@@ -27,33 +27,35 @@ pub(crate) struct Home {
 struct Worker {
     /// Commands that are not in the ring yet.
     commands: VecDeque<Vec<u8>>,
-    /// The snapshot that is being taken.
-    snapshot: Option<Taking>,
-    /// Something was lost: take another snapshot at the next tick. A worker that keeps losing things costs one
-    /// snapshot a second.
+    /// The snapshot in progress.
+    snapshot: Option<PendingSnapshot>,
+    /// Events were lost, so take another snapshot at the next tick. This limits a faulty worker to one snapshot a
+    /// second.
     is_behind: bool,
 }
 
-struct Taking {
+struct PendingSnapshot {
     token: u64,
-    /// Jobs that the worker must know, less those that it has reported.
+    /// Jobs that the worker should have and has not reported yet.
     missing: BTreeSet<u64>,
 }
 
-/// An event that cannot be: counted, never followed.
+/// An invalid event, which is counted and ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Strange {
     /// The worker is not the job's home, or does not exist.
     WrongWorker,
-    /// Nobody asked for this snapshot.
+    /// No snapshot with this token was requested.
     UnknownToken,
 }
 
 impl Jobs {
-    /// A dataplane attached. The same instance as before is asked what it has; what another one had begins anew.
+    /// Handles an attached dataplane. Jobs of the same instance are reconciled by a snapshot; jobs of another instance
+    /// are retried.
     pub(crate) fn handle_attached(&mut self, instance: u64, workers: u16, now: Now) {
         if !self.is_recovered() {
-            // Its jobs would look like nobody's. It goes on with them, and is attached to again.
+            // Without the store, its jobs would look unknown and be cancelled. Let them run; control attaches again
+            // later.
             return;
         }
         let workers = (0..workers.max(1)).map(|_| Worker::default()).collect();
@@ -63,14 +65,14 @@ impl Jobs {
         for id in ids {
             let Some(live) = self.live.get(&id) else { continue };
             let is_foreign = live.record.instance != instance;
-            // A stream belongs to the dataplane that its program has met, between two attempts as well.
+            // A stream is tied to the dataplane that its client connected to, even between attempts.
             let waits = matches!(live.phase, Phase::Waiting | Phase::Pausing(_)) && live.record.attempt > 0;
             let is_lost = live.phase == Phase::Submitted || waits && live.record.request.is_stream();
             if is_lost && is_foreign {
                 self.interrupt(id, STARTED_ANEW, Pause::None, now);
             }
         }
-        // What a control before this one asked for may be answered yet: no two ask by the same token.
+        // Responses to a previous control may still arrive, so tokens must be unique across restarts.
         self.tokens = self.tokens.max(now.unix_ms << 10);
         for worker in 0..self.workers() {
             self.begin_snapshot(worker);
@@ -78,44 +80,44 @@ impl Jobs {
         self.handle_tick(now);
     }
 
-    /// The dataplane went away; its jobs may live on.
+    /// Handles a lost IPC connection. The dataplane's jobs may still be running.
     pub(crate) fn handle_detached(&mut self) {
         self.home = None;
         for live in self.live.values_mut().filter(|live| live.phase == Phase::Submitted) {
             live.record.state = TransferState::Interrupted;
             live.record.error =
-                Some("no connection to the dataplane: the transfer goes on when it is back".into());
+                Some("no connection to the dataplane: the transfer continues when it is back".into());
             live.record.lanes = 0;
             live.changed.send_replace(());
         }
     }
 
-    /// No dataplane can be attached to.
-    pub(crate) fn handle_absence(&mut self, trouble: &str) {
-        self.absence = Some(trouble.to_owned());
+    /// Records why control cannot attach to a dataplane.
+    pub(crate) fn handle_absence(&mut self, error_text: &str) {
+        self.absence = Some(error_text.to_owned());
         for live in self.live.values().filter(|live| live.phase == Phase::Waiting) {
             live.changed.send_replace(());
         }
     }
 
-    /// What the worker's ring should take next; [`Jobs::handle_command_taken`] removes it.
+    /// The next command for the worker's ring; [`Jobs::handle_command_taken`] removes it.
     pub(crate) fn next_command(&self, worker: usize) -> Option<&[u8]> {
         self.home.as_ref()?.workers.get(worker)?.commands.front().map(Vec::as_slice)
     }
 
-    /// The ring took the command.
+    /// Removes the command that was written to the ring.
     pub(crate) fn handle_command_taken(&mut self, worker: usize) {
         if let Some(worker) = self.worker(worker) {
             worker.commands.pop_front();
         }
     }
 
-    /// Whether anything waits for a ring.
+    /// Whether any command is queued for a ring.
     pub(crate) fn has_commands(&self) -> bool {
         self.home.as_ref().is_some_and(|home| home.workers.iter().any(|worker| !worker.commands.is_empty()))
     }
 
-    /// One event of a worker; lanes are not the jobs' business.
+    /// Handles one event from a worker. Events that do not concern jobs are ignored.
     pub(crate) fn handle_event(&mut self, worker: usize, event: &Event<'_>, now: Now) -> Result<(), Strange> {
         match event {
             _ if self.home.is_none() => Ok(()),
@@ -138,7 +140,7 @@ impl Jobs {
         }
     }
 
-    /// The event ring held something impossible and was emptied: ask for everything again.
+    /// Schedules a snapshot after the event ring was found corrupt and reset.
     pub(crate) fn handle_lost_events(&mut self, worker: usize) {
         if let Some(worker) = self.worker(worker) {
             worker.is_behind = true;
@@ -158,7 +160,7 @@ impl Jobs {
     fn handle_progress(&mut self, worker: usize, progress: &JobProgress, now: Now) -> Result<(), Strange> {
         self.note_reported(worker, progress.job)?;
         let Some(live) = self.live.get_mut(&progress.job) else {
-            // Given up here, or known to an older store: nobody waits for it.
+            // The job was abandoned here, or belongs to a previous database.
             self.command(worker, &Command::Cancel(CancelJob { job: progress.job }));
             return Ok(());
         };
@@ -166,14 +168,14 @@ impl Jobs {
         if live.phase != Phase::Submitted || record.attempt != progress.attempt || live.is_clearing {
             return Ok(());
         }
-        // Who stands still proves nothing.
+        // A stalled attempt does not show that the peer works.
         let has_moved = progress.counts.bytes_done > live.counted.bytes_done || !live.is_proven;
         record.state = match progress.state {
             JobState::Connecting => TransferState::Connecting,
             JobState::Running => TransferState::Running,
             JobState::Finishing => TransferState::Finishing,
         };
-        // Without a lane, why there is none goes on being true.
+        // Keep the connection error until there is a lane.
         if progress.lanes > 0 {
             record.error = None;
         }
@@ -183,7 +185,7 @@ impl Jobs {
         live.note_start(now);
         live.changed.send_replace(());
         if live.record.held_hours > 0 && live.has_moved() {
-            // Stored at once: by the hours before, a control after this one would give it up too early.
+            // Store this immediately, or a restarted control would time the job out too early.
             live.forget_held();
             self.store(progress.job, Then::Change(None));
         }
@@ -196,7 +198,7 @@ impl Jobs {
         Ok(())
     }
 
-    /// A peer cannot be reached: whoever waits for it sees why, long before the attempt is over.
+    /// Shows a connection error on the jobs that wait for that peer, long before their attempts time out.
     pub(crate) fn handle_trouble(&mut self, peer: &[u8], text: &str) {
         let waiting = self.live.values_mut().filter(|live| live.misses_peer());
         for live in waiting.filter(|live| live.record.request.peer.as_bytes() == peer) {
@@ -205,13 +207,13 @@ impl Jobs {
         }
     }
 
-    /// A job that has just begun to wait for its peer says why, too, where that was known before.
-    pub(crate) fn explain<'a>(&mut self, id: u64, trouble: impl FnOnce(&str) -> Option<&'a str>) {
+    /// Shows an already known connection error on a job that has just started to wait for its peer.
+    pub(crate) fn explain<'a>(&mut self, id: u64, error_text: impl FnOnce(&str) -> Option<&'a str>) {
         let Some(live) = self.live.get_mut(&id) else { return };
         if live.record.error.is_some() || !live.misses_peer() {
             return;
         }
-        if let Some(text) = trouble(&live.record.request.peer) {
+        if let Some(text) = error_text(&live.record.request.peer) {
             live.record.error = Some(text.to_owned());
             live.changed.send_replace(());
         }
@@ -226,7 +228,7 @@ impl Jobs {
         self.note_reported(worker, finished.job)?;
         let id = finished.job;
         let Some(live) = self.live.get_mut(&id) else {
-            // Its end is stored: the worker did not hear the first Forget.
+            // Its result is already stored; the worker missed the first `Forget`.
             self.command(worker, &Command::Forget(ForgetJob { job: id }));
             return Ok(());
         };
@@ -239,7 +241,8 @@ impl Jobs {
             return Ok(());
         }
         let is_root_changed = finished.text.starts_with(ROOT_CHANGED.as_bytes());
-        // What took no time was refused by our own worker: it has too many jobs, or its plan is not there yet.
+        // Zero elapsed time means that the local worker refused the job: it is full, or has no runtime configuration
+        // yet.
         let is_refused = match finished.outcome {
             Outcome::Interrupted => finished.elapsed_ns == 0,
             outcome => outcome == Outcome::Postponed && !is_root_changed,
@@ -251,9 +254,9 @@ impl Jobs {
             live.note_taken(Duration::from_nanos(finished.elapsed_ns), now);
         }
         let is_nothing_done = finished.counts.entries_done == 0;
-        let told = clean_lines(finished.text);
-        let text = unmarked(&told);
-        let error = Some(told).filter(|told| !told.is_empty());
+        let reported = clean_lines(finished.text);
+        let text = unmarked(&reported);
+        let error = Some(reported).filter(|reported| !reported.is_empty());
         if matches!(finished.outcome, Outcome::Done | Outcome::Partial) {
             self.handle_sign(id, Sign::Arrived, now);
         }
@@ -278,7 +281,7 @@ impl Jobs {
 
     fn handle_snapshot_end(&mut self, worker: usize, token: u64, now: Now) -> Result<(), Strange> {
         let slot = &mut self.worker(worker).ok_or(Strange::WrongWorker)?.snapshot;
-        let Some(taken) = slot.take_if(|taking| taking.token == token) else {
+        let Some(taken) = slot.take_if(|pending| pending.token == token) else {
             return Err(Strange::UnknownToken);
         };
         for id in taken.missing {
@@ -294,7 +297,7 @@ impl Jobs {
                     component = "jobs",
                     job = id,
                     worker,
-                    "transfer unknown to its worker, given again"
+                    "worker does not know the transfer; resubmitting it"
                 );
                 self.command_start(id);
             }
@@ -302,12 +305,12 @@ impl Jobs {
         Ok(())
     }
 
-    /// Asks a worker for all it knows. Only jobs given to it before this moment can be missing in its answer.
+    /// Asks a worker to report all its jobs. Only jobs submitted before now can count as missing.
     fn begin_snapshot(&mut self, worker: usize) {
         self.tokens += 1;
         let (token, count) = (self.tokens, self.workers() as u64);
         let Some(instance) = self.home.as_ref().map(|home| home.instance) else { return };
-        let given: Vec<(u64, bool)> = self
+        let submitted: Vec<(u64, bool)> = self
             .live
             .iter()
             .filter(|(id, live)| {
@@ -317,11 +320,11 @@ impl Jobs {
             })
             .map(|(id, live)| (*id, live.record.is_cancelled))
             .collect();
-        let missing = given.iter().map(|(id, _)| *id).collect();
+        let missing = submitted.iter().map(|(id, _)| *id).collect();
         let Some(state) = self.worker(worker) else { return };
-        state.snapshot = Some(Taking { token, missing });
+        state.snapshot = Some(PendingSnapshot { token, missing });
         self.command(worker, &Command::Snapshot(Snapshot { token }));
-        for (job, is_cancelled) in given {
+        for (job, is_cancelled) in submitted {
             if is_cancelled {
                 self.command_cancel(job);
             } else {
@@ -330,13 +333,13 @@ impl Jobs {
         }
     }
 
-    /// Checks that the worker is the job's home, and crosses the job off its snapshot.
+    /// Checks that the worker is the job's home, and marks the job as reported in the snapshot.
     fn note_reported(&mut self, worker: usize, job: u64) -> Result<(), Strange> {
         if job % self.workers().max(1) as u64 != worker as u64 {
             return Err(Strange::WrongWorker);
         }
-        if let Some(taking) = self.worker(worker).and_then(|worker| worker.snapshot.as_mut()) {
-            taking.missing.remove(&job);
+        if let Some(pending) = self.worker(worker).and_then(|worker| worker.snapshot.as_mut()) {
+            pending.missing.remove(&job);
         }
         Ok(())
     }
@@ -351,9 +354,9 @@ impl Jobs {
                 self.push(self.home_of(id), bytes);
                 self.begin_share(id);
             }
-            // Requests that do not fit are refused before they become jobs.
+            // Oversized requests are rejected before they become jobs.
             Err(error) => {
-                tracing::error!(component = "jobs", job = id, %error, "transfer does not fit a command")
+                tracing::error!(component = "jobs", job = id, %error, "transfer is too large for a dataplane command")
             }
         }
     }
@@ -379,14 +382,14 @@ impl Jobs {
         self.command(worker, &Command::ForgetIncoming(ForgetIncoming { serial }));
     }
 
-    /// Lets the dataplane measure a round trip; false where there is none.
+    /// Asks the dataplane to measure the RTT to a peer. Returns false if no dataplane is attached.
     pub(crate) fn command_ping(&mut self, peer: &str, token: u64) -> bool {
         let is_attached = self.workers() > 0;
         self.command(PINGING_WORKER, &Command::Ping(Ping { token, peer: peer.as_bytes() }));
         is_attached
     }
 
-    /// Asks the dataplane what it keeps of what was sent; false where there is none.
+    /// Sends a baseline request to the dataplane. Returns false if none is attached.
     pub(crate) fn command_baselines(&mut self, ask: AskBaselines<'_>) -> bool {
         let is_attached = self.workers() > 0;
         self.command(LISTING_WORKER, &Command::Baselines(ask));
@@ -406,8 +409,8 @@ impl Jobs {
             state.commands.push_back(bytes);
             return;
         }
-        // A worker that takes nothing: what is dropped here is told again after the next snapshot.
-        tracing::warn!(component = "jobs", worker, "worker takes no commands, one dropped");
+        // The worker is not draining its ring. Dropped commands are resent after the next snapshot.
+        tracing::warn!(component = "jobs", worker, "worker's command queue is full; dropping a command");
     }
 
     pub(super) fn workers(&self) -> usize {
@@ -423,7 +426,7 @@ impl Jobs {
     }
 }
 
-/// A text of the other side for people: UTF-8, bounded, without control characters.
+/// Sanitises untrusted text for display: valid UTF-8, bounded, and without control characters.
 pub(crate) fn clean(text: &[u8]) -> String {
     printable(&String::from_utf8_lossy(text)).take(TEXT_CHARS_MAX).collect()
 }
@@ -432,10 +435,10 @@ fn printable(text: &str) -> impl Iterator<Item = char> {
     text.chars().map(|c| if c.is_control() { ' ' } else { c })
 }
 
-/// The same of a text with a line for each entry that failed; none of them twice. Their marks stay.
+/// Sanitises an error text with one line per failed entry. Removes duplicate lines and keeps the field separators.
 fn clean_lines(text: &[u8]) -> String {
     let one = |line: &str| match FailedEntry::parse(line) {
-        // A part of a path would be another one. All of the text is bounded by the ring that it came through.
+        // Do not truncate the path, which would then name another file. The ring already bounds the whole text.
         Some(entry) => {
             let (path, why) = (printable(entry.path).collect::<String>(), clean(entry.why.as_bytes()));
             FailedEntry { path: &path, is_left_out: entry.is_left_out, why: &why }.to_string()
@@ -451,9 +454,9 @@ fn clean_lines(text: &[u8]) -> String {
     lines.join("\n")
 }
 
-/// Any would do: the tunnels' thread measures.
+/// Any worker would do, because the tunnel thread does the measurement.
 const PINGING_WORKER: usize = 0;
-/// Likewise: the store has a thread that answers.
+/// Any worker would do, because the baseline store's thread responds.
 const LISTING_WORKER: usize = 0;
 const TEXT_CHARS_MAX: usize = 1024;
 const COMMANDS_WAITING_MAX: usize = 8192;

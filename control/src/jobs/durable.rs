@@ -1,45 +1,45 @@
-//! What must be on disk before anything follows from it: the app writes a record, and the job goes on when that is
-//! done. What the store refuses is written again with each tick.
+//! Write-ahead persistence of jobs. The app writes a record, and the job continues only once it is durable. Failed
+//! writes are retried on every tick.
 use dwcp_api::TransferState;
 use tokio::sync::oneshot;
 
 use super::live::Phase;
 use super::{JobRecord, Jobs, Now};
 
-/// What the app must do: write `record`, then say so with [`Jobs::handle_stored`].
+/// A write for the app to perform: store `record`, then call [`Jobs::handle_stored`].
 pub(crate) struct Effect {
     pub(crate) record: JobRecord,
     pub(crate) then: Then,
 }
 
-/// What follows when a record is durable.
+/// The action to take once a record is durable.
 pub(crate) enum Then {
-    /// Answer the request that made the job, and submit it where its first attempt is decided.
+    /// Respond to the request that created the job, and submit its first attempt if that was stored with it.
     Created(oneshot::Sender<bool>),
-    /// Give the attempt to the dataplane.
+    /// Submit the attempt to the dataplane.
     Submit,
-    /// Tell the dataplane to stop the job, and answer the request.
+    /// Tell the dataplane to cancel the job, and respond to the request.
     Cancel(Option<oneshot::Sender<bool>>),
-    /// Tell the dataplane to end the attempt, and answer the request.
+    /// Tell the dataplane to stop the attempt, and respond to the request.
     Pause(Option<oneshot::Sender<bool>>),
-    /// Let the job go on, and answer the request.
+    /// Resume the job, and respond to the request.
     Resume(Option<oneshot::Sender<bool>>),
-    /// Tell the dataplane what the job gets, and answer the request.
+    /// Send the job's priority and limit to the dataplane, and respond to the request.
     Change(Option<oneshot::Sender<bool>>),
-    /// Let the dataplane forget the attempt; the job goes on later.
+    /// Tell the dataplane to forget the attempt; the job continues later.
     Forget,
-    /// Let the dataplane forget the job, and forget it here.
+    /// Tell the dataplane to forget the job, and remove it here.
     End,
 }
 
 impl Jobs {
-    /// Has the job written as it is now.
+    /// Queues a write of the job's current record.
     pub(super) fn store(&mut self, id: u64, then: Then) {
         let Some(live) = self.live.get_mut(&id) else { return };
         live.changed.send_replace(());
         let mut record = live.record.clone();
         if live.phase == Phase::Submitted && record.state == TransferState::Interrupted {
-            // Only the link is gone: a control after this one has to ask the dataplane for the attempt.
+            // Only the IPC connection is lost, so a restarted control must ask the dataplane about the attempt.
             record.state = TransferState::Connecting;
         }
         if live.phase == Phase::Submitted {
@@ -48,7 +48,7 @@ impl Jobs {
         self.effects.push_back(Effect { record, then });
     }
 
-    /// The store has written what an effect asked for, or says why not.
+    /// Handles the result of an effect's write.
     pub(crate) fn handle_stored(&mut self, id: u64, then: Then, stored: Result<(), String>, now: Now) {
         self.unix_seconds = now.unix_ms / 1000;
         if let Err(reason) = stored {
@@ -91,7 +91,7 @@ impl Jobs {
             Then::End => {
                 let ended = self.live.remove(&id);
                 if ended.is_some_and(|live| live.record.request.is_brought()) {
-                    // Between two attempts only this tells the dataplane that nobody comes back for it.
+                    // Between attempts, only this makes the dataplane release the stream's buffered data.
                     self.command_cancel(id);
                 }
                 self.command_forget(id);
@@ -122,10 +122,10 @@ impl Jobs {
     }
 }
 
-/// Answers whoever has asked, if anybody still waits.
+/// Responds to the requester, if there is one.
 fn answer(done: Option<oneshot::Sender<bool>>, is_durable: bool) {
     if let Some(done) = done {
-        // A requester that went away does not need its answer.
+        // The requester may have gone away.
         let _ = done.send(is_durable);
     }
 }

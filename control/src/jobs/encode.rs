@@ -1,4 +1,4 @@
-//! Jobs as commands of the link. Used by jobs; bounds are those of the command ring.
+//! Encodes jobs as IPC commands, within the size limit of the command ring.
 use dwcp_abi::codec::{CodecError, Encoded, SHORT_BYTES_MAX};
 use dwcp_abi::link::{Command, FetchJob, JobOptions, SendJob};
 use dwcp_abi::shm::RECORD_BYTES_MAX;
@@ -7,7 +7,7 @@ use dwcp_api::{Change, ChangedName, Changes, Direction, Filter, PathText, Safegu
 
 use super::record::{JobRecord, JobRequest};
 
-/// Paths, each behind a `u16` length: the form of the link and of the store.
+/// Encodes paths for the IPC and the store, each prefixed with a `u16` length.
 pub(crate) fn join_paths(paths: &[PathText]) -> Vec<u8> {
     let mut list = Vec::new();
     for path in paths {
@@ -19,7 +19,7 @@ pub(crate) fn join_paths(paths: &[PathText]) -> Vec<u8> {
     list
 }
 
-/// Rules in the form of the link and of the store.
+/// Encodes filter rules for the IPC and the store.
 pub(crate) fn join_filters(filters: &[Filter]) -> Vec<u8> {
     let mut list = Vec::new();
     for filter in filters {
@@ -44,7 +44,7 @@ pub(crate) fn join_safeguards(safeguards: &Safeguards) -> Vec<u8> {
     [&max_delete.to_le_bytes()[..], &(backup_dir.len() as u16).to_le_bytes(), backup_dir].concat()
 }
 
-/// How the tree is treated, in the form of the link and of the store.
+/// Converts the tree options to the form used by the IPC and the store.
 pub(crate) fn tree_options(options: &TransferOptions) -> TreeOptions {
     let wanted = [
         (TreeOptions::SKIP_UNCHANGED, options.skip_unchanged),
@@ -64,7 +64,7 @@ pub(crate) fn tree_options(options: &TransferOptions) -> TreeOptions {
     wanted.into_iter().fold(TreeOptions::NONE, |tree, (option, wanted)| tree.with(option, wanted))
 }
 
-/// The other way.
+/// The inverse of [`tree_options`].
 pub(crate) fn transfer_options(streams: u16, tree: TreeOptions, filters: Vec<Filter>) -> TransferOptions {
     TransferOptions {
         streams,
@@ -86,8 +86,7 @@ pub(crate) fn transfer_options(streams: u16, tree: TreeOptions, filters: Vec<Fil
     }
 }
 
-/// What a job has changed, for people. None where the dataplane said nothing of it, or nothing that can be read: a peer
-/// may have written it.
+/// Decodes a job's change report. Returns `None` if it is absent or malformed; it may come from a peer.
 pub(super) fn changes(bytes: &[u8]) -> Option<Changes> {
     let JobChanges { created, replaced, bytes, deleted, metadata, names, notes: _ } =
         JobChanges::decode(bytes).ok()?;
@@ -104,14 +103,14 @@ pub(super) fn changes(bytes: &[u8]) -> Option<Changes> {
     Some(Changes { created, replaced, bytes, deleted, metadata, names })
 }
 
-/// What an operator should know of a job though nothing failed: lines that a peer may have written.
+/// Decodes a job's warnings, which may come from a peer.
 pub(super) fn notes(bytes: &[u8]) -> Vec<String> {
     let notes = JobChanges::decode(bytes).map_or(&[][..], |changes| changes.notes);
     let notes = String::from_utf8_lossy(&notes[..notes.len().min(NOTES_BYTES_MAX)]);
     notes.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect()
 }
 
-/// Whether the request can be told to the dataplane in one command.
+/// Whether the request fits in one dataplane command.
 pub(crate) fn fits_the_ring(request: &JobRequest) -> bool {
     let record = JobRecord::new(0, std::sync::Arc::new(request.clone()), 0);
     join_paths(&request.sources).len() <= SHORT_BYTES_MAX && start(&record).is_ok()
@@ -140,7 +139,7 @@ pub(super) fn start(record: &JobRecord) -> Result<Vec<u8>, CodecError> {
     encode(&command)
 }
 
-/// Any command as bytes for the ring.
+/// Encodes a command for the ring.
 pub(super) fn encode(command: &Command<'_>) -> Result<Vec<u8>, CodecError> {
     let mut bytes = vec![0; RECORD_BYTES_MAX];
     let length = command.encode(&mut bytes)?;

@@ -1,5 +1,5 @@
-//! Which attempts may start: circuit breakers of the node and of each peer, fed with what became of attempts. Part of
-//! jobs; says every change of a breaker in the log, once.
+//! Decides which attempts may start, using circuit breakers for the node and for each peer. The results of attempts
+//! drive the breakers, and each state change is logged once. Part of the jobs' state machine.
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -9,18 +9,18 @@ use super::durable::Then;
 use super::live::{Live, Phase};
 use super::{Jobs, Now};
 
-/// The breakers, and which state of each was said last.
+/// The breakers, and the last logged state of each.
 pub(crate) struct Gate {
     breakers: Breakers,
     said: BTreeMap<String, BreakerState>,
 }
 
-/// One breaker for people.
+/// The status of one breaker.
 #[derive(Debug, Clone)]
 pub(crate) struct BreakerFigures {
     pub(crate) state: BreakerState,
     pub(crate) failures_total: u64,
-    /// Until a probe may pass.
+    /// The time until a probe is allowed.
     pub(crate) left: Option<Duration>,
 }
 
@@ -29,29 +29,29 @@ impl Gate {
         Self { breakers: Breakers::new(limits), said: BTreeMap::new() }
     }
 
-    /// Takes limits and peers of a configuration.
+    /// Applies the limits and peers of a configuration.
     pub(crate) fn handle_config(&mut self, config: &dwcp_config::Config) {
         self.breakers.set_limits(limits(config));
         self.breakers.set_peers(config.peers.iter().map(|peer| peer.name.as_str()));
         self.said.retain(|name, _| name == NODE || config.peers.iter().any(|peer| peer.name == *name));
     }
 
-    /// The node's breaker: what health found of the dataplane goes in here.
+    /// The node's breaker, which the dataplane's health checks drive.
     pub(crate) fn node(&mut self) -> &mut Breaker {
         self.breakers.overall()
     }
 
-    /// The node's breaker for people.
+    /// The status of the node's breaker.
     pub(crate) fn node_figures(&mut self, now: Now) -> BreakerFigures {
         figures(self.breakers.overall(), now)
     }
 
-    /// Every peer's breaker for people, by name.
+    /// The status of each peer's breaker, by name.
     pub(crate) fn peer_figures(&mut self, now: Now) -> BTreeMap<String, BreakerFigures> {
         self.breakers.peers().map(|(name, breaker)| (name.to_owned(), figures(breaker, now))).collect()
     }
 
-    /// An operator closes all of them, or that of one peer; false where there is none.
+    /// Closes all breakers, or that of one peer. Returns false if the peer is unknown.
     pub(crate) fn reset(&mut self, peer: Option<&str>, now: Now) -> bool {
         match peer {
             None => self.breakers.reset(),
@@ -64,16 +64,16 @@ impl Gate {
         true
     }
 
-    /// Whether the configuration names a peer.
+    /// Whether the peer is configured.
     pub(super) fn knows(&self, peer: &str) -> bool {
         self.breakers.has_peer(peer)
     }
 
-    fn permit(&mut self, peer: &str, unproven: &Flying, now: Now) -> Permit {
+    fn permit(&mut self, peer: &str, unproven: &InFlight, now: Now) -> Permit {
         self.breakers.permit(peer, unproven.to(peer), now.uptime)
     }
 
-    /// Logs what changed since it was looked at last.
+    /// Logs the state changes since the last call.
     pub(super) fn say_changes(&mut self, now: Now) {
         let overall = (NODE.to_owned(), self.breakers.overall().state(now.uptime));
         let peers = self.breakers.peers().map(|(name, breaker)| (name.to_owned(), breaker.state(now.uptime)));
@@ -111,21 +111,21 @@ pub(super) fn limits(config: &dwcp_config::Config) -> BreakerLimits {
     }
 }
 
-/// Attempts under way that have not shown yet that they work.
-struct Flying {
+/// Running attempts that have not yet shown that they work.
+struct InFlight {
     all: usize,
     peers: BTreeMap<String, usize>,
 }
 
-impl Flying {
+impl InFlight {
     fn count<'a>(live: impl Iterator<Item = &'a Live>) -> Self {
-        let mut flying = Self { all: 0, peers: BTreeMap::new() };
-        let under_way = |live: &&Live| matches!(live.phase, Phase::Storing | Phase::Submitted);
+        let mut in_flight = Self { all: 0, peers: BTreeMap::new() };
+        let is_running = |live: &&Live| matches!(live.phase, Phase::Storing | Phase::Submitted);
         let starting = |live: &&Live| live.phase == Phase::Creating && live.record.attempt > 0;
-        for live in live.filter(|live| !live.is_proven && (under_way(live) || starting(live))) {
-            flying.add(&live.record.request.peer);
+        for live in live.filter(|live| !live.is_proven && (is_running(live) || starting(live))) {
+            in_flight.add(&live.record.request.peer);
         }
-        flying
+        in_flight
     }
 
     fn add(&mut self, peer: &str) {
@@ -138,19 +138,19 @@ impl Flying {
     }
 }
 
-/// What an attempt says about its peer.
+/// What an attempt shows about its peer's health.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sign {
-    /// Bytes move.
+    /// Data is flowing.
     Works,
-    /// It ended well.
+    /// The attempt completed.
     Arrived,
-    /// It was interrupted.
+    /// The attempt was interrupted.
     Fails,
 }
 
 impl Jobs {
-    /// Goes by another configuration. What runs with a peer that it does not name is to wait for it.
+    /// Applies a new configuration. Jobs whose peer was removed stop and wait for it.
     pub(crate) fn handle_config(&mut self, config: &dwcp_config::Config, now: Now) {
         self.gate.handle_config(config);
         let ids: Vec<u64> = self.live.keys().copied().collect();
@@ -158,10 +158,10 @@ impl Jobs {
         self.submit_waiting(now);
     }
 
-    /// Whether a job to that peer would start at once.
+    /// Whether a job for this peer would start immediately.
     pub(super) fn would_start(&mut self, peer: &str, now: Now) -> bool {
-        let flying = Flying::count(self.live.values());
-        !self.is_draining && self.gate.permit(peer, &flying, now) == Permit::Start
+        let in_flight = InFlight::count(self.live.values());
+        !self.is_draining && self.gate.permit(peer, &in_flight, now) == Permit::Start
     }
 
     /// The waiting jobs that may start now, by priority and then by age. The others record why they wait.
@@ -169,7 +169,7 @@ impl Jobs {
         if self.is_draining {
             return Vec::new();
         }
-        let mut flying = Flying::count(self.live.values());
+        let mut in_flight = InFlight::count(self.live.values());
         let mut permitted = Vec::new();
         let queue = self.queue(now);
         let mut waiting: Vec<_> =
@@ -177,9 +177,9 @@ impl Jobs {
         waiting.sort_by_key(|(_, live)| live.queue_position());
         for (id, live) in waiting {
             let peer = live.record.request.peer.as_str();
-            let reason = match self.gate.permit(peer, &flying, now) {
+            let reason = match self.gate.permit(peer, &in_flight, now) {
                 Permit::NoPeer => {
-                    format!("waits: the peer {peer} is not in the configuration: `dwcp peers add` lists it")
+                    format!("waiting: peer {peer} is not in the configuration; add it with `dwcp peers add`")
                 }
                 Permit::Start if queue.outranks(&live.record) => {
                     if live.held_by != OUTRANKED {
@@ -189,17 +189,17 @@ impl Jobs {
                     continue;
                 }
                 Permit::Start => {
-                    flying.add(peer);
+                    in_flight.add(peer);
                     permitted.push(*id);
                     continue;
                 }
                 Permit::WaitForNode => {
-                    "waits: the circuit breaker of the node is open, because its dataplane keeps failing"
+                    "waiting: the circuit breaker of the node is open, because its dataplane keeps failing"
                         .to_owned()
                 }
                 Permit::WaitForPeer => {
                     format!(
-                        "waits: the circuit breaker of peer {peer} is open, because attempts keep failing"
+                        "waiting: the circuit breaker of peer {peer} is open, because attempts keep failing"
                     )
                 }
             };
@@ -212,10 +212,10 @@ impl Jobs {
         permitted
     }
 
-    /// Counts the hours of jobs that are held back, and gives up those that were for too long.
+    /// Counts the hours for which jobs have been blocked, and fails those that exceed the limit.
     pub(super) fn give_up_held(&mut self, now: Now) {
         if self.is_draining || self.home.is_none() {
-            // This node holds them back itself: such time does not count.
+            // Time for which this node itself blocks the jobs does not count.
             let held = self.live.values_mut().filter_map(|live| live.held_since.as_mut());
             return held.for_each(|since| *since = now.uptime);
         }
@@ -228,12 +228,12 @@ impl Jobs {
                 continue;
             }
             let reason = live.show().0.error.unwrap_or_default();
-            let text = format!("given up after {HELD_HOURS_MAX} hours: {reason}");
+            let text = format!("gave up after {HELD_HOURS_MAX} hours: {reason}");
             self.end(id, dwcp_api::TransferState::Failed, Some(text), now);
         }
     }
 
-    /// A peer is there again: no open breaker has to wait for its timeout.
+    /// Handles a reconnected peer. Its breaker need not wait for its timeout.
     pub(crate) fn handle_peer_back(&mut self, peer: &[u8], now: Now) {
         let Ok(peer) = std::str::from_utf8(peer) else { return };
         let Some(breaker) = self.gate.breakers.peer(peer) else { return };
@@ -243,20 +243,21 @@ impl Jobs {
         self.submit_waiting(now);
     }
 
-    /// An attempt of the job showed how its peer is.
+    /// Feeds an attempt's result to its peer's breaker.
     pub(super) fn handle_sign(&mut self, id: u64, sign: Sign, now: Now) {
         let Some(live) = self.live.get_mut(&id) else { return };
         let was_proven = live.is_proven;
         live.is_proven |= sign != Sign::Fails;
         let Some(breaker) = self.gate.breakers.peer(&live.record.request.peer) else { return };
         if sign == Sign::Works && was_proven && breaker.state(now.uptime) != BreakerState::Open {
-            // One success for each attempt: a long one proves no more than a short one. But while the breaker is open,
-            // no other can prove anything.
+            // Count one success per attempt, however long it runs. The exception is an open breaker, because then no
+            // other attempt can provide a success.
             return;
         }
         match sign {
             Sign::Works => breaker.handle_success(now.uptime),
-            // A whole transfer is proof enough: until the next one, days later, the node would be degraded.
+            // A completed transfer closes the breaker. Otherwise the node would stay degraded until the next transfer,
+            // possibly for days.
             Sign::Arrived => breaker.reset(),
             Sign::Fails => breaker.handle_failure_of(live.begun, now.uptime),
         }
@@ -266,7 +267,7 @@ impl Jobs {
         }
     }
 
-    /// Whether anything but its own attempts holds the job's peer back.
+    /// Whether the breaker of the job's peer is open or half-open.
     pub(super) fn is_held_back(&mut self, id: u64, now: Now) -> bool {
         let Some(live) = self.live.get(&id) else { return false };
         let peer = self.gate.breakers.peer(&live.record.request.peer);
@@ -275,8 +276,8 @@ impl Jobs {
 }
 
 impl Live {
-    /// Adds the whole hours for which it was held back to its record; false where there are none. An attempt in between
-    /// that moves nothing changes nothing: the job that is the probe each time would wait for ever.
+    /// Adds the whole hours that the job has been blocked to its record, and returns whether there were any. Attempts
+    /// without progress do not reset the count, or a job that is always the probe would wait forever.
     fn count_held(&mut self, now: Duration) -> bool {
         let waits = match self.phase {
             Phase::Pausing(_) => self.lacks_place.is_some(),
@@ -289,16 +290,16 @@ impl Live {
         hours > 0
     }
 
-    /// It is not held back, or something of it has moved since.
+    /// Resets the blocked time, because the job is not blocked or has made progress.
     pub(super) fn forget_held(&mut self) {
         (self.held_since, self.record.held_hours) = (None, 0);
         self.held_by.clear();
     }
 }
 
-const OUTRANKED: &str = "waits for a place: transfers of higher priority to this peer go first";
-/// Name of the node's breaker among those that were said; no peer can be called so.
+const OUTRANKED: &str = "waiting for a free slot: transfers of higher priority to this peer go first";
+/// The key of the node's breaker among the logged states. It is not a valid peer name.
 const NODE: &str = "";
-/// A job that waits for its peer, or for a breaker, for so long is given up.
+/// A job fails after waiting this long for its peer or for a breaker.
 const HELD_HOURS_MAX: u64 = 24;
 const HOUR_S: u64 = 3600;

@@ -1,4 +1,4 @@
-//! One job that has not ended: what is known of it beside its record, and where it stands.
+//! The in-memory state of an unfinished job.
 use std::time::Duration;
 
 use dwcp_abi::link;
@@ -15,38 +15,39 @@ pub(super) struct Live {
     pub(super) phase: Phase,
     pub(super) rate: RateMeter,
     pub(super) changed: watch::Sender<()>,
-    /// What the current attempt has counted.
+    /// The counters of the current attempt.
     pub(super) counted: link::Counts,
-    /// What the record had when that began.
+    /// The record's counts at the start of the current attempt.
     pub(super) before: Counts,
-    /// What has to be written again because the store did not take it, each kind once.
+    /// Failed writes to retry, at most one of each kind.
     pub(super) unstored: Vec<Then>,
-    /// Why the store did not take the last write.
+    /// The error of the last write, if it failed.
     pub(super) refusal: Option<String>,
-    /// When the current attempt was handed over; zero where that was in a former life.
+    /// When the current attempt was submitted; zero if a previous control submitted it.
     pub(super) begun: Duration,
-    /// The current attempt has moved bytes, or ended well.
+    /// The current attempt has transferred data or completed.
     pub(super) is_proven: bool,
-    /// Attempts that do not count against the job: its peer's breaker was not closed, or a later one got further.
+    /// Attempts that do not count against the retry limit, because the peer's breaker was not closed or a later attempt
+    /// made progress.
     pub(super) excused: u32,
-    /// The most bytes that stood at the receiver after an interrupted attempt.
+    /// The most bytes that the receiver had after an interrupted attempt.
     reached: u64,
-    /// Who refused the last attempt before it began, if anybody did.
+    /// Which side refused the last attempt before it started, if either did.
     pub(super) lacks_place: Option<Full>,
-    /// The pause after the last attempt, where that found no room at its receiver; zero where it did.
+    /// The current backoff if the last attempt found the receiver's disk full, otherwise zero.
     pub(super) room_pause: Duration,
-    /// When it first started, by the uptime; below zero where that was under a former control, none where nobody knows.
+    /// The uptime at which the job first started; negative if that was under a previous control, `None` if unknown.
     pub(super) started_uptime_ms: Option<i64>,
-    /// Since when it waits for its peer or for a breaker, beside the hours that its record has. Attempts in between
-    /// have moved nothing.
+    /// The start of the time blocked on the peer or a breaker that is not yet in `record.held_hours`. Only progress
+    /// resets it.
     pub(super) held_since: Option<Duration>,
-    /// Why it may not start, for people; empty where it may.
+    /// Why the job may not start, for display; empty if it may.
     pub(super) held_by: String,
-    /// What its dataplane knows of its part of the lanes.
+    /// The bandwidth share that was last sent to the dataplane.
     pub(super) told: JobShare,
-    /// Its dataplane was told to end this attempt: that it ends says nothing about job or peer.
+    /// Control stopped this attempt, so its interruption counts against neither the job nor the peer.
     pub(super) is_halted: bool,
-    /// This attempt only has the receiver drop what it keeps of those before.
+    /// This attempt only makes the receiver delete the partial files of earlier attempts.
     pub(super) is_clearing: bool,
 }
 
@@ -54,17 +55,17 @@ pub(super) struct Live {
 pub(super) enum Phase {
     /// Not durable yet.
     Creating,
-    /// For a dataplane, and for the circuit breakers.
+    /// Waiting for a dataplane or for the circuit breakers.
     Waiting,
-    /// The attempt is decided but not durable.
+    /// The next attempt is being stored.
     Storing,
-    /// The dataplane of `record.instance` has it, as far as is known.
+    /// Submitted to the dataplane `record.instance`.
     Submitted,
-    /// Until the next attempt.
+    /// Backing off until this uptime.
     Pausing(Duration),
-    /// Until an operator resumes it.
+    /// Paused until an operator resumes it.
     Paused,
-    /// The end is decided but not durable.
+    /// The final state is being stored.
     Ending,
 }
 
@@ -98,16 +99,16 @@ impl Live {
         let rate = self.rate.per_second().unwrap_or(0.0);
         let mut record = self.record.clone();
         if self.phase == Phase::Ending {
-            // An end that is not durable may still be taken back by a crash: nobody is told of it.
+            // Do not report a final state before it is durable, because a crash could still undo it.
             (record.state, record.error, record.finished_ms) = (TransferState::Finishing, None, None);
         }
         if self.is_unbegun() {
-            // Whoever was only refused has made no attempt that people would call one.
+            // Refusals for lack of a slot are not shown as attempts.
             (record.state, record.attempt) = (TransferState::Queued, 0);
         }
         if self.rests_out_of_reach() {
             record.state = TransferState::Paused;
-            record.error = Some(UNHEARD.to_owned());
+            record.error = Some(PAUSE_PENDING.to_owned());
         }
         if let Some(reason) = self.waits_for() {
             record.error = Some(reason);
@@ -115,34 +116,34 @@ impl Live {
         (record, Pace { rate_bytes_per_s: rate as u64 })
     }
 
-    /// Whether all that became of it so far is that it was refused a place.
+    /// Whether the job has only ever been refused a slot.
     fn is_unbegun(&self) -> bool {
-        let is_asking = match self.phase {
+        let is_retrying = match self.phase {
             Phase::Waiting | Phase::Pausing(_) => true,
             Phase::Storing | Phase::Submitted => self.record.state == TransferState::Queued,
             Phase::Creating | Phase::Paused | Phase::Ending => false,
         };
-        is_asking && self.lacks_place.is_some() && self.reached == 0
+        is_retrying && self.lacks_place.is_some() && self.reached == 0
     }
 
-    /// Whether it is to rest, and the dataplane that has it cannot be told.
+    /// Whether a pause was requested but the job's dataplane is unreachable.
     fn rests_out_of_reach(&self) -> bool {
         let is_out_of_reach =
             self.phase == Phase::Submitted && self.record.state == TransferState::Interrupted;
         is_out_of_reach && self.record.is_paused && !self.record.is_cancelled
     }
 
-    /// What keeps it from going on: the store, the gate, or that there is no place. Shown and not kept, so that the
-    /// record goes on saying what became of the last attempt.
+    /// What blocks the job: the store, a breaker or a lack of slots. It is not stored, so that the record keeps the
+    /// last attempt's error.
     fn waits_for(&self) -> Option<String> {
         match self.phase {
             Phase::Storing | Phase::Ending if self.refusal.is_some() => self.refusal.clone(),
             Phase::Waiting if !self.held_by.is_empty() => Some(match &self.record.error {
-                Some(last) => format!("{}; the last one: {last}", self.held_by),
+                Some(last) => format!("{}; last error: {last}", self.held_by),
                 None => self.held_by.clone(),
             }),
             Phase::Storing | Phase::Submitted | Phase::Pausing(_) if self.is_unbegun() => {
-                self.record.error.as_ref().map(|last| format!("waits for a place: {last}"))
+                self.record.error.as_ref().map(|last| format!("waiting for a free slot: {last}"))
             }
             Phase::Creating
             | Phase::Waiting
@@ -154,14 +155,14 @@ impl Live {
         }
     }
 
-    /// Whether its attempt has no lane to the peer.
+    /// Whether the attempt has no lane to the peer.
     pub(super) fn misses_peer(&self) -> bool {
         let waits = matches!(self.record.state, TransferState::Connecting | TransferState::Running);
         waits && self.record.lanes == 0
     }
 
-    /// A bad link may break any number of times, as long as each attempt gets further than those before. What there is
-    /// to send bounds them.
+    /// Resets the retry count if the attempt got further than earlier ones, so a job survives any number of failures on
+    /// a bad link. The size of the transfer bounds the attempts.
     pub(super) fn excuse_progress(&mut self) {
         let bytes = self.counted.bytes_done;
         if self.has_moved() {
@@ -174,13 +175,13 @@ impl Live {
         }
     }
 
-    /// Whether the attempt got anywhere. After one that found no room, what had arrived by then does not count.
+    /// Whether the attempt made progress. After a full disk, data that had already arrived does not count.
     pub(super) fn has_moved(&self) -> bool {
-        let there = if self.room_pause.is_zero() { 0 } else { self.reached };
-        self.counted.bytes_done > there
+        let already_received = if self.room_pause.is_zero() { 0 } else { self.reached };
+        self.counted.bytes_done > already_received
     }
 
-    /// Nobody has it until then.
+    /// Marks the job as interrupted, and backs off until `until`.
     pub(super) fn pause_until(&mut self, until: Duration, reason: &str) {
         self.record.state = TransferState::Interrupted;
         self.record.error = Some(reason.to_owned());
@@ -201,7 +202,7 @@ impl Live {
         self.phase = Phase::Storing;
     }
 
-    /// Begins an attempt that ends before anything is sent.
+    /// Starts a cleanup attempt, which is cancelled before it sends any data.
     pub(super) fn begin_clearing(&mut self, instance: u64) {
         self.begin_attempt(instance);
         (self.record.is_paused, self.record.error) = (false, None);
@@ -209,6 +210,6 @@ impl Live {
     }
 }
 
-/// What is said of a job that is to rest while its dataplane is away.
-const UNHEARD: &str = "no connection to the dataplane: it hears of the pause when it is back";
+/// The message for a job that was paused while its dataplane is unreachable.
+const PAUSE_PENDING: &str = "no connection to the dataplane: the pause takes effect when it is back";
 const RATE_WINDOW: Duration = Duration::from_secs(4);

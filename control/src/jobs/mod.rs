@@ -1,15 +1,15 @@
-//! Every job that has not ended: a state machine over requests, events of the dataplane, what the store has made
-//! durable, and time. The app calls it under one lock and carries out its effects; it opens and writes nothing.
+//! The table of unfinished jobs: a sans-io state machine driven by requests, dataplane events, completed writes and
+//! time. The app calls it under one lock and performs its effects.
 //!
 //! ```text
 //! created ─► (durable) ─► Waiting ─► Storing the attempt ─► Submitted ──Finished──► Ending ─► (durable) ─► Forget
-//!                            ▲                                  │ Interrupted, or the dataplane was started anew
-//!                            └────────── Pausing ◄──────────────┘
+//!                            ▲                                  │ Interrupted, or the dataplane restarted
+//!                            └────────── Backoff ◄──────────────┘
 //! ```
 //!
-//! What waits may start when the circuit breakers of node and peer let it ([`gate`]); [`attempts`] says what follows
-//! when an attempt does not end well, [`room`] when its receiver's disk is full, [`places`] who is next when a job has
-//! ended, [`durable`] what has to be on disk before. What an operator stops or holds: [`orders`].
+//! A waiting job starts when the circuit breakers of the node and the peer allow it ([`gate`]). [`attempts`] handles
+//! retries, [`room`] a full disk at the receiver, [`places`] the queue for slots, [`durable`] persistence, and
+//! [`orders`] cancel, pause and resume.
 mod attempts;
 mod changed_root;
 mod clocks;
@@ -48,30 +48,30 @@ pub(crate) use orders::Order;
 pub(crate) use rate::RateMeter;
 pub(crate) use record::{JobRecord, JobRequest, Pace};
 
-/// Two clocks: one that only grows, one that people read.
+/// The current time on the monotonic clock and the wall clock.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Now {
     /// Since control started.
     pub(crate) uptime: Duration,
-    /// Since 1970.
+    /// Since the Unix epoch.
     pub(crate) unix_ms: u64,
 }
 
 /// All unfinished jobs.
 pub(crate) struct Jobs {
     live: BTreeMap<u64, Live>,
-    /// 0 = the store could not be asked yet.
+    /// Zero until the store has been read.
     next_id: u64,
     home: Option<Home>,
     effects: VecDeque<Effect>,
     retry: RetryPolicy,
     tokens: u64,
-    /// When anybody last said what time it is, in seconds since 1970.
+    /// The last known wall-clock time, in seconds since the Unix epoch.
     unix_seconds: u64,
     /// The circuit breakers.
     pub(crate) gate: Gate,
     is_draining: bool,
-    /// Why there is no dataplane.
+    /// Why no dataplane is attached.
     absence: Option<String>,
     ends: Ends,
     /// Failed jobs whose request was at fault.
@@ -79,7 +79,7 @@ pub(crate) struct Jobs {
 }
 
 impl Jobs {
-    /// Takes and starts nothing before [`Self::handle_recovered`].
+    /// Creates an empty table, which accepts and starts nothing before [`Self::handle_recovered`].
     pub(crate) fn new(config: &dwcp_config::Config) -> Self {
         let mut gate = Gate::new(gate::limits(config));
         gate.handle_config(config);
@@ -99,15 +99,15 @@ impl Jobs {
         }
     }
 
-    /// What the store knew. Attempts that were under way are settled when a dataplane attaches.
+    /// Loads the stored jobs. Attempts that were running are reconciled when a dataplane attaches.
     pub(crate) fn handle_recovered(&mut self, recovered: crate::store::Recovered) {
         for mut record in recovered.unfinished {
             let phase = orders::phase_after_restart(&mut record);
             record.lanes = 0;
             let mut job = Live::new(record, phase);
-            // Which attempts were excused is not stored, and the peer may have been away all the time: counted anew.
+            // Excused attempts are not stored, and the peer may have been down throughout, so restart the retry count.
             job.excused = job.record.attempt;
-            // Its dataplane may have been told anything: no share is like this one.
+            // The dataplane's current share is unknown. No real share has weight zero, so this forces a resend.
             job.told.weight = 0;
             job.is_clearing = phase == Phase::Submitted
                 && job.record.is_cancelled
@@ -118,7 +118,7 @@ impl Jobs {
         self.next_id = recovered.next_id;
     }
 
-    /// Whether it is known what was ordered before this process: no number may be used before.
+    /// Whether the stored jobs have been loaded. No job ID may be assigned before that.
     pub(crate) fn is_recovered(&self) -> bool {
         self.next_id > 0
     }
@@ -133,46 +133,46 @@ impl Jobs {
         self.each_under_way().count()
     }
 
-    /// Numbers and peers of those jobs, oldest first.
+    /// The IDs and peers of those jobs, oldest first.
     pub(crate) fn each_under_way(&self) -> impl Iterator<Item = (u64, &str)> {
         let has = |live: &Live| matches!(live.phase, Phase::Storing | Phase::Submitted | Phase::Ending);
         let jobs = self.live.iter().filter(move |(_, live)| has(live));
         jobs.map(|(id, live)| (*id, live.record.request.peer.as_str()))
     }
 
-    /// How jobs have ended.
+    /// The counts of finished jobs.
     pub(crate) fn ends(&self) -> Ends {
         self.ends
     }
 
-    /// How many of the failed jobs failed only because of what was requested.
+    /// How many jobs failed only because of an error in the request.
     pub(crate) fn request_errors(&self) -> u64 {
         self.request_errors
     }
 
-    /// Whether no job is started.
+    /// Whether the node is draining, and so starts no jobs.
     pub(crate) fn is_draining(&self) -> bool {
         self.is_draining
     }
 
-    /// Starts no job from now on, or starts again what waited.
+    /// Starts or ends a drain. Ending it starts the waiting jobs.
     pub(crate) fn set_draining(&mut self, is_draining: bool, now: Now) {
         self.is_draining = is_draining;
         self.submit_waiting(now);
     }
 
-    /// The unfinished job that was ordered under this key.
+    /// The unfinished job with this idempotency key.
     pub(crate) fn find_key(&self, key: &str) -> Option<JobRecord> {
         let has = |live: &&Live| live.record.key.as_deref() == Some(key);
         self.live.values().find(has).map(|live| live.record.clone())
     }
 
-    /// Number of unfinished jobs whose end cannot be stored at the moment, or whose start cannot.
+    /// Number of unfinished jobs with a failed write.
     pub(crate) fn unstored(&self) -> usize {
         self.live.values().filter(|live| !live.unstored.is_empty()).count()
     }
 
-    /// The next thing to do.
+    /// The next write for the app to perform.
     pub(crate) fn poll_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
@@ -188,22 +188,22 @@ impl Jobs {
         shown.map(move |live| self.show_live(live))
     }
 
-    /// What waits for a dataplane says why there is none.
+    /// Adds the reason to a job that is waiting because there is no dataplane.
     fn show_live(&self, live: &Live) -> (JobRecord, Pace) {
         let (mut record, pace) = live.show();
         if let (Phase::Waiting, Some(absence)) = (live.phase, &self.absence) {
             let more = record.error.map_or_else(String::new, |error| format!("; {error}"));
-            record.error = Some(format!("waits for the dataplane: {absence}{more}"));
+            record.error = Some(format!("waiting for the dataplane: {absence}{more}"));
         }
         (record, pace)
     }
 
-    /// Changes whenever the job does; closed when it has ended and its end is durable.
+    /// A channel that signals each change of the job, and closes once its final state is durable.
     pub(crate) fn watch(&self, id: u64) -> Option<watch::Receiver<()>> {
         self.live.get(&id).map(|live| live.changed.subscribe())
     }
 
-    /// Takes a job that was admitted. The receiver hears when it is durable.
+    /// Creates a job from a validated request. The returned channel reports whether it was stored.
     pub(crate) fn create(
         &mut self,
         request: Arc<JobRequest>,
@@ -219,13 +219,13 @@ impl Jobs {
             // One write makes the job and its first attempt durable.
             (record.attempt, record.instance) = (1, home.instance);
         }
-        let (done, heard) = oneshot::channel();
+        let (done, stored) = oneshot::channel();
         self.live.insert(id, Live::new(record, Phase::Creating));
         self.store(id, Then::Created(done));
-        (id, heard)
+        (id, stored)
     }
 
-    /// Once a second: due retries, and writes that the store refused.
+    /// Runs once a second, to start due retries and to repeat failed writes.
     pub(crate) fn handle_tick(&mut self, now: Now) {
         self.unix_seconds = now.unix_ms / 1000;
         self.tell_limits();

@@ -1,8 +1,8 @@
-//! What an operator wants of a job that has not ended: its end, a rest, to go on. Part of the jobs' state machine;
-//! every order is durable before it is answered.
+//! Operator commands on unfinished jobs: cancel, pause and resume. Each is durable before it is acknowledged. Part of
+//! the jobs' state machine.
 //!
-//! A job that rests belongs to no dataplane. One that is under way rests when its dataplane has ended the attempt,
-//! which keeps what has arrived; until then it is shown as it was.
+//! A paused job belongs to no dataplane. A running job becomes paused once its dataplane has stopped the attempt, which
+//! keeps the partial files. Until then it shows its previous state.
 use std::sync::Arc;
 
 use dwcp_api::{Direction, TransferState};
@@ -12,29 +12,29 @@ use super::durable::Then;
 use super::live::{Live, Phase};
 use super::{JobRecord, Jobs, Now};
 
-/// What became of an order.
+/// The result of an operator's command.
 pub(crate) enum Order {
-    /// Wait for this, then show the job.
+    /// Accepted. The channel reports whether it was stored.
     Accepted(oneshot::Receiver<bool>),
-    /// It was ordered before, or there is nothing to do.
+    /// The job is already in the requested state.
     Already,
-    /// The job is ending, or somebody has cancelled it.
+    /// The job is ending or was cancelled.
     Late,
-    /// A program is at one of its ends, which cannot rest.
+    /// The job is a stream, which cannot be paused.
     Stream,
-    /// No such job is unfinished.
+    /// There is no such unfinished job.
     Unknown,
 }
 
 impl Jobs {
-    /// Orders a job's end.
+    /// Cancels a job.
     pub(crate) fn cancel(&mut self, id: u64, now: Now) -> Order {
         let Some(live) = self.live.get_mut(&id) else { return Order::Unknown };
         if live.record.is_cancelled || live.phase == Phase::Ending || live.phase == Phase::Creating {
             return Order::Already;
         }
         live.record.is_cancelled = true;
-        let (done, heard) = oneshot::channel();
+        let (done, stored) = oneshot::channel();
         match live.phase {
             Phase::Waiting | Phase::Pausing(_) | Phase::Paused => {
                 if self.begin_clearing(id, now) {
@@ -42,7 +42,7 @@ impl Jobs {
                     self.store(id, Then::Submit);
                 } else {
                     self.end(id, TransferState::Cancelled, None, now);
-                    // Behind its end, which a crash would take back until then: the job would run after all.
+                    // Acknowledge only after the final state is stored; otherwise the job would run after a crash.
                     self.store(id, Then::Cancel(Some(done)));
                 }
             }
@@ -50,21 +50,21 @@ impl Jobs {
                 self.store(id, Then::Cancel(Some(done)));
             }
         }
-        Order::Accepted(heard)
+        Order::Accepted(stored)
     }
 
-    /// Begins a last attempt of a cancelled job that no dataplane has: the receiver may keep parts of the former ones, and
-    /// drops them when it hears of the end. False where there are none, or nobody to tell: they go by their age then.
+    /// Starts a cleanup attempt for a cancelled job that no dataplane has, so that the receiver deletes its partial
+    /// files. Returns false if there are none or the receiver cannot be notified; they then expire by age.
     pub(super) fn begin_clearing(&mut self, id: u64, now: Now) -> bool {
         let Some(instance) = self.home.as_ref().map(|home| home.instance) else { return false };
         let Some(live) = self.live.get(&id).filter(|live| live.record.attempt > 0) else { return false };
         let request = Arc::clone(&live.record.request);
-        let has_left = match request.direction {
+        let needs_cleanup = match request.direction {
             Direction::Send => self.would_start(&request.peer, now),
-            // That lies here, but for a program's.
+            // The partial files are local, and a stream has none.
             Direction::Fetch => !request.is_stream(),
         };
-        if !has_left {
+        if !needs_cleanup {
             return false;
         }
         if let Some(live) = self.live.get_mut(&id) {
@@ -74,7 +74,7 @@ impl Jobs {
         true
     }
 
-    /// Orders a job to rest until it is resumed.
+    /// Pauses a job until it is resumed.
     pub(crate) fn pause(&mut self, id: u64) -> Order {
         let Some(live) = self.live.get_mut(&id) else { return Order::Unknown };
         if live.record.is_cancelled || live.phase == Phase::Ending {
@@ -90,12 +90,12 @@ impl Jobs {
         if matches!(live.phase, Phase::Waiting | Phase::Pausing(_)) {
             live.begin_rest();
         }
-        let (done, heard) = oneshot::channel();
+        let (done, stored) = oneshot::channel();
         self.store(id, Then::Pause(Some(done)));
-        Order::Accepted(heard)
+        Order::Accepted(stored)
     }
 
-    /// Lets a job go on that an operator had paused, or that waits for its next attempt.
+    /// Resumes a paused job, or cuts short its backoff.
     pub(crate) fn resume(&mut self, id: u64) -> Order {
         let Some(live) = self.live.get_mut(&id) else { return Order::Unknown };
         if live.record.is_cancelled || live.phase == Phase::Ending {
@@ -103,7 +103,7 @@ impl Jobs {
         }
         if !live.record.is_paused {
             if let Phase::Pausing(_) = live.phase {
-                // Whatever was in the way may be mended: the next tick tries it.
+                // The cause may have been fixed, so retry at the next tick.
                 live.phase = Phase::Waiting;
             }
             return Order::Already;
@@ -112,24 +112,24 @@ impl Jobs {
         if live.phase == Phase::Paused {
             live.end_rest();
         }
-        let (done, heard) = oneshot::channel();
+        let (done, stored) = oneshot::channel();
         self.store(id, Then::Resume(Some(done)));
-        Order::Accepted(heard)
+        Order::Accepted(stored)
     }
 
-    /// Tells the dataplane that has the job to end the attempt, if the job is to rest or its peer is not configured any
-    /// more. A stream may not be able to go on later: it lasts for as long as its dataplane waits for lanes.
+    /// Tells the dataplane to stop the attempt if the job is paused or its peer is no longer configured. A stream may
+    /// not be resumable, so it continues for as long as its dataplane waits for lanes.
     pub(super) fn halt(&mut self, id: u64) {
         let Some(live) = self.live.get_mut(&id) else { return };
         let JobRecord { request, is_paused, is_cancelled, .. } = &live.record;
-        let may_go_on = *is_cancelled || request.is_stream() || self.gate.knows(&request.peer);
-        if live.phase == Phase::Submitted && (*is_paused || !may_go_on) {
+        let may_continue = *is_cancelled || request.is_stream() || self.gate.knows(&request.peer);
+        if live.phase == Phase::Submitted && (*is_paused || !may_continue) {
             live.is_halted = true;
             self.command_pause(id);
         }
     }
 
-    /// An attempt has ended because it was told to. Where no operator wants the job to rest, it waits for its next one.
+    /// Handles an attempt that stopped on request. Unless an operator paused the job, it waits for its next attempt.
     pub(super) fn rest(&mut self, id: u64) {
         let Some(live) = self.live.get_mut(&id) else { return };
         live.begin_rest();
@@ -150,7 +150,7 @@ impl Live {
         self.record.lanes = 0;
         self.lacks_place = None;
         self.forget_held();
-        // Who rests has not failed: the attempts before do not count against those that follow.
+        // A pause is not a failure, so restart the retry count.
         self.excused = self.record.attempt;
     }
 
@@ -161,7 +161,7 @@ impl Live {
     }
 }
 
-/// Where a job stands that a control before this one has stored. One that is to rest may still be with a dataplane.
+/// The phase of a job that a previous control stored. A job with a pending pause may still be running in a dataplane.
 pub(super) fn phase_after_restart(record: &mut JobRecord) -> Phase {
     let is_between = record.attempt == 0 || record.state == TransferState::Interrupted;
     match record.state {
@@ -170,7 +170,7 @@ pub(super) fn phase_after_restart(record: &mut JobRecord) -> Phase {
             record.state = TransferState::Paused;
             Phase::Paused
         }
-        // What is cancelled is settled when a dataplane attaches.
+        // Cancelled jobs are reconciled when a dataplane attaches.
         _ if is_between && !record.is_paused && !record.is_cancelled => Phase::Waiting,
         _ => Phase::Submitted,
     }

@@ -56,7 +56,7 @@ impl Jobs {
         let mut asking: BTreeMap<(&str, u8), (Option<Duration>, u64)> = BTreeMap::new();
         for (id, live) in &self.live {
             if live.lacks_place == Some(Full::Peer) && !live.is_unanswered(now) {
-                // None is less than any time.
+                // `None` sorts before any time.
                 let (class, next) =
                     ((live.record.request.peer.as_str(), rank(&live.record)), (over(live), *id));
                 asking.entry(class).and_modify(|first| *first = next.min(*first)).or_insert(next);
@@ -89,7 +89,7 @@ impl Jobs {
         }
     }
 
-    /// The jobs for a peer that pause after a refusal by that end, in the order of the queue.
+    /// The jobs for `peer` that are backing off after a refusal by that side, in queue order.
     fn refused(&self, peer: &str, by: Full) -> Vec<u64> {
         let refused = self.live.values().filter(|live| {
             live.lacks_place == Some(by)

@@ -1,4 +1,4 @@
-//! Bytes per second over the last few seconds. Used for jobs and for cores; the caller brings time and totals.
+//! A throughput meter over a sliding window, used for jobs and CPUs. The caller supplies the time and the totals.
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ impl RateMeter {
         Self { samples: VecDeque::new(), window }
     }
 
-    /// The total at `now`. A total that shrinks (a counter that began anew) starts the window again.
+    /// Records the total at `now`. A smaller total means that the counter was reset, and clears the window.
     pub(crate) fn observe(&mut self, now: Duration, total: u64) {
         if self.samples.back().is_some_and(|&(_, last)| total < last) {
             self.samples.clear();
@@ -27,8 +27,7 @@ impl RateMeter {
         self.samples.push_back((now, total));
     }
 
-    /// Growth per second over the window; none until that is long enough: samples that waited together come at once,
-    /// whatever lay between them.
+    /// The rate over the window. `None` until the samples span enough time, because queued samples arrive in a burst.
     pub(crate) fn per_second(&self) -> Option<f64> {
         let (&(start, first), &(end, last)) = (self.samples.front()?, self.samples.back()?);
         let span = end.saturating_sub(start);
@@ -61,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn samples_that_come_at_once_make_no_rate() {
+    fn burst_of_samples_gives_no_rate() {
         let mut meter = RateMeter::new(Duration::from_secs(5));
         meter.observe(Duration::from_micros(1_000_000), 0);
         meter.observe(Duration::from_micros(1_000_010), 1 << 20);

@@ -1,4 +1,4 @@
-//! What is kept of a job, in memory and in the store. Shared by jobs, store and HTTP; decides nothing.
+//! The job record, as held in memory and in the store. Shared by the job table, the store and the HTTP API.
 use std::sync::Arc;
 
 use dwcp_abi::wire::FailedEntry;
@@ -11,19 +11,19 @@ use dwcp_api::{
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct JobRecord {
     pub(crate) id: u64,
-    /// Under which a repeated order finds it.
+    /// The idempotency key.
     pub(crate) key: Option<String>,
     pub(crate) request: Arc<JobRequest>,
     pub(crate) state: TransferState,
-    /// 0 = never given to a dataplane.
+    /// Zero if the job was never submitted to a dataplane.
     pub(crate) attempt: u32,
     /// The dataplane that has the current attempt.
     pub(crate) instance: u64,
-    /// Somebody asked for its end.
+    /// A cancellation was requested.
     pub(crate) is_cancelled: bool,
-    /// Somebody wants it to rest until it is resumed.
+    /// A pause was requested.
     pub(crate) is_paused: bool,
-    /// Whole hours that it was held back for since anything of it moved: a restart goes on counting.
+    /// Whole hours that the job has been blocked since its last progress. Stored so that the count survives a restart.
     pub(crate) held_hours: u64,
     pub(crate) is_scanned: bool,
     pub(crate) lanes: u16,
@@ -31,13 +31,13 @@ pub(crate) struct JobRecord {
     pub(crate) created_ms: u64,
     pub(crate) started_ms: Option<u64>,
     pub(crate) finished_ms: Option<u64>,
-    /// For people. Of a job that has ended there may be lines as in [`FailedEntry`].
+    /// The error message. For a finished job it may contain [`FailedEntry`] lines.
     pub(crate) error: Option<String>,
-    /// As the dataplane said it at the end, or empty.
+    /// The change report from the dataplane's final event, or empty.
     pub(crate) changes: Box<[u8]>,
 }
 
-/// What was asked for; never changes.
+/// The parameters of a job.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct JobRequest {
     pub(crate) direction: Direction,
@@ -48,7 +48,7 @@ pub(crate) struct JobRequest {
     pub(crate) safeguards: Safeguards,
 }
 
-/// Figures of a running job that are computed, not kept.
+/// Statistics of a running job, which are not stored.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(crate) struct Pace {
     pub(crate) rate_bytes_per_s: u64,
@@ -62,20 +62,19 @@ impl From<SafeguardedRequest> for JobRequest {
 }
 
 impl JobRequest {
-    /// Whether a program is at one of its ends: its bytes can be had only once.
+    /// Whether one end is a stream, whose data can be read only once.
     pub(crate) fn is_stream(&self) -> bool {
         dwcp_api::is_stream(self.direction, &self.sources, &self.destination)
     }
 
-    /// Whether a program brings its bytes. The dataplane that takes them keeps them until the receiver has them for
-    /// good.
+    /// Whether the source is a local stream. The dataplane buffers its data until the receiver has it durably.
     pub(crate) fn is_brought(&self) -> bool {
         self.direction == Direction::Send && self.is_stream()
     }
 }
 
 impl JobRecord {
-    /// A job that was just accepted.
+    /// Creates the record of a newly accepted job.
     pub(crate) fn new(id: u64, request: Arc<JobRequest>, created_ms: u64) -> Self {
         Self {
             id,
@@ -98,12 +97,12 @@ impl JobRecord {
         }
     }
 
-    /// Whether what was changed is a part of the answer.
+    /// Whether the response includes the change report.
     fn tells_changes(&self) -> bool {
         self.request.options.delete || self.request.options.dry_run
     }
 
-    /// A stream is one entry, though it travels in parts.
+    /// The counts for display. A stream is one entry, although it is sent in parts.
     fn shown_counts(&self) -> Counts {
         if !self.request.is_stream() {
             return self.counts;
@@ -112,8 +111,8 @@ impl JobRecord {
         Counts { entries_total: 1, entries_done, ..self.counts }
     }
 
-    /// What went wrong as a whole, and which entries did: lines of one text. All are entries of a partial transfer, and of
-    /// one that failed because none of them arrived.
+    /// Splits the error text into the overall error and the failed entries. All lines are entries if the transfer is
+    /// partial, or failed because no entry arrived.
     fn explained(&self) -> (Option<String>, Vec<TransferFailure>) {
         let lines: Vec<&str> = self.error.iter().flat_map(|error| error.lines()).collect();
         let (arrived, failed) = (self.counts.entries_done, self.counts.failures);
@@ -124,7 +123,7 @@ impl JobRecord {
         (lines.first().map(|line| unmarked(line)), entries.iter().map(|line| failure(line)).collect())
     }
 
-    /// The document for the API. `pace` is that of a running job.
+    /// Converts the record for the API. `pace` is used for a running job.
     pub(crate) fn document(&self, pace: Pace, now_ms: u64) -> Transfer {
         let timestamp = dwcp_api::Timestamp::from_unix_ms;
         let end_ms = self.finished_ms.unwrap_or(now_ms);
@@ -136,7 +135,7 @@ impl JobRecord {
         } else if matches!(self.state, TransferState::Running | TransferState::Finishing) {
             pace.rate_bytes_per_s
         } else {
-            // Nothing moves of what rests or waits, whatever moved before.
+            // A paused or waiting job has no rate.
             0
         };
         let left = self.counts.bytes_total.saturating_sub(self.counts.bytes_done);
@@ -171,11 +170,11 @@ impl JobRecord {
     }
 }
 
-/// An entry that did not arrive, by its line.
+/// Parses the line of a failed entry.
 fn failure(line: &str) -> TransferFailure {
     let entry = FailedEntry::parse(line);
     let left_out = entry.is_some_and(|entry| entry.is_left_out);
-    // Behind a backslash may be another byte than stands there: then only people can read it.
+    // A backslash may be an escape, so such a path is not exact and is reported only as text.
     let named = entry.filter(|entry| !entry.path.contains('\\'));
     match named.and_then(|entry| Some((PathText::new(entry.path).ok()?, entry.why))) {
         Some((path, why)) => TransferFailure { path: Some(path), error: unmarked(why), left_out },
@@ -183,12 +182,12 @@ fn failure(line: &str) -> TransferFailure {
     }
 }
 
-/// Lines as people read them.
+/// Replaces the field separators with spaces, for display.
 pub(super) fn unmarked(text: &str) -> String {
     text.replace(FailedEntry::MARKS, " ")
 }
 
-/// Plain by wire bytes, once there are some of both.
+/// The ratio of original bytes to wire bytes, once both are non-zero.
 fn ratio(plain: u64, wire: u64) -> Option<f64> {
     (plain > 0 && wire > 0).then(|| plain as f64 / wire as f64)
 }

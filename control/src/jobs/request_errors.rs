@@ -38,7 +38,7 @@ mod tests {
         assert!(is_request_error(&format!("{typo}\n{pipe}")));
         assert!(is_request_error("bakups/: no export covers it; `dwcp exports add` at the peer makes one"));
         assert!(!is_request_error(&format!("{typo}\n{fault}")));
-        assert!(!is_request_error("given up after 5 attempts; the last one: connection refused"));
+        assert!(!is_request_error("gave up after 5 attempts; last error: connection refused"));
         assert!(!is_request_error(""));
     }
 }

@@ -1,5 +1,5 @@
-//! What a job gets of the lanes: by its priority beside others, and no more than its own limit, which may follow the
-//! time of the week. Part of the jobs' state machine; the dataplane is told whenever it changes.
+//! A job's bandwidth share: a weight from its priority, and its own rate limit, which may follow a weekly schedule.
+//! Each change is sent to the dataplane. Part of the jobs' state machine.
 use std::sync::Arc;
 
 use dwcp_abi::wire::JobShare;
@@ -13,7 +13,7 @@ use super::{Jobs, Order};
 use crate::link::week_time;
 
 impl Jobs {
-    /// Gives a job another priority or limit; both were checked.
+    /// Changes a job's priority or limit. The caller has validated both.
     pub(crate) fn change(&mut self, id: u64, change: TransferChange) -> Order {
         let Some(live) = self.live.get_mut(&id) else { return Order::Unknown };
         if live.record.is_cancelled || live.phase == Phase::Ending {
@@ -29,12 +29,12 @@ impl Jobs {
             // Its new priority may entitle it to a slot.
             live.phase = Phase::Waiting;
         }
-        let (done, heard) = oneshot::channel();
+        let (done, stored) = oneshot::channel();
         self.store(id, Then::Change(Some(done)));
-        Order::Accepted(heard)
+        Order::Accepted(stored)
     }
 
-    /// An attempt begins, of which the dataplane knows nothing yet.
+    /// Sends the share for a new attempt, which starts with the default share.
     pub(super) fn begin_share(&mut self, id: u64) {
         if let Some(live) = self.live.get_mut(&id) {
             live.told = JobShare::default();
@@ -42,7 +42,7 @@ impl Jobs {
         self.tell_share(id);
     }
 
-    /// Tells a job's dataplane what the job gets now, if it does not know.
+    /// Sends the job's current share to the dataplane if it has changed.
     pub(super) fn tell_share(&mut self, id: u64) {
         if self.home.is_none() {
             return;
@@ -55,7 +55,7 @@ impl Jobs {
         }
     }
 
-    /// Limits may be others at this time of the day.
+    /// Re-evaluates the limits, which may depend on the time of day.
     pub(super) fn tell_limits(&mut self) {
         let has_limit = |live: &Live| !live.record.request.options.bandwidth_limit.is_empty();
         let limited: Vec<u64> =
@@ -72,9 +72,9 @@ fn share_at(options: &TransferOptions, unix_seconds: u64) -> JobShare {
         Priority::Normal => JobShare::default().weight,
         Priority::Low => 1,
     };
-    // What cannot be read was refused before it was stored.
-    let timetable: Timetable = options.bandwidth_limit.parse().unwrap_or_default();
-    let limit = timetable.limit_at(week_time(unix_seconds));
+    // An invalid limit is rejected before it is stored.
+    let schedule: Timetable = options.bandwidth_limit.parse().unwrap_or_default();
+    let limit = schedule.limit_at(week_time(unix_seconds));
     JobShare { weight, bytes_per_s: limit.map_or(0, dwcp_config::Rate::bytes_per_s) }
 }
 

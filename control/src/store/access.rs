@@ -25,7 +25,7 @@ CREATE TABLE audit (
     request_id TEXT NOT NULL
 ) STRICT";
 
-/// What a request changed.
+/// Adds the column that describes a request's change.
 pub(super) const DETAIL: &str = "ALTER TABLE audit ADD COLUMN detail TEXT NOT NULL DEFAULT ''";
 
 /// Every key.
@@ -40,15 +40,15 @@ fn key(row: &Row) -> Result<ApiKey, Fault> {
     Ok(ApiKey {
         id: row.text("id")?,
         name: row.text("name")?,
-        // A role that this version does not know may do the least.
+        // An unknown role gets the least privilege.
         role: known.unwrap_or(Role::Read),
-        digest: digest.try_into().map_err(|_| Fault::Damaged("the digest of a key".into()))?,
+        digest: digest.try_into().map_err(|_| Fault::Damaged("invalid API key digest".into()))?,
         created_ms: row.number("created_ms")?,
         expires_ms: row.optional_integer("expires_ms")?.map(i64::cast_unsigned),
     })
 }
 
-/// Keeps a key.
+/// Stores an API key.
 pub(super) fn insert_key(database: &mut dyn Database, key: &ApiKey) -> Result<(), Fault> {
     let sql = "INSERT INTO api_keys (id, name, role, digest, created_ms, expires_ms)
         VALUES ($1, $2, $3, $4, $5, $6)";
@@ -64,7 +64,7 @@ pub(super) fn insert_key(database: &mut dyn Database, key: &ApiKey) -> Result<()
     Ok(())
 }
 
-/// Forgets a key.
+/// Deletes an API key.
 pub(super) fn delete_key(database: &mut dyn Database, id: &str) -> Result<(), Fault> {
     database.execute("DELETE FROM api_keys WHERE id = $1", &[id.into()])?;
     Ok(())
@@ -105,7 +105,7 @@ pub(super) fn insert_audit(database: &mut dyn Database, record: &AuditRecord) ->
     Ok(())
 }
 
-/// Lines of the audit log below a number, newest first.
+/// Audit entries numbered below `below`, newest first.
 pub(super) fn audited(
     database: &mut dyn Database,
     below: Option<u64>,
@@ -130,11 +130,11 @@ fn record(row: &Row) -> Result<AuditRecord, Fault> {
     })
 }
 
-/// Revokes in a copy the keys that were revoked after it was made. The lines of the audit log that say so go with them,
-/// also of keys that the copy does not have: the next one that is restored may have them.
-pub(super) fn carry_revocations(former: &mut dyn Database, copy: &mut dyn Database) -> Result<(), Fault> {
+/// Applies to a backup the key revocations made since it was taken. Their audit entries are copied too, even for keys
+/// that the backup lacks, because a backup that is restored later may contain them.
+pub(super) fn carry_revocations(previous: &mut dyn Database, copy: &mut dyn Database) -> Result<(), Fault> {
     let sql = format!("SELECT * FROM audit WHERE {IS_REVOCATION} ORDER BY number");
-    let revocations = former.query(&sql, &[])?;
+    let revocations = previous.query(&sql, &[])?;
     let known = copy.query(&sql, &[])?;
     let known = known.iter().map(|row| row.text("path")).collect::<Result<BTreeSet<_>, _>>()?;
     atomically(copy, |copy| {
@@ -150,19 +150,19 @@ pub(super) fn carry_revocations(former: &mut dyn Database, copy: &mut dyn Databa
     })
 }
 
-/// When the last copy of the state was made, in milliseconds since 1970, and its bytes: the audit log has both.
+/// The time (Unix milliseconds) and size of the last backup, from the audit log.
 pub(super) fn last_backup(database: &mut dyn Database) -> Result<Option<(u64, u64)>, Fault> {
     let sql = "SELECT at_ms, detail FROM audit WHERE path = $1 AND status = 200 ORDER BY number DESC LIMIT 1";
     let rows = database.query(sql, &[dwcp_api::paths::BACKUP.into()])?;
     let Some(row) = rows.first() else { return Ok(None) };
     let (at_ms, detail) = (row.number("at_ms")?, row.text("detail")?);
-    // Such as `86016 bytes`.
+    // For example, `86016 bytes`.
     let bytes = detail.split(' ').next().and_then(|bytes| bytes.parse().ok());
     Ok(bytes.map(|bytes| (at_ms, bytes)))
 }
 
 const AUDIT_MAX: u64 = 100_000;
-/// Of a line of the audit log. The path is that of a key, [`dwcp_api::paths::AUTH_KEY_PATTERN`].
+/// Matches the audit entry of a revocation. The path is [`dwcp_api::paths::AUTH_KEY_PATTERN`].
 const IS_REVOCATION: &str = "method = 'DELETE' AND status = 200 AND path LIKE '/api/v1/auth/keys/%'";
 
 #[cfg(test)]
@@ -200,15 +200,15 @@ mod tests {
     }
 
     #[test]
-    fn a_revocation_outlives_a_copy_that_never_had_the_key() {
+    fn revocation_survives_a_backup_without_the_key() {
         let directory = tempfile::tempdir().unwrap();
         let file = |name: &str| directory.path().join(name);
-        let mut former = Sqlite::open(&file("former")).unwrap();
-        audit(&mut former, &revocation()).unwrap();
+        let mut previous = Sqlite::open(&file("former")).unwrap();
+        audit(&mut previous, &revocation()).unwrap();
         let mut older = Sqlite::open(&file("older")).unwrap();
-        // Once more changes nothing.
+        // The operation is idempotent.
         for _ in 0..2 {
-            carry_revocations(&mut former, &mut older).unwrap();
+            carry_revocations(&mut previous, &mut older).unwrap();
             assert_eq!(audited(&mut older, None, 10).unwrap().len(), 1);
         }
         let mut newer = with_key(&file("newer"));
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn the_audit_log_forgets_everything_old_but_revocations() {
+    fn audit_log_trimming_keeps_revocations() {
         let directory = tempfile::tempdir().unwrap();
         let mut database = Sqlite::open(&directory.path().join("control.db")).unwrap();
         audit(&mut database, &line("POST", dwcp_api::paths::DRAIN)).unwrap();
@@ -231,7 +231,7 @@ mod tests {
         assert_eq!(numbers, [4, 3, 2], "an entry of a peer displaces no request");
     }
 
-    /// Who goes back to an older version restores a copy that it made.
+    /// A downgrade restores a backup that the older version made.
     #[test]
     fn revocations_are_read_from_the_state_of_a_later_version() {
         let directory = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! Rows of what the dataplane was given: one for each change. Part of the store.
+//! The history of rate and lane allocations, with one row per change. Part of the store.
 use super::database::{Database, Fault, Row, atomically};
 use crate::history::{Allocation, Scope, Terms, changes};
 
@@ -14,7 +14,7 @@ pub(super) const TABLE: &str = "CREATE TABLE allocations (
     lanes_max INTEGER NOT NULL
 ) STRICT";
 
-/// Keeps what is another than before.
+/// Stores the allocations that have changed.
 pub(super) fn record(database: &mut dyn Database, at_ms: u64, given: &[Allocation]) -> Result<(), Fault> {
     atomically(database, |database| {
         let latest = database.query(LATEST, &[])?;
@@ -47,7 +47,7 @@ pub(super) fn since(
     rows.iter().map(|row| Ok((row.number("at_ms")?, allocation(row)?))).collect()
 }
 
-/// Removes changes before `before_ms`; what is in force stays, however old it is.
+/// Removes changes before `before_ms`. Allocations that are still in force stay, however old.
 pub(super) fn prune(database: &mut dyn Database, before_ms: u64) -> Result<(), Fault> {
     database.execute(PRUNE_OLD, &[before_ms.into()])?;
     database.execute(PRUNE_MANY, &[ROWS_MAX.into()])?;

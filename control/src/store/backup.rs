@@ -1,5 +1,5 @@
-//! Copies of the store: made while it is in use, judged before they are trusted, put in place at the next start. Part
-//! of the store; a copy is an ordinary SQLite file that anybody may open.
+//! Backup and restore. A backup is taken while the store is in use, verified before it is trusted, and restored at the
+//! next start. It is an ordinary SQLite file. Part of the store.
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,15 +13,15 @@ use super::sqlite::Sqlite;
 use super::thread::operation;
 use super::{StoreError, access, layout};
 
-/// A file of a copy for as long as it is needed: gone with this value, unless it has moved on.
+/// A temporary backup file, which is deleted on drop unless it was renamed.
 #[derive(Debug)]
 pub(crate) struct Aside(PathBuf);
 
 impl Aside {
-    /// In the store's folder, where there is as much room as for the store itself.
+    /// Picks a name in the store's directory, which is on a file system sized for the store.
     pub(crate) fn beside(store: &Path) -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(1);
-        // Relaxed: only the number must differ.
+        // Relaxed: the number only has to be unique.
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         Self(store.with_extension(format!("db.aside-{}-{number}", std::process::id())))
     }
@@ -33,24 +33,24 @@ impl Aside {
 
 impl Drop for Aside {
     fn drop(&mut self) {
-        // It may never have been made, or have moved on.
+        // The file may never have been created, or may have been renamed.
         drop(std::fs::remove_file(&self.0));
     }
 }
 
-/// What is in a copy.
+/// A summary of a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Facts {
-    /// Number of migrations that it has seen.
+    /// The schema version.
     pub(crate) layout: i64,
-    /// Transfers in it.
+    /// The number of transfers.
     pub(crate) transfers: u64,
-    /// Of those, such that have not ended.
+    /// The number of unfinished transfers.
     pub(crate) unfinished: u64,
 }
 
 impl Facts {
-    /// For the API.
+    /// Converts the summary for the API.
     pub(crate) fn verdict(self, waits_for_restart: bool) -> BackupVerdict {
         let Self { layout, transfers, unfinished } = self;
         let (schema, layout) = (BackupVerdict::SCHEMA, layout.unsigned_abs());
@@ -58,16 +58,16 @@ impl Facts {
     }
 }
 
-/// Writes a consistent copy to `target`, which must not exist.
+/// Writes a consistent backup to `target`, which must not exist.
 pub(super) fn copy(database: &mut dyn Database, target: &Path) -> Result<(), StoreError> {
     database.copy(target).map_err(operation)?;
     // VACUUM INTO does not flush (SQLite documentation, lang_vacuum.html).
     let flushed = std::fs::File::open(target).and_then(|file| file.sync_all());
     flushed.map_err(|error| StoreError::Operation(error.to_string()))?;
-    narrow(target)
+    restrict_permissions(target)
 }
 
-/// Copies every row of every table; the tables of `to` are empty.
+/// Copies all rows of all tables. The tables of `to` must be empty.
 pub(super) fn copy_rows(from: &mut dyn Database, to: &mut dyn Database) -> Result<(), Fault> {
     atomically(to, |to| {
         for table in layout::TABLES {
@@ -77,15 +77,15 @@ pub(super) fn copy_rows(from: &mut dyn Database, to: &mut dyn Database) -> Resul
     })
 }
 
-/// Page by page: the history may be longer than memory is large.
+/// Copies in pages, because the history may not fit in memory.
 fn copy_table(from: &mut dyn Database, to: &mut dyn Database, table: &str) -> Result<(), Fault> {
     let page = format!("SELECT * FROM {table} ORDER BY 1 LIMIT $1 OFFSET $2");
     for number in 0_u64.. {
         let rows = from.query(&page, &[PAGE_ROWS.into(), (number * PAGE_ROWS).into()])?;
         let Some(first) = rows.first() else { break };
-        let places: Vec<String> = (1..=first.columns.len()).map(|place| format!("${place}")).collect();
-        let (columns, places) = (first.columns.join(", "), places.join(", "));
-        let insert = format!("INSERT INTO {table} ({columns}) VALUES ({places})");
+        let placeholders: Vec<String> = (1..=first.columns.len()).map(|place| format!("${place}")).collect();
+        let (columns, placeholders) = (first.columns.join(", "), placeholders.join(", "));
+        let insert = format!("INSERT INTO {table} ({columns}) VALUES ({placeholders})");
         for row in &rows {
             to.execute(&insert, &row.values)?;
         }
@@ -93,11 +93,10 @@ fn copy_table(from: &mut dyn Database, to: &mut dyn Database, table: &str) -> Re
     Ok(())
 }
 
-/// Gives a server what a copy holds that waits; what was there is kept as a copy beside it, under the name that is
-/// given back.
+/// Restores a pending backup into a PostgreSQL server. Saves the previous contents to a file, and returns its path.
 ///
 /// # Errors
-/// The copy is not usable, or the server did not take it; the server is then as it was.
+/// The backup is unusable or the server rejected it. The server is then unchanged.
 pub(super) fn import_pending(
     database: &mut dyn Database,
     store: &Path,
@@ -116,10 +115,10 @@ pub(super) fn import_pending(
         replaced.map_err(|fault| StoreError::Copy(fault.to_string()))
     });
     let name = if imported.is_ok() { "db.restored" } else { "db.rejected" };
-    std::fs::rename(&pending, store.with_extension(name)).map_err(not_placed)?;
-    // The server outlives this host's power: a copy that waited again would replace what was ordered since.
-    let folder = store.parent().unwrap_or(Path::new("."));
-    std::fs::File::open(folder).and_then(|folder| folder.sync_all()).map_err(not_placed)?;
+    std::fs::rename(&pending, store.with_extension(name)).map_err(install_error)?;
+    // Flush the rename. The server survives this host's power failure, and a second restore would erase newer jobs.
+    let directory = store.parent().unwrap_or(Path::new("."));
+    std::fs::File::open(directory).and_then(|directory| directory.sync_all()).map_err(install_error)?;
     imported.map(|()| Some(kept))
 }
 
@@ -133,31 +132,31 @@ fn replace_rows(from: &mut dyn Database, to: &mut dyn Database) -> Result<(), Fa
     to.settle()
 }
 
-/// Opens a copy without writing to it, and checks all of it.
+/// Opens a backup read-only and verifies all of it.
 ///
 /// # Errors
-/// It is damaged, of a later version, or no store at all.
+/// It is corrupt, from a later version, or not a job store.
 pub(crate) fn inspect(file: &Path) -> Result<Facts, StoreError> {
     let unusable = |error: rusqlite::Error| StoreError::Copy(error.to_string());
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Connection::open_with_flags(file, flags).map_err(unusable)?;
-    let ask = |sql: &str| connection.query_row(sql, [], |row| row.get::<_, i64>(0));
+    let query = |sql: &str| connection.query_row(sql, [], |row| row.get::<_, i64>(0));
     let verdict = connection.query_row("PRAGMA integrity_check(1)", [], |row| row.get::<_, String>(0));
     let verdict = verdict.map_err(unusable)?;
     if verdict != "ok" {
         return Err(StoreError::Copy(format!("it is damaged: {verdict}")));
     }
-    let layout = ask("PRAGMA user_version").map_err(unusable)?;
+    let layout = query("PRAGMA user_version").map_err(unusable)?;
     let known = layout::newest();
     if layout > known {
         return Err(StoreError::Copy(format!(
-            "it is of a later version (layout {layout}, this one knows {known}): restore it with that version"
+            "it is from a later version (schema {layout}; this version supports {known}); restore it with that version"
         )));
     }
     let count = |sql: &str| {
-        ask(sql)
+        query(sql)
             .map(|count| count.unsigned_abs())
-            .map_err(|error| StoreError::Copy(format!("it is no job store: {error}")))
+            .map_err(|error| StoreError::Copy(format!("it is not a job store: {error}")))
     };
     Ok(Facts {
         layout,
@@ -166,20 +165,20 @@ pub(crate) fn inspect(file: &Path) -> Result<Facts, StoreError> {
     })
 }
 
-/// Has a copy that was judged wait for the next start, in place of any that waits already. It belongs to whom the
-/// folder does: control must read it, whoever brought it.
+/// Stages a verified backup for the next start, replacing any staged one. It gets the directory's owner, so that
+/// control can read it whichever user staged it.
 ///
 /// # Errors
-/// What the system says; then none waits but that one.
+/// An I/O error. At most the previously staged backup is then pending.
 pub(crate) fn await_restart(copy: &Aside, store: &Path) -> Result<(), StoreError> {
     let placed = || -> std::io::Result<()> {
-        let folder = store.parent().unwrap_or(Path::new("."));
-        let owner = std::fs::metadata(folder)?;
+        let directory = store.parent().unwrap_or(Path::new("."));
+        let owner = std::fs::metadata(directory)?;
         if nix::unistd::geteuid().is_root() {
             std::os::unix::fs::chown(copy.path(), Some(owner.uid()), Some(owner.gid()))?;
         }
         let pending = pending(store);
-        // A crash while a former copy was put in place leaves its log, which SQLite would write into this one.
+        // A crash during an earlier restore may have left a journal, which SQLite would replay into this backup.
         for suffix in ["-wal", "-shm", "-journal"] {
             let log = with_suffix(&pending, suffix);
             if log.exists() {
@@ -187,12 +186,12 @@ pub(crate) fn await_restart(copy: &Aside, store: &Path) -> Result<(), StoreError
             }
         }
         std::fs::rename(copy.path(), pending)?;
-        std::fs::File::open(folder)?.sync_all()
+        std::fs::File::open(directory)?.sync_all()
     };
-    placed().map_err(not_placed)
+    placed().map_err(install_error)
 }
 
-/// Whether a control has the store open. One that is damaged, or not there, nobody has.
+/// Whether a control has the store open. False if the store is corrupt or missing.
 pub(crate) fn is_in_use(store: &Path) -> bool {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let Ok(connection) = Connection::open_with_flags(store, flags) else { return false };
@@ -202,10 +201,10 @@ pub(crate) fn is_in_use(store: &Path) -> bool {
     locked.is_err_and(|error| error.sqlite_error_code() == Some(rusqlite::ErrorCode::DatabaseBusy))
 }
 
-/// Deletes a copy that waits for the next start; whether there was one.
+/// Deletes the staged backup, and returns whether there was one.
 ///
 /// # Errors
-/// What the system says; then it may wait still.
+/// An I/O error. The backup may then still be staged.
 pub(crate) fn forget_pending(store: &Path) -> std::io::Result<bool> {
     match std::fs::remove_file(pending(store)) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(false),
@@ -215,61 +214,61 @@ pub(crate) fn forget_pending(store: &Path) -> std::io::Result<bool> {
     Ok(true)
 }
 
-/// Where a copy waits for the next start.
+/// The path of the staged backup.
 fn pending(store: &Path) -> PathBuf {
     store.with_extension("db.pending")
 }
 
-/// Puts a copy that waits into the store's place, before the store is opened. What was there is kept beside it under
-/// the name that is given back.
+/// Replaces the store with the staged backup, before the store is opened. Keeps the previous store next to it, and
+/// returns its path.
 ///
 /// # Errors
-/// The copy is not usable; the store is then as it was, and the copy has another name.
+/// The backup is unusable. The store is then unchanged, and the backup is renamed.
 pub(super) fn adopt_pending(store: &Path, now_ms: u64) -> Result<Option<PathBuf>, StoreError> {
     let pending = pending(store);
     if !pending.exists() {
         return Ok(None);
     }
     if let Err(error) = inspect(&pending) {
-        std::fs::rename(&pending, store.with_extension("db.rejected")).map_err(not_placed)?;
+        std::fs::rename(&pending, store.with_extension("db.rejected")).map_err(install_error)?;
         return Err(error);
     }
     if store.exists()
         && let Err(error) = keep_revoked(store, &pending)
     {
         if matches!(error, StoreError::Owned { .. }) {
-            // A control works with it: nothing is moved away under it.
+            // Another control is using the store, so do not move it.
             return Err(error);
         }
-        // It may be restored because the former store is damaged.
-        let next = "API keys revoked since the copy was made may count again: see `dwcp auth key list`";
-        tracing::warn!(component = "store", %error, next, "the former state cannot be read");
+        // The previous store may be corrupt, which may be the reason for the restore.
+        let next = "API keys revoked since the backup may be valid again; check `dwcp auth key list`";
+        tracing::warn!(component = "store", %error, next, "cannot read the previous store");
     }
     let kept = store.with_extension(format!("db.pre-restore-{now_ms}"));
     for suffix in ["", "-wal", "-shm"] {
         let from = with_suffix(store, suffix);
         if from.exists() {
-            std::fs::rename(&from, with_suffix(&kept, suffix)).map_err(not_placed)?;
+            std::fs::rename(&from, with_suffix(&kept, suffix)).map_err(install_error)?;
         }
     }
-    std::fs::rename(&pending, store).map_err(not_placed)?;
+    std::fs::rename(&pending, store).map_err(install_error)?;
     if let Some(directory) = store.parent() {
-        std::fs::File::open(directory).and_then(|directory| directory.sync_all()).map_err(not_placed)?;
+        std::fs::File::open(directory).and_then(|directory| directory.sync_all()).map_err(install_error)?;
     }
     Ok(Some(kept))
 }
 
-fn not_placed(error: std::io::Error) -> StoreError {
-    StoreError::Copy(format!("it cannot be put in the store's place: {error}"))
+fn install_error(error: std::io::Error) -> StoreError {
+    StoreError::Copy(format!("it cannot be moved into place: {error}"))
 }
 
 fn keep_revoked(store: &Path, copy: &Path) -> Result<(), StoreError> {
-    let mut former = match Sqlite::open(store) {
+    let mut previous = match Sqlite::open(store) {
         Err(StoreError::Newer { .. }) => Sqlite::open_as_it_is(store)?,
         opened => opened?,
     };
     let mut copy = Sqlite::open(copy)?;
-    access::carry_revocations(&mut former, &mut copy).map_err(operation)?;
+    access::carry_revocations(&mut previous, &mut copy).map_err(operation)?;
     copy.into_one_file().map_err(operation)
 }
 
@@ -279,26 +278,26 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-fn narrow(file: &Path) -> Result<(), StoreError> {
+fn restrict_permissions(file: &Path) -> Result<(), StoreError> {
     std::fs::set_permissions(file, std::fs::Permissions::from_mode(0o600))
         .map_err(|error| StoreError::Operation(error.to_string()))
 }
 
 const PAGE_ROWS: u64 = 1000;
-/// No copy is longer.
+/// The largest accepted backup.
 pub(crate) const COPY_BYTES_MAX: u64 = 1 << 30;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Without the store's thread, which would close the file some time later.
+    /// Creates a store without its thread, which would close the file asynchronously.
     fn store(file: &Path) {
         drop(Sqlite::open(file).unwrap());
     }
 
     #[test]
-    fn a_copy_waits_and_is_put_in_place_while_the_old_one_is_kept() {
+    fn staged_backup_is_restored_and_the_old_store_kept() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("control.db");
         let mut database = Sqlite::open(&file).unwrap();
@@ -316,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_of_a_former_copy_is_not_written_into_the_next() {
+    fn stale_journal_is_not_replayed_into_a_new_backup() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("control.db");
         let mut database = Sqlite::open(&file).unwrap();
@@ -324,23 +323,23 @@ mod tests {
         for log in &logs {
             std::fs::write(log, "of another copy").unwrap();
         }
-        let aside = Aside::beside(&file);
-        copy(&mut database, aside.path()).unwrap();
-        await_restart(&aside, &file).unwrap();
+        let temp = Aside::beside(&file);
+        copy(&mut database, temp.path()).unwrap();
+        await_restart(&temp, &file).unwrap();
         assert!(pending(&file).exists() && logs.iter().all(|log| !log.exists()));
     }
 
     #[test]
-    fn what_is_wrong_with_a_copy_is_said_without_the_name_that_only_we_give_it() {
+    fn backup_error_omits_the_temporary_file_name() {
         let directory = tempfile::tempdir().unwrap();
-        let aside = Aside::beside(&directory.path().join("control.db"));
-        std::fs::write(aside.path(), "no database at all").unwrap();
-        let error = inspect(aside.path()).unwrap_err().to_string();
-        assert!(error.starts_with("the copy cannot be used: ") && !error.contains("control.db"), "{error}");
+        let temp = Aside::beside(&directory.path().join("control.db"));
+        std::fs::write(temp.path(), "no database at all").unwrap();
+        let error = inspect(temp.path()).unwrap_err().to_string();
+        assert!(error.starts_with("the backup cannot be used: ") && !error.contains("control.db"), "{error}");
     }
 
     #[test]
-    fn what_is_no_copy_changes_nothing() {
+    fn invalid_backup_changes_nothing() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("control.db");
         store(&file);

@@ -1,27 +1,26 @@
-//! What the store asks of a database: statements with values in, rows out, all or nothing between `begin` and `commit`.
-//! SQLite ([`super::sqlite`]) and PostgreSQL ([`super::postgres`]) answer it; tables and statements stand once, in the
-//! files that know the rows.
+//! The database interface of the store: parameterised statements, rows and transactions. SQLite ([`super::sqlite`]) and
+//! PostgreSQL ([`super::postgres`]) implement it. Tables and statements are written once, in the module for each table.
 use std::path::Path;
 use std::sync::Arc;
 
-/// Why a database did not do something.
+/// A database error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Fault {
-    /// What is there cannot be what this program wrote.
+    /// The data is corrupt.
     #[error("it is damaged: {0}")]
     Damaged(String),
-    /// It cannot be reached for now.
+    /// The database is temporarily unreachable.
     #[error("it cannot be reached: {0}")]
     Away(String),
-    /// Somebody else owns it.
+    /// Another process has locked the database.
     #[error("another dwcp-control has it open")]
     Owned,
-    /// What the database says.
+    /// Any other error from the database.
     #[error("{0}")]
     Refused(String),
 }
 
-/// One value of a statement or a row. There are no others: truth is 0 or 1, times are milliseconds.
+/// A parameter or column value. Booleans are stored as 0 or 1, and times as milliseconds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Value {
     Null,
@@ -30,42 +29,42 @@ pub(super) enum Value {
     Bytes(Vec<u8>),
 }
 
-/// One row of an answer.
+/// One row of a query result.
 #[derive(Debug, Clone)]
 pub(super) struct Row {
     pub(super) columns: Arc<[String]>,
     pub(super) values: Vec<Value>,
 }
 
-/// A connection. In statements `$1`, `$2`, … stand for values, in the order in which they first appear: both databases
-/// read that the same way.
+/// A connection. Statements must number their parameters `$1`, `$2`, … in order of first appearance, so that both
+/// databases bind them the same way.
 pub(super) trait Database: Send {
-    /// Changes rows; how many.
+    /// Runs a statement, and returns the number of changed rows.
     fn execute(&mut self, sql: &str, values: &[Value]) -> Result<u64, Fault>;
-    /// Reads rows.
+    /// Runs a query.
     fn query(&mut self, sql: &str, values: &[Value]) -> Result<Vec<Row>, Fault>;
-    /// From here to `commit` all or nothing.
+    /// Starts a transaction.
     fn begin(&mut self) -> Result<(), Fault>;
-    /// Durable when it returns. Where it fails the caller rolls back.
+    /// Commits durably. On failure the caller rolls back.
     fn commit(&mut self) -> Result<(), Fault>;
-    /// As if there had been no `begin`.
+    /// Aborts the transaction.
     fn rollback(&mut self);
-    /// How many migrations it has seen.
+    /// The schema version, which is the number of applied migrations.
     fn layout(&mut self) -> Result<i64, Fault>;
-    /// Runs one migration, and remembers that it did; whole or not at all.
+    /// Atomically applies one migration and records the new version.
     fn migrate(&mut self, step: &str, number: usize) -> Result<(), Fault>;
-    /// Makes a change durable that changes nothing: whether it takes one is the question.
+    /// Commits a no-op write, to test whether the database accepts writes.
     fn probe(&mut self) -> Result<(), Fault>;
-    /// Writes a consistent copy of everything to an SQLite file that does not exist yet.
+    /// Writes a consistent backup to a new SQLite file.
     fn copy(&mut self, target: &Path) -> Result<(), Fault>;
-    /// Rows came with numbers of their own: the next number that the database gives is above them.
+    /// Advances the ID sequences past rows that were inserted with explicit IDs.
     fn settle(&mut self) -> Result<(), Fault>;
 }
 
-/// Does `work` whole or not at all.
+/// Runs `work` in a transaction.
 ///
 /// # Errors
-/// Its own, or that of the database; then nothing has changed.
+/// The error of `work` or of the database. The transaction is then rolled back.
 pub(super) fn atomically<T>(
     database: &mut dyn Database,
     work: impl FnOnce(&mut dyn Database) -> Result<T, Fault>,
@@ -98,12 +97,12 @@ impl Row {
         self.optional_integer(name)?.ok_or_else(|| Fault::Damaged(format!("{name} is missing")))
     }
 
-    /// The bits of a number that has no sign.
+    /// Reads a `u64` from the bits of a signed column.
     pub(super) fn number(&self, name: &str) -> Result<u64, Fault> {
         self.integer(name).map(i64::cast_unsigned)
     }
 
-    /// A number that has to fit.
+    /// Reads an integer, and checks that it fits in `T`.
     pub(super) fn small<T: TryFrom<i64>>(&self, name: &str) -> Result<T, Fault> {
         let value = self.integer(name)?;
         T::try_from(value).map_err(|_| Fault::Damaged(format!("{name} is {value}")))
@@ -133,7 +132,7 @@ impl Row {
     }
 }
 
-/// The databases have signed 64-bit integers only; the bits are kept.
+/// The databases have only signed 64-bit integers, so the bits are reinterpreted.
 impl From<u64> for Value {
     fn from(value: u64) -> Self {
         Self::Integer(value.cast_signed())

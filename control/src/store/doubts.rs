@@ -1,7 +1,7 @@
-//! Orders that were refused because a server went away while it stored them. They may be there all the same, and the
-//! next control would run what its caller was told not to exist: they are removed before anything else is read or
-//! written. Where control ends before the server is back, the next one does that: a file in the state directory names
-//! them. Part of the store's thread.
+//! In-doubt inserts. If the database connection drops during COMMIT, the client gets an error but the row may exist,
+//! and a later control would run a job that was reported as rejected. These jobs are deleted before the store is used
+//! again. A file in the state directory lists them, in case control exits before the server is back. Used by the
+//! store's thread.
 use std::fs::File;
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
@@ -11,7 +11,8 @@ use super::database::{Database, Fault, atomically};
 use crate::jobs::JobRecord;
 use crate::tokens::replace;
 
-/// Number and time of each order. Nothing is written while there are any, so there are never more than one batch has.
+/// The ID and creation time of each in-doubt job. Writes are blocked while there are any, so there is at most one
+/// batch.
 #[derive(Debug)]
 pub(super) struct Doubts {
     orders: Vec<(u64, u64)>,
@@ -19,27 +20,27 @@ pub(super) struct Doubts {
 }
 
 impl Doubts {
-    /// None: what another control has left was settled when the store was opened.
-    pub(super) fn new(beside: &Path) -> Self {
-        Self { orders: Vec::new(), file: beside.with_extension("doubts") }
+    /// An empty list. A previous control's list was resolved when the store was opened.
+    pub(super) fn new(store_path: &Path) -> Self {
+        Self { orders: Vec::new(), file: store_path.with_extension("doubts") }
     }
 
-    /// What the last control has left.
-    pub(super) fn left(beside: &Path) -> Self {
-        let mut doubts = Self::new(beside);
+    /// Loads the list that the previous control left.
+    pub(super) fn left(store_path: &Path) -> Self {
+        let mut doubts = Self::new(store_path);
         match read(&doubts.file) {
             Ok(orders) => doubts.orders = orders,
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => {
-                let next = "`dwcp transfers` lists them: cancel what nobody wants";
-                tracing::warn!(component = "store", %error, next, "transfers that were refused may run");
+                let next = "check `dwcp transfers` and cancel unwanted transfers";
+                tracing::warn!(component = "store", %error, next, "cannot read the in-doubt list; rejected transfers may run");
                 doubts.forget();
             }
         }
         doubts
     }
 
-    /// These writes failed, as far as anybody knows. Only new jobs matter: what has changed of others is written again.
+    /// Records writes that failed with an unknown outcome. Only inserts matter, because updates are retried.
     pub(super) fn handle_refused(&mut self, writes: &[(JobRecord, Change)], fault: &Fault) {
         if let Fault::Away(_) = fault {
             let new = writes.iter().filter(|(_, change)| matches!(change, Change::Insert));
@@ -48,30 +49,30 @@ impl Doubts {
         }
     }
 
-    /// Flushed: the server may be another machine, which keeps its power.
+    /// Writes and flushes the list, because a remote server survives this host's power failure.
     fn keep(&self) {
         if self.orders.is_empty() {
             return;
         }
-        let kept = serde_json::to_vec(&self.orders).map_err(Into::into);
-        if let Err(error) = kept.and_then(|bytes| replace(&self.file, &bytes)) {
-            tracing::warn!(component = "store", %error, "what was refused may run if control ends now");
+        let encoded = serde_json::to_vec(&self.orders).map_err(Into::into);
+        if let Err(error) = encoded.and_then(|bytes| replace(&self.file, &bytes)) {
+            tracing::warn!(component = "store", %error, "cannot save the in-doubt list; rejected transfers may run if control exits now");
         }
     }
 
     fn forget(&mut self) {
         self.orders.clear();
-        // Where it stays, it names orders that do not exist.
+        // A leftover file is harmless: it lists jobs that do not exist.
         if let Err(error) = std::fs::remove_file(&self.file) {
-            tracing::debug!(component = "store", %error, "the list of refused orders stays");
+            tracing::debug!(component = "store", %error, "cannot remove the in-doubt list");
         }
     }
 
-    /// Removes the orders. The server has decided what becomes of them by then: it gives the lock of a session away
-    /// when that one has ended.
+    /// Deletes the in-doubt jobs. Their transaction is over by then, because the server releases the advisory lock only
+    /// when the old session has ended.
     ///
     /// # Errors
-    /// The server is still away; nothing else may be done.
+    /// The server is still unreachable. The store must not be used.
     pub(super) fn settle(&mut self, database: &mut dyn Database) -> Result<(), Fault> {
         if self.orders.is_empty() {
             return Ok(());
@@ -85,7 +86,11 @@ impl Doubts {
         })?;
         self.forget();
         if removed > 0 {
-            tracing::warn!(component = "store", removed, "the server had kept transfers that were refused");
+            tracing::warn!(
+                component = "store",
+                removed,
+                "deleted rejected transfers that the server had committed"
+            );
         }
         Ok(())
     }
@@ -97,7 +102,7 @@ fn read(file: &Path) -> std::io::Result<Vec<(u64, u64)>> {
     Ok(serde_json::from_slice(&bytes)?)
 }
 
-/// A batch has a sixth of that.
+/// About six times the size of a full batch.
 const FILE_BYTES_MAX: u64 = 64 << 10;
-/// Another control may have had the database meanwhile, and given the number away.
+/// Also matches the creation time, because another control may have reused the ID.
 const REMOVE: &str = "DELETE FROM jobs WHERE id = $1 AND created_ms = $2";

@@ -1,4 +1,4 @@
-//! Rows of jobs: written, read, found again after a start, removed when they are old. Part of the store.
+//! Rows of jobs: writing, reading, recovery at start-up and pruning. Part of the store.
 use std::sync::Arc;
 
 use dwcp_abi::codec::Encoded;
@@ -12,11 +12,11 @@ use crate::jobs::{
     JobRecord, JobRequest, join_filters, join_paths, join_safeguards, transfer_options, tree_options,
 };
 
-/// What had not ended, and everything else that control keeps in memory.
+/// Loads the unfinished jobs and the other state that control keeps in memory.
 pub(super) fn recover(database: &mut dyn Database) -> Result<Recovered, Fault> {
     let rows = database.query("SELECT * FROM jobs WHERE finished_ms IS NULL ORDER BY id", &[])?;
     let unfinished = rows.iter().map(record).collect::<Result<Vec<_>, _>>()?;
-    // The newest job is never removed: no number is used twice.
+    // The newest job is never pruned, so no ID is reused.
     let rows = database.query("SELECT max(id) AS last FROM jobs", &[])?;
     let last = rows.first().map(|row| row.optional_integer("last")).transpose()?.flatten();
     Ok(Recovered {
@@ -29,7 +29,7 @@ pub(super) fn recover(database: &mut dyn Database) -> Result<Recovered, Fault> {
     })
 }
 
-/// Removes jobs that ended before `before_ms`, and the oldest beyond the bound; how many.
+/// Removes jobs that ended before `before_ms`, and the oldest beyond the limit. Returns how many.
 pub(super) fn prune(database: &mut dyn Database, before_ms: u64) -> Result<u64, Fault> {
     let old = database.execute(PRUNE_OLD, &[before_ms.into()])?;
     Ok(old + database.execute(PRUNE_MANY, &[HISTORY_MAX.into()])?)
@@ -55,7 +55,7 @@ pub(super) fn insert(database: &mut dyn Database, record: &JobRecord) -> Result<
     update(database, record)
 }
 
-/// Writes what may change of a job.
+/// Writes a job's mutable columns.
 pub(super) fn update(database: &mut dyn Database, record: &JobRecord) -> Result<(), Fault> {
     let counts = &record.counts;
     let values = [
@@ -93,7 +93,7 @@ pub(super) fn one(database: &mut dyn Database, id: u64) -> Result<Option<JobReco
     first(&database.query("SELECT * FROM jobs WHERE id = $1", &[id.into()])?)
 }
 
-/// The job that was ordered under this key.
+/// The job with this idempotency key.
 pub(super) fn by_key(database: &mut dyn Database, key: &str) -> Result<Option<JobRecord>, Fault> {
     first(&database.query("SELECT * FROM jobs WHERE key = $1", &[key.into()])?)
 }

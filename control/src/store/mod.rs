@@ -1,5 +1,5 @@
-//! The durable store of jobs: SQLite in one file or a PostgreSQL server, written by one thread. Called by the app
-//! through channels; knows rows and nothing of what they mean. Writes that wait together are made durable together.
+//! The durable job store: an SQLite file or a PostgreSQL database, accessed by one thread. The app calls it through
+//! channels. It stores rows without interpreting them, and commits queued writes together.
 mod access;
 mod allocations;
 mod backup;
@@ -32,57 +32,59 @@ use database::{Database, Fault};
 pub(crate) use opening::Place;
 pub(crate) use postgres::Server;
 
-/// Why the store does not do what it should.
+/// A store error.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StoreError {
-    /// It cannot be used at all.
+    /// The store cannot be opened.
     #[error(
-        "the job store {file} cannot be used: {reason}. Free the disk or mend its rights if that is the reason; \
-         otherwise move it away (mv {file} {file}.broken): the history of transfers is lost then, and unfinished ones \
-         have to be ordered again. It is tried again every few seconds"
+        "the job store {file} cannot be used: {reason}. Free disk space or fix its permissions if that is the \
+         cause. Otherwise move it away (mv {file} {file}.broken); the transfer history is then lost, and \
+         unfinished transfers must be submitted again. Control retries every few seconds"
     )]
     Unusable {
         /// The file.
         file: String,
-        /// What the database or the system says.
+        /// The error from the database or the operating system.
         reason: String,
     },
-    /// Another control uses it.
+    /// Another control has the store open.
     #[error("the job store {file} cannot be used: another dwcp-control has it open. Stop that one first")]
     Owned {
         /// The file, or the server.
         file: String,
     },
-    /// It was written by a later version.
+    /// The store was written by a later version.
     #[error(
-        "the job store {file} has layout {found}, this version knows {known}: start the newer version again, or use a new, empty store"
+        "the job store {file} has schema {found}, but this version supports only {known}: start the newer \
+         version again, or use a new, empty store"
     )]
     Newer {
         /// The file.
         file: String,
-        /// Number of migrations that it has seen.
+        /// The store's schema version.
         found: i64,
-        /// Ours.
+        /// The newest schema version that this program knows.
         known: i64,
     },
     /// The server cannot be used.
     #[error(
-        "the job store at {server} cannot be used: {reason}. Look at `state.postgres_url`, at the server and at what it logs; \
-         `state.backend: embedded` needs no server, and knows nothing of what is there. It is tried again every few seconds"
+        "the job store at {server} cannot be used: {reason}. Check `state.postgres_url`, the server and its log. \
+         `state.backend: embedded` needs no server, but does not have the server's data. Control retries every \
+         few seconds"
     )]
     Server {
-        /// Where, without secrets.
+        /// The server's name, without credentials.
         server: String,
-        /// What it says, or why it says nothing.
+        /// The error from the server or the connection.
         reason: String,
     },
-    /// A copy of a store cannot be used, and why. Whoever brought it knows it by another name than we do.
-    #[error("the copy cannot be used: {0}")]
+    /// A backup is unusable. The message omits the temporary file name, which the user does not know.
+    #[error("the backup cannot be used: {0}")]
     Copy(String),
     /// One operation failed.
-    #[error("the job store did not take a change: {0}")]
+    #[error("a job store operation failed: {0}")]
     Operation(String),
-    /// Its thread is gone.
+    /// The store's thread has exited.
     #[error("the job store is closed")]
     Closed,
 }
@@ -105,27 +107,27 @@ impl StoreError {
     }
 }
 
-/// One change.
+/// The kind of a write.
 pub(crate) enum Change {
     /// A new job.
     Insert,
-    /// What changed of a job.
+    /// An existing job.
     Update,
 }
 
-/// What one page of history asks for.
+/// A query for one page of history.
 #[derive(Debug, Clone)]
 pub(crate) struct PageQuery {
     pub(crate) state: Option<TransferState>,
     pub(crate) peer: Option<String>,
-    /// Only ids below.
+    /// Only IDs below this one.
     pub(crate) below: Option<u64>,
     pub(crate) limit: u16,
 }
 
 type Done = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
 
-/// Hears whether the store takes writes, and what it knew where it was opened just now.
+/// Receives the result of a probe, with the recovered state if the probe opened the store.
 type Probed = Box<dyn FnOnce(Result<Option<Recovered>, StoreError>) + Send>;
 
 type Work = Box<dyn FnOnce(&mut dyn Database) + Send>;
@@ -140,33 +142,33 @@ enum Request {
     Page { query: PageQuery, reply: oneshot::Sender<Result<Vec<JobRecord>, StoreError>> },
 }
 
-/// Handle of the store's thread; the thread ends when the last handle is gone.
+/// A handle to the store's thread, which exits when the last handle is dropped.
 #[derive(Clone)]
 pub(crate) struct Store {
     requests: mpsc::Sender<Request>,
 }
 
-/// What the store knew when it was opened.
+/// The state that was loaded when the store was opened.
 #[derive(Debug, Default)]
 pub(crate) struct Recovered {
-    /// Jobs that had not ended.
+    /// The unfinished jobs.
     pub(crate) unfinished: Vec<JobRecord>,
-    /// Ids below were used.
+    /// The first unused job ID.
     pub(crate) next_id: u64,
     pub(crate) incoming: crate::incoming::RecoveredIncoming,
     pub(crate) keys: Vec<ApiKey>,
     /// Tunnels that operators added.
     pub(crate) tunnels: Vec<dwcp_config::Tunnel>,
-    /// When the last copy was made, and its bytes.
+    /// The time and size of the last backup.
     pub(crate) backup: Option<(u64, u64)>,
 }
 
 impl Store {
-    /// Opens or creates the store, and starts its thread. Where it cannot be used for now, that is said in place of
-    /// what it knew, and every probe tries again.
+    /// Opens or creates the store, and starts its thread. If it is temporarily unusable, the inner result is the error,
+    /// and every probe retries.
     ///
     /// # Errors
-    /// It will never be ours: another control has it, or a later version wrote it.
+    /// Another control has the store open, or a later version wrote it.
     pub(crate) fn open(place: Place) -> Result<(Self, Result<Recovered, StoreError>), StoreError> {
         let (opening, found) = opening::Opening::new(place)?;
         let (requests, inbox) = mpsc::channel();
@@ -176,7 +178,7 @@ impl Store {
         Ok((Self { requests }, found))
     }
 
-    /// Writes; `done` is called in the store's thread once it is durable or has failed, in the order of the calls.
+    /// Writes a job. `done` is called on the store's thread, in call order, once the write is durable or has failed.
     pub(crate) fn write(
         &self,
         record: JobRecord,
@@ -191,8 +193,7 @@ impl Store {
         }
     }
 
-    /// Writes something that changes nothing, or opens a store that could not be opened before; `done` hears whether
-    /// the store takes writes.
+    /// Tests the store with a no-op write, or retries opening it. `done` receives the result.
     pub(crate) fn probe(&self, done: impl FnOnce(Result<Option<Recovered>, StoreError>) + Send + 'static) {
         if let Err(mpsc::SendError(request)) = self.requests.send(Request::Probe { done: Box::new(done) })
             && let Request::Probe { done } = request
@@ -201,7 +202,7 @@ impl Store {
         }
     }
 
-    /// Forgets what is old, when the store comes to it.
+    /// Removes expired rows in the background.
     pub(crate) fn prune(&self, horizon: Horizon) {
         self.tell(
             move |database| {
@@ -215,13 +216,13 @@ impl Store {
             },
             |result| {
                 if let Err(error) = result {
-                    tracing::warn!(component = "store", %error, "what is old was not removed");
+                    tracing::warn!(component = "store", %error, "cannot remove expired rows");
                 }
             },
         );
     }
 
-    /// Keeps how the node performed.
+    /// Stores a performance sample.
     pub(crate) fn record_performance(
         &self,
         sample: Sample,
@@ -234,7 +235,7 @@ impl Store {
         );
     }
 
-    /// Keeps what of this is another than before.
+    /// Stores the allocations that have changed.
     pub(crate) fn record_allocations(
         &self,
         at_ms: u64,
@@ -248,7 +249,7 @@ impl Store {
         );
     }
 
-    /// How the node performed within these times, in milliseconds since 1970: a sample for each `width_ms`.
+    /// The performance history between two times (Unix milliseconds), merged to one sample per `width_ms`.
     pub(crate) async fn performance(
         &self,
         from_ms: u64,
@@ -259,7 +260,7 @@ impl Store {
         Ok(crate::history::merge(self.ask(samples).await?, width_ms))
     }
 
-    /// What the dataplane was given since then, newest first.
+    /// The allocation changes since `from_ms`, newest first.
     pub(crate) async fn allocations(
         &self,
         from_ms: u64,
@@ -268,27 +269,27 @@ impl Store {
         self.ask(move |database| allocations::since(database, from_ms, limit)).await
     }
 
-    /// Keeps an API key.
+    /// Stores an API key.
     pub(crate) async fn insert_key(&self, key: ApiKey) -> Result<(), StoreError> {
         self.ask(move |database| access::insert_key(database, &key)).await
     }
 
-    /// Forgets an API key.
+    /// Deletes an API key.
     pub(crate) async fn delete_key(&self, id: String) -> Result<(), StoreError> {
         self.ask(move |database| access::delete_key(database, &id)).await
     }
 
-    /// Keeps a tunnel.
+    /// Stores a tunnel.
     pub(crate) async fn insert_tunnel(&self, tunnel: dwcp_config::Tunnel) -> Result<(), StoreError> {
         self.ask(move |database| tunnels::insert(database, &tunnel)).await
     }
 
-    /// Forgets the tunnel at an address.
+    /// Deletes the tunnel with this listen address.
     pub(crate) async fn delete_tunnel(&self, listen: String) -> Result<(), StoreError> {
         self.ask(move |database| tunnels::delete(database, &listen)).await
     }
 
-    /// Lines of the audit log below a number, newest first.
+    /// Audit entries numbered below `below`, newest first.
     pub(crate) async fn audited(
         &self,
         below: Option<u64>,
@@ -297,7 +298,7 @@ impl Store {
         self.ask(move |database| access::audited(database, below, limit)).await
     }
 
-    /// Adds a line to the audit log; `done` hears whether it is durable.
+    /// Adds an audit entry. `done` receives the result of the write.
     pub(crate) fn audit(
         &self,
         record: AuditRecord,
@@ -306,7 +307,7 @@ impl Store {
         self.tell(move |database| access::audit(database, &record), done);
     }
 
-    /// Does something in the store's thread; `done` hears there what became of it.
+    /// Runs `work` on the store's thread, and calls `done` there with the result.
     fn tell(
         &self,
         work: impl FnOnce(&mut dyn Database) -> Result<(), Fault> + Send + 'static,
@@ -318,7 +319,7 @@ impl Store {
         }
     }
 
-    /// Does something in the store's thread.
+    /// Runs `work` on the store's thread, and returns the result.
     async fn ask<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut dyn Database) -> Result<T, Fault> + Send + 'static,
@@ -326,14 +327,14 @@ impl Store {
         let (reply, answer) = oneshot::channel();
         let work = move |database: &mut dyn Database| {
             let result = work(database).map_err(thread::operation);
-            // A requester that went away does not need its answer.
+            // The requester may have gone away.
             drop(reply.send(result));
         };
         self.requests.send(Request::Do { work: Box::new(work) }).map_err(|_| StoreError::Closed)?;
         answer.await.map_err(|_| StoreError::Closed)?
     }
 
-    /// Writes a consistent copy to `target`, which must not exist.
+    /// Writes a consistent backup to `target`, which must not exist.
     pub(crate) async fn copy(&self, target: PathBuf) -> Result<(), StoreError> {
         let (reply, answer) = oneshot::channel();
         self.requests.send(Request::Copy { target, reply }).map_err(|_| StoreError::Closed)?;
@@ -347,7 +348,7 @@ impl Store {
         answer.await.map_err(|_| StoreError::Closed)?
     }
 
-    /// The job that was ordered under this key.
+    /// The job with this idempotency key.
     pub(crate) async fn by_key(&self, key: String) -> Result<Option<JobRecord>, StoreError> {
         let (reply, answer) = oneshot::channel();
         self.requests.send(Request::ByKey { key, reply }).map_err(|_| StoreError::Closed)?;

@@ -1,5 +1,5 @@
-//! Opening the store, now or later: a disk that is full, a file that is damaged or a server that is away keep control from
-//! nothing but orders. Part of the store.
+//! Opens the store, with retries. A full disk, a corrupt file or an unreachable server only makes control refuse new
+//! requests. Part of the store.
 use std::path::{Path, PathBuf};
 
 use super::database::{Database, Fault, Row, Value};
@@ -7,16 +7,16 @@ use super::doubts::Doubts;
 use super::numbers::LastNumber;
 use super::{Recovered, Server, StoreError, backup, jobs, now_ms, postgres, sqlite, thread};
 
-/// Where the store is.
+/// The location of the store.
 #[derive(Debug, Clone)]
 pub(crate) enum Place {
-    /// A file of our own.
+    /// An SQLite file.
     File(PathBuf),
-    /// Somebody's server; copies that wait to be restored lie beside the file that would be the store without it.
+    /// A PostgreSQL server. `copies` is the path that the SQLite file would have; staged backups are stored next to it.
     Server { server: Server, copies: PathBuf },
 }
 
-/// What there is in the store's place.
+/// The database, or a placeholder until it can be opened.
 pub(super) struct Opening {
     pub(super) database: Box<dyn Database>,
     pub(super) numbers: LastNumber,
@@ -25,22 +25,22 @@ pub(super) struct Opening {
 }
 
 impl Opening {
-    /// Opens the store, or stands in its place until it can be opened.
+    /// Opens the store, or installs the placeholder.
     ///
     /// # Errors
-    /// It will never be ours: another control has it, or a later version wrote it.
+    /// Another control has the store open, or a later version wrote it.
     pub(super) fn new(place: Place) -> Result<(Self, Result<Recovered, StoreError>), StoreError> {
         let (database, found): (Box<dyn Database>, _) = match open(&place) {
             Ok((database, recovered)) => (database, Ok(recovered)),
             Err(error @ (StoreError::Owned { .. } | StoreError::Newer { .. })) => return Err(error),
-            Err(error) => (Box::new(Absent(error.to_string())), Err(error)),
+            Err(error) => (Box::new(Unavailable(error.to_string())), Err(error)),
         };
         let numbers = LastNumber::open(&place);
         let found = found.map(|recovered| numbered(recovered, &numbers));
         Ok((Self { database, numbers, place, is_open: found.is_ok() }, found))
     }
 
-    /// Whether the store takes writes; what it knew, where it was opened just now.
+    /// Tests whether the store accepts writes. Returns the recovered state if this call opened it.
     pub(super) fn probe(&mut self) -> Result<Option<Recovered>, StoreError> {
         if self.is_open {
             return self.database.probe().map(|()| None).map_err(thread::operation);
@@ -53,21 +53,21 @@ impl Opening {
                 Ok(Some(numbered(recovered, &self.numbers)))
             }
             Err(error) => {
-                self.database = Box::new(Absent(error.to_string()));
+                self.database = Box::new(Unavailable(error.to_string()));
                 Err(error)
             }
         }
     }
 
-    /// For orders that a server may or may not have.
+    /// An empty in-doubt list for this store.
     pub(super) fn doubts(&self) -> Doubts {
-        let (Place::File(beside) | Place::Server { copies: beside, .. }) = &self.place;
-        Doubts::new(beside)
+        let (Place::File(store_path) | Place::Server { copies: store_path, .. }) = &self.place;
+        Doubts::new(store_path)
     }
 
-    /// Does something while everything is refused for this reason.
+    /// Runs `work` with a database on which every operation fails with `fault`.
     pub(super) fn refusing(&mut self, fault: &Fault, work: impl FnOnce(&mut Self)) {
-        let database = std::mem::replace(&mut self.database, Box::new(Absent(fault.to_string())));
+        let database = std::mem::replace(&mut self.database, Box::new(Unavailable(fault.to_string())));
         work(self);
         self.database = database;
     }
@@ -81,7 +81,7 @@ fn open(place: &Place) -> Result<(Box<dyn Database>, Recovered), StoreError> {
     let (mut database, name): (Box<dyn Database>, String) = match place {
         Place::File(file) => {
             match backup::adopt_pending(file, now_ms()) {
-                // It would be opened without the copy if the other control ended now.
+                // Stop here: if the other control exited now, the store would open without the restore.
                 Err(error @ StoreError::Owned { .. }) => return Err(error),
                 adopted => report(adopted),
             }
@@ -103,28 +103,34 @@ fn open(place: &Place) -> Result<(Box<dyn Database>, Recovered), StoreError> {
     Ok((database, recovered))
 }
 
-/// What became of a copy that waited for this start.
+/// Logs the result of restoring a staged backup.
 fn report(adopted: Result<Option<PathBuf>, StoreError>) {
     match adopted {
         Ok(None) => {}
         Ok(Some(kept)) => {
             let kept = kept.display().to_string();
-            tracing::warn!(component = "store", kept, "state restored from a copy; the former one is kept");
+            tracing::warn!(
+                component = "store",
+                kept,
+                "state restored from a backup; the previous state is kept"
+            );
         }
-        Err(error) => tracing::error!(component = "store", %error, "copy not used; the state is as it was"),
+        Err(error) => {
+            tracing::error!(component = "store", %error, "backup not restored; the state is unchanged")
+        }
     }
 }
 
-/// No database: everything fails, for this reason.
-struct Absent(String);
+/// A placeholder database on which every operation fails with this message.
+struct Unavailable(String);
 
-impl Absent {
+impl Unavailable {
     fn fail<T>(&self) -> Result<T, Fault> {
         Err(Fault::Refused(self.0.clone()))
     }
 }
 
-impl Database for Absent {
+impl Database for Unavailable {
     fn execute(&mut self, _: &str, _: &[Value]) -> Result<u64, Fault> {
         self.fail()
     }

@@ -1,4 +1,4 @@
-//! Rows of how the node performed: one a minute, and one an hour where they are old. Part of the store.
+//! The performance history: one row per minute, merged to one per hour with age. Part of the store.
 use dwcp_abi::shm::LATENCY_BUCKETS;
 
 use super::database::{Database, Fault, Row, atomically};
@@ -17,11 +17,11 @@ pub(super) const TABLE: &str = "CREATE TABLE performance (
     latency BLOB NOT NULL
 ) STRICT";
 
-/// Those of [`Sample::totals`].
+/// The columns of [`Sample::totals`].
 const TOTALS: [&str; 6] =
     ["bytes_sent", "bytes_received", "bytes_original", "bytes_compressed", "requests", "errors"];
 
-/// Keeps a sample. One that began in the same millisecond as another, as when the clock was set back, replaces it.
+/// Stores a sample. It replaces one with the same start time, which can exist if the clock was set back.
 pub(super) fn insert(database: &mut dyn Database, sample: &Sample) -> Result<(), Fault> {
     let mut values = vec![sample.at_ms.into(), sample.span_ms.into()];
     values.extend(sample.totals.map(Into::into));
@@ -31,7 +31,7 @@ pub(super) fn insert(database: &mut dyn Database, sample: &Sample) -> Result<(),
     Ok(())
 }
 
-/// Samples that began within these times, in their order.
+/// The samples that start within this range, oldest first.
 pub(super) fn between(
     database: &mut dyn Database,
     from_ms: u64,
@@ -40,10 +40,10 @@ pub(super) fn between(
     database.query(BETWEEN, &[from_ms.into(), until_ms.into()])?.iter().map(sample).collect()
 }
 
-/// Removes what began before `before_ms`, and joins what began before `minutes_ms` to one sample an hour.
+/// Removes samples before `before_ms`, and merges those before `minutes_ms` to one per hour.
 pub(super) fn prune(database: &mut dyn Database, before_ms: u64, minutes_ms: u64) -> Result<(), Fault> {
     database.execute("DELETE FROM performance WHERE at_ms < $1", &[before_ms.into()])?;
-    // A clock that ran ahead for a while has left rows that no age removes.
+    // Also limit the row count, because a clock that ran ahead leaves rows that do not expire.
     database.execute(PRUNE_MANY, &[ROWS_MAX.into()])?;
     let whole_hours_ms = minutes_ms / HOUR_MS * HOUR_MS;
     let hours = database.query(HOURS, &[HOUR_MS.into(), whole_hours_ms.into(), HOURS_MAX.into()])?;
@@ -77,14 +77,14 @@ fn sample(row: &Row) -> Result<Sample, Fault> {
     })
 }
 
-/// Buckets that hold something: number and count of each. Most are empty.
+/// Encodes the non-empty buckets as (index, count) pairs. Most buckets are empty.
 fn buckets_to_bytes(buckets: &[u64; LATENCY_BUCKETS]) -> Vec<u8> {
     let filled = buckets.iter().enumerate().filter(|(_, count)| **count > 0);
     filled.flat_map(|(at, count)| std::iter::once(at as u8).chain(count.to_le_bytes())).collect()
 }
 
 fn buckets_from_bytes(bytes: &[u8]) -> Result<[u64; LATENCY_BUCKETS], Fault> {
-    let damaged = || Fault::Damaged("the latencies of a sample".into());
+    let damaged = || Fault::Damaged("invalid latency histogram".into());
     let mut buckets = [0; LATENCY_BUCKETS];
     for entry in bytes.chunks(9) {
         let (at, count) = entry.split_first().ok_or_else(damaged)?;
@@ -103,7 +103,7 @@ const HOURS: &str = "SELECT min(at_ms) / $1 AS hour FROM performance WHERE at_ms
     HAVING count(*) > 1 ORDER BY 1 LIMIT $3";
 const PRUNE_MANY: &str = "DELETE FROM performance WHERE at_ms <= (SELECT at_ms FROM performance ORDER BY at_ms DESC LIMIT 1 OFFSET $1)";
 const HOUR_MS: u64 = 3_600_000;
-/// A year by the hour and two days by the minute are 11,700.
+/// A year of hourly rows plus two days of per-minute rows is about 11,700.
 const ROWS_MAX: u64 = 20_000;
-/// Joined at a time: two weeks, where control was away for long.
+/// The most hours merged per call: over two weeks, in case control was down for long.
 const HOURS_MAX: u64 = 400;

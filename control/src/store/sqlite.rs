@@ -10,47 +10,47 @@ use rusqlite::{Connection, ToSql};
 use super::database::{Database, Fault, Row, Value};
 use super::{StoreError, layout};
 
-/// An open file.
+/// An open database.
 pub(super) struct Sqlite {
     pub(super) connection: Connection,
 }
 
 impl Sqlite {
-    /// Opens or creates the file, checks it, and brings it to the newest layout.
+    /// Opens or creates the file, checks it, and migrates it to the newest schema.
     ///
     /// # Errors
-    /// It cannot be used; the message says what to do.
+    /// The file is unusable; the message says what to do.
     pub(super) fn open(file: &Path) -> Result<Self, StoreError> {
         let mut database = Self::open_as_it_is(file)?;
         layout::bring_up(&mut database, &file.display().to_string())?;
         Ok(database)
     }
 
-    /// The same, whatever layout it has: it may be a later one, and is only to be read.
+    /// Opens the file without migrating it, in order to read a database with a later schema.
     pub(super) fn open_as_it_is(file: &Path) -> Result<Self, StoreError> {
         let name = file.display().to_string();
         let unusable = |fault: Fault| StoreError::unusable(&name, &fault);
         let connection = Connection::open(file).map_err(|error| unusable(error.into()))?;
-        let narrow = std::fs::set_permissions(file, std::fs::Permissions::from_mode(0o600));
-        narrow.map_err(|error| unusable(Fault::Refused(error.to_string())))?;
+        let restricted = std::fs::set_permissions(file, std::fs::Permissions::from_mode(0o600));
+        restricted.map_err(|error| unusable(Fault::Refused(error.to_string())))?;
         prepare(&connection).map_err(unusable)?;
         Ok(Self { connection })
     }
 }
 
 impl Sqlite {
-    /// What the database says of a change. Of a full disk it does not say which one.
+    /// Converts a write error. Adds the directory if the disk is full, because SQLite does not name it.
     fn fault(&self, error: rusqlite::Error) -> Fault {
         let directory = self.connection.path().and_then(|file| Path::new(file).parent());
         match (error.sqlite_error_code(), directory) {
             (Some(rusqlite::ErrorCode::DiskFull), Some(directory)) => {
-                Fault::Refused(format!("{error}. Make room in {}", directory.display()))
+                Fault::Refused(format!("{error}. Free disk space in {}", directory.display()))
             }
             _ => error.into(),
         }
     }
 
-    /// Puts everything into the one file, without a log beside it, and closes it.
+    /// Merges the write-ahead log into the main file, and closes the database.
     pub(super) fn into_one_file(self) -> Result<(), Fault> {
         self.connection.pragma_update_and_check(None, "journal_mode", "DELETE", |_| Ok(()))?;
         self.connection.close().map_err(|(_, error)| error.into())
@@ -59,13 +59,13 @@ impl Sqlite {
 
 fn prepare(connection: &Connection) -> Result<(), Fault> {
     connection.busy_timeout(Duration::from_secs(2))?;
-    // One process owns the file: a second one is told so instead of mixing its jobs in.
+    // Lock exclusively, so that a second control fails instead of mixing in its jobs.
     connection.pragma_update(None, "locking_mode", "EXCLUSIVE")?;
     connection.pragma_update_and_check(None, "journal_mode", "WAL", |_| Ok(()))?;
     connection.pragma_update(None, "synchronous", "FULL")?;
     connection.execute_batch("BEGIN EXCLUSIVE; COMMIT;")?;
-    let verdict: String = connection.query_row("PRAGMA quick_check(1)", [], |row| row.get(0))?;
-    if verdict == "ok" { Ok(()) } else { Err(Fault::Damaged(verdict)) }
+    let result: String = connection.query_row("PRAGMA quick_check(1)", [], |row| row.get(0))?;
+    if result == "ok" { Ok(()) } else { Err(Fault::Damaged(result)) }
 }
 
 impl Database for Sqlite {
@@ -96,7 +96,7 @@ impl Database for Sqlite {
     }
 
     fn rollback(&mut self) {
-        // SQLite has rolled back by itself after some faults, and then says that there is nothing to roll back.
+        // After some errors SQLite has already rolled back, and this statement fails.
         drop(self.connection.execute_batch("ROLLBACK"));
     }
 
@@ -115,20 +115,20 @@ impl Database for Sqlite {
     fn probe(&mut self) -> Result<(), Fault> {
         let same = format!("BEGIN IMMEDIATE; PRAGMA user_version = {}; COMMIT;", layout::newest());
         self.connection.execute_batch(&same).map_err(|error| {
-            // A transaction that could not be committed would hold up everything after it.
+            // An uncommitted transaction would block all later ones.
             drop(self.connection.execute_batch("ROLLBACK"));
             self.fault(error)
         })
     }
 
     fn copy(&mut self, target: &Path) -> Result<(), Fault> {
-        let path = target.to_str().ok_or_else(|| Fault::Refused("the path of a copy is not UTF-8".into()))?;
+        let path = target.to_str().ok_or_else(|| Fault::Refused("the backup path is not UTF-8".into()))?;
         self.connection.execute("VACUUM INTO ?1", [path])?;
         Ok(())
     }
 
     fn settle(&mut self) -> Result<(), Fault> {
-        // AUTOINCREMENT looks at what is there.
+        // AUTOINCREMENT already accounts for existing rows.
         Ok(())
     }
 }
@@ -139,10 +139,12 @@ fn value(found: ValueRef<'_>) -> Result<Value, Fault> {
         ValueRef::Null => Value::Null,
         ValueRef::Integer(value) => Value::Integer(value),
         ValueRef::Text(bytes) => {
-            Value::Text(text(bytes).map_err(|_| Fault::Damaged("a text is not UTF-8".into()))?)
+            Value::Text(text(bytes).map_err(|_| Fault::Damaged("a text value is not UTF-8".into()))?)
         }
         ValueRef::Blob(bytes) => Value::Bytes(bytes.to_vec()),
-        ValueRef::Real(value) => return Err(Fault::Damaged(format!("a fraction, {value}"))),
+        ValueRef::Real(value) => {
+            return Err(Fault::Damaged(format!("unexpected floating-point value {value}")));
+        }
     })
 }
 

@@ -1,4 +1,4 @@
-//! The embedded store when the power fails at any write, when the disk is full, and when time passes.
+//! Tests of the store under power failure, a full disk and pruning.
 use std::path::Path;
 use std::sync::Arc;
 
@@ -44,15 +44,15 @@ fn ids(database: &mut dyn Database) -> Vec<u64> {
     ids
 }
 
-/// What is on disk after a power failure is some part of what was written, in order: SQLite's log is cut at every frame
-/// and within every frame. Whatever was acknowledged before the cut is there, and nothing is there in part.
+/// A power failure leaves a prefix of the writes on disk, so this truncates the WAL at and within every frame. Every
+/// acknowledged transaction must survive, and none may be partial.
 #[test]
-fn the_power_may_fail_at_every_write() {
+fn acknowledged_writes_survive_a_power_failure_at_any_point() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("control.db");
     let log = directory.path().join("control.db-wal");
     let mut database = Sqlite::open(&file).unwrap();
-    // From here on everything is in the log alone.
+    // From here on, all writes are only in the WAL.
     database.connection.pragma_update(None, "wal_autocheckpoint", 0).unwrap();
     database.connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_| Ok(())).unwrap();
     let mut acknowledged = vec![(0, Vec::new())];
@@ -70,7 +70,7 @@ fn the_power_may_fail_at_every_write() {
         let crashed = directory.path().join(format!("cut-{cut}.db"));
         std::fs::write(&crashed, &base).unwrap();
         let mut torn = written[..cut].to_vec();
-        // What was being written when the power went may be anything.
+        // The torn write may contain arbitrary bytes.
         torn.resize(cut + 64, 0xa5);
         std::fs::write(crashed.with_extension("db-wal"), &torn).unwrap();
         let found = ids(&mut Sqlite::open(&crashed).unwrap());
@@ -80,7 +80,7 @@ fn the_power_may_fail_at_every_write() {
 }
 
 #[test]
-fn a_full_disk_refuses_whole_batches_and_hinders_nothing_afterwards() {
+fn full_disk_rejects_whole_batches_and_recovers() {
     let directory = tempfile::tempdir().unwrap();
     let mut database = Sqlite::open(&directory.path().join("control.db")).unwrap();
     insert(&mut database, 1..2).unwrap();
@@ -90,16 +90,16 @@ fn a_full_disk_refuses_whole_batches_and_hinders_nothing_afterwards() {
     };
     limit(&database, pages);
     let refused = insert(&mut database, 2..200).unwrap_err();
-    assert!(refused.to_string().contains("full. Make room in /"), "{refused}");
+    assert!(refused.to_string().contains("full. Free disk space in /"), "{refused}");
     assert_eq!(ids(&mut database), [1]);
-    assert!(database.probe().is_ok(), "what needs no room is taken");
+    assert!(database.probe().is_ok(), "a write that needs no space succeeds");
     limit(&database, pages + 1000);
     insert(&mut database, 2..200).unwrap();
     assert_eq!(ids(&mut database).len(), 199);
 }
 
 #[test]
-fn what_a_control_after_this_one_goes_on_counting_is_kept() {
+fn cumulative_counters_are_stored() {
     let directory = tempfile::tempdir().unwrap();
     let mut database = Sqlite::open(&directory.path().join("control.db")).unwrap();
     let counts = Counts { bytes_moved: 38, bytes_wire: 19, bytes_resent: 2, ..Counts::default() };
@@ -109,7 +109,7 @@ fn what_a_control_after_this_one_goes_on_counting_is_kept() {
 }
 
 #[test]
-fn what_is_no_store_is_said_to_be_none() {
+fn corrupt_store_is_reported() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("control.db");
     let open = |file: &Path| Sqlite::open(file).map(drop).map_err(|error| error.to_string());
@@ -119,14 +119,14 @@ fn what_is_no_store_is_said_to_be_none() {
         bytes[at] ^= 0xff;
     }
     std::fs::write(&file, bytes).unwrap();
-    let said = open(&file).unwrap_err();
-    assert!(said.contains("mv ") && said.contains("control.db"), "{said}");
+    let error = open(&file).unwrap_err();
+    assert!(error.contains("mv ") && error.contains("control.db"), "{error}");
     std::fs::write(&file, b"no database at all, and long enough to be looked at as one: ....").unwrap();
     assert!(open(&file).unwrap_err().contains("not a database"));
 }
 
 #[test]
-fn old_transfers_go_and_the_newest_and_the_unfinished_stay() {
+fn pruning_keeps_the_newest_and_unfinished_jobs() {
     let directory = tempfile::tempdir().unwrap();
     let mut database = Sqlite::open(&directory.path().join("control.db")).unwrap();
     for (id, finished_ms) in [(1, Some(10)), (2, None), (3, Some(30)), (4, Some(20)), (5, Some(10))] {
@@ -156,15 +156,15 @@ fn given(name: &str, rate: u64) -> Allocation {
     Allocation { scope: Scope::Peer, name: name.into(), terms: Some(Terms { rate, ..Terms::default() }) }
 }
 
-/// The same for every database.
-fn remembers(database: &mut dyn Database) {
+/// Checks the history tables of either backend.
+fn check_history(database: &mut dyn Database) {
     for minute in 0..200 {
         performance::insert(database, &sample(minute)).unwrap();
     }
     performance::insert(database, &sample(199)).unwrap();
     let all = |database: &mut dyn Database| performance::between(database, 0, u64::MAX >> 1).unwrap();
     assert_eq!(all(database), (0..200).map(sample).collect::<Vec<_>>());
-    // The first hour goes, and two minutes of the second; the rest of that becomes one sample.
+    // The first hour and two minutes are removed; the rest of the second hour is merged into one sample.
     performance::prune(database, 62 * 60_000, 130 * 60_000).unwrap();
     let found = all(database);
     assert_eq!(found.len(), 1 + 80);
@@ -172,7 +172,7 @@ fn remembers(database: &mut dyn Database) {
     assert_eq!(found[0].totals[0], (62..120).sum::<u64>());
     assert_eq!((found[0].latency[3], found[0].latency_us(50), found[0].lanes), (58 * 99, Some(141), 6));
     performance::prune(database, 62 * 60_000, 130 * 60_000).unwrap();
-    assert_eq!(all(database), found, "twice is once");
+    assert_eq!(all(database), found, "pruning is idempotent");
 
     let record = |database: &mut dyn Database, at_ms, given: &[Allocation]| {
         allocations::record(database, at_ms, given).unwrap();
@@ -188,15 +188,15 @@ fn remembers(database: &mut dyn Database) {
     assert_eq!(
         allocations::since(database, 0, 100).unwrap(),
         [(30, given("a", 2))],
-        "what is in force stays"
+        "the current allocation is kept"
     );
     assert_eq!(record(database, 40, &[given("a", 2)]), 1);
 }
 
 #[test]
-fn history_grows_thin_and_ends() {
+fn history_is_merged_and_pruned() {
     let directory = tempfile::tempdir().unwrap();
-    remembers(&mut Sqlite::open(&directory.path().join("control.db")).unwrap());
+    check_history(&mut Sqlite::open(&directory.path().join("control.db")).unwrap());
 }
 
 #[test]
@@ -204,20 +204,20 @@ fn history_is_the_same_on_a_server() {
     let Some(server) = server::Server::new() else { return };
     let url = format!("postgres://dwcp@127.0.0.1:{}/postgres", server.port);
     let state = dwcp_config::State { postgres_url: url, ..dwcp_config::State::default() };
-    remembers(&mut super::postgres::Postgres::open(super::Server::new(&state).unwrap()).unwrap());
+    check_history(&mut super::postgres::Postgres::open(super::Server::new(&state).unwrap()).unwrap());
 }
 
-/// What the server of the behaviour tests waits with.
-fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+/// The polling helper that the shared PostgreSQL test server needs.
+fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     for _ in 0..6000 {
-        if let Some(found) = look() {
+        if let Some(found) = poll() {
             return found;
         }
         std::thread::park_timeout(std::time::Duration::from_millis(20));
     }
-    panic!("waited in vain for {what}");
+    panic!("timed out waiting for {what}");
 }
 
-/// SQLite documentation, fileformat2.html, section 4.1: a header, then frames of a header and a page.
+/// The WAL has a header, then frames of a header and a page (SQLite documentation, fileformat2.html, section 4.1).
 const LOG_HEADER_BYTES: usize = 32;
 const LOG_FRAME_BYTES: usize = 24 + 4096;

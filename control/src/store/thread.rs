@@ -1,5 +1,5 @@
-//! The store's thread: takes what waits, writes it in one transaction, then answers reads. Before that it settles what
-//! nobody knows the end of.
+//! The store's thread. For each batch of requests it resolves in-doubt inserts, commits all writes in one transaction,
+//! and then serves the reads.
 use std::sync::mpsc::Receiver;
 
 use super::database::{Database, Fault, atomically};
@@ -8,7 +8,7 @@ use super::opening::Opening;
 use super::{Change, Done, Request, StoreError, backup, jobs};
 use crate::jobs::JobRecord;
 
-/// Serves until every handle is gone.
+/// Serves requests until every handle is dropped.
 pub(super) fn run(mut store: Opening, inbox: Receiver<Request>) {
     let mut doubts = store.doubts();
     while let Ok(first) = inbox.recv() {
@@ -42,7 +42,7 @@ fn serve(store: &mut Opening, doubts: &mut Doubts, batch: Vec<Request>) {
     for done in waiting {
         done(result.clone().map_err(operation));
     }
-    // A reader that went away does not need its answer.
+    // The requester may have gone away.
     for read in reads {
         let database = &mut *store.database;
         match read {
@@ -74,11 +74,11 @@ fn write_all(database: &mut dyn Database, writes: &[(JobRecord, Change)]) -> Res
 }
 
 pub(super) fn operation(fault: Fault) -> StoreError {
-    let way_out = match fault {
-        Fault::Damaged(_) => ". Restart control: it checks the whole store, and says what to do",
+    let hint = match fault {
+        Fault::Damaged(_) => ". Restart control: it checks the whole store and reports what to do",
         _ => "",
     };
-    StoreError::Operation(format!("{fault}{way_out}"))
+    StoreError::Operation(format!("{fault}{hint}"))
 }
 
 const BATCH_MAX: usize = 256;

@@ -9,7 +9,7 @@ pub(super) const TABLE: &str = "CREATE TABLE tunnels (
     target TEXT NOT NULL
 ) STRICT";
 
-/// Every tunnel. A row that this version cannot read is left out, and said to be.
+/// Loads all tunnels. A row that this version cannot parse is logged and skipped.
 pub(super) fn all(database: &mut dyn Database) -> Result<Vec<Tunnel>, Fault> {
     let mut tunnels = Vec::new();
     for row in database.query("SELECT * FROM tunnels ORDER BY listen", &[])? {
@@ -24,7 +24,7 @@ pub(super) fn all(database: &mut dyn Database) -> Result<Vec<Tunnel>, Fault> {
     Ok(tunnels)
 }
 
-/// Keeps a tunnel.
+/// Stores a tunnel.
 pub(super) fn insert(database: &mut dyn Database, tunnel: &Tunnel) -> Result<(), Fault> {
     let sql = "INSERT INTO tunnels (listen, peer, target) VALUES ($1, $2, $3)
         ON CONFLICT (listen) DO UPDATE SET peer = excluded.peer, target = excluded.target";
@@ -33,7 +33,7 @@ pub(super) fn insert(database: &mut dyn Database, tunnel: &Tunnel) -> Result<(),
     Ok(())
 }
 
-/// Forgets the tunnel at an address.
+/// Deletes the tunnel with this listen address.
 pub(super) fn delete(database: &mut dyn Database, listen: &str) -> Result<(), Fault> {
     database.execute("DELETE FROM tunnels WHERE listen = $1", &[listen.into()])?;
     Ok(())

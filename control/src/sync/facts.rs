@@ -1,5 +1,5 @@
-//! What a node says of itself, as keys and JSON values of the common state, and how others read it. Fields that a reader does not
-//! know are passed over, so that members of different versions understand each other.
+//! The state that each node publishes about itself, as keys and JSON values in the CRDT map. Readers ignore unknown
+//! fields, so that members of different versions interoperate.
 use std::path::{Path, PathBuf};
 use std::sync::PoisonError;
 use std::time::{Duration, Instant, SystemTime};
@@ -12,10 +12,10 @@ use serde::Serialize;
 use super::live::{Live, now};
 use crate::app::App;
 
-/// Counter of the plain bytes that all nodes have sent since the cluster's state began.
+/// The counter of original bytes that all nodes have sent since the gossip state was created.
 pub(super) const CARRIED: &[u8] = b"carried";
 
-/// What one node has said.
+/// The state that one node has published.
 #[derive(Debug, Default)]
 pub(super) struct Said {
     pub(super) presence: Option<NodePresence>,
@@ -23,44 +23,44 @@ pub(super) struct Said {
     pub(super) baselines: Vec<String>,
 }
 
-/// Reads what a node has said of itself. Others' words about it do not count.
+/// Reads a node's published state. Entries that other nodes wrote under its prefix are ignored.
 pub(super) fn said_by(store: &Store, node: NodeId) -> Said {
     let prefix = prefix(node);
-    let mut said = Said::default();
+    let mut published = Said::default();
     for (key, dot, value) in store.under(prefix.as_bytes()) {
         if dot.node != node {
             continue;
         }
         match key.get(prefix.len()..).unwrap_or_default() {
             b"presence" => {
-                said.presence = serde_json::from_slice(value).ok().map(|presence: NodePresence| {
+                published.presence = serde_json::from_slice(value).ok().map(|presence: NodePresence| {
                     NodePresence { version: crate::jobs::clean(presence.version.as_bytes()), ..presence }
                 });
             }
-            b"report" => said.report = serde_json::from_slice(value).ok(),
+            b"report" => published.report = serde_json::from_slice(value).ok(),
             other => {
                 let name = other.strip_prefix(b"baseline/").and_then(|name| std::str::from_utf8(name).ok());
-                said.baselines.extend(name.filter(|name| is_content(name)).map(str::to_owned));
+                published.baselines.extend(name.filter(|name| is_content_id(name)).map(str::to_owned));
             }
         }
     }
-    said
+    published
 }
 
-/// Says what is new of this node.
+/// Publishes changes of this node's state.
 #[derive(Debug)]
 pub(super) struct Publisher {
     directory: PathBuf,
     since: Timestamp,
     baselines: Vec<String>,
     looked: Option<Instant>,
-    /// What the dataplane had sent when it was looked at last. What it had sent before the first look is not this life's to say:
-    /// a former life of control has said it.
+    /// The dataplane's count of sent bytes at the last sample. Bytes sent before the first sample are skipped, because
+    /// a previous control has published them.
     carried: Option<u64>,
 }
 
 impl Publisher {
-    /// `state` is the state directory, where the dataplane keeps versions of what it has sent.
+    /// `state` is the state directory, in which the dataplane stores its baselines.
     pub(super) fn new(state: &Path) -> Self {
         Self {
             directory: state.join("baselines"),
@@ -71,13 +71,13 @@ impl Publisher {
         }
     }
 
-    /// How this node does. Looks at the disk now and then, elsewhere.
+    /// Samples this node's status. Occasionally lists the baselines, on a blocking thread.
     pub(super) async fn look(&mut self, app: &App) -> (NodeReport, u64) {
-        if self.looked.is_none_or(|looked| looked.elapsed() > BASELINES_EVERY) {
+        if self.looked.is_none_or(|looked| looked.elapsed() > BASELINES_INTERVAL) {
             self.looked = Some(Instant::now());
             let directory = self.directory.clone();
-            let kept = tokio::task::spawn_blocking(move || kept(&directory)).await;
-            self.baselines = kept.unwrap_or_default();
+            let stored_baselines = tokio::task::spawn_blocking(move || stored_baselines(&directory)).await;
+            self.baselines = stored_baselines.unwrap_or_default();
         }
         let health = app.health.read().unwrap_or_else(PoisonError::into_inner).health.clone();
         let shared = app.lock();
@@ -94,35 +94,36 @@ impl Publisher {
         (report, shared.figures.sum(WorkerCounter::PlainBytesSent))
     }
 
-    /// Writes it down for the others. The report is written each time: that it is new says that this node is there.
+    /// Writes the sample to the map. The report is rewritten every time, so that it also serves as a heartbeat.
     pub(super) fn publish(&mut self, live: &mut Live, (report, carried): (NodeReport, u64)) {
         let prefix = prefix(live.me);
         let version = env!("CARGO_PKG_VERSION").into();
         let presence = NodePresence { version, since: self.since };
         let presence = bytes(&presence);
         let key = format!("{prefix}presence");
-        let is_said = live.replica.store().get(key.as_bytes()).is_some_and(|(_, value)| value == presence);
-        let mut full = !is_said && live.replica.put(now(), key.as_bytes(), &presence).is_err();
+        let is_published =
+            live.replica.store().get(key.as_bytes()).is_some_and(|(_, value)| value == presence);
+        let mut full = !is_published && live.replica.put(now(), key.as_bytes(), &presence).is_err();
         full |= live.replica.put(now(), format!("{prefix}report").as_bytes(), &bytes(&report)).is_err();
         let inventory = format!("{prefix}baseline/");
-        let said: Vec<Vec<u8>> =
+        let published: Vec<Vec<u8>> =
             live.replica.store().under(inventory.as_bytes()).map(|(key, ..)| key.to_vec()).collect();
         let wanted: Vec<Vec<u8>> =
             self.baselines.iter().map(|name| format!("{inventory}{name}").into_bytes()).collect();
-        for gone in said.iter().filter(|key| !wanted.contains(key)) {
+        for gone in published.iter().filter(|key| !wanted.contains(key)) {
             live.replica.remove(now(), gone);
         }
-        for new in wanted.iter().filter(|key| !said.contains(key)) {
+        for new in wanted.iter().filter(|key| !published.contains(key)) {
             full |= live.replica.put(now(), new, b"").is_err();
         }
-        // The dataplane counts from its start.
+        // The counter resets when the dataplane restarts.
         let more = self.carried.map_or(0, |before| carried.checked_sub(before).unwrap_or(carried));
         if more > 0 {
             full |= live.replica.add(now(), CARRIED, i64::try_from(more).unwrap_or(i64::MAX)).is_err();
         }
         self.carried = Some(carried);
         if full {
-            tracing::warn!(component = "ass", "this node has more to say of itself than may be");
+            tracing::warn!(component = "ass", "this node's gossip state exceeds its size limit");
         }
     }
 }
@@ -131,16 +132,16 @@ fn prefix(node: NodeId) -> String {
     format!("node/{:016x}/", node.0)
 }
 
-/// Our own documents always serialize, in far less than a value may have.
+/// These types always serialise, and are far smaller than the limit for a value.
 fn bytes(document: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(document).unwrap_or_default()
 }
 
-/// Names of what is kept, by content; the newest, as far as they are told.
-fn kept(directory: &Path) -> Vec<String> {
+/// The content IDs of the newest stored baselines, up to `BASELINES_MAX`.
+fn stored_baselines(directory: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(directory).into_iter().flatten().filter_map(Result::ok);
     let named = entries.filter_map(|entry| {
-        let name = entry.file_name().into_string().ok().filter(|name| is_content(name))?;
+        let name = entry.file_name().into_string().ok().filter(|name| is_content_id(name))?;
         Some((entry.metadata().ok()?.modified().ok()?, name))
     });
     let mut named: Vec<(SystemTime, String)> = named.collect();
@@ -148,9 +149,9 @@ fn kept(directory: &Path) -> Vec<String> {
     named.into_iter().take(BASELINES_MAX).map(|(_, name)| name).collect()
 }
 
-fn is_content(name: &str) -> bool {
+fn is_content_id(name: &str) -> bool {
     name.len() == 32 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-const BASELINES_EVERY: Duration = Duration::from_secs(30);
+const BASELINES_INTERVAL: Duration = Duration::from_secs(30);
 const BASELINES_MAX: usize = 64;

@@ -1,4 +1,5 @@
-//! The replica of this node, whom it speaks with, and how that goes. Changed by the driver, read by whoever shows it.
+//! This node's CRDT replica, its peers and the statistics of their exchanges. The gossip task updates it; the HTTP API,
+//! metrics and health checks read it.
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -22,24 +23,24 @@ pub(super) struct Known {
     address: String,
     since_ns: u64,
     is_reached: bool,
-    /// When a message of it was refused last, because one of the two clocks is wrong.
+    /// When a message from this member was last refused because of clock skew.
     refused_ns: Option<u64>,
 }
 
-/// This node's part.
+/// This node's gossip state.
 #[derive(Debug)]
 pub(super) struct Live {
     pub(super) replica: Replica,
     pub(super) me: NodeId,
     latency: Latency,
-    /// The last of them, so that what is shown follows how it is now.
+    /// The latest latencies, so that the reported quantiles reflect current conditions.
     recent: VecDeque<Duration>,
     members: Vec<Known>,
     settings: Settings,
 }
 
 impl Live {
-    /// `None` where the present plan does not know this node.
+    /// Returns `None` if the current epoch does not include this node.
     pub(super) fn new(running: &Running, settings: &Settings) -> Option<Self> {
         let plan = running.view().plan?;
         let me = id(plan.members.iter().find(|member| member.replica == running.me)?);
@@ -49,22 +50,22 @@ impl Live {
         Some(Self { replica, me, latency, recent, members: Vec::new(), settings: settings.clone() })
     }
 
-    /// A question was answered in full.
+    /// Records the latency of a completed exchange.
     pub(super) fn observe(&mut self, took: Duration) {
         self.latency.observe(took);
         self.recent.truncate(RECENT_MAX - 1);
         self.recent.push_front(took);
     }
 
-    /// Below which so many of a thousand of the last answers were, in seconds; `None` before the first.
+    /// A quantile of the recent latencies, in seconds; `None` before the first exchange.
     fn quantile_s(&self, per_mille: usize) -> Option<f64> {
         let mut sorted: Vec<Duration> = self.recent.iter().copied().collect();
         sorted.sort_unstable();
-        let place = (sorted.len() * per_mille).div_ceil(1000).saturating_sub(1);
-        sorted.get(place).map(Duration::as_secs_f64)
+        let index = (sorted.len() * per_mille).div_ceil(1000).saturating_sub(1);
+        sorted.get(index).map(Duration::as_secs_f64)
     }
 
-    /// Takes over members and settings as they are now.
+    /// Applies the current member list and settings.
     pub(super) fn follow(&mut self, running: &Running, settings: &Settings) {
         let reached = running.reached();
         let plan = running.view().plan;
@@ -87,7 +88,7 @@ impl Live {
         let members: Vec<Known> = plan.iter().flat_map(|plan| &plan.members).filter_map(known).collect();
         if !members.iter().map(|known| known.id).eq(self.members.iter().map(|known| known.id)) {
             let ids: Vec<NodeId> = members.iter().map(|known| known.id).collect();
-            // Members are never refused.
+            // This input never fails.
             let _ = self.replica.handle(now(), Input::Members(&ids));
         }
         self.members = members;
@@ -99,29 +100,30 @@ impl Live {
         self.members.iter().find(|known| known.id == id).map(|known| known.replica)
     }
 
-    /// A message of a member, whoever that is by its certificate.
+    /// Handles a message from a member that was authenticated by its certificate.
     pub(super) fn hear(&mut self, from: ReplicaId, bytes: &[u8]) {
         let Some(known) = self.members.iter_mut().find(|known| known.replica == from) else { return };
         let Err(error) = self.replica.handle(now(), Input::Message { from: known.id, bytes }) else { return };
         let member = &known.name;
         if error == Refusal::Future && known.refused_ns.replace(monotonic_ns()).is_none() {
-            tracing::warn!(component = "ass", member, %error, "message refused, as the next ones may be");
+            tracing::warn!(component = "ass", member, %error, "message refused; later ones may be refused too");
         } else {
             tracing::debug!(component = "ass", member, %error, "message refused");
         }
     }
 
-    /// Since when nothing new was heard of a member.
+    /// The time since the last update from a member.
     fn age(&self, known: &Known, now_ns: u64) -> Duration {
-        let heard_ns = self.replica.changed_ns(known.id).unwrap_or(known.since_ns);
-        Duration::from_nanos(now_ns.saturating_sub(heard_ns))
+        let last_seen_ns = self.replica.changed_ns(known.id).unwrap_or(known.since_ns);
+        Duration::from_nanos(now_ns.saturating_sub(last_seen_ns))
     }
 
     fn others(&self) -> impl Iterator<Item = &Known> {
         self.members.iter().filter(|known| known.id != self.me)
     }
 
-    /// A member that is away is no fault of this node; one that is reached and not heard is, and so is silence all around.
+    /// Evaluates gossip health. An unreachable member is not this node's fault. A connected but silent member counts as
+    /// one, and so does silence from all members.
     pub(super) fn news(&self, now_ns: u64) -> News {
         let late_after = self.settings.max_staleness + self.settings.convergence_timeout;
         let late: Vec<&Known> = self.others().filter(|known| self.age(known, now_ns) > late_after).collect();
@@ -132,21 +134,21 @@ impl Live {
             let names = refused.join(", ");
             return News::Stale(format!("messages are refused: compare the clocks of this node and {names}"));
         }
-        // Who has the wrong clock may be refused by others, and hears nothing of that.
+        // If this node's clock is wrong, the others refuse its messages without notifying it.
         if !late.is_empty() && late.len() == self.others().count() {
             return News::Stale(
-                "nothing new is heard of any other member: is sync.enabled set there, are the clocks right?"
+                "no updates from any other member; check the clocks, and that sync.enabled is set on them"
                     .into(),
             );
         }
         if let Some(known) = late.iter().find(|known| known.is_reached) {
             let (name, seconds) = (&known.name, self.age(known, now_ns).as_secs());
             return News::Stale(format!(
-                "{name} is reached, and told nothing new for {seconds} s: is its clock right?"
+                "{name} is connected but has sent no update for {seconds} s; check its clock"
             ));
         }
-        let is_heard = |known: &Known| self.replica.changed_ns(known.id).is_some();
-        if late.is_empty() && self.others().next().is_some() && !self.others().any(is_heard) {
+        let was_seen = |known: &Known| self.replica.changed_ns(known.id).is_some();
+        if late.is_empty() && self.others().next().is_some() && !self.others().any(was_seen) {
             return News::Starting;
         }
         News::Fresh
@@ -164,7 +166,7 @@ impl Live {
         }
     }
 
-    /// The document.
+    /// The state for the API.
     pub(super) fn state(&self, now_ns: u64) -> ClusterState {
         let exchanges = self.replica.figures();
         let (entries, _, bytes) = self.replica.store().size();
@@ -189,35 +191,35 @@ impl Live {
 
     fn node(&self, known: &Known, now_ns: u64) -> ClusterNodeState {
         let is_own = known.id == self.me;
-        let is_heard = is_own || self.replica.changed_ns(known.id).is_some();
+        let was_seen = is_own || self.replica.changed_ns(known.id).is_some();
         let age = if is_own { Duration::ZERO } else { self.age(known, now_ns) };
-        let said = facts::said_by(self.replica.store(), known.id);
+        let published = facts::said_by(self.replica.store(), known.id);
         ClusterNodeState {
             name: known.name.clone(),
             replica: known.replica.0,
             address: known.address.clone(),
-            freshness: match is_heard {
+            freshness: match was_seen {
                 true if age <= self.settings.max_staleness => NodeFreshness::Fresh,
                 true => NodeFreshness::Stale,
                 false => NodeFreshness::Unheard,
             },
-            age_seconds: is_heard.then_some(age.as_secs_f64()),
-            presence: said.presence,
-            report: said.report,
-            baseline_names: said.baselines,
+            age_seconds: was_seen.then_some(age.as_secs_f64()),
+            presence: published.presence,
+            report: published.report,
+            baseline_names: published.baselines,
         }
     }
 }
 
 const RECENT_MAX: usize = 512;
 
-/// A member's name in the common state. Its keys are new with every admission, so whoever comes back is another writer.
+/// A member's writer ID in the CRDT. Its keys change with every admission, so a member that rejoins is a new writer.
 fn id(member: &Member) -> NodeId {
     let [a, b, c, d, e, f, g, h, ..] = *blake3::hash(&member.keys.0).as_bytes();
     NodeId(u64::from_le_bytes([a, b, c, d, e, f, g, h]))
 }
 
-/// Both clocks.
+/// The monotonic and wall-clock time.
 pub(super) fn now() -> Now {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     Now { monotonic_ns: monotonic_ns(), wall_ms: since.as_millis() as u64 }
@@ -236,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_wrong_is_named() {
+    fn clock_skew_is_reported() {
         let [me, other] = [NodeId(1), NodeId(2)];
         let replica = |node, now| {
             let mut replica = Replica::new(dwcp_crdt::Settings::new(node, 1), now);
@@ -253,7 +255,7 @@ mod tests {
         let mut wrong = replica(other, ahead);
         wrong.put(ahead, b"presence", b"here").unwrap();
         wrong.handle(ahead, Input::Timeout).unwrap();
-        let Some(Output::Send { bytes, .. }) = wrong.poll_output() else { panic!("it asks") };
+        let Some(Output::Send { bytes, .. }) = wrong.poll_output() else { panic!("expected a request") };
         let later_ns = monotonic_ns() + late_after.as_nanos() as u64;
         live.hear(ReplicaId(2), &bytes);
         let why = "messages are refused: compare the clocks of this node and rome";

@@ -1,8 +1,8 @@
-//! What members of a cluster tell each other of themselves: that they are there, how they do, what they keep. Nothing
-//! is decided by it, so it needs no order and no quorum: it goes on between those who reach each other, over the
-//! cluster's connections.
+//! Gossip between cluster members: liveness, health and stored baselines. No decision depends on this state, so it
+//! needs neither ordering nor a quorum, and it keeps working between any members that are connected.
 //!
-//! [`run`] is the driver of `dwcp_crdt::Replica`; [`Sync`] is what HTTP, metrics and health see of it.
+//! [`run`] drives `dwcp_crdt::Replica` over the cluster's connections. [`Sync`] exposes it to the HTTP API, metrics and
+//! health checks.
 mod facts;
 mod live;
 
@@ -18,32 +18,32 @@ use crate::figures::monotonic_ns;
 use facts::Publisher;
 use live::{Live, now};
 
-/// This node's part in it, if it takes any.
+/// This node's gossip state, if it participates.
 #[derive(Debug, Default)]
 pub(crate) struct Sync(Mutex<Option<Live>>);
 
-/// Whether members hear of each other, as health wants it.
+/// The state of gossip, for health checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum News {
-    /// Within `sync.max_staleness`, or not for longer than may be.
+    /// Updates arrive within `sync.max_staleness` plus the convergence timeout.
     Fresh,
-    /// Nothing was heard yet.
+    /// No update has arrived yet.
     Starting,
-    /// Of whom not.
+    /// Updates are overdue; the text has the details.
     Stale(String),
 }
 
-/// For metrics.
+/// Gossip statistics for metrics.
 #[derive(Debug)]
 pub(crate) struct SyncFigures {
-    /// From a question to its full answer.
+    /// From a request to its complete response.
     pub(crate) latency: Latency,
-    /// Of the last ones, by name of the quantile, in seconds.
+    /// Quantiles of the recent latencies in seconds, with their labels.
     pub(crate) quantiles: [(&'static str, Option<f64>); 3],
     pub(crate) exchanges: dwcp_crdt::Figures,
-    /// Keys, removals that are remembered, bytes.
+    /// The number of keys, tombstones and bytes.
     pub(crate) size: (usize, usize, usize),
-    /// Name and age of the last news of each other member, in seconds.
+    /// The name of each other member, and the age of its last update in seconds.
     pub(crate) ages: Vec<(String, f64)>,
 }
 
@@ -52,41 +52,41 @@ impl Sync {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How fresh what is known is; `None` where this node does not take part.
+    /// The health of gossip; `None` if this node does not participate.
     pub(crate) fn news(&self) -> Option<News> {
         self.live().as_ref().map(|live| live.news(monotonic_ns()))
     }
 
-    /// What is known of all members; `None` where this node does not take part.
+    /// The known state of all members; `None` if this node does not participate.
     pub(crate) fn state(&self) -> Option<ClusterState> {
         self.live().as_ref().map(|live| live.state(monotonic_ns()))
     }
 
-    /// Counters; `None` where this node does not take part.
+    /// Statistics; `None` if this node does not participate.
     pub(crate) fn figures(&self) -> Option<SyncFigures> {
         self.live().as_ref().map(|live| live.figures(monotonic_ns()))
     }
 }
 
-/// Takes part whenever this node is a member and the configuration wants it.
+/// Runs gossip whenever this node is a member and `sync.enabled` is set.
 pub(crate) async fn run(app: Arc<App>) {
     loop {
         match app.cluster.member() {
             Ok(running) if app.settings().config.sync.enabled => {
-                take_part(&app, &running).await;
+                participate(&app, &running).await;
                 *app.sync.live() = None;
             }
-            _ => tokio::time::sleep(LOOK).await,
+            _ => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
 
-/// Until this node is no member any more, or is not wanted to.
-async fn take_part(app: &Arc<App>, running: &Arc<Running>) {
-    let mut letters = running.states.listen();
+/// Runs until this node leaves the cluster or gossip is disabled.
+async fn participate(app: &Arc<App>, running: &Arc<Running>) {
+    let mut messages = running.states.listen();
     let Some(live) = Live::new(running, &app.settings().config.sync) else {
-        // The plan that this node was admitted by has no place for it: there will be another one.
-        return tokio::time::sleep(LOOK).await;
+        // The current epoch does not include this node yet; a later one will.
+        return tokio::time::sleep(POLL_INTERVAL).await;
     };
     let mut due_ns = monotonic_ns();
     *app.sync.live() = Some(live);
@@ -94,8 +94,8 @@ async fn take_part(app: &Arc<App>, running: &Arc<Running>) {
     loop {
         let pause = Duration::from_nanos(due_ns.saturating_sub(monotonic_ns()));
         tokio::select! {
-            letter = letters.recv() => {
-                let Some((from, bytes, _place)) = letter else { return };
+            message = messages.recv() => {
+                let Some((from, bytes, _permit)) = message else { return };
                 if let Some(live) = app.sync.live().as_mut() {
                     live.hear(from, &bytes);
                 }
@@ -111,18 +111,18 @@ async fn take_part(app: &Arc<App>, running: &Arc<Running>) {
                 let Some(live) = slot.as_mut() else { return };
                 live.follow(running, &settings.config.sync);
                 publisher.publish(live, report);
-                // Time is never refused.
+                // This input never fails.
                 let _ = live.replica.handle(now(), Input::Timeout);
                 due_ns = monotonic_ns() + settings.config.sync.sync_interval.as_nanos() as u64;
             }
         }
         if let Some(live) = app.sync.live().as_mut() {
-            carry_out(live, running);
+            dispatch_outputs(live, running);
         }
     }
 }
 
-fn carry_out(live: &mut Live, running: &Running) {
+fn dispatch_outputs(live: &mut Live, running: &Running) {
     while let Some(output) = live.replica.poll_output() {
         match output {
             Output::Send { to, bytes } => {
@@ -135,4 +135,4 @@ fn carry_out(live: &mut Live, running: &Running) {
     }
 }
 
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);

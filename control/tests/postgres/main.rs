@@ -1,5 +1,5 @@
-//! State on a PostgreSQL server: the same store, and a server that goes away and comes back. Debian's server is started
-//! by the tests; without it they say so and pass.
+//! The PostgreSQL backend, including server outages. The tests start Debian's server, and are skipped with a message if
+//! it is not installed.
 mod pooler;
 mod server;
 #[path = "../support/mod.rs"]
@@ -30,12 +30,12 @@ fn configure(site: &Site, keys: &str) {
     site.configure(&format!("{recovery}\nstate: {{backend: postgres, {keys}}}\n"));
 }
 
-/// What health says of the store.
+/// The store's health status.
 fn store_state(control: &Control) -> String {
     control.part("store").0
 }
 
-/// Starts a control whose server cannot be used, and gives the reason that it names.
+/// Starts a control whose server is unusable, and returns it with the reported reason.
 fn trouble_at_start(site: &Site) -> (Control, String) {
     let control = site.start();
     let (status, detail) = control.part("store");
@@ -78,12 +78,12 @@ fn a_server_that_is_away_at_the_start_is_waited_for() {
     drop(control);
     server.crash();
 
-    let (control, said) = trouble_at_start(&site);
-    assert!(said.contains("cannot be reached") && said.contains("state.postgres_url"), "{said}");
+    let (control, message) = trouble_at_start(&site);
+    assert!(message.contains("cannot be reached") && message.contains("state.postgres_url"), "{message}");
     assert_eq!(control.ask("POST", "/api/v1/dwcp/transfers", ORDER).status, 507);
     assert!(
         dataplane.nothing_within(std::time::Duration::from_millis(600)),
-        "its jobs are nobody's business yet"
+        "jobs must not be reconciled without the store"
     );
     let snapshots = dataplane.snapshots;
     server.start();
@@ -104,7 +104,7 @@ fn nothing_acknowledged_is_lost_when_control_or_the_server_dies() {
     control.kill();
     drop(control);
 
-    // Its session may still stand at the server: the next one waits for it.
+    // The killed control's session may still hold the lock; the next control waits for it.
     let control = site.start();
     assert_eq!(control.transfer(first)["state"], "queued");
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), INSTANCE, 1);
@@ -119,7 +119,7 @@ fn nothing_acknowledged_is_lost_when_control_or_the_server_dies() {
         let health = control.get("/health").json();
         (health["status"] != "healthy" && store_state(&control) != "healthy").then_some(())
     });
-    // What runs goes on, and its end is told again until it is stored: the dataplane may not forget it before.
+    // The running job continues. The dataplane must keep its result until control has stored it.
     dataplane.finish(first, 1, Outcome::Done);
     assert!(dataplane.nothing_within(std::time::Duration::from_millis(600)), "forgotten too early");
 
@@ -143,13 +143,13 @@ fn a_database_belongs_to_one_control() {
     let other = Site::new();
     configure(&other, &format!("postgres_url: 'postgres://dwcp@127.0.0.1:{}/owned'", server.port));
     let output = other.command().output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && said.contains("another dwcp-control has it open"), "{said}");
+    let message = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && message.contains("another dwcp-control has it open"), "{message}");
     server.sql("owned", "UPDATE dwcp_layout SET number = 999");
     drop(_control);
     let output = site.command().output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(said.contains("layout 999") && !said.contains("file"), "{said}");
+    let message = String::from_utf8_lossy(&output.stderr);
+    assert!(message.contains("schema 999") && !message.contains("file"), "{message}");
 }
 
 #[test]
@@ -163,9 +163,9 @@ fn a_database_that_refuses_the_tables_gets_no_advice_about_files() {
 }
 
 #[test]
-fn copies_move_state_from_a_file_to_the_server_and_back() {
+fn backups_move_state_between_sqlite_and_postgres() {
     let Some(server) = Server::new() else { return };
-    // Embedded first.
+    // Start with the embedded backend.
     let embedded = Site::new();
     let mut control = embedded.start();
     let ids = [control.order(), control.order()];
@@ -182,11 +182,11 @@ fn copies_move_state_from_a_file_to_the_server_and_back() {
         assert_eq!(control.transfer(id)["state"], "queued");
     }
     let third = control.order();
-    assert_eq!(third, ids[1] + 1, "numbers go on");
+    assert_eq!(third, ids[1] + 1, "IDs continue");
     let copy = control.ask("POST", "/api/v1/dwcp/backup", "").body;
     control.kill();
     drop(control);
-    // What the server had before is kept, too.
+    // The server's previous contents are saved too.
     let kept = std::fs::read_dir(site.path("state")).unwrap().flatten();
     assert!(kept.into_iter().any(|file| file.file_name().to_string_lossy().contains("pre-restore")));
 
@@ -197,7 +197,7 @@ fn copies_move_state_from_a_file_to_the_server_and_back() {
 }
 
 #[test]
-fn tls_and_a_password_and_neither_without_the_other_end_known() {
+fn login_needs_a_trusted_certificate_and_the_right_password() {
     let Some(mut server) = Server::new() else { return };
     let authority = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
     server.write("server.crt", &authority.cert.pem());
@@ -240,14 +240,17 @@ fn tls_and_a_password_and_neither_without_the_other_end_known() {
     let stranger = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
     std::fs::write(site.path("other.crt"), stranger.cert.pem()).unwrap();
     configure(&site, &keys("other.crt"));
-    let (control, said) = trouble_at_start(&site);
-    assert!(said.contains("certificate"), "{said}");
+    let (control, message) = trouble_at_start(&site);
+    assert!(message.contains("certificate"), "{message}");
     drop(control);
     std::fs::write(site.path("password"), "wrong horse\n").unwrap();
     configure(&site, &keys("ca.crt"));
-    let (control, said) = trouble_at_start(&site);
-    assert!(said.contains("password authentication failed"), "{said}");
-    assert!(!control.get("/api/v1/dwcp/logs").text().contains("wrong horse"), "secrets stay where they are");
+    let (control, message) = trouble_at_start(&site);
+    assert!(message.contains("password authentication failed"), "{message}");
+    assert!(
+        !control.get("/api/v1/dwcp/logs").text().contains("wrong horse"),
+        "the password must not be logged"
+    );
     std::fs::write(site.path("password"), "correct horse\n").unwrap();
     wait_for("the store", || (store_state(&control) == "healthy").then_some(()));
     assert_eq!(control.transfer(id)["state"], "queued");

@@ -1,4 +1,4 @@
-//! Debian's PostgreSQL, of the test's own: a cluster in a temporary directory, started and stopped at will.
+//! A private instance of Debian's PostgreSQL in a temporary directory, which a test can start and stop.
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
@@ -21,7 +21,7 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// A fresh cluster that runs; `None`, with a line that says so, where there is no PostgreSQL.
+    /// Creates and starts a server. Prints a message and returns `None` if PostgreSQL is not installed.
     pub(crate) fn new() -> Option<Self> {
         let versions = fs::read_dir("/usr/lib/postgresql").ok();
         let places = versions.into_iter().flatten().flatten().map(|version| version.path().join("bin"));
@@ -39,7 +39,7 @@ impl Server {
         if getuid().is_root() {
             chown(directory.path(), Some(owner.uid.as_raw()), Some(owner.gid.as_raw())).unwrap();
         }
-        // Which control has to enter too, where the certificate lies.
+        // Control must be able to enter the directory too, because it holds the certificate.
         fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755)).unwrap();
         let mut server = Self { directory, programs, owner, port: ports::free_port(), running: None };
         server.run("initdb", &["--auth=trust", "--no-sync", "--username=dwcp", "-D", "cluster"]);
@@ -51,7 +51,7 @@ impl Server {
         self.directory.path().join(name)
     }
 
-    /// A file that only the server's user reads.
+    /// Writes a file that only the server's user can read.
     pub(crate) fn write(&self, name: &str, text: &str) {
         let path = self.path(name);
         fs::write(&path, text).unwrap();
@@ -64,7 +64,7 @@ impl Server {
     pub(crate) fn start(&mut self) {
         let port = self.port.to_string();
         let mut command = self.program("postgres");
-        // Commits go to the page cache, which outlives a server that is killed.
+        // Without fsync, commits reach the page cache, which survives a killed server.
         command.args(["-D", "cluster", "-h", "127.0.0.1", "-p", &port, "-c", "fsync=off", "-k"]);
         command.arg(self.directory.path()).stdout(Stdio::null()).stderr(Stdio::null());
         self.running = Some(command.spawn().unwrap());
@@ -74,7 +74,7 @@ impl Server {
         });
     }
 
-    /// As a crash: nobody is asked to finish anything.
+    /// Stops the server without a clean shutdown.
     pub(crate) fn crash(&mut self) {
         self.run("pg_ctl", &["stop", "-m", "immediate", "-D", "cluster"]);
         if let Some(mut child) = self.running.take() {

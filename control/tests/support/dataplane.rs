@@ -1,5 +1,5 @@
-//! The dataplane's end of the link, as a real one has it: regions, rings, doorbells, heartbeats. What it answers is
-//! the test's choice.
+//! A fake dataplane with the real IPC: shared regions, rings, doorbells and heartbeats. The test controls its
+//! responses.
 use std::collections::BTreeMap;
 use std::net::Shutdown;
 use std::os::fd::AsFd;
@@ -26,7 +26,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use super::DEADLINE;
 
-/// What control said, less the snapshots that were answered already.
+/// A command from control. Snapshot requests are answered automatically and not reported.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Said {
     Start {
@@ -36,13 +36,13 @@ pub(crate) enum Said {
     },
     Cancel(u64),
     Pause(u64),
-    /// Its weight and its bytes per second.
+    /// The job, its weight and its limit in bytes per second.
     Share(u64, u8, u64),
     Forget(u64),
     ForgetIncoming(u64),
 }
 
-/// What the fake knows of a job, for snapshots.
+/// The state of a job, for snapshots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Known {
     Running { attempt: u32 },
@@ -53,19 +53,19 @@ pub(crate) struct FakeDataplane {
     pub(crate) link: Arc<Link>,
     pub(crate) known: BTreeMap<u64, Known>,
     pub(crate) snapshots: usize,
-    /// What the last send leaves out.
+    /// The filters of the last send command.
     pub(crate) filters: Vec<u8>,
-    /// How it treats its tree.
+    /// The tree options of the last send command.
     pub(crate) tree: TreeOptions,
-    /// What jobs that end from now on have changed.
+    /// The change report for jobs that finish from now on.
     pub(crate) changes: Vec<u8>,
-    /// Names of the peers of each plan, as they come, and what else it says.
+    /// A summary of each runtime configuration: peer names, tunnels and admission.
     pub(crate) plans: mpsc::Receiver<Vec<String>>,
-    /// How many jobs of peers its first worker has.
+    /// The number of peers' jobs that the first worker reports.
     pub(crate) jobs_of_peers: Arc<AtomicU64>,
-    /// How many workers control wanted when it attached last.
+    /// The number of workers that control requested when it last attached.
     pub(crate) workers_wanted: Arc<AtomicU64>,
-    /// How much it is to log, by the newest plan.
+    /// The log level of the latest runtime configuration.
     pub(crate) log_level: Arc<Mutex<Option<LogLevel>>>,
     commands: Vec<Consumer<Part>>,
     events: Vec<Producer<Part>>,
@@ -98,7 +98,7 @@ impl FakeDataplane {
             std::thread::spawn(move || {
                 while let Ok((socket, _)) = listener.accept() {
                     *stream.lock().unwrap() = Some(socket.try_clone().unwrap());
-                    // Looked at afterwards: whoever ends this sees the stream, or is seen.
+                    // Check after storing the stream, so that `drop` either sees the stream or its flag is seen here.
                     if is_stopping.load(Ordering::Acquire) {
                         return;
                     }
@@ -137,7 +137,7 @@ impl FakeDataplane {
         }
     }
 
-    /// Its workers do not turn any more.
+    /// Stops the workers' heartbeats.
     pub(crate) fn stand_still(&mut self) {
         drop(self.stop_heartbeat.take());
     }
@@ -146,47 +146,47 @@ impl FakeDataplane {
         usize::try_from(job).unwrap() % self.commands.len()
     }
 
-    /// What control says next to any worker. Snapshots are answered on the way.
+    /// Control's next command to any worker. Answers snapshot requests while it waits.
     pub(crate) fn next(&mut self) -> Said {
         let begin = Instant::now();
         while begin.elapsed() < DEADLINE {
-            if let Some(said) = self.poll() {
-                return said;
+            if let Some(command) = self.poll() {
+                return command;
             }
         }
-        panic!("control said nothing");
+        panic!("control sent no command");
     }
 
-    /// Whether control says nothing for so long.
+    /// Whether control sends no command for `time`.
     pub(crate) fn nothing_within(&mut self, time: Duration) -> bool {
         let begin = Instant::now();
         while begin.elapsed() < time {
-            if let Some(said) = self.poll() {
-                println!("control said {said:?}");
+            if let Some(command) = self.poll() {
+                println!("control sent {command:?}");
                 return false;
             }
         }
         true
     }
 
-    /// Whether control starts no job for so long, whatever else it says.
+    /// Whether control starts no job for `time`. Other commands are ignored.
     pub(crate) fn nothing_starts_within(&mut self, time: Duration) -> bool {
         let begin = Instant::now();
         while begin.elapsed() < time {
-            if let Some(said @ Said::Start { .. }) = self.poll() {
-                println!("control said {said:?}");
+            if let Some(command @ Said::Start { .. }) = self.poll() {
+                println!("control sent {command:?}");
                 return false;
             }
         }
         true
     }
 
-    /// Answers what waits, or waits for a moment.
+    /// Handles pending commands, or waits briefly.
     pub(crate) fn answer_some(&mut self) {
         self.poll();
     }
 
-    /// Answers snapshots until there have been so many.
+    /// Answers snapshot requests until there have been `count` in total.
     pub(crate) fn wait_for_snapshots(&mut self, count: usize) {
         let begin = Instant::now();
         while self.snapshots < count {
@@ -195,7 +195,7 @@ impl FakeDataplane {
         }
     }
 
-    /// Answers until at least one more snapshot was asked for; whatever else is said is let pass.
+    /// Waits until more than `snapshots` snapshots were requested. Other commands are ignored.
     pub(crate) fn wait_for_more(&mut self, snapshots: usize) {
         let begin = Instant::now();
         while self.snapshots <= snapshots {
@@ -247,7 +247,7 @@ impl FakeDataplane {
         None
     }
 
-    /// Two files in two parts; one of them goes where anything may.
+    /// Reports two files in two parts. A small `keep_bytes` deletes one of them.
     fn say_baselines(&mut self, worker: usize, ask: &AskBaselines<'_>) {
         let deleted = u32::from(ask.keep_bytes < 1000);
         let files = [&b"/srv/a"[..], b""];
@@ -295,7 +295,7 @@ impl FakeDataplane {
 
     pub(crate) fn finish(&mut self, job: u64, attempt: u32, outcome: Outcome) {
         self.known.insert(job, Known::Finished { attempt, outcome });
-        let text: &[u8] = if outcome == Outcome::Done { b"" } else { b"as the test wants it" };
+        let text: &[u8] = if outcome == Outcome::Done { b"" } else { b"simulated failure" };
         let counts = counts(100);
         let changes = &self.changes.clone()[..];
         let finished = JobFinished { job, attempt, outcome, lanes: 4, counts, elapsed_ns: 5, text, changes };
@@ -318,7 +318,7 @@ impl FakeDataplane {
 impl Drop for FakeDataplane {
     fn drop(&mut self) {
         self.is_stopping.store(true, Ordering::Release);
-        // Wakes the accepting thread, in vain where it serves control; the next line ends that.
+        // Wake the thread if it is in `accept`. If it is serving control, the shutdown below wakes it.
         let _ = UnixStream::connect(&self.socket);
         std::fs::remove_file(&self.socket).unwrap();
         drop(self.stop_heartbeat.take());
@@ -361,39 +361,40 @@ fn serve(
             | Setup::Selector(_)
             | Setup::Rdma(_) => {}
             Setup::Admission(admission) if admission.open => {}
-            Setup::Admission(_) => peers.push("nobody begins".into()),
+            Setup::Admission(_) => peers.push("admission closed".into()),
             Setup::Peer(peer) => peers.push(String::from_utf8_lossy(peer.name).into_owned()),
-            // Nobody may be listening any more.
+            // The test may have dropped the receiver.
             Setup::PlanEnd(_) => drop(plan.send(std::mem::take(&mut peers))),
         }
     }
 }
 
-/// Each beat is good for an hour: that the test's machine is busy is no fault of the dataplane that it plays.
+/// Publishes heartbeats dated an hour ahead, so that a busy test machine does not look like a stalled dataplane.
 fn heartbeat(link: &Link, jobs_of_peers: &AtomicU64, stop: &mpsc::Receiver<()>) {
     let mut writers: Vec<_> = link.workers.iter().map(|worker| worker.region.stats_writer()).collect();
-    let mut figures = WorkerFigures::default();
+    let mut stats = WorkerFigures::default();
     loop {
-        figures.set(WorkerCounter::HeartbeatNs, monotonic_ns() + 3_600_000_000_000);
-        figures.set(WorkerCounter::Lanes, 5);
-        figures.add(WorkerCounter::BytesSent, 1000);
-        figures.observe_send_latency_ns(60_000);
+        stats.set(WorkerCounter::HeartbeatNs, monotonic_ns() + 3_600_000_000_000);
+        stats.set(WorkerCounter::Lanes, 5);
+        stats.add(WorkerCounter::BytesSent, 1000);
+        stats.observe_send_latency_ns(60_000);
         let block = AlgorithmFigures { blocks: 1, bytes_in: 400, bytes_out: 100, ns: 800 };
-        figures.compressed(Algorithm::Zstd, block);
-        figures.set(WorkerCounter::JobsOfPeers, jobs_of_peers.load(Ordering::Relaxed));
+        stats.compressed(Algorithm::Zstd, block);
+        stats.set(WorkerCounter::JobsOfPeers, jobs_of_peers.load(Ordering::Relaxed));
         for (index, writer) in writers.iter_mut().enumerate() {
-            // Written as one more. Control keeps away from the workers' cores: no machine has these.
-            figures.set(WorkerCounter::Core, 1001 + index as u64);
-            writer.publish(&figures);
-            figures.set(WorkerCounter::JobsOfPeers, 0);
+            // The counter holds the CPU number plus one. Control avoids the workers' CPUs, so use numbers that no
+            // machine has.
+            stats.set(WorkerCounter::Core, 1001 + index as u64);
+            writer.publish(&stats);
+            stats.set(WorkerCounter::JobsOfPeers, 0);
         }
         if stop.recv_timeout(Duration::from_millis(200)) != Err(mpsc::RecvTimeoutError::Timeout) {
             break;
         }
     }
-    // The last one.
-    figures.set(WorkerCounter::HeartbeatNs, monotonic_ns());
-    writers.iter_mut().for_each(|writer| writer.publish(&figures));
+    // Publish a final heartbeat with the real time.
+    stats.set(WorkerCounter::HeartbeatNs, monotonic_ns());
+    writers.iter_mut().for_each(|writer| writer.publish(&stats));
 }
 
 fn counts(bytes_done: u64) -> Counts {

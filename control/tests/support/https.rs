@@ -1,4 +1,4 @@
-//! A client of the HTTPS interface, with and without a certificate of its own. Shared by the behaviour tests.
+//! An HTTPS client, with or without a client certificate. Shared by the behaviour tests.
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use super::{Control, Site};
 
-/// Writes a certificate for localhost and its key; gives the certificate.
+/// Writes a certificate for localhost and its key, and returns the certificate.
 pub(crate) fn certify(site: &Site) -> CertificateDer<'static> {
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     std::fs::write(site.path("key.new"), made.signing_key.serialize_pem()).unwrap();
@@ -29,7 +29,7 @@ pub(crate) fn secure(site: &Site, more: &str) -> CertificateDer<'static> {
     certificate
 }
 
-/// One request over TLS; the handshake's error where there is one.
+/// Sends one request over TLS. Returns the error if the handshake fails.
 pub(crate) fn ask(
     control: &Control,
     trusted: &CertificateDer<'static>,
@@ -41,7 +41,7 @@ pub(crate) fn ask(
     ask_as(control, trusted, None, method, path, bearer, body)
 }
 
-/// The same, with a certificate of the client.
+/// Like [`ask`], with an optional client certificate.
 pub(crate) fn ask_as(
     control: &Control,
     trusted: &CertificateDer<'static>,
@@ -85,7 +85,7 @@ pub(crate) fn ask_as(
 /// A client's certificate with its chain, and its key.
 pub(crate) type Shown = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
-/// Who vouches for clients.
+/// A CA for client certificates.
 pub(crate) struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pub(crate) pem: String,
@@ -101,7 +101,7 @@ impl Authority {
         Self { issuer: Issuer::new(params, key), pem }
     }
 
-    /// A certificate of a client with these names, valid until that year.
+    /// Issues a client certificate with these names, valid until `until_year`.
     pub(crate) fn vouch(&self, common_name: &str, dns_names: &[&str], until_year: i32) -> Shown {
         let names: Vec<String> = dns_names.iter().map(|name| (*name).to_owned()).collect();
         let mut params = CertificateParams::new(names).unwrap();

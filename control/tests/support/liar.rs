@@ -1,7 +1,6 @@
-//! A member that lies: a replica with the keys and the records of a node whose control is stopped, over the product's
-//! own connections. It says one thing to some members and another to others, signs falsely now and then, claims what it
-//! cannot prove, and submits commands that are none or would harm everybody. Used by the tests of clusters and by the
-//! demo (`control/examples/liar.rs`).
+//! A Byzantine member: a replica that uses the keys and records of a stopped node, over the real cluster connections.
+//! It equivocates, sends invalid signatures and unproven claims, and submits malformed or harmful commands. Used by the
+//! cluster tests and the demo (`control/examples/liar.rs`).
 #![allow(dead_code, reason = "each binary uses its own part of this")]
 #![allow(clippy::allow_attributes, reason = "whether something is unused differs between the binaries")]
 
@@ -37,7 +36,7 @@ mod links;
 #[path = "../../src/cluster/tls.rs"]
 mod tls;
 
-/// Lies in the name of the node whose state lies there, until it is told to stop.
+/// Acts as the node whose state directory is `state`, until `is_over` is set.
 pub(crate) fn lie(state: &Path, lies: Lies, is_over: &AtomicBool) -> Result<()> {
     let (seat, anchor, records) = Seat::read(state, lies)?;
     let me = ReplicaId(seat.replica);
@@ -54,16 +53,16 @@ pub(crate) fn lie(state: &Path, lies: Lies, is_over: &AtomicBool) -> Result<()> 
     let about = ClusterAbout::decode(&own.about).map_err(|error| anyhow!("{error}"))?;
     let address = std::str::from_utf8(about.address)?.to_owned();
     let listener = runtime.block_on(TcpListener::bind(&address)).context(address)?;
-    let (heard, inbox) = sync_channel(4096);
-    runtime.spawn(listen(listener, acceptor, Arc::clone(&links), heard));
-    // Connections live in a thread of their own, until `over` is gone.
+    let (received, inbox) = sync_channel(4096);
+    runtime.spawn(listen(listener, acceptor, Arc::clone(&links), received));
+    // The connections run on their own thread until `over` is dropped.
     let (over, ended) = tokio::sync::oneshot::channel::<()>();
     let connections = std::thread::spawn(move || runtime.block_on(ended));
 
     let begin = Instant::now();
     let time = || begin.elapsed().as_nanos() as Time + 1;
     let parts = EpochParts { me, maker: Box::new(seat), anchor, start: Start::Resume(records) };
-    let mut replica = Epochs::start(parts, time()).map_err(|Corrupt| anyhow!("records that are none"))?;
+    let mut replica = Epochs::start(parts, time()).map_err(|Corrupt| anyhow!("corrupt records"))?;
     let mut commands = 0;
     while !is_over.load(Ordering::Relaxed) {
         if let Ok((from, bytes)) = inbox.recv_timeout(Duration::from_millis(5)) {
@@ -86,18 +85,18 @@ pub(crate) fn lie(state: &Path, lies: Lies, is_over: &AtomicBool) -> Result<()> 
                 Output::TakeSnapshot { position } => {
                     replica.handle(time(), Input::Snapshot { position, state: b"another state"[..].into() });
                 }
-                // It keeps nothing, and does nothing of what was agreed.
+                // It neither persists nor applies anything.
                 _ => {}
             }
         }
     }
     drop(over);
-    // That it was never told anything is how it ends.
+    // The thread's result is the error for the dropped sender, which is expected.
     drop(connections.join());
     Ok(())
 }
 
-/// What it wants the cluster to do, one thing after the other.
+/// Returns the next command in its cycle.
 fn command(me: ReplicaId, count: u32) -> Result<Vec<u8>> {
     let put = |key, value| ReplicatedCommand::Put(ReplicatedPut { key, value, expected: u64::MAX });
     let raft = ReplicatedProtocol { protocol: ProtocolKind::Raft as u8, positions: 0, seats: 0 };
@@ -115,7 +114,7 @@ fn command(me: ReplicaId, count: u32) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Every way in which a member can lie to others.
+/// All Byzantine behaviours.
 pub(crate) fn all_lies() -> Lies {
     Lies {
         equivocates: true,
@@ -131,7 +130,7 @@ pub(crate) fn all_lies() -> Lies {
 
 type Records = Vec<(Key, Vec<u8>)>;
 
-/// Who the liar is.
+/// The Byzantine member's identity and behaviour.
 #[derive(Debug)]
 struct Seat {
     replica: u16,
@@ -142,7 +141,7 @@ struct Seat {
 }
 
 impl Seat {
-    /// From the records of the node's control.
+    /// Reads the identity and the records from the node's database.
     fn read(state: &Path, lies: Lies) -> Result<(Self, Anchor, Records)> {
         let file = state.join("cluster.db");
         let connection = Connection::open(&file).with_context(|| file.display().to_string())?;
@@ -157,13 +156,14 @@ impl Seat {
             };
             Ok((seat, row.get::<_, Vec<u8>>(4)?))
         })?;
-        let anchor = Anchor::decoded(&anchor).map_err(|error| anyhow!("where it begins: {error:?}"))?;
+        let anchor = Anchor::decoded(&anchor).map_err(|error| anyhow!("invalid anchor: {error:?}"))?;
         let mut statement = connection.prepare("SELECT key, value FROM records")?;
         let rows = statement.query_map([], |row| Ok((row.get::<_, Vec<u8>>(0)?, row.get(1)?)))?;
         let mut records = Vec::new();
         for row in rows {
             let (key, value) = row?;
-            records.push((Key::decoded(&key).map_err(|error| anyhow!("a record's name: {error:?}"))?, value));
+            records
+                .push((Key::decoded(&key).map_err(|error| anyhow!("invalid record key: {error:?}"))?, value));
         }
         Ok((seat, anchor, records))
     }
@@ -184,28 +184,32 @@ impl Maker for Seat {
     }
 }
 
-/// Takes what members say, as a member would.
+/// Receives the other members' messages.
 async fn listen(
     listener: TcpListener,
     acceptor: TlsAcceptor,
     links: Arc<Links>,
-    heard: SyncSender<(ReplicaId, Vec<u8>)>,
+    received: SyncSender<(ReplicaId, Vec<u8>)>,
 ) {
     while let Ok((stream, _)) = listener.accept().await {
-        tokio::spawn(hear(stream, acceptor.clone(), Arc::clone(&links), heard.clone()));
+        tokio::spawn(receive(stream, acceptor.clone(), Arc::clone(&links), received.clone()));
     }
 }
 
-async fn hear(
+async fn receive(
     stream: TcpStream,
     acceptor: TlsAcceptor,
     links: Arc<Links>,
-    heard: SyncSender<(ReplicaId, Vec<u8>)>,
+    received: SyncSender<(ReplicaId, Vec<u8>)>,
 ) -> Result<()> {
     let mut stream = acceptor.accept(stream).await?;
-    let shown =
-        stream.get_ref().1.peer_certificates().and_then(|shown| shown.first()).context("nothing shown")?;
-    let from = links.member(&Fingerprint::of_certificate(shown)).context("a stranger")?;
+    let shown = stream
+        .get_ref()
+        .1
+        .peer_certificates()
+        .and_then(|shown| shown.first())
+        .context("no client certificate")?;
+    let from = links.member(&Fingerprint::of_certificate(shown)).context("not a member")?;
     loop {
         let mut header = [0; CLUSTER_FRAME_HEADER_BYTES];
         stream.read_exact(&mut header).await?;
@@ -213,14 +217,14 @@ async fn hear(
         let mut body = vec![0; length];
         stream.read_exact(&mut body).await?;
         if kind == ClusterFrameKind::Message {
-            // What does not fit is said again.
-            drop(heard.try_send((from, body)));
+            // Consensus retransmits dropped messages.
+            drop(received.try_send((from, body)));
         }
     }
 }
 
-/// A value that it sets again and again, so that others see that it is heard.
+/// A key that it writes repeatedly, so that tests can see that its commands are ordered.
 pub(crate) const TRACE: &str = "liar/was/here";
-/// The client that its commands come from, below its own number.
+/// The low bits of its client ID.
 const LIAR: u64 = 0x6c69_6172;
 const COMMANDS_EVERY: Duration = Duration::from_millis(100);

@@ -1,4 +1,4 @@
-//! The other end of a cluster's connection, played by the test with a member's own key. Shared by the behaviour tests.
+//! A raw cluster connection that authenticates with a member's key. Shared by the behaviour tests.
 use std::io::Write;
 use std::net::TcpStream;
 use std::path::Path;
@@ -11,14 +11,14 @@ use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
-/// A connection that stands.
+/// An established connection.
 pub(crate) struct Member(StreamOwned<ClientConnection, TcpStream>);
 
-/// Connects as the node whose state lies there.
+/// Connects as the node whose state directory is `state`.
 pub(crate) fn connect(state: &Path, address: &str) -> Member {
     let identity = Identity::load_or_create(state).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier = PinnedVerifier::new(Anybody, provider.signature_verification_algorithms);
+    let verifier = PinnedVerifier::new(AcceptAny, provider.signature_verification_algorithms);
     let shown = Arc::new(SingleCertAndKey::from(Arc::clone(identity.certified())));
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
@@ -33,12 +33,12 @@ pub(crate) fn connect(state: &Path, address: &str) -> Member {
 }
 
 impl Member {
-    /// Says something where members tell each other of themselves.
+    /// Sends a gossip frame.
     pub(crate) fn say(&mut self, body: &[u8]) {
         self.send(ClusterFrameKind::State, body);
     }
 
-    /// Says something where members agree.
+    /// Sends a consensus frame.
     pub(crate) fn vote(&mut self, body: &[u8]) {
         self.send(ClusterFrameKind::Message, body);
     }
@@ -51,9 +51,9 @@ impl Member {
 }
 
 #[derive(Debug)]
-struct Anybody;
+struct AcceptAny;
 
-impl Accept for Anybody {
+impl Accept for AcceptAny {
     fn accepts(&self, _: &Fingerprint) -> bool {
         true
     }

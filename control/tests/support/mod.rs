@@ -1,4 +1,4 @@
-//! The real binary as a child, and the other end of its link played by the test. Shared by the behaviour tests.
+//! Runs the real control binary as a child process, with fakes for its counterparts. Shared by the behaviour tests.
 #![allow(dead_code, reason = "each test binary uses its own part of this")]
 #![allow(clippy::allow_attributes, reason = "whether something is unused differs between the test binaries")]
 
@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-/// Only a test that fails waits for so long. A machine that does much else takes its time.
+/// A generous timeout for busy machines. Only a failing test waits this long.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(120);
 const IDENTITY: &str = "sha256:00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";
 
@@ -37,12 +37,12 @@ impl Site {
         self.directory.path().join(name)
     }
 
-    /// Writes the configuration: one peer, and what is given.
+    /// Writes a configuration with one peer, followed by `more`.
     pub(crate) fn configure(&self, more: &str) {
         self.configure_with("log_level: info", more);
     }
 
-    /// The same, with one more key of `monitoring:`.
+    /// Like [`Self::configure`], with an extra key under `monitoring:`.
     pub(crate) fn configure_with(&self, monitoring: &str, more: &str) {
         let peers = format!("peers: [{{name: paris, identity: '{IDENTITY}'}}]\n");
         let text = format!("{peers}monitoring: {{metrics_port: 0, {monitoring}}}\n{more}");
@@ -61,14 +61,14 @@ impl Site {
         self.start_with(&[])
     }
 
-    /// With more arguments, which win over the usual ones.
+    /// Starts control with extra arguments, which override the defaults.
     pub(crate) fn start_with(&self, arguments: &[&str]) -> Control {
         let mut command = self.command();
         command.args(arguments);
         self.launch(&mut command)
     }
 
-    /// Starts what [`Self::command`] gave, or something that becomes it.
+    /// Starts the command from [`Self::command`], or a wrapper that execs it.
     pub(crate) fn launch(&self, command: &mut Command) -> Control {
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
@@ -83,13 +83,13 @@ impl Site {
                 break line["address"].as_str().unwrap().to_owned();
             }
         };
-        // Somebody must read the log, or the child blocks.
+        // Drain the log, or the child would block.
         std::thread::spawn(move || lines.map_while(Result::ok).for_each(|line| eprintln!("{line}")));
         Control { child, socket: self.path("run/control.sock"), address, tls_address }
     }
 
-    /// Control in a mount namespace of its own, behind a mount that the script makes at `$state`; `None` without the
-    /// right to.
+    /// Starts control in its own mount namespace, after the `mount` script has run on `$state`. Returns `None` without
+    /// the privilege to do so.
     pub(crate) fn start_behind(&self, mount: &str) -> Option<Control> {
         let state = self.path("state");
         std::fs::create_dir_all(&state).unwrap();
@@ -116,7 +116,7 @@ pub(crate) struct Control {
     pub(crate) child: Child,
     socket: PathBuf,
     pub(crate) address: String,
-    /// Of the HTTPS interface, where there is a certificate.
+    /// The HTTPS address, if a certificate is configured.
     pub(crate) tls_address: Option<String>,
 }
 
@@ -126,7 +126,7 @@ impl Drop for Control {
     }
 }
 
-/// One answer.
+/// An HTTP response.
 pub(crate) struct Answer {
     pub(crate) status: u16,
     pub(crate) head: String,
@@ -150,7 +150,7 @@ impl Answer {
 }
 
 impl Control {
-    /// `kill -9`, and its end.
+    /// Sends SIGKILL and waits for the process to exit.
     pub(crate) fn kill(&mut self) {
         let _ = self.child.kill();
         self.child.wait().unwrap();
@@ -178,14 +178,14 @@ impl Control {
         exchange(TcpStream::connect(&self.address).unwrap(), &head, body)
     }
 
-    /// A path as this control sees it.
+    /// Resolves a path in this control's mount namespace.
     pub(crate) fn sees(&self, path: &Path) -> PathBuf {
         Path::new(&format!("/proc/{}/root", self.child.id())).join(path.strip_prefix("/").unwrap())
     }
 
-    /// What health says of a part of the node: its state, and why.
+    /// The health status and detail of one component.
     pub(crate) fn part(&self, name: &str) -> (String, String) {
-        // There is none before the first look.
+        // The component is absent until the first health check.
         let part = wait_for(name, || {
             let health = self.get("/health?verbose=true").json();
             health["parts"].as_array()?.iter().find(|part| part["name"] == name).cloned()
@@ -194,7 +194,7 @@ impl Control {
         (text("status"), text("detail"))
     }
 
-    /// Orders a transfer and gives its number.
+    /// Submits a transfer and returns its ID.
     pub(crate) fn order(&self) -> u64 {
         let answer = self.ask("POST", "/api/v1/dwcp/transfers", ORDER);
         assert_eq!(answer.status, 201, "{}", answer.text());
@@ -207,7 +207,7 @@ impl Control {
         self.get(&format!("/api/v1/dwcp/transfers/{id}")).json()
     }
 
-    /// The transfer once it is in that state.
+    /// Waits for the transfer to reach `state`, and returns it.
     pub(crate) fn wait_for_state(&self, id: u64, state: &str) -> Value {
         wait_for(&format!("transfer {id} to be {state}"), || {
             Some(self.transfer(id)).filter(|transfer| transfer["state"] == state)
@@ -236,16 +236,16 @@ fn exchange(mut stream: impl Read + Write, head: &str, body: &str) -> Answer {
     Answer { status, head, body: bytes[end + 4..].to_vec() }
 }
 
-/// Asks again until there is an answer.
-pub(crate) fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+/// Polls until there is a result. Panics after [`DEADLINE`].
+pub(crate) fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let begin = Instant::now();
     while begin.elapsed() < DEADLINE {
-        if let Some(found) = look() {
+        if let Some(found) = poll() {
             return found;
         }
         std::thread::park_timeout(Duration::from_millis(20));
     }
-    panic!("waited in vain for {what}");
+    panic!("timed out waiting for {what}");
 }
 
 pub(crate) fn wait_for_path(path: &Path) {

@@ -9,27 +9,27 @@ use super::{Control, Site, wait_for};
 pub(crate) const MEMBERS: &str = "/api/v1/dwcp/cluster/members";
 pub(crate) const GROUP: &str = "/api/v1/dwcp/consensus/cluster";
 
-/// A member, or one to be.
+/// A node that is, or will be, a member.
 pub(crate) struct Node {
     pub(crate) site: Site,
     pub(crate) control: Option<Control>,
 }
 
 impl Node {
-    /// Addresses of 127.0.0.0/8 are all this host's: two bytes follow from the process, so that runs do not meet, and
-    /// the last one counts.
+    /// Starts a node on an address in 127.0.0.0/8. Two bytes come from the process ID, so that concurrent runs do not
+    /// collide, and the last is a counter.
     pub(crate) fn new(number: u8) -> Self {
         Self::with(number, "")
     }
 
-    /// With more configuration.
+    /// Starts a node with extra configuration.
     pub(crate) fn with(number: u8, more: &str) -> Self {
         let site = Self::site(number, more);
         let control = Some(site.start());
         Self { site, control }
     }
 
-    /// Behind a mount at its state directory; `None` without the right to make one.
+    /// Starts a node with a mount on its state directory. Returns `None` without the privilege to mount.
     pub(crate) fn behind(number: u8, mount: &str) -> Option<Self> {
         let site = Self::site(number, "");
         let control = Some(site.start_behind(mount)?);
@@ -67,12 +67,12 @@ impl Node {
         (answer.status, answer.json())
     }
 
-    /// Has the members agree on something. What they had no time for is asked again, as clients do: four of them share
-    /// this machine and its disk.
+    /// Sends a request for a replicated value. Retries after a timeout, as clients do, because four members share this
+    /// machine and its disk.
     fn agree(&self, method: &str, key: &str, body: &Value) -> (u16, Value) {
         wait_for("an agreement", || {
             let answer = self.ask(method, &format!("/api/v1/dwcp/cluster/values/{key}"), body);
-            (!is_late(&answer.1)).then_some(answer)
+            (!timed_out(&answer.1)).then_some(answer)
         })
     }
 
@@ -89,14 +89,14 @@ impl Node {
         self.ask("GET", GROUP, &Value::Null).1
     }
 
-    /// A request to join that this member admits.
+    /// A join request with a new token from this member.
     pub(crate) fn invitation(&self) -> Value {
         let (status, token) = self.ask("POST", "/api/v1/dwcp/cluster/token", &Value::Null);
         assert_eq!(status, 201, "{token}");
         json!({ "peer": token["peer"], "token": token["token"] })
     }
 
-    /// How fresh this node's news of each member are, by name.
+    /// The freshness of each member's gossip state on this node, by name.
     pub(crate) fn news(&self) -> BTreeMap<String, String> {
         let (_, state) = self.ask("GET", "/api/v1/dwcp/cluster/state", &Value::Null);
         let nodes = state["nodes"].as_array().cloned().unwrap_or_default();
@@ -104,11 +104,11 @@ impl Node {
         nodes.iter().map(|node| (text(&node["name"]), text(&node["freshness"]))).collect()
     }
 
-    /// Until the news of all members are so.
+    /// Waits until all members have the wanted freshness.
     pub(crate) fn hears(&self, wanted: &[(&str, &str)]) {
         let wanted: BTreeMap<String, String> =
             wanted.iter().map(|(name, news)| ((*name).to_owned(), (*news).to_owned())).collect();
-        wait_for("news of all members", || (self.news() == wanted).then_some(()));
+        wait_for("the expected gossip state", || (self.news() == wanted).then_some(()));
     }
 
     pub(crate) fn epoch(&self) -> u64 {
@@ -116,14 +116,14 @@ impl Node {
     }
 }
 
-/// So many members.
+/// Starts a cluster with `count` members.
 pub(crate) fn cluster(count: u8) -> Vec<Node> {
     let nodes: Vec<Node> = (1..=count).map(Node::new).collect();
     unite(&nodes);
     nodes
 }
 
-/// Makes a cluster of nodes.
+/// Joins the nodes into one cluster.
 pub(crate) fn unite(nodes: &[Node]) {
     let (status, answer) = nodes[0].ask("POST", "/api/v1/dwcp/cluster", &json!({ "region": "here" }));
     assert_eq!(status, 201, "{answer}");
@@ -131,7 +131,7 @@ pub(crate) fn unite(nodes: &[Node]) {
         let request = wait_for("a node to be admitted", || {
             let request = nodes[0].invitation();
             let (status, answer) = node.ask("POST", MEMBERS, &request);
-            assert!(status == 201 || is_late(&answer), "{answer}");
+            assert!(status == 201 || timed_out(&answer), "{answer}");
             (status == 201).then_some(request)
         });
         let (status, _) = node.ask("POST", MEMBERS, &request);
@@ -139,11 +139,11 @@ pub(crate) fn unite(nodes: &[Node]) {
     }
 }
 
-/// Whether the members had no time to decide: nobody knows yet whether it will be done.
-fn is_late(answer: &Value) -> bool {
-    let is_late = answer["detail"].as_str().is_some_and(|detail| detail.contains(" in time"));
-    if is_late {
-        println!("asked again: {answer}");
+/// Whether the request timed out, so that its outcome is unknown.
+fn timed_out(answer: &Value) -> bool {
+    let timed_out = answer["detail"].as_str().is_some_and(|detail| detail.contains(" in time"));
+    if timed_out {
+        println!("retrying: {answer}");
     }
-    is_late
+    timed_out
 }

@@ -1,4 +1,4 @@
-//! Attempts that come to nothing, and how many there are.
+//! Tests of interrupted attempts and the retry limit.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,23 +20,23 @@ fn an_interrupted_job_is_tried_five_times_with_growing_pauses() {
         assert_eq!(bench.stored[&id].state, TransferState::Interrupted);
         assert_eq!(bench.commands(), ["forget"]);
         bench.advance(pause_s - 1);
-        assert_eq!(bench.commands(), Vec::<String>::new(), "attempt {attempt} was followed too early");
+        assert_eq!(bench.commands(), Vec::<String>::new(), "attempt {attempt} was retried too early");
         bench.advance(1);
         assert_eq!(bench.commands(), ["forget".to_owned(), format!("start {}", attempt + 1)]);
     }
-    // Another one gets through to that peer: it is the job that fails.
+    // Another job reaches the peer, so the fault lies with this job.
     let other = bench.order();
     bench.finish(other, 1, Outcome::Done);
     bench.commands();
     bench.finish(id, 5, Outcome::Interrupted);
     assert_eq!(bench.stored[&id].state, TransferState::Failed);
-    assert_eq!(bench.stored[&id].error.as_deref(), Some("given up after 5 attempts; the last one: no route"));
+    assert_eq!(bench.stored[&id].error.as_deref(), Some("gave up after 5 attempts; last error: no route"));
     assert_eq!((bench.commands(), bench.jobs.active()), (vec!["forget".to_owned()], 0));
 }
 
-/// Alerts go by these figures.
+/// Alerts depend on these counters.
 #[test]
-fn a_job_counts_as_failed_when_it_is_given_up_and_not_while_it_is_tried_again() {
+fn job_counts_as_failed_only_after_its_last_attempt() {
     let mut bench = Bench::new();
     bench.attach(7);
     let (id, other, unwanted) = (bench.order(), bench.order(), bench.order());
@@ -53,7 +53,7 @@ fn a_job_counts_as_failed_when_it_is_given_up_and_not_while_it_is_tried_again() 
 }
 
 #[test]
-fn a_link_that_breaks_often_stops_no_job_that_gets_further() {
+fn progress_resets_the_retry_count() {
     let mut bench = Bench::new();
     bench.attach(7);
     let id = bench.order();
@@ -65,7 +65,7 @@ fn a_link_that_breaks_often_stops_no_job_that_gets_further() {
         bench.advance(1);
         assert!(bench.commands().contains(&format!("start {}", attempt + 1)));
     }
-    // From now on it stands still: five more and no others.
+    // Without further progress, the job gets exactly five more attempts.
     for attempt in 31..=34 {
         bench.progress(id, attempt);
         bench.finish(id, attempt, Outcome::Interrupted);
@@ -78,7 +78,7 @@ fn a_link_that_breaks_often_stops_no_job_that_gets_further() {
 }
 
 #[test]
-fn a_restart_while_the_peer_is_away_costs_no_job() {
+fn restart_while_the_peer_is_down_fails_no_job() {
     let mut bench = Bench::new();
     bench.attach(7);
     let id = bench.order();
@@ -111,7 +111,7 @@ fn clocks_of_the_host_may_jump() {
     let id = bench.order();
     bench.commands();
     bench.progress(id, 1);
-    // Back to 1970 in the middle of an attempt: pauses and rates go by the clock that only grows.
+    // The wall clock jumps to 1970 during an attempt. Backoff and rates use the monotonic clock.
     bench.now.unix_ms = 5;
     bench.finish(id, 1, Outcome::Interrupted);
     bench.commands();
@@ -121,7 +121,7 @@ fn clocks_of_the_host_may_jump() {
     assert_eq!(bench.commands(), Vec::<String>::new());
     bench.advance(1);
     assert_eq!(bench.commands(), ["forget", "start 2"]);
-    // And a century ahead.
+    // Then it jumps a century ahead.
     bench.now.unix_ms = 4_000_000_000_000;
     bench.progress(id, 2);
     bench.now.unix_ms = 7;
@@ -132,9 +132,9 @@ fn clocks_of_the_host_may_jump() {
     assert!(document.elapsed_seconds >= 0.0 && document.elapsed_seconds.is_finite(), "{document:?}");
 }
 
-/// By more than a year, ahead and behind, while a first attempt runs or a second one.
+/// The clock is stepped by more than a year in either direction, during the first or the second attempt.
 #[test]
-fn a_clock_that_is_put_right_does_not_count_as_time_that_a_job_took() {
+fn clock_steps_do_not_affect_job_duration() {
     const LONG_MS: u64 = 400 * 24 * 3600 * 1000;
     for (before, after) in [(3 * LONG_MS, 2 * LONG_MS), (2 * LONG_MS, 3 * LONG_MS)] {
         for attempts in [1, 2] {
@@ -156,7 +156,7 @@ fn a_clock_that_is_put_right_does_not_count_as_time_that_a_job_took() {
 }
 
 #[test]
-fn a_dataplane_that_dies_of_a_job_gets_it_five_times_at_most() {
+fn job_that_crashes_the_dataplane_is_tried_five_times() {
     let mut bench = Bench::new();
     let id = bench.order();
     for instance in 1..=10 {
@@ -173,10 +173,10 @@ fn a_dataplane_that_dies_of_a_job_gets_it_five_times_at_most() {
 fn entries_that_failed_are_listed_once_each() {
     let mut bench = Bench::new();
     bench.attach(7);
-    let said: &[u8] = b"a: cannot be read\nb: vanished\na: cannot be read";
+    let text: &[u8] = b"a: cannot be read\nb: vanished\na: cannot be read";
     let (some, none) = (bench.order(), bench.order());
-    bench.finish_saying(some, 1, Outcome::Partial, (3, said));
-    bench.finish_saying(none, 1, Outcome::Partial, (0, said));
+    bench.finish_saying(some, 1, Outcome::Partial, (3, text));
+    bench.finish_saying(none, 1, Outcome::Partial, (0, text));
     let shown = |id: u64| {
         let transfer = bench.stored[&id].document(Pace::default(), 0);
         let failures: Vec<String> = transfer.failures.into_iter().map(|failure| failure.error).collect();
@@ -184,16 +184,16 @@ fn entries_that_failed_are_listed_once_each() {
     };
     let [first, second] = ["a: cannot be read", "b: vanished"].map(str::to_owned);
     assert_eq!(shown(some), (TransferState::Partial, first.clone(), vec![first.clone(), second.clone()]));
-    // Where nothing arrived, nothing was sent in part.
+    // If no entry arrived, the transfer is failed, not partial.
     assert_eq!(shown(none), (TransferState::Failed, first, vec![second]));
-    // Where they were counted, they are listed: the whole failed for nothing else.
+    // If the failure count covers all lines, they are all entries.
     let mut counted = bench.stored[&none].clone();
     counted.counts.failures = 2;
     assert_eq!(counted.document(Pace::default(), 0).failures.len(), 2);
 }
 
 #[test]
-fn an_entry_that_did_not_arrive_is_told_in_parts() {
+fn failed_entries_are_split_into_path_and_cause() {
     let mut bench = Bench::new();
     bench.attach(7);
     let id = bench.order();
@@ -208,17 +208,17 @@ fn an_entry_that_did_not_arrive_is_told_in_parts() {
     bench.finish_saying(id, 1, Outcome::Partial, (3, entries.map(line).join("\n").as_bytes()));
     let transfer = bench.stored[&id].document(Pace::default(), 0);
     assert_eq!(transfer.error.as_deref(), Some("a: b: cannot be read"));
-    let told = |path, error: &str, left_out| TransferFailure { path, error: error.to_owned(), left_out };
+    let failure = |path, error: &str, left_out| TransferFailure { path, error: error.to_owned(), left_out };
     let [first, second, fourth] = ["a: b", "c", long.as_str()].map(|path| PathText::new(path).ok());
-    // There is a line feed in its name, or a backslash.
-    let third = told(None, r"d\n: full", false);
-    let fourth = told(fourth, "full", false);
-    let expected = [told(first, "cannot be read", false), told(second, "a pipe", true), third, fourth];
+    // Its name contains either a line feed or a backslash.
+    let third = failure(None, r"d\n: full", false);
+    let fourth = failure(fourth, "full", false);
+    let expected = [failure(first, "cannot be read", false), failure(second, "a pipe", true), third, fourth];
     assert_eq!(transfer.failures, expected);
 }
 
 #[test]
-fn who_waits_for_a_peer_sees_why() {
+fn waiting_job_shows_the_connection_error() {
     let mut bench = Bench::new();
     bench.attach(7);
     let id = bench.order();
@@ -250,7 +250,7 @@ fn jobs_whose_peer_is_not_configured_wait_for_it() {
     bench.jobs.handle_config(&dwcp_config::Config::default(), bench.now);
     bench.settle();
     assert_eq!(bench.commands(), ["pause"]);
-    // Its last attempt, and no failure of its own.
+    // This is its last attempt, but the interruption does not count against it.
     bench.finish(runs, 5, Outcome::Interrupted);
     let new = bench.order();
     let day = Duration::from_secs(24 * 3600);
@@ -258,7 +258,7 @@ fn jobs_whose_peer_is_not_configured_wait_for_it() {
     bench.now.uptime += day - Duration::from_secs(9);
     bench.advance(1);
     assert_eq!(bench.commands(), ["forget"]);
-    let reason = "waits: the peer paris is not in the configuration: `dwcp peers add` lists it";
+    let reason = "waiting: peer paris is not in the configuration; add it with `dwcp peers add`";
     for id in [runs, waits, new] {
         let error = bench.jobs.show(id).unwrap().0.error.unwrap();
         assert!(error.starts_with(reason), "{error}");
@@ -278,7 +278,7 @@ fn jobs_whose_peer_is_not_configured_wait_for_it() {
 }
 
 #[test]
-fn a_peer_that_is_back_before_the_attempt_has_ended_costs_a_moment() {
+fn job_retries_promptly_if_its_peer_is_removed_and_added_again() {
     let mut bench = Bench::new();
     bench.attach(7);
     let id = bench.order();
@@ -307,9 +307,9 @@ fn order_stream(bench: &mut Bench, direction: Direction) -> u64 {
     id
 }
 
-/// What a program has brought lies there until the receiver has it.
+/// The dataplane buffers an outgoing stream until the receiver has it.
 #[test]
-fn a_stream_is_tried_again_while_the_dataplane_lives_that_took_it() {
+fn outgoing_stream_is_retried_only_on_the_same_dataplane() {
     let mut bench = Bench::new();
     bench.attach(7);
     let fetched = order_stream(&mut bench, Direction::Fetch);
@@ -318,20 +318,20 @@ fn a_stream_is_tried_again_while_the_dataplane_lives_that_took_it() {
         bench.progress(id, 1);
         bench.finish(id, 1, Outcome::Interrupted);
     }
-    let says_why = |bench: &Bench, id: u64| {
+    let failed_as_stream = |bench: &Bench, id: u64| {
         let record = &bench.stored[&id];
         record.state == TransferState::Failed && record.error.as_ref().unwrap().contains("only once")
     };
-    assert!(says_why(&bench, fetched));
+    assert!(failed_as_stream(&bench, fetched));
     bench.commands();
     bench.jobs.cancel(cancelled, bench.now);
     bench.settle();
-    assert_eq!(bench.commands(), ["forget", "start 2", "cancel"], "its receiver keeps parts");
+    assert_eq!(bench.commands(), ["forget", "start 2", "cancel"], "the receiver has partial files");
     bench.finish(cancelled, 2, Outcome::Cancelled);
-    assert_eq!(bench.commands(), ["cancel", "forget"], "and so may its sender");
+    assert_eq!(bench.commands(), ["cancel", "forget"], "the sender may have buffered data");
     bench.advance(1);
     assert_eq!(bench.commands(), ["forget", "start 2"]);
     bench.finish(sent, 2, Outcome::Interrupted);
     bench.attach(8);
-    assert!(says_why(&bench, sent), "{:?}", bench.stored[&sent]);
+    assert!(failed_as_stream(&bench, sent), "{:?}", bench.stored[&sent]);
 }

@@ -1,17 +1,17 @@
-//! What is shown of a job that has had several attempts.
+//! Tests of a job's progress over several attempts.
 use dwcp_abi::link::{Counts, Outcome};
 
 use super::{Bench, config};
 use crate::jobs::{Jobs, Pace};
 use crate::store::Recovered;
 
-/// Of 38 bytes so many are done, some of which the receiver had, and so many crossed the wire, one of them in vain.
+/// Counters for a 38-byte job with one retransmitted byte.
 fn counts(bytes_done: u64, bytes_resumed: u64, bytes_wire: u64) -> Counts {
     Counts { bytes_done, bytes_total: 38, bytes_resumed, bytes_wire, bytes_resent: 1, ..Counts::NOTHING }
 }
 
 #[test]
-fn an_attempt_that_waits_for_the_link_loses_nothing_of_what_those_before_have_moved() {
+fn progress_accumulates_across_attempts_and_restarts() {
     let mut bench = Bench::attached();
     let id = bench.order();
     bench.count(id, 1, counts(6, 0, 3));
@@ -29,7 +29,7 @@ fn an_attempt_that_waits_for_the_link_loses_nothing_of_what_those_before_have_mo
         }
     }
 
-    // An order has the job written while the attempt is under way. The next control hears of all of that once more.
+    // A command stores the job during the attempt. The next control receives that attempt's counters again.
     bench.count(id, 3, counts(10, 6, 2));
     bench.jobs.pause(id);
     bench.jobs.resume(id);
@@ -40,6 +40,6 @@ fn an_attempt_that_waits_for_the_link_loses_nothing_of_what_those_before_have_mo
     bench.attach(7);
     bench.finish_counted(id, 3, (Outcome::Done, b""), counts(38, 6, 16));
     let done = bench.stored[&id].document(Pace::default(), 0);
-    let figures = (done.counts.bytes_moved, done.counts.bytes_wire, done.counts.bytes_resent);
-    assert_eq!((figures, done.ratio), ((38, 19, 2), Some(2.0)));
+    let totals = (done.counts.bytes_moved, done.counts.bytes_wire, done.counts.bytes_resent);
+    assert_eq!((totals, done.ratio), ((38, 19, 2), Some(2.0)));
 }

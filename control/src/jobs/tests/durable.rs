@@ -1,11 +1,11 @@
-//! A store that refuses what it is to write.
+//! Tests with a store whose writes fail.
 use dwcp_abi::link::Outcome;
 use dwcp_api::TransferState;
 
 use super::Bench;
 
 #[test]
-fn an_end_that_cannot_be_stored_is_not_forgotten() {
+fn failed_write_of_the_final_state_is_retried() {
     let mut bench = Bench::new();
     bench.attach(7);
     let id = bench.order();
@@ -24,7 +24,7 @@ fn an_end_that_cannot_be_stored_is_not_forgotten() {
 }
 
 #[test]
-fn an_order_that_the_store_refuses_does_not_take_the_place_of_the_start() {
+fn failed_cancel_write_does_not_replace_the_pending_start() {
     let mut bench = Bench::new();
     let id = bench.order();
     bench.store_works = false;
@@ -40,7 +40,7 @@ fn an_order_that_the_store_refuses_does_not_take_the_place_of_the_start() {
 }
 
 #[test]
-fn a_start_that_is_stored_late_goes_to_the_dataplane_that_is_there_by_then() {
+fn attempt_stored_late_goes_to_the_current_dataplane() {
     let mut bench = Bench::new();
     let id = bench.order();
     bench.store_works = false;
@@ -50,14 +50,14 @@ fn a_start_that_is_stored_late_goes_to_the_dataplane_that_is_there_by_then() {
     assert_eq!(bench.jobs.show(id).unwrap().0.error.as_deref(), Some("no room"));
     bench.store_works = true;
     bench.advance(2);
-    assert_eq!(bench.jobs.show(id).unwrap().0.error.as_deref(), Some("the dataplane was started anew"));
+    assert_eq!(bench.jobs.show(id).unwrap().0.error.as_deref(), Some("the dataplane restarted"));
     assert_eq!(bench.commands().last().map(String::as_str), Some("start 2"));
     bench.finish(id, 2, Outcome::Done);
     assert_eq!(bench.jobs.active(), 0);
 }
 
 #[test]
-fn an_order_that_cannot_be_stored_does_not_exist() {
+fn job_that_cannot_be_stored_is_not_created() {
     let mut bench = Bench::new();
     bench.attach(7);
     bench.commands();

@@ -1,4 +1,4 @@
-//! Jobs that wait: for circuit breakers, and for a node that is draining.
+//! Tests of jobs that wait for a circuit breaker or during a drain.
 use std::time::Duration;
 
 use dwcp_abi::link::Outcome;
@@ -8,7 +8,7 @@ use super::{Bench, config};
 use crate::jobs::Jobs;
 use crate::store::Recovered;
 
-/// The breaker of paris.
+/// The state of the breaker for paris.
 fn state(bench: &mut Bench) -> dwcp_policy::BreakerState {
     bench.jobs.gate.peer_figures(bench.now)["paris"].state
 }
@@ -24,18 +24,18 @@ fn jobs_wait_for_a_peer_whose_breaker_is_open_and_probes_go_one_by_one() {
         bench.commands();
     }
     bench.finish(first, 5, Outcome::Interrupted);
-    // The fifth failure opened the breaker: the job is not given up, and new ones are taken and wait.
+    // The fifth failure opened the breaker. The job does not fail, and new jobs are accepted and wait.
     let second = bench.order();
     let third = bench.order();
     bench.advance(29);
     assert_eq!(bench.commands(), ["forget"]);
     let (shown, _) = bench.jobs.show(second).unwrap();
     assert_eq!(shown.state, TransferState::Queued);
-    let reason = "waits: the circuit breaker of peer paris is open, because attempts keep failing";
+    let reason = "waiting: the circuit breaker of peer paris is open, because attempts keep failing";
     assert_eq!(shown.error.as_deref(), Some(reason));
     let (shown, _) = bench.jobs.show(first).unwrap();
-    assert_eq!(shown.error, Some(format!("{reason}; the last one: no route")));
-    // Half-open: one probe, and the next only when that one has shown something.
+    assert_eq!(shown.error, Some(format!("{reason}; last error: no route")));
+    // Half-open: one probe at a time, and the next only after that one has a result.
     bench.advance(1);
     assert_eq!(bench.commands(), ["forget", "start 6"]);
     bench.advance(5);
@@ -50,9 +50,9 @@ fn jobs_wait_for_a_peer_whose_breaker_is_open_and_probes_go_one_by_one() {
     assert_eq!(bench.stored[&first].state, TransferState::Done);
 }
 
-/// Nobody may send anything there for days.
+/// The next transfer to that peer may be days away.
 #[test]
-fn one_transfer_that_arrives_closes_the_breaker_of_its_peer() {
+fn one_completed_transfer_closes_the_breaker() {
     let mut bench = Bench::attached();
     let id = bench.order();
     for attempt in 1..=5 {
@@ -65,20 +65,20 @@ fn one_transfer_that_arrives_closes_the_breaker_of_its_peer() {
     assert_eq!(state(&mut bench), dwcp_policy::BreakerState::Closed);
 }
 
-/// All jobs to a peer break off when it is started anew.
+/// A peer's restart interrupts all jobs for it at once.
 #[test]
-fn what_breaks_off_together_is_one_failure_of_the_peer() {
+fn simultaneous_interruptions_count_as_one_failure() {
     let mut bench = Bench::attached();
     let ids: Vec<u64> = (0..8).map(|_| bench.order()).collect();
     bench.now.uptime += Duration::from_secs(1);
     for id in ids {
         bench.finish(id, 1, Outcome::Interrupted);
     }
-    let figures = &bench.jobs.gate.peer_figures(bench.now)["paris"];
-    assert_eq!((figures.state, figures.failures_total), (dwcp_policy::BreakerState::Closed, 1));
+    let stats = &bench.jobs.gate.peer_figures(bench.now)["paris"];
+    assert_eq!((stats.state, stats.failures_total), (dwcp_policy::BreakerState::Closed, 1));
 }
 
-/// A job begins at once, without waiting for a turn, and its first attempt counts like any other.
+/// A job starts without waiting for a tick, and its first attempt counts like any other.
 #[test]
 fn a_job_waits_for_a_peer_that_has_failed_before() {
     let mut bench = Bench::attached();
@@ -94,13 +94,13 @@ fn a_job_waits_for_a_peer_that_has_failed_before() {
     }
     bench.finish(id, 5, Outcome::Interrupted);
     assert_eq!(bench.stored[&id].state, TransferState::Interrupted);
-    let figures = &bench.jobs.gate.peer_figures(bench.now)["paris"];
-    assert_eq!(figures.state, dwcp_policy::BreakerState::Open);
+    let stats = &bench.jobs.gate.peer_figures(bench.now)["paris"];
+    assert_eq!(stats.state, dwcp_policy::BreakerState::Open);
 }
 
-/// The breaker opens for what fails, while others to that peer move bytes.
+/// Failing jobs open the breaker while another job for that peer is still making progress.
 #[test]
-fn what_is_under_way_and_works_lets_the_others_go() {
+fn progress_of_a_running_job_unblocks_waiting_jobs() {
     let mut bench = Bench::attached();
     let works = bench.order();
     bench.progress(works, 1);
@@ -113,7 +113,7 @@ fn what_is_under_way_and_works_lets_the_others_go() {
     assert!(bench.jobs.show(waits).unwrap().0.error.is_some());
     bench.commands();
     bench.progress(works, 1);
-    assert_eq!(bench.commands(), Vec::<String>::new(), "it stands still");
+    assert_eq!(bench.commands(), Vec::<String>::new(), "the job is stalled");
     bench.bytes_done += 1;
     bench.progress(works, 1);
     assert_eq!(bench.commands(), ["start 1"]);
@@ -123,7 +123,7 @@ fn what_is_under_way_and_works_lets_the_others_go() {
 }
 
 #[test]
-fn a_retry_that_was_held_back_still_says_why_it_is_one() {
+fn blocked_retry_keeps_its_last_error() {
     let mut bench = Bench::attached();
     let ids: Vec<u64> = (0..5).map(|_| bench.order()).collect();
     for id in &ids {
@@ -131,14 +131,14 @@ fn a_retry_that_was_held_back_still_says_why_it_is_one() {
     }
     bench.advance(5);
     let error = |bench: &Bench| bench.jobs.show(ids[0]).unwrap().0.error.unwrap();
-    assert!(error(&bench).starts_with("waits: "), "{}", error(&bench));
+    assert!(error(&bench).starts_with("waiting: "), "{}", error(&bench));
     bench.jobs.gate.reset(Some("paris"), bench.now);
     bench.advance(1);
     assert_eq!(error(&bench), "no route");
 }
 
 #[test]
-fn a_failed_probe_holds_everything_back_again_and_a_reset_lets_it_go() {
+fn failed_probe_reopens_the_breaker_and_reset_closes_it() {
     let mut bench = Bench::attached();
     let ids: Vec<u64> = (0..5).map(|_| bench.order()).collect();
     for id in &ids {
@@ -160,7 +160,7 @@ fn a_failed_probe_holds_everything_back_again_and_a_reset_lets_it_go() {
 }
 
 #[test]
-fn what_our_own_dataplane_refuses_says_nothing_about_the_peer() {
+fn local_refusals_do_not_affect_the_peer_breaker() {
     let mut bench = Bench::attached();
     bench.elapsed_ns = 0;
     for _ in 0..20 {
@@ -171,16 +171,16 @@ fn what_our_own_dataplane_refuses_says_nothing_about_the_peer() {
     assert_eq!(state, dwcp_policy::BreakerState::Closed);
 }
 
-/// For hours, also where no breaker would hold it back.
+/// The job waits for hours, even though the breaker stays closed.
 #[test]
-fn a_job_outlasts_the_draining_of_its_peer_and_says_so() {
+fn job_waits_for_a_draining_peer_and_shows_why() {
     let mut bench = Bench::attached();
     let id = bench.order();
     for attempt in 1..=500 {
         assert!(bench.commands().contains(&format!("start {attempt}")));
         bench.finish(id, attempt, Outcome::Postponed);
         let (shown, _) = bench.jobs.show(id).unwrap();
-        let waits = Some("waits for a place: no route");
+        let waits = Some("waiting for a free slot: no route");
         assert_eq!((shown.state, shown.error.as_deref()), (TransferState::Queued, waits));
         bench.advance(15);
     }
@@ -190,21 +190,21 @@ fn a_job_outlasts_the_draining_of_its_peer_and_says_so() {
 }
 
 #[test]
-fn a_peer_without_a_place_is_asked_again_soon_and_then_seldom() {
+fn full_peer_is_retried_with_backoff() {
     let mut bench = Bench::attached();
     let id = bench.order();
     for (attempt, pause_s) in [(1, 1), (2, 2), (3, 4), (4, 8), (5, 15), (6, 15)] {
         bench.finish(id, attempt, Outcome::Postponed);
         bench.commands();
         bench.advance(pause_s - 1);
-        assert_eq!(bench.commands(), Vec::<String>::new(), "attempt {attempt} was followed too early");
+        assert_eq!(bench.commands(), Vec::<String>::new(), "attempt {attempt} was retried too early");
         bench.advance(1);
         assert!(bench.commands().contains(&format!("start {}", attempt + 1)), "after attempt {attempt}");
     }
 }
 
 #[test]
-fn a_peer_that_drains_for_ever_is_given_up() {
+fn job_times_out_if_its_peer_drains_forever() {
     let mut bench = Bench::attached();
     let id = bench.order();
     for attempt in 1..=3 {
@@ -214,11 +214,11 @@ fn a_peer_that_drains_for_ever_is_given_up() {
     }
     let given_up = &bench.stored[&id];
     assert_eq!(given_up.state, TransferState::Failed);
-    assert_eq!(given_up.error.as_deref(), Some("given up after 24 hours: no route"));
+    assert_eq!(given_up.error.as_deref(), Some("gave up after 24 hours: no route"));
     assert_eq!(bench.jobs.active(), 0);
 }
 
-/// Every attempt is interrupted, for so many hours.
+/// Interrupts every attempt for this many hours.
 fn interrupt_all(bench: &mut Bench, ids: &[u64], hours: u64) {
     for _ in 0..hours * 120 {
         for id in ids {
@@ -241,14 +241,14 @@ fn a_job_does_not_wait_for_ever() {
     assert_eq!(bench.jobs.active(), 5);
     interrupt_all(&mut bench, &ids, 2);
     let error = |id: u64| bench.stored[&id].error.clone().unwrap();
-    assert!(error(ids[4]).starts_with("given up after 24 hours: waits"), "{}", error(ids[4]));
-    // The oldest is the probe each time.
-    assert_eq!(error(ids[0]), "given up after 24 hours: no route");
+    assert!(error(ids[4]).starts_with("gave up after 24 hours: waiting"), "{}", error(ids[4]));
+    // The oldest job is the probe each time.
+    assert_eq!(error(ids[0]), "gave up after 24 hours: no route");
     assert_eq!(bench.jobs.active(), 0);
 }
 
 #[test]
-fn a_job_that_gets_further_now_and_then_is_not_given_up() {
+fn job_with_occasional_progress_does_not_time_out() {
     let mut bench = Bench::attached();
     let id = bench.order();
     for day in 1..=3 {
@@ -260,9 +260,9 @@ fn a_job_that_gets_further_now_and_then_is_not_given_up() {
     assert_eq!(bench.jobs.active(), 1);
 }
 
-/// As on a node that is switched off each night.
+/// For example, on a node that is switched off each night.
 #[test]
-fn a_restart_does_not_begin_the_hours_anew_and_bytes_do() {
+fn blocked_time_survives_a_restart_and_is_reset_by_progress() {
     for (moves, active) in [(false, 0), (true, 1)] {
         let mut bench = Bench::attached();
         let id = bench.order();
@@ -284,7 +284,7 @@ fn a_restart_does_not_begin_the_hours_anew_and_bytes_do() {
 }
 
 #[test]
-fn what_this_node_holds_back_itself_is_not_given_up() {
+fn local_drain_does_not_time_jobs_out() {
     let mut bench = Bench::attached();
     let id = bench.order();
     interrupt_all(&mut bench, &[id], 1);
@@ -294,7 +294,7 @@ fn what_this_node_holds_back_itself_is_not_given_up() {
 }
 
 #[test]
-fn a_draining_node_ends_what_it_has_and_starts_nothing() {
+fn draining_node_finishes_running_jobs_and_starts_none() {
     let mut bench = Bench::attached();
     let id = bench.order();
     bench.commands();
@@ -312,7 +312,7 @@ fn a_draining_node_ends_what_it_has_and_starts_nothing() {
 }
 
 #[test]
-fn a_peer_that_is_back_is_tried_at_once() {
+fn reconnected_peer_is_retried_immediately() {
     let mut bench = Bench::attached();
     for _ in 0..5 {
         let fails = bench.order();

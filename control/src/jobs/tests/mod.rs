@@ -1,4 +1,4 @@
-//! Jobs on virtual time, with a store and a dataplane that do as the test says.
+//! A harness that runs the job table in virtual time, with a scripted store and dataplane.
 mod attempts;
 mod counts;
 mod durable;
@@ -21,16 +21,16 @@ use super::*;
 struct Bench {
     jobs: Jobs,
     now: Now,
-    /// What the store has, last write of each job.
+    /// The last stored record of each job.
     stored: BTreeMap<u64, JobRecord>,
     store_works: bool,
-    /// What ended attempts have taken.
+    /// The duration that finished attempts report.
     elapsed_ns: u64,
-    /// What stands at the receiver when one ends.
+    /// The progress that attempts report.
     bytes_done: u64,
 }
 
-/// One peer, paris.
+/// A configuration with one peer, paris.
 fn config() -> dwcp_config::Config {
     let identity = dwcp_config::Identity([1; 32]);
     let peer = dwcp_config::Peer { name: "paris".into(), identity, ..dwcp_config::Peer::default() };
@@ -45,7 +45,7 @@ impl Bench {
         Self { jobs, now, stored: BTreeMap::new(), store_works: true, elapsed_ns: 5, bytes_done: 0 }
     }
 
-    /// With a dataplane.
+    /// A harness with an attached dataplane.
     fn attached() -> Self {
         let mut bench = Self::new();
         bench.attach(7);
@@ -91,7 +91,7 @@ impl Bench {
         }
     }
 
-    /// Everything that the only worker is told: `start 1`, `forget`, `cancel`, `snapshot`.
+    /// Drains the only worker's commands as text, such as `start 1`, `forget`, `cancel` or `snapshot`.
     fn commands(&mut self) -> Vec<String> {
         let mut all = Vec::new();
         while let Some(bytes) = self.jobs.next_command(0) {
@@ -127,7 +127,7 @@ impl Bench {
         self.finish_saying(job, attempt, outcome, (0, b"no route"));
     }
 
-    /// With so many entries done, and this said.
+    /// Finishes an attempt with this count of entries done and this error text.
     fn finish_saying(&mut self, job: u64, attempt: u32, outcome: Outcome, (entries, text): (u64, &[u8])) {
         let counts = Counts { bytes_done: self.bytes_done, entries_done: entries, ..Counts::NOTHING };
         self.finish_counted(job, attempt, (outcome, text), counts);

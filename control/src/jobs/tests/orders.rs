@@ -1,4 +1,4 @@
-//! What operators order: a rest, to go on, the end.
+//! Tests of pause, resume and cancel.
 use dwcp_abi::link::Outcome;
 use dwcp_api::TransferState;
 
@@ -6,7 +6,7 @@ use super::{Bench, state};
 use crate::jobs::{Order, Pace};
 
 #[test]
-fn a_job_rests_when_its_attempt_has_ended_and_until_it_is_resumed() {
+fn job_is_paused_from_the_end_of_its_attempt_until_resumed() {
     let mut bench = Bench::new();
     bench.attach(7);
     let id = bench.order();
@@ -28,7 +28,7 @@ fn a_job_rests_when_its_attempt_has_ended_and_until_it_is_resumed() {
 }
 
 #[test]
-fn pausing_often_uses_no_attempts_up() {
+fn pauses_do_not_count_against_the_retry_limit() {
     let mut bench = Bench::new();
     bench.attach(7);
     let id = bench.order();
@@ -47,9 +47,9 @@ fn pausing_often_uses_no_attempts_up() {
     assert_eq!(state(&bench, id), TransferState::Interrupted);
 }
 
-/// The order crosses the end of the attempt that it stops, and the next order crosses that end.
+/// Resume races first with the write of the pause, and then with the end of the stopped attempt.
 #[test]
-fn a_job_that_is_resumed_at_once_goes_on_at_once() {
+fn resume_right_after_pause_continues_promptly() {
     let mut bench = Bench::new();
     bench.attach(7);
     let id = bench.order();
@@ -70,7 +70,7 @@ fn a_job_that_is_resumed_at_once_goes_on_at_once() {
 }
 
 #[test]
-fn a_job_that_waits_rests_at_once_and_may_be_cancelled() {
+fn waiting_job_pauses_immediately_and_can_be_cancelled() {
     let mut bench = Bench::new();
     let id = bench.order();
     bench.jobs.pause(id);
@@ -85,7 +85,7 @@ fn a_job_that_waits_rests_at_once_and_may_be_cancelled() {
 }
 
 #[test]
-fn a_job_whose_dataplane_died_before_it_heard_rests() {
+fn pause_survives_a_dataplane_crash() {
     let mut bench = Bench::new();
     bench.attach(7);
     let id = bench.order();
@@ -96,15 +96,15 @@ fn a_job_whose_dataplane_died_before_it_heard_rests() {
     bench.settle();
     let (shown, _) = bench.jobs.show(id).unwrap();
     assert_eq!(shown.state, TransferState::Paused);
-    assert!(shown.error.unwrap().contains("hears of the pause when it is back"));
+    assert!(shown.error.unwrap().contains("the pause takes effect when it is back"));
     bench.attach(8);
     assert_eq!(state(&bench, id), TransferState::Paused);
-    assert!(!bench.commands().iter().any(|told| told.starts_with("start")));
+    assert!(!bench.commands().iter().any(|commands| commands.starts_with("start")));
 }
 
-/// Nobody would come back for what the receiver keeps of it.
+/// Otherwise the receiver would keep partial files that no attempt will resume.
 #[test]
-fn a_job_that_is_cancelled_between_two_attempts_ends_at_its_receiver_too() {
+fn cancel_between_attempts_cleans_up_the_receiver() {
     for is_paused in [true, false] {
         let mut bench = Bench::new();
         bench.attach(7);
@@ -124,13 +124,13 @@ fn a_job_that_is_cancelled_between_two_attempts_ends_at_its_receiver_too() {
         bench.progress(id, 2);
         bench.finish(id, 2, Outcome::Interrupted);
         assert_eq!((state(&bench, id), bench.jobs.active()), (TransferState::Cancelled, 0));
-        assert_eq!(bench.stored[&id].counts.bytes_done, 40, "what was moved stays shown");
+        assert_eq!(bench.stored[&id].counts.bytes_done, 40, "earlier progress stays visible");
     }
 }
 
-/// The dataplane that is started anew, here or there, does not know what the receiver keeps.
+/// A restarted dataplane, on either node, does not know about the receiver's partial files.
 #[test]
-fn a_job_that_is_cancelled_while_a_dataplane_is_gone_ends_at_its_receiver_too() {
+fn cancel_while_a_dataplane_is_down_cleans_up_the_receiver() {
     for is_own in [true, false] {
         let mut bench = Bench::new();
         bench.attach(7);
@@ -147,15 +147,15 @@ fn a_job_that_is_cancelled_while_a_dataplane_is_gone_ends_at_its_receiver_too() 
         } else {
             bench.finish(id, 1, Outcome::Interrupted);
         }
-        let told = bench.commands();
-        assert!(told.ends_with(&["start 2".to_owned(), "cancel".to_owned()]), "{told:?}");
+        let commands = bench.commands();
+        assert!(commands.ends_with(&["start 2".to_owned(), "cancel".to_owned()]), "{commands:?}");
         bench.finish(id, 2, Outcome::Interrupted);
         assert_eq!((state(&bench, id), bench.jobs.active()), (TransferState::Cancelled, 0));
     }
 }
 
 #[test]
-fn a_job_whose_peer_cannot_be_told_is_cancelled_at_once() {
+fn cancel_is_immediate_if_the_peer_cannot_be_notified() {
     let mut bench = Bench::new();
     bench.attach(7);
     let id = bench.order();
@@ -167,9 +167,9 @@ fn a_job_whose_peer_cannot_be_told_is_cancelled_at_once() {
     assert_eq!((state(&bench, id), bench.commands()), (TransferState::Cancelled, vec!["forget".to_owned()]));
 }
 
-/// After a crash it would run.
+/// Otherwise the job would run after a crash.
 #[test]
-fn the_end_of_a_job_that_waits_is_not_promised_before_it_is_durable() {
+fn cancel_is_acknowledged_only_once_durable() {
     let mut bench = Bench::new();
     let id = bench.order();
     bench.store_works = false;
@@ -183,7 +183,7 @@ fn the_end_of_a_job_that_waits_is_not_promised_before_it_is_durable() {
 }
 
 #[test]
-fn a_job_that_rests_has_no_rate_and_no_end_in_sight() {
+fn paused_job_has_no_rate_or_eta() {
     let mut bench = Bench::new();
     let id = bench.order();
     let mut record = bench.stored[&id].clone();

@@ -1,4 +1,4 @@
-//! Jobs that are refused a place before they begin, by the own worker or by the peer.
+//! Tests of jobs that the local worker or the peer refuses for lack of a slot.
 use std::sync::Arc;
 
 use dwcp_abi::link::Outcome;
@@ -7,12 +7,12 @@ use dwcp_api::TransferState;
 use super::{Bench, config};
 use crate::jobs::JobRequest;
 
-/// Refused by its peer.
+/// The peer refuses the attempt.
 fn refuse(bench: &mut Bench, id: u64, attempt: u32) {
     bench.finish(id, attempt, Outcome::Postponed);
 }
 
-/// Refused by the worker here, which takes no time.
+/// The local worker refuses the attempt, which it reports with zero elapsed time.
 fn refuse_here(bench: &mut Bench, id: u64, attempt: u32) {
     let elapsed_ns = std::mem::take(&mut bench.elapsed_ns);
     bench.finish(id, attempt, Outcome::Interrupted);
@@ -24,17 +24,17 @@ fn attempts(bench: &Bench, ids: &[u64]) -> Vec<u32> {
 }
 
 #[test]
-fn a_place_that_is_free_again_goes_to_the_oldest_at_once() {
+fn freed_slot_goes_to_the_oldest_job_immediately() {
     let mut bench = Bench::attached();
     let running = [bench.order(), bench.order()];
     let waiting = [bench.order(), bench.order(), bench.order()];
     refuse_here(&mut bench, waiting[0], 1);
     refuse(&mut bench, waiting[1], 1);
     refuse_here(&mut bench, waiting[2], 1);
-    assert_eq!(attempts(&bench, &waiting), [1, 1, 1], "who is refused leaves no place");
+    assert_eq!(attempts(&bench, &waiting), [1, 1, 1], "a refusal frees no slot");
     bench.finish(running[0], 1, Outcome::Done);
     assert_eq!(attempts(&bench, &waiting), [2, 1, 1]);
-    // It is refused again: nobody else is asked for that.
+    // A repeated refusal wakes no other job.
     refuse_here(&mut bench, waiting[0], 2);
     assert_eq!(attempts(&bench, &waiting), [2, 1, 1]);
     bench.finish(running[1], 1, Outcome::Failed);
@@ -43,7 +43,7 @@ fn a_place_that_is_free_again_goes_to_the_oldest_at_once() {
 }
 
 #[test]
-fn a_place_goes_to_another_peer_only_where_that_surely_takes_the_job() {
+fn slot_goes_to_another_peer_only_if_its_job_will_fit() {
     let mut bench = Bench::new();
     let mut config = config();
     let identity = dwcp_config::Identity([2; 32]);
@@ -65,29 +65,29 @@ fn a_place_goes_to_another_peer_only_where_that_surely_takes_the_job() {
     refuse_here(&mut bench, berlin[1], 1);
     refuse_here(&mut bench, paris[2], 1);
     bench.finish(paris[0], 1, Outcome::Done);
-    assert_eq!(attempts(&bench, &berlin), [1, 1, 1], "its own come first");
+    assert_eq!(attempts(&bench, &berlin), [1, 1, 1], "jobs for the same peer go first");
     assert_eq!(attempts(&bench, &paris[2..]), [2]);
     bench.finish(paris[1], 1, Outcome::Done);
     assert_eq!(attempts(&bench, &berlin), [1, 2, 1], "berlin itself has refused the first");
-    // Berlin has as many under way as paris had, which may be all that one peer gets.
+    // Berlin has as many running jobs as paris had, which may be the limit per peer.
     refuse_here(&mut bench, berlin[1], 2);
     bench.finish(paris[2], 2, Outcome::Done);
     assert_eq!(attempts(&bench, &berlin), [1, 2, 1]);
 }
 
 #[test]
-fn who_was_only_refused_is_queued_and_says_that_it_waits_for_a_place() {
+fn refused_job_is_shown_as_queued_for_a_slot() {
     let mut bench = Bench::attached();
     let id = bench.order();
     for attempt in 1..=5 {
         refuse_here(&mut bench, id, attempt);
         let (shown, pace) = bench.jobs.show(id).unwrap();
-        assert_eq!(shown.error.as_deref(), Some("waits for a place: no route"));
+        assert_eq!(shown.error.as_deref(), Some("waiting for a free slot: no route"));
         let shown = shown.document(pace, bench.now.unix_ms);
         assert_eq!((shown.state, shown.attempt, shown.started_at), (TransferState::Queued, 1, None));
         bench.advance(16);
     }
-    // What has moved something goes on being interrupted.
+    // A job that has made progress is still shown as interrupted.
     bench.progress(id, 6);
     bench.bytes_done = 9;
     bench.finish(id, 6, Outcome::Interrupted);
@@ -101,7 +101,7 @@ fn who_was_only_refused_is_queued_and_says_that_it_waits_for_a_place() {
 
 /// Thousands may wait for a peer that drains.
 #[test]
-fn one_of_all_that_a_peer_has_refused_asks_until_it_is_taken() {
+fn only_one_refused_job_per_peer_retries_at_a_time() {
     let mut bench = Bench::attached();
     let ids: Vec<u64> = (0..6).map(|_| bench.order()).collect();
     for id in &ids {
@@ -118,13 +118,13 @@ fn one_of_all_that_a_peer_has_refused_asks_until_it_is_taken() {
     assert_eq!(attempts(&bench, &ids), [2, 2, 1, 1, 1, 1]);
     bench.progress(ids[1], 2);
     assert_eq!(attempts(&bench, &ids), [3, 2, 2, 1, 1, 1]);
-    // One that is over before it was heard of has had a place as well, and leaves it to another.
+    // A job that finishes before its first progress event also had a slot, and passes it on.
     bench.finish(ids[2], 2, Outcome::Done);
     assert_eq!(attempts(&bench, &[&ids[..2], &ids[3..]].concat()), [3, 2, 2, 2, 2]);
 }
 
 #[test]
-fn who_waits_behind_others_is_given_up_when_they_are() {
+fn jobs_queued_behind_others_time_out_with_them() {
     let mut bench = Bench::attached();
     let ids = [bench.order(), bench.order()];
     ids.iter().for_each(|id| refuse(&mut bench, *id, 1));
@@ -133,9 +133,9 @@ fn who_waits_behind_others_is_given_up_when_they_are() {
     assert_eq!(bench.jobs.active(), 0);
 }
 
-/// The disk that it goes to may hang.
+/// The destination disk may be hanging.
 #[test]
-fn who_gets_no_answer_holds_up_others_for_a_while_only() {
+fn unanswered_job_blocks_others_only_until_a_timeout() {
     let mut bench = Bench::attached();
     let ids = [bench.order(), bench.order()];
     ids.iter().for_each(|id| refuse(&mut bench, *id, 1));

@@ -1,4 +1,4 @@
-//! Jobs whose receiver has no room for more.
+//! Tests of jobs whose receiver is out of disk space.
 use std::time::Duration;
 
 use dwcp_abi::link::Outcome;
@@ -7,7 +7,7 @@ use dwcp_api::TransferState;
 use super::Bench;
 use crate::jobs::Order;
 
-/// How long it takes until an attempt that ended so is followed by another one.
+/// Fails an attempt for lack of space, and returns the seconds until the retry.
 fn seconds_to_next(bench: &mut Bench, id: u64, attempt: u32) -> u64 {
     bench.finish(id, attempt, Outcome::NoSpace);
     bench.commands();
@@ -16,14 +16,14 @@ fn seconds_to_next(bench: &mut Bench, id: u64, attempt: u32) -> u64 {
         bench.advance(1);
         bench.commands().contains(&next)
     };
-    (1..10_000).find(|_| follows(bench)).expect("it is tried again")
+    (1..10_000).find(|_| follows(bench)).expect("the job is retried")
 }
 
 #[test]
-fn a_job_without_room_asks_ever_more_seldom_until_it_gets_further() {
+fn full_disk_backs_off_exponentially_until_progress() {
     let mut bench = Bench::attached();
     let id = bench.order();
-    // What has arrived is there in each attempt.
+    // Each attempt reports the data that has already arrived.
     bench.bytes_done = 1000;
     let pauses: Vec<u64> = (1..=6).map(|attempt| seconds_to_next(&mut bench, id, attempt)).collect();
     assert_eq!(pauses, [30, 60, 120, 240, 300, 300]);
@@ -33,9 +33,9 @@ fn a_job_without_room_asks_ever_more_seldom_until_it_gets_further() {
     assert_eq!(bench.stored[&id].state, TransferState::Done);
 }
 
-/// They may read all that has arrived.
+/// An attempt may read all the data that has already arrived.
 #[test]
-fn attempts_that_find_no_room_take_a_small_part_of_the_time() {
+fn slow_attempts_lengthen_the_full_disk_backoff() {
     let mut bench = Bench::attached();
     let id = bench.order();
     seconds_to_next(&mut bench, id, 1);
@@ -44,12 +44,11 @@ fn attempts_that_find_no_room_take_a_small_part_of_the_time() {
 }
 
 #[test]
-fn a_job_without_room_says_so_and_is_given_up_like_others_that_wait() {
+fn full_disk_is_reported_and_times_out() {
     let mut bench = Bench::attached();
     let id = bench.order();
     bench.bytes_done = 1000;
-    let waits = "waits for room at paris; what has arrived is kept, and takes room there until the transfer is \
-        cancelled: image: full";
+    let waits = "waiting for disk space on paris; the partial files use space there until the transfer is cancelled: image: full";
     for attempt in 1..=2 {
         bench.finish_saying(id, attempt, Outcome::NoSpace, (0, b"image: full"));
         let (shown, _) = bench.jobs.show(id).unwrap();
@@ -59,11 +58,11 @@ fn a_job_without_room_says_so_and_is_given_up_like_others_that_wait() {
     }
     let given_up = &bench.stored[&id];
     assert_eq!(given_up.state, TransferState::Failed);
-    assert_eq!(given_up.error, Some(format!("given up after 24 hours: {waits}")));
+    assert_eq!(given_up.error, Some(format!("gave up after 24 hours: {waits}")));
 }
 
 #[test]
-fn who_has_made_room_need_not_wait() {
+fn resume_skips_the_full_disk_backoff() {
     let mut bench = Bench::attached();
     let id = bench.order();
     bench.finish(id, 1, Outcome::NoSpace);

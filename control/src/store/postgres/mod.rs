@@ -1,6 +1,5 @@
-//! The store on a PostgreSQL server, for nodes whose operators want it there. One database belongs to one node: a lock of
-//! the session says so. A server that goes away makes operations fail until it is back; nothing is believed to be stored
-//! before the server has said that it is.
+//! The PostgreSQL backend. Each database belongs to one node, which a session-level advisory lock enforces. Operations
+//! fail while the server is unreachable, and a write counts as stored only once the server has confirmed it.
 mod pooler;
 mod server;
 mod tls;
@@ -21,25 +20,25 @@ use super::{StoreError, backup, layout};
 pub(crate) use server::Server;
 use values::Parameter;
 
-/// A server, and the connection to it while there is one.
+/// A server and the current connection, if any.
 pub(super) struct Postgres {
     server: Server,
     session: Option<Session>,
-    /// A transaction has begun: a connection that is lost must not be replaced before it is over.
+    /// A transaction is open, so a lost connection must not be replaced until it ends.
     is_within: bool,
 }
 
 struct Session {
     client: Client,
-    /// What was prepared on this connection.
+    /// The prepared statements of this connection.
     statements: HashMap<String, Statement>,
 }
 
 impl Postgres {
-    /// Connects, takes the database and brings it to the newest layout.
+    /// Connects, locks the database and migrates it to the newest schema.
     ///
     /// # Errors
-    /// It cannot be used; the message says what to look at.
+    /// The database is unusable; the message says what to check.
     pub(super) fn open(server: Server) -> Result<Self, StoreError> {
         let name = server.name();
         let mut database = Self { server, session: None, is_within: false };
@@ -48,13 +47,13 @@ impl Postgres {
         Ok(database)
     }
 
-    /// The connection; a new one where the last was lost.
+    /// Returns the connection, reconnecting if it was lost.
     fn session(&mut self) -> Result<&mut Session, Fault> {
         let is_lost = self.session.as_ref().is_none_or(|session| session.client.is_closed());
         if is_lost {
             self.session = None;
             if self.is_within {
-                return Err(Fault::Away("the connection was lost in the middle of a change".into()));
+                return Err(Fault::Away("the connection was lost during a transaction".into()));
             }
             self.session = Some(Session::open(&self.server)?);
         }
@@ -75,9 +74,9 @@ impl Session {
         Ok(session)
     }
 
-    /// The session of a control that was killed a moment ago may still stand.
+    /// Takes the advisory lock. Retries, because the session of a control that was just killed may still hold it.
     fn own(&mut self) -> Result<(), Fault> {
-        let deadline = Instant::now() + OWN_TIMEOUT;
+        let deadline = Instant::now() + LOCK_TIMEOUT;
         loop {
             let row = self.client.query_one("SELECT pg_try_advisory_lock($1)", &[&LOCK])?;
             if row.try_get(0)? {
@@ -86,7 +85,7 @@ impl Session {
             if Instant::now() >= deadline {
                 return Err(Fault::Owned);
             }
-            std::thread::sleep(OWN_PAUSE);
+            std::thread::sleep(LOCK_RETRY_INTERVAL);
         }
     }
 
@@ -131,7 +130,7 @@ impl Database for Postgres {
     }
 
     fn rollback(&mut self) {
-        // Where the connection is gone, the server has done so by itself.
+        // If the connection is lost, the server has already rolled back.
         drop(self.run("ROLLBACK"));
         self.is_within = false;
     }
@@ -162,28 +161,28 @@ impl Database for Postgres {
     }
 
     fn settle(&mut self) -> Result<(), Fault> {
-        self.run(SETTLE)
+        self.run(SYNC_SEQUENCES)
     }
 }
 
-/// Every failure to reach the server is of the same kind; what the server itself says is told apart by its code
-/// (PostgreSQL documentation, appendix A: class 57 is "operator intervention", 08 "connection exception").
+/// All connection failures map to `Away`. Server errors are classified by SQLSTATE (PostgreSQL documentation, appendix
+/// A: class 57 is "operator intervention", 08 "connection exception", 53 "insufficient resources").
 impl From<postgres::Error> for Fault {
     fn from(error: postgres::Error) -> Self {
-        let Some(said) = error.as_db_error() else { return Self::Away(explain(&error)) };
-        let text = format!("{} ({})", said.message(), said.code().code());
-        // Statements are prepared once for each session, so these mean that the session was exchanged.
-        if [SqlState::DUPLICATE_PSTATEMENT, SqlState::INVALID_SQL_STATEMENT_NAME].contains(said.code()) {
+        let Some(db_error) = error.as_db_error() else { return Self::Away(explain(&error)) };
+        let text = format!("{} ({})", db_error.message(), db_error.code().code());
+        // Statements are prepared once per session, so these errors mean that a pooler swapped the session.
+        if [SqlState::DUPLICATE_PSTATEMENT, SqlState::INVALID_SQL_STATEMENT_NAME].contains(db_error.code()) {
             return Self::Refused(format!("{}: {text}", pooler::SHARED_SESSION));
         }
-        match &said.code().code()[..2] {
+        match &db_error.code().code()[..2] {
             "57" | "08" | "53" => Self::Away(text),
             _ => Self::Refused(text),
         }
     }
 }
 
-/// With its causes: the outermost error says only at which step it happened.
+/// Formats an error with its causes, because the outermost error names only the failed step.
 fn explain(error: &postgres::Error) -> String {
     let mut text = error.to_string();
     let mut cause = std::error::Error::source(error);
@@ -197,14 +196,14 @@ fn explain(error: &postgres::Error) -> String {
     text
 }
 
-/// A server that hangs must not hold the store's thread for good; what it calls committed has to be on its disk.
+/// The timeouts keep a hung server from blocking the store's thread forever, and commits must be durable.
 const SETTINGS: &str = "SET statement_timeout = '20s'; SET lock_timeout = '5s';
     SET idle_in_transaction_session_timeout = '60s'; SET synchronous_commit = on";
-/// "dwcp" in ASCII; the number of the lock that the owner of a database holds.
+/// The key of the advisory lock: "dwcp" in ASCII.
 const LOCK: i64 = 0x6477_6370;
-const OWN_TIMEOUT: Duration = Duration::from_secs(5);
-const OWN_PAUSE: Duration = Duration::from_millis(100);
-const SETTLE: &str = "SELECT setval(pg_get_serial_sequence('audit', 'number'),
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const SYNC_SEQUENCES: &str = "SELECT setval(pg_get_serial_sequence('audit', 'number'),
     coalesce((SELECT max(number) FROM audit), 0) + 1, false);
     SELECT setval(pg_get_serial_sequence('allocations', 'number'),
     coalesce((SELECT max(number) FROM allocations), 0) + 1, false)";

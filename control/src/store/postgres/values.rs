@@ -1,4 +1,4 @@
-//! Values on their way to PostgreSQL and back. Columns are BIGINT, TEXT or BYTEA, as migrations make them.
+//! Converts values to and from PostgreSQL. The migrations create only BIGINT, TEXT and BYTEA columns.
 use std::error::Error;
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ impl ToSql for Parameter<'_> {
     to_sql_checked!();
 }
 
-/// As the client takes them.
+/// Converts the parameters to the form that the client expects.
 pub(super) fn references<'a>(parameters: &'a [Parameter<'a>]) -> Vec<&'a (dyn ToSql + Sync)> {
     parameters.iter().map(|parameter| parameter as _).collect()
 }
@@ -51,7 +51,7 @@ impl<'a> FromSql<'a> for Value {
     }
 }
 
-/// A row as the store knows rows.
+/// Converts a PostgreSQL row to a store row.
 pub(super) fn row(row: &postgres::Row, columns: &Arc<[String]>) -> Result<Row, Fault> {
     let value =
         |index| row.try_get(index).map_err(|error: postgres::Error| Fault::Damaged(error.to_string()));

@@ -1,4 +1,4 @@
-//! Orders whose storing was cut off: a server that goes away after it has committed and before it says so.
+//! Tests of in-doubt inserts: the connection drops after the server has committed and before it responds.
 use std::path::Path;
 use std::sync::mpsc;
 
@@ -9,14 +9,14 @@ use crate::store::opening::{Opening, Place};
 use crate::store::sqlite::Sqlite;
 use crate::store::{Change, PageQuery, Store, thread};
 
-/// Answers only some of its commits, and does them all.
-struct Leaving {
+/// A database that performs every commit but reports some as failed.
+struct LostAcks {
     database: Sqlite,
-    /// Whether it answers the next ones; those after them it does.
+    /// Whether each of the next commits is acknowledged. All later ones are.
     answers: std::vec::IntoIter<bool>,
 }
 
-impl Database for Leaving {
+impl Database for LostAcks {
     fn execute(&mut self, sql: &str, values: &[Value]) -> Result<u64, Fault> {
         self.database.execute(sql, values)
     }
@@ -59,40 +59,43 @@ impl Database for Leaving {
     }
 }
 
-/// A store on such a server.
+/// A store on such a database.
 fn store(directory: &Path, answers: Vec<bool>) -> Store {
     let (mut opening, _) = Opening::new(Place::File(directory.join("control.db"))).unwrap();
     let database = Sqlite::open(&directory.join("server.db")).unwrap();
-    opening.database = Box::new(Leaving { database, answers: answers.into_iter() });
+    opening.database = Box::new(LostAcks { database, answers: answers.into_iter() });
     let (requests, inbox) = mpsc::channel();
     std::thread::spawn(move || thread::run(opening, inbox));
     Store { requests }
 }
 
-/// Whether an order was taken.
-fn order(store: &Store, id: u64) -> bool {
-    let (said, heard) = mpsc::channel();
-    store.write(job(id, None), Change::Insert, move |result| said.send(result.is_ok()).unwrap());
-    heard.recv().unwrap()
+/// Inserts a job, and returns whether the write succeeded.
+fn insert_job(store: &Store, id: u64) -> bool {
+    let (sender, receiver) = mpsc::channel();
+    store.write(job(id, None), Change::Insert, move |result| sender.send(result.is_ok()).unwrap());
+    receiver.recv().unwrap()
 }
 
 #[tokio::test]
-async fn an_order_that_was_refused_is_not_there_when_the_server_is_back() {
+async fn in_doubt_job_is_deleted_when_the_server_returns() {
     let directory = tempfile::tempdir().unwrap();
-    // The first order, the second, and the first try to remove that one.
+    // The commits are the first insert, the second insert, and the first attempt to delete the second.
     let store = store(directory.path(), vec![true, false, false]);
-    assert!(order(&store, 1));
-    assert!(!order(&store, 2));
+    assert!(insert_job(&store, 1));
+    assert!(!insert_job(&store, 2));
     let query = PageQuery { state: None, peer: None, below: None, limit: 10 };
     let refused = store.page(query.clone()).await.unwrap_err();
-    assert!(refused.to_string().contains("reset by peer"), "nobody may see it: {refused}");
+    assert!(
+        refused.to_string().contains("reset by peer"),
+        "reads must fail while a job is in doubt: {refused}"
+    );
     let ids: Vec<u64> = store.page(query).await.unwrap().iter().map(|job| job.id).collect();
     assert_eq!(ids, [1]);
-    assert!(order(&store, 3));
+    assert!(insert_job(&store, 3));
 }
 
 #[test]
-fn an_order_of_another_control_keeps_its_number() {
+fn job_of_another_control_with_the_same_id_is_kept() {
     let directory = tempfile::tempdir().unwrap();
     let mut database = Sqlite::open(&directory.path().join("server.db")).unwrap();
     super::insert(&mut database, 1..3).unwrap();
@@ -105,24 +108,24 @@ fn an_order_of_another_control_keeps_its_number() {
 }
 
 #[test]
-fn the_next_control_removes_what_this_one_has_refused() {
+fn next_control_deletes_in_doubt_jobs() {
     let directory = tempfile::tempdir().unwrap();
-    let (beside, file) = (directory.path().join("control.db"), directory.path().join("control.doubts"));
+    let (store_path, file) = (directory.path().join("control.db"), directory.path().join("control.doubts"));
     let mut database = Sqlite::open(&directory.path().join("server.db")).unwrap();
     super::insert(&mut database, 1..4).unwrap();
-    Doubts::new(&beside).handle_refused(&[(job(2, None), Change::Insert)], &Fault::Away("".into()));
-    Doubts::left(&beside).settle(&mut database).unwrap();
+    Doubts::new(&store_path).handle_refused(&[(job(2, None), Change::Insert)], &Fault::Away("".into()));
+    Doubts::left(&store_path).settle(&mut database).unwrap();
     assert_eq!(super::ids(&mut database), [1, 3]);
-    assert!(!file.exists(), "that is settled");
-    for nonsense in ["", "[[1,1", "[[-1,1]]", "{}"] {
-        std::fs::write(&file, nonsense).unwrap();
-        Doubts::left(&beside).settle(&mut database).unwrap();
-        assert!(super::ids(&mut database) == [1, 3] && !file.exists(), "{nonsense:?}");
+    assert!(!file.exists(), "the list is removed");
+    for invalid in ["", "[[1,1", "[[-1,1]]", "{}"] {
+        std::fs::write(&file, invalid).unwrap();
+        Doubts::left(&store_path).settle(&mut database).unwrap();
+        assert!(super::ids(&mut database) == [1, 3] && !file.exists(), "{invalid:?}");
     }
 }
 
 #[test]
-fn nothing_that_a_server_had_kept_though_it_was_refused_runs_after_a_start() {
+fn in_doubt_job_is_not_recovered_at_start() {
     let Some(server) = super::server::Server::new() else { return };
     let url = format!("postgres://dwcp@127.0.0.1:{}/postgres", server.port);
     let state = dwcp_config::State { postgres_url: url, ..dwcp_config::State::default() };
