@@ -1,12 +1,12 @@
-# Alerts of a DWCP node. A node that is idle or disabled raises none of them; dwcp.rules.test.yml tries that.
-# Copy to Prometheus' rule folder. Routing: severity critical = a person now, warning = within the day, info = to know.
-# The job that scrapes the nodes has a name that begins with `dwcp`: some rules know it by that. In prometheus.yml:
+# Alerts for DWCP nodes. An idle or disabled node raises none of them; dwcp.rules.test.yml checks this.
+# Copy to Prometheus's rule directory. Severities: critical = page now, warning = handle within a day, info = no action.
+# Some rules require the name of the scrape job to start with `dwcp`. In prometheus.yml:
 #   scrape_configs:
 #     - job_name: dwcp
 #       static_configs: [{targets: ["berlin.example.net:9090", "paris.example.net:9090"]}]
-# What `runbook_url` names lies in share/doc/dwcp of every node.
-# Breakers let a probe through again and again: to a peer that is dead they read 2, 2, 1, 1 … for as long as it is. What
-# looks at them looks back further than a probe takes.
+# The file in `runbook_url` is installed under share/doc/dwcp on every node.
+# An open circuit breaker periodically allows a probe, so for a dead peer its state alternates: 2, 2, 1, 1 … Rules on
+# breakers therefore use a window that is longer than a probe.
 # One cause raises one alert: a rule stays silent while the alert that explains or exceeds it fires. Rules are evaluated
 # in order, so that alert comes first. `increase` extrapolates, so a count is compared with the half between two integers.
 groups:
@@ -18,15 +18,15 @@ groups:
         for: 30s
         labels: {severity: critical, priority: P0}
         annotations:
-          summary: "{{ $labels.instance }} answers no scrape"
+          summary: "{{ $labels.instance }} does not respond to scrapes"
           runbook_url: docs/runbook.md#dwcpdown
       - alert: DWCPPeerHeldBack
-        # Whoever scrapes once a minute may see nothing but probes for half an hour; their failures tell.
+        # Scrapes once a minute may see only the half-open state for half an hour, so failed probes count too.
         expr: max_over_time(dwcp_peer_circuit_breaker_state[2m]) == 2 or (dwcp_peer_circuit_breaker_state == 1 and increase(dwcp_peer_circuit_breaker_failures_total[3m]) > 0)
         for: 5m
         labels: {severity: warning, priority: P1}
         annotations:
-          summary: "Transfers to {{ $labels.peer }} wait: attempts keep being interrupted"
+          summary: "Transfers to {{ $labels.peer }} are delayed because attempts are repeatedly interrupted"
           runbook_url: docs/runbook.md#dwcppeerheldback
       - alert: DWCPTransportFailed
         expr: dwcp_manager_component_healthy{component="transport"} == 0 and on (instance, job) dwcp_dataplane_connected == 0
@@ -40,7 +40,7 @@ groups:
         for: 2m
         labels: {severity: warning, priority: P1}
         annotations:
-          summary: "Component {{ $labels.component }} of {{ $labels.instance }} does not work"
+          summary: "Component {{ $labels.component }} of {{ $labels.instance }} is unhealthy"
           runbook_url: docs/runbook.md#dwcpcomponentunhealthy
       # Failed transfers, without those that a wrong path or a missing permission explains. Older nodes do not export
       # dwcp_request_errors_total, so all of their failures count.
@@ -78,7 +78,7 @@ groups:
         for: 5m
         labels: {severity: critical, priority: P0}
         annotations:
-          summary: "One of 100 requests to control of {{ $labels.instance }} takes more than 500 ms"
+          summary: "The p99 API latency of {{ $labels.instance }} exceeds 500 ms"
           runbook_url: docs/runbook.md#dwcphighlatency
       - alert: DWCPHighLatency
         expr: >-
@@ -87,35 +87,35 @@ groups:
         for: 10m
         labels: {severity: warning, priority: P1}
         annotations:
-          summary: "One of 100 requests to control of {{ $labels.instance }} takes more than 100 ms"
+          summary: "The p99 API latency of {{ $labels.instance }} exceeds 100 ms"
           runbook_url: docs/runbook.md#dwcphighlatency
       - alert: DWCPNoActiveStreams
         expr: dwcp_amst_active_streams == 0 and on (instance, job) max_over_time(dwcp_transport_backlogged[2m]) == 1
         for: 3m
         labels: {severity: warning, priority: P1}
         annotations:
-          summary: "{{ $labels.instance }} has transfers under way and no lane"
+          summary: "{{ $labels.instance }} has transfers in progress but no open lane"
           runbook_url: docs/runbook.md#dwcpnoactivestreams
       - alert: DWCPLowCompressionRatio
         expr: dwcp_hde_compression_ratio < 2.0
         for: 10m
         labels: {severity: info, priority: P2}
         annotations:
-          summary: "Compression of {{ $labels.instance }} gains less than 2:1; what travels may be compressed already"
+          summary: "The compression ratio of {{ $labels.instance }} is below 2:1; the data may already be compressed"
           runbook_url: docs/runbook.md#dwcplowcompressionratio
       - alert: DWCPLowSavings
         expr: dwcp_compression_ratio < 75 and on (instance, job) dwcp_mode_info{mode="internet"} == 1
         for: 10m
         labels: {severity: info, priority: P2}
         annotations:
-          summary: "Compression of {{ $labels.instance }} saves less than three quarters of what goes over the internet"
+          summary: "Compression on {{ $labels.instance }} saves less than 75 % in internet mode"
           runbook_url: docs/runbook.md#dwcplowcompressionratio
       - alert: DWCPLowThroughput
         expr: dwcp_throughput_bytes < on (instance, job) (0.1 * max by (instance, job) (dwcp_link_capacity_bytes_per_second)) and on (instance, job) dwcp_transport_backlogged == 1
         for: 15m
         labels: {severity: info, priority: P2}
         annotations:
-          summary: "Transfers of {{ $labels.instance }} use less than a tenth of its network card: usual where the path is slower"
+          summary: "Transfers of {{ $labels.instance }} use less than 10 % of its interface speed; this is normal if the path is slower"
           runbook_url: docs/runbook.md#dwcplowthroughput
       - alert: DWCPModeFlapping
         expr: increase(dwcp_amst_mode_transitions_total[10m]) > 5.5
@@ -125,12 +125,12 @@ groups:
           summary: "{{ $labels.instance }} keeps changing between datacenter and internet mode"
           runbook_url: docs/runbook.md#dwcpmodeflapping
       - alert: DWCPTunnelDown
-        # Without a dataplane none listens, and DWCPTransportFailed says so.
+        # Without a dataplane no tunnel listens, which DWCPTransportFailed already reports.
         expr: dwcp_tunnel_up == 0 and on (instance, job) dwcp_dataplane_connected == 1
         for: 2m
         labels: {severity: warning, priority: P1}
         annotations:
-          summary: "The tunnel at {{ $labels.listen }} of {{ $labels.instance }} does not listen"
+          summary: "The tunnel at {{ $labels.listen }} of {{ $labels.instance }} is not listening"
           runbook_url: docs/runbook.md#dwcptunneldown
       - alert: DWCPRecoveryStorm
         expr: rate(dwcp_manager_recovery_attempts_total[1m]) * 60 > 10
@@ -156,7 +156,7 @@ groups:
         for: 1m
         labels: {severity: critical, priority: P0}
         annotations:
-          summary: "A worker of {{ $labels.instance }} does not turn"
+          summary: "A worker of {{ $labels.instance }} is unresponsive"
           runbook_url: docs/runbook.md#dwcpdataplanestuck
       - alert: DWCPCircuitBreakerOpen
         expr: >-
@@ -165,42 +165,42 @@ groups:
         for: 5m
         labels: {severity: critical, priority: P0}
         annotations:
-          summary: "The circuit breaker of {{ $labels.instance }} is open: transfers wait, its dataplane keeps failing"
+          summary: "The circuit breaker of {{ $labels.instance }} is open: its dataplane keeps failing and transfers are waiting"
           runbook_url: docs/runbook.md#dwcpcircuitbreakeropen
       - alert: DWCPCircuitBreakerHalfOpen
         expr: dwcp_manager_circuit_breaker_state == 1
         for: 1m
         labels: {severity: info, priority: P2}
         annotations:
-          summary: "The circuit breaker of {{ $labels.instance }} lets probes through"
+          summary: "The circuit breaker of {{ $labels.instance }} is half-open"
           runbook_url: docs/runbook.md#dwcpcircuitbreakeropen
       - alert: DWCPConsensusDegraded
-        # A member that cannot take its part has no figures of consensus at all.
+        # A member that cannot start exports no consensus metrics, so this rule uses component health.
         expr: dwcp_manager_component_healthy{component="consensus"} == 0
         for: 2m
         labels: {severity: warning, priority: P1}
         annotations:
-          summary: "{{ $labels.instance }} takes no part in its cluster, or nothing is decided there"
+          summary: "{{ $labels.instance }} is not participating in its cluster, or the cluster cannot reach consensus"
           runbook_url: docs/runbook.md#dwcpconsensusdegraded
       - alert: DWCPConsensusFailures
         expr: increase(dwcp_acp_consensus_failures_total[5m]) > 3.5
         labels: {severity: critical, priority: P0}
         annotations:
-          summary: "The cluster of {{ $labels.instance }} decides nothing"
+          summary: "The cluster of {{ $labels.instance }} cannot reach consensus"
           runbook_url: docs/runbook.md#dwcpconsensusfailures
       - alert: DWCPHighSyncLatency
         expr: dwcp_ass_sync_latency_seconds{quantile="0.99"} > 1
         for: 5m
         labels: {severity: warning, priority: P1}
         annotations:
-          summary: "Members answer {{ $labels.instance }} late; what it shows of them is old"
+          summary: "Gossip responses to {{ $labels.instance }} are slow; its view of other members is stale"
           runbook_url: docs/runbook.md#dwcphighsynclatency
       - alert: DWCPConfigReloadFailed
         expr: dwcp_config_last_reload_successful == 0
         for: 1m
         labels: {severity: warning, priority: P1}
         annotations:
-          summary: "The configuration of {{ $labels.instance }} could not be loaded again; the former one is in use"
+          summary: "The configuration of {{ $labels.instance }} could not be reloaded; the previous one is in use"
           runbook_url: docs/runbook.md#dwcpconfigreloadfailed
       - alert: DWCPCertExpired
         expr: dwcp_tls_certificate_expiry_timestamp_seconds - time() <= 0
@@ -221,27 +221,27 @@ groups:
         expr: sum by (instance, job) (increase(dwcp_http_requests_total{code=~"401|403"}[5m])) > 50
         labels: {severity: critical, priority: P0}
         annotations:
-          summary: "Somebody without rights keeps asking {{ $labels.instance }}"
+          summary: "{{ $labels.instance }} is rejecting many unauthenticated or unauthorized requests"
           runbook_url: docs/runbook.md#dwcpauthfailures
       - alert: DWCPBackupStale
         expr: time() - dwcp_backup_last_success_timestamp_seconds > 26 * 3600
         for: 10m
         labels: {severity: info, priority: P2}
         annotations:
-          summary: "The last copy of the state of {{ $labels.instance }} is older than a day"
+          summary: "The last state backup of {{ $labels.instance }} is older than a day"
           runbook_url: docs/runbook.md#dwcpbackupstale
       - alert: DWCPDataCorruption
         expr: increase(dwcp_integrity_failures_total[5m]) > 0
         labels: {severity: critical, priority: P0}
         annotations:
-          summary: "Digests or checksums of {{ $labels.instance }} did not match; what did not match was not kept"
+          summary: "{{ $labels.instance }} detected digest or checksum mismatches; the affected data was discarded"
           runbook_url: docs/runbook.md#dwcpdatacorruption
       - alert: DWCPCpuHigh
         expr: rate(process_cpu_seconds_total{job=~"dwcp.*"}[5m]) > 0.8
         for: 5m
         labels: {severity: warning, priority: P1}
         annotations:
-          summary: "Control of {{ $labels.instance }} uses more than 80 % of a core"
+          summary: "Control of {{ $labels.instance }} uses more than 80 % of one CPU"
           runbook_url: docs/runbook.md#dwcpcpuhigh
       - alert: DWCPMemoryHigh
         expr: dwcp_dataplane_resident_memory_bytes > 512 * 1024 * 1024

@@ -1,22 +1,22 @@
-//! Who may do what over HTTP: roles, and API keys that stand for them. Keys are kept as digests; the key itself is
-//! shown once, to the one who made it. Used by HTTP; decides nothing about where a request comes from.
+//! Roles, API keys and audit records for the HTTP API. Only a digest of each key is stored; the key itself is shown
+//! once, at creation.
 use std::collections::BTreeMap;
 
 use dwcp_api::{Role, Timestamp};
 
-/// One key, as the store has it.
+/// An API key as it is stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ApiKey {
     pub(crate) id: String,
     pub(crate) name: String,
     pub(crate) role: Role,
-    /// BLAKE3 of the whole key. It has 256 random bits: a slow digest would add nothing.
+    /// BLAKE3 of the whole key. The key has 256 random bits, so a slow password hash would add nothing.
     pub(crate) digest: [u8; 32],
     pub(crate) created_ms: u64,
     pub(crate) expires_ms: Option<u64>,
 }
 
-/// Every key that is not revoked.
+/// All keys that have not been revoked.
 #[derive(Debug, Default)]
 pub(crate) struct ApiKeys {
     by_id: BTreeMap<String, ApiKey>,
@@ -43,17 +43,17 @@ impl ApiKeys {
         self.by_id.remove(id)
     }
 
-    /// The key that this text is, unless it has expired or nobody made it.
+    /// Looks up the key for `text`. Returns `None` if it is unknown or expired.
     pub(crate) fn verify(&self, text: &str, now_ms: u64) -> Option<&ApiKey> {
         let id = text.strip_prefix(PREFIX)?.split('_').next()?;
         let key = self.by_id.get(id)?;
         // Digests compare in constant time.
-        let is_right = blake3::hash(text.as_bytes()) == blake3::Hash::from_bytes(key.digest);
-        (is_right && key.expires_ms.is_none_or(|expires| now_ms < expires)).then_some(key)
+        let is_match = blake3::hash(text.as_bytes()) == blake3::Hash::from_bytes(key.digest);
+        (is_match && key.expires_ms.is_none_or(|expires| now_ms < expires)).then_some(key)
     }
 }
 
-/// A new key and its text, made of `random`.
+/// Builds a key and its secret text from `random`.
 pub(crate) fn new_key(
     name: String,
     role: Role,
@@ -68,28 +68,28 @@ pub(crate) fn new_key(
     (ApiKey { id, name, role, digest, created_ms, expires_ms }, text)
 }
 
-/// What an operation needs. Reading is for everybody who is known; transfers, breakers and draining are daily work;
-/// everything else changes the node.
+/// The role that a request needs: read for queries, operate for transfers, breakers and draining, and admin for
+/// everything else.
 pub(crate) fn required(method: &axum::http::Method, path: &str) -> Role {
     use dwcp_api::paths;
     let is_reading = method == axum::http::Method::GET || method == axum::http::Method::HEAD;
     if path.starts_with(paths::AUTH_KEYS) || [paths::AUDIT, paths::AUTH_TOKEN_KEYS].contains(&path) {
         return Role::Admin;
     }
-    // Whoever asks for a token gets at most what it has; the handler sees to that.
+    // The token handler limits a token to the caller's own role.
     if is_reading || [paths::CONFIG_VALIDATE, paths::AUTH_TOKEN].contains(&path) {
         return Role::Read;
     }
-    let is_daily = path.starts_with(paths::TRANSFERS)
+    let is_operational = path.starts_with(paths::TRANSFERS)
         || (method == axum::http::Method::POST && path.starts_with(paths::PEERS))
         || [paths::BREAKER_RESET, paths::DRAIN].contains(&path);
-    if is_daily { Role::Operate } else { Role::Admin }
+    if is_operational { Role::Operate } else { Role::Admin }
 }
 
-/// One line of the audit log.
+/// One entry of the audit log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct AuditRecord {
-    /// Given by the store.
+    /// Assigned by the store.
     pub(crate) number: u64,
     pub(crate) at_ms: u64,
     pub(crate) who: String,
@@ -126,12 +126,12 @@ mod tests {
 
     fn keys() -> (ApiKeys, String) {
         let (key, text) = new_key("ci".into(), Role::Operate, Some(1000), &[7; RANDOM_BYTES], 5);
-        assert!(!format!("{key:?}").contains(&text[20..]), "the key itself must not be kept");
+        assert!(!format!("{key:?}").contains(&text[20..]), "the secret must not be stored");
         (ApiKeys::new(vec![key]), text)
     }
 
     #[test]
-    fn only_the_whole_key_is_taken_and_only_until_it_expires() {
+    fn only_exact_unexpired_keys_are_accepted() {
         let (mut keys, text) = keys();
         assert_eq!(keys.verify(&text, 999).unwrap().role, Role::Operate);
         assert_eq!(keys.verify(&text, 1000), None);
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn every_change_needs_more_than_reading() {
+    fn changes_need_more_than_the_read_role() {
         assert_eq!(required(&Method::GET, paths::STATUS), Role::Read);
         assert_eq!(required(&Method::POST, paths::TRANSFERS), Role::Operate);
         assert_eq!(required(&Method::POST, "/api/v1/dwcp/peers/rome/ping"), Role::Operate);

@@ -1,4 +1,4 @@
-//! The command line, and the places that follow from it. Used by `main`.
+//! Command-line arguments, and the paths and addresses derived from them.
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
@@ -9,35 +9,35 @@ use dwcp_sys::identity::STATE_DIRECTORY;
 
 use crate::stopped::CopyOrder;
 
-/// The half of DWCP that decides: HTTP interface, jobs, health. Moves no payload.
+/// The DWCP control daemon: serves the HTTP API, manages transfers and monitors health
 #[derive(Debug, Parser)]
 #[command(version, about)]
 pub(crate) struct Arguments {
     /// Configuration file [default: $DWCP_CONFIG, else the first in /etc/dwcp]
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
-    /// Where the job store lies
+    /// Directory of the state database
     #[arg(long, value_name = "DIR", env = "DWCP_STATE_DIR", default_value = STATE_DIRECTORY)]
     pub(crate) state_dir: PathBuf,
-    /// Where the sockets are made [default: $RUNTIME_DIRECTORY, else /run/dwcp, else /var/lib/dwcp/run]
+    /// Directory for sockets [default: $RUNTIME_DIRECTORY, else /run/dwcp, else /var/lib/dwcp/run]
     #[arg(long, value_name = "DIR", env = "DWCP_RUNTIME_DIR")]
     pub(crate) runtime_dir: Option<PathBuf>,
-    /// Unix socket of the HTTP interface [default: api.socket, else control.sock in the run-time directory]
+    /// Unix socket of the HTTP API [default: api.socket, else control.sock in the runtime directory]
     #[arg(long, value_name = "PATH")]
     pub(crate) socket: Option<PathBuf>,
-    /// Socket of the dataplane [default: dataplane.sock in the run-time directory]
+    /// Socket of the dataplane [default: dataplane.sock in the runtime directory]
     #[arg(long, value_name = "PATH")]
     pub(crate) dataplane_socket: Option<PathBuf>,
-    /// Address of the HTTP interface instead of api.listen
+    /// HTTP listen address; overrides api.listen
     #[arg(long, value_name = "ADDR:PORT", overrides_with = "listen")]
     pub(crate) listen: Option<std::net::SocketAddr>,
-    /// Address of the HTTPS interface instead of api.tls_listen
+    /// HTTPS listen address; overrides api.tls_listen
     #[arg(long, value_name = "ADDR:PORT", overrides_with = "tls_listen")]
     pub(crate) tls_listen: Option<std::net::SocketAddr>,
-    /// Check the configuration, print every mistake, start nothing (exit 78 where there are any)
+    /// Validate the configuration, print all errors and exit (status 78 if it is invalid)
     #[arg(long)]
     pub(crate) validate: bool,
-    /// Take a copy of the state from standard input instead of starting anything; for `dwcp`
+    /// Verify or restore a backup from standard input and exit; used by `dwcp`
     #[arg(long, value_enum, hide = true)]
     pub(crate) copy: Option<CopyOrder>,
 }
@@ -45,7 +45,7 @@ pub(crate) struct Arguments {
 /// Every path and address that this process uses.
 pub(crate) struct Places {
     pub(crate) store: PathBuf,
-    /// There while the node drains.
+    /// Marker file that exists while the node is draining.
     pub(crate) drain_mark: PathBuf,
     pub(crate) socket: PathBuf,
     /// The default socket, if `socket` comes from `api.socket` and may turn out to be unusable.
@@ -56,7 +56,7 @@ pub(crate) struct Places {
 }
 
 impl Places {
-    /// Decides the places and creates their directories.
+    /// Resolves the paths and creates their directories.
     pub(crate) fn new(arguments: &Arguments, config: &Config) -> anyhow::Result<Self> {
         make_directory(&arguments.state_dir, STATE_MODE)?;
         let runtime_dir = runtime_dir(arguments.runtime_dir.as_deref())?;
@@ -104,7 +104,7 @@ fn runtime_dir(wanted: Option<&Path>) -> anyhow::Result<PathBuf> {
             Err(error) => last = Some(error),
         }
     }
-    Err(last.unwrap_or_else(|| anyhow::anyhow!("no run-time directory")).context("give --runtime-dir DIR"))
+    Err(last.unwrap_or_else(|| anyhow::anyhow!("no runtime directory")).context("specify --runtime-dir DIR"))
 }
 
 fn make_directory(directory: &Path, mode: u32) -> anyhow::Result<()> {
@@ -115,7 +115,7 @@ fn make_directory(directory: &Path, mode: u32) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The dataplane's sockets in the run-time directory.
+/// The dataplane's sockets in the runtime directory.
 const DATAPLANE_SOCKETS: [&str; 3] =
     ["dataplane.sock", dwcp_abi::link::STREAM_SOCKET, dwcp_abi::link::PATHS_SOCKET];
 /// The job store, in the state directory.

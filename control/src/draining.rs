@@ -1,10 +1,10 @@
-//! Remembers that the node drains: a control that comes after one that crashed is not to take transfers in the middle of
-//! a maintenance. HTTP sets it; `main` reads it at the start, and takes it away when control stops in order. A file in
-//! the run-time directory, which a reboot empties.
+//! Preserves the draining state across a crash of control, so that the node does not accept transfers during
+//! maintenance. The HTTP handler sets the marker file; `main` reads it at startup and removes it on a clean shutdown.
+//! The file is in the runtime directory, so a reboot clears it.
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
-/// The file, which is there while the node drains.
+/// A marker file that exists while the node is draining.
 #[derive(Debug, Default)]
 pub(crate) struct DrainMark {
     file: PathBuf,
@@ -15,19 +15,19 @@ impl DrainMark {
         Self { file }
     }
 
-    /// Whether the node drained when the control before this one ended.
+    /// Whether the node was draining when the previous control process ended.
     pub(crate) fn is_set(&self) -> bool {
         self.file.exists()
     }
 
-    /// Not flushed: no crash of a process takes it away.
+    /// Creates or removes the file. It only has to survive a process crash, so it is not synced.
     pub(crate) fn keep(&self, is_draining: bool) {
-        let kept =
+        let result =
             if is_draining { std::fs::write(&self.file, "") } else { std::fs::remove_file(&self.file) };
-        if let Err(error) = kept
+        if let Err(error) = result
             && (is_draining || error.kind() != ErrorKind::NotFound)
         {
-            tracing::warn!(component = "control", %error, is_draining, "a crash of control would take this back");
+            tracing::warn!(component = "control", %error, is_draining, "cannot store the draining state; a crash of control would revert it");
         }
     }
 }
@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_there_until_it_is_taken_back() {
+    fn mark_persists_until_cleared() {
         let directory = tempfile::tempdir().unwrap();
         let mark = || DrainMark::new(directory.path().join("draining"));
         assert!(!mark().is_set());

@@ -1,5 +1,5 @@
-//! One look at the dataplane's statistics pages, and what follows from two looks. Taken once a second by the monitor;
-//! everything that is served comes from here, so that no request costs the dataplane anything.
+//! Snapshots of the dataplane's statistics pages, and rates derived from them. The monitor takes one snapshot per
+//! second and requests are served from it, so they add no load to the dataplane.
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ pub(crate) struct Figures {
 }
 
 impl Figures {
-    /// Reads all pages. A page that is never consistent keeps its former value; a stale heartbeat then tells.
+    /// Reads all pages. A page that cannot be read consistently keeps its previous value, which shows as a stale
+    /// heartbeat.
     pub(crate) fn read(attachment: &Attachment, before: &Self) -> Self {
         let workers =
             attachment.workers.iter().enumerate().filter_map(|(index, region)| {
@@ -37,23 +38,23 @@ impl Figures {
         self.workers.iter().fold(0, |sum, worker| sum.wrapping_add(worker.value(counter)))
     }
 
-    /// What an algorithm of compression did, over all workers.
+    /// Totals for one compression algorithm over all workers.
     pub(crate) fn algorithm(&self, algorithm: Algorithm) -> AlgorithmFigures {
         let each = self.workers.iter().map(|worker| worker.algorithm(algorithm));
-        each.fold(AlgorithmFigures::default(), |sum, did| AlgorithmFigures {
-            blocks: sum.blocks.wrapping_add(did.blocks),
-            bytes_in: sum.bytes_in.wrapping_add(did.bytes_in),
-            bytes_out: sum.bytes_out.wrapping_add(did.bytes_out),
-            ns: sum.ns.wrapping_add(did.ns),
+        each.fold(AlgorithmFigures::default(), |sum, stats| AlgorithmFigures {
+            blocks: sum.blocks.wrapping_add(stats.blocks),
+            bytes_in: sum.bytes_in.wrapping_add(stats.bytes_in),
+            bytes_out: sum.bytes_out.wrapping_add(stats.bytes_out),
+            ns: sum.ns.wrapping_add(stats.ns),
         })
     }
 
-    /// Cores that workers are pinned to.
+    /// The CPUs that workers are pinned to.
     pub(crate) fn cores(&self) -> Vec<usize> {
         self.workers.iter().filter_map(pinned).map(|core| core as usize).collect()
     }
 
-    /// What differences did.
+    /// Delta encoding statistics.
     pub(crate) fn deltas(&self) -> Deltas {
         Deltas {
             bytes_original: self.sum(WorkerCounter::DeltaBytesIn),
@@ -77,12 +78,12 @@ impl Figures {
     }
 }
 
-/// The core that a worker is pinned to.
+/// The CPU that a worker is pinned to.
 pub(crate) fn pinned(worker: &WorkerSnapshot) -> Option<u32> {
     u32::try_from(worker.value(WorkerCounter::Core)).ok()?.checked_sub(1)
 }
 
-/// Differences to what receivers have, since the dataplane started, and what is kept for them.
+/// Delta encoding counters since the dataplane started, and the size of the baseline store.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Deltas {
     pub(crate) bytes_original: u64,
@@ -96,12 +97,12 @@ pub(crate) struct Deltas {
 }
 
 impl Deltas {
-    /// Share of the bytes that differences saved; none before the first.
+    /// Fraction of bytes saved by delta encoding; `None` before the first delta.
     pub(crate) fn saved(&self) -> Option<f64> {
         (self.bytes_original > 0).then(|| 1.0 - self.bytes_sent as f64 / self.bytes_original as f64)
     }
 
-    /// Share of the files that both ends had a former version of; none before the first.
+    /// Fraction of files for which both sides had a previous version; `None` before the first.
     pub(crate) fn hit_rate(&self) -> Option<f64> {
         (self.named > 0).then(|| self.found as f64 / self.named as f64)
     }
@@ -121,7 +122,7 @@ fn features(attachment: &Attachment) -> Option<Vec<Feature>> {
     Some(text.lines().take(FEATURES_MAX).map(feature).collect())
 }
 
-/// Rates over the last seconds, from figures that come once a second.
+/// Sliding-window rates computed from the per-second snapshots.
 #[derive(Debug)]
 pub(crate) struct Rates {
     cores: Vec<CoreRates>,
@@ -138,7 +139,7 @@ pub(crate) struct CoreRates {
     pub(crate) busy_ns: RateMeter,
 }
 
-/// Two counters over five minutes.
+/// Samples of two counters over a five-minute window.
 #[derive(Debug, Default)]
 struct Window {
     samples: VecDeque<(Duration, u64, u64)>,
@@ -157,7 +158,7 @@ impl Default for Rates {
 }
 
 impl Rates {
-    /// One more look.
+    /// Adds a snapshot.
     pub(crate) fn observe(&mut self, now: Duration, figures: &Figures, ends: Ends) {
         let meter = || RateMeter::new(CORE_WINDOW);
         let new = || CoreRates { sent: meter(), received: meter(), busy_ns: meter() };
@@ -175,12 +176,12 @@ impl Rates {
         self.jobs.observe(now, ends.all, ends.failed);
     }
 
-    /// CPU time of both processes so far.
+    /// Records the total CPU time of both processes.
     pub(crate) fn observe_cpu(&mut self, now: Duration, total_ns: u64) {
         self.cpu_ns.observe(now, total_ns);
     }
 
-    /// CPU time of both processes over the last seconds, in percent of one core.
+    /// Recent CPU usage of both processes, in percent of one CPU.
     pub(crate) fn cpu_percent(&self) -> f64 {
         self.cpu_ns.per_second().unwrap_or(0.0) / 1e7
     }
@@ -190,18 +191,18 @@ impl Rates {
         self.cores.get(worker)
     }
 
-    /// Plain bytes per second over a minute; none while nothing moves.
+    /// Uncompressed bytes per second over one minute; `None` while idle.
     pub(crate) fn goodput(&self) -> Option<f64> {
         self.goodput.per_second().filter(|rate| *rate > 0.0)
     }
 
-    /// Original by compressed bytes over five minutes; none until 1 MiB was compressed.
+    /// Original bytes divided by compressed bytes over five minutes; `None` until 1 MiB was compressed.
     pub(crate) fn compression_ratio(&self) -> Option<f64> {
         let (input, output) = self.plain.growth()?;
         (input >= COMPRESSED_BYTES_MIN && output > 0).then(|| input as f64 / output as f64)
     }
 
-    /// Percent of the jobs that failed, over five minutes; zero while there were none.
+    /// Percentage of jobs that failed over five minutes; zero if none ended.
     pub(crate) fn error_percent(&self) -> f64 {
         let (ended, failed) = self.jobs.growth().unwrap_or((0, 0));
         if ended == 0 { 0.0 } else { 100.0 * failed as f64 / ended as f64 }
@@ -209,7 +210,7 @@ impl Rates {
 }
 
 impl Window {
-    /// By how much both have grown.
+    /// The increase of both counters within the window.
     fn growth(&self) -> Option<(u64, u64)> {
         let (&(_, first_a, first_b), &(_, last_a, last_b)) = (self.samples.front()?, self.samples.back()?);
         Some((last_a.wrapping_sub(first_a), last_b.wrapping_sub(first_b)))

@@ -1,5 +1,5 @@
-//! The last log lines in memory, for `dwcp logs` and `dwcp events`. Fed by `tracing` beside the log itself, read by
-//! HTTP; bounded, and gone with the process: the host's journal is what lasts.
+//! A bounded in-memory buffer of recent log records, for `dwcp logs` and `dwcp events`. A `tracing` layer fills it and
+//! HTTP reads it. It is lost on restart; the system journal is the persistent log.
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
@@ -12,7 +12,7 @@ use tracing_subscriber::layer::Context;
 
 use crate::log::Fields;
 
-/// Lines and, of those, events.
+/// Recent log lines and, separately, the subset that are events.
 pub(crate) struct Journal {
     inner: Mutex<Inner>,
     grown: Notify,
@@ -24,50 +24,50 @@ struct Inner {
     events: VecDeque<NodeEvent>,
 }
 
-/// Which of the two.
+/// Selects one of the two buffers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Shelf {
-    /// All that is logged.
+    /// All log records.
     Lines,
-    /// What is logged as information or worse.
+    /// Records of level info and above.
     Events,
 }
 
 impl Journal {
-    /// Of a process that starts now. Its numbers are above those of every former one, which had fewer lines than
-    /// milliseconds: who asks for what came `after` one of those misses nothing.
+    /// Numbers records from the start time in milliseconds. A process logs less than one record per millisecond on
+    /// average, so numbers increase across restarts and a client that polls with `after` misses nothing.
     pub(crate) fn new(now: Timestamp) -> Self {
         let inner = Inner { last_number: now.unix_ms(), lines: VecDeque::new(), events: VecDeque::new() };
         Self { inner: Mutex::new(inner), grown: Notify::new() }
     }
 
-    /// At most `limit`, oldest first, of one component where one is named: the first that are numbered above `after`,
-    /// so that whoever goes on from there meets them all; without it the newest.
+    /// Returns at most `limit` records, oldest first, optionally of one component. With `after`, returns the first
+    /// records above that number, so that a client can page through all of them; without it, the newest.
     pub(crate) fn read(
         &self,
-        shelf: Shelf,
+        buffer: Shelf,
         after: Option<u64>,
         component: Option<&str>,
         limit: usize,
     ) -> Vec<NodeEvent> {
         let inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
-        let shelf = match shelf {
+        let buffer = match buffer {
             Shelf::Lines => &inner.lines,
             Shelf::Events => &inner.events,
         };
         let is_wanted = |event: &&NodeEvent| component.is_none_or(|component| event.component == component);
         if let Some(after) = after {
-            // Where it is above all of ours, the clock was ahead when it was given: nothing would ever come after it.
+            // A cursor above all our numbers was issued while the clock was ahead and would never match, so start over.
             let after = if after > inner.last_number { 0 } else { after };
-            let newer = shelf.iter().filter(|event| event.number > after);
+            let newer = buffer.iter().filter(|event| event.number > after);
             return newer.filter(is_wanted).take(limit).cloned().collect();
         }
-        let mut newest: Vec<NodeEvent> = shelf.iter().rev().filter(is_wanted).take(limit).cloned().collect();
+        let mut newest: Vec<NodeEvent> = buffer.iter().rev().filter(is_wanted).take(limit).cloned().collect();
         newest.reverse();
         newest
     }
 
-    /// Resolves when anything was added after the call, also before it is first awaited.
+    /// Resolves when a record is added after this call, even if that happens before the first poll.
     pub(crate) fn grown(&self) -> impl Future<Output = ()> {
         self.grown.notified()
     }
@@ -96,14 +96,14 @@ impl Journal {
     }
 }
 
-fn push(shelf: &mut VecDeque<NodeEvent>, event: NodeEvent, max: usize) {
-    if shelf.len() == max {
-        shelf.pop_front();
+fn push(buffer: &mut VecDeque<NodeEvent>, event: NodeEvent, max: usize) {
+    if buffer.len() == max {
+        buffer.pop_front();
     }
-    shelf.push_back(event);
+    buffer.push_back(event);
 }
 
-/// The journal's place among the layers of `tracing`.
+/// The `tracing` layer that fills the buffer.
 pub(crate) struct JournalLayer(pub(crate) Arc<Journal>);
 
 impl<S: Subscriber> Layer<S> for JournalLayer {
@@ -121,7 +121,7 @@ const EVENTS_MAX: usize = 1000;
 mod tests {
     use super::*;
 
-    fn say(journal: &Journal, level: Level, component: &str, message: &str) {
+    fn log(journal: &Journal, level: Level, component: &str, message: &str) {
         let fields = Fields { component: Some(component.into()), message: message.into(), rest: Vec::new() };
         journal.add(level, fields);
     }
@@ -131,13 +131,13 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_are_kept_in_order_and_events_outlive_debug_lines() {
+    fn keeps_newest_in_order_and_debug_lines_do_not_evict_events() {
         let journal = Journal::new(Timestamp::from_unix_ms(0));
-        say(&journal, Level::WARN, "health", "first");
+        log(&journal, Level::WARN, "health", "first");
         for _ in 0..LINES_MAX {
-            say(&journal, Level::DEBUG, "link", "noise");
+            log(&journal, Level::DEBUG, "link", "noise");
         }
-        say(&journal, Level::INFO, "jobs", "last");
+        log(&journal, Level::INFO, "jobs", "last");
         assert_eq!(journal.read(Shelf::Lines, None, None, 5000).len(), LINES_MAX);
         let events = journal.read(Shelf::Events, None, None, 10);
         assert_eq!(messages(&events), ["first", "last"]);
@@ -147,10 +147,10 @@ mod tests {
     }
 
     #[test]
-    fn who_goes_on_from_the_last_one_meets_all_of_them_also_those_of_the_next_process() {
+    fn paging_returns_all_records_across_restarts() {
         let journal = Journal::new(Timestamp::from_unix_ms(5000));
         for message in ["first", "second", "third"] {
-            say(&journal, Level::INFO, "jobs", message);
+            log(&journal, Level::INFO, "jobs", message);
         }
         let page = journal.read(Shelf::Events, Some(0), None, 2);
         assert_eq!(messages(&page), ["first", "second"]);
@@ -158,17 +158,17 @@ mod tests {
         assert_eq!(messages(&rest), ["third"]);
 
         let next = Journal::new(Timestamp::from_unix_ms(6000));
-        say(&next, Level::INFO, "jobs", "fourth");
-        for former in [rest[0].number, 9000] {
-            assert_eq!(messages(&next.read(Shelf::Events, Some(former), None, 2)), ["fourth"], "{former}");
+        log(&next, Level::INFO, "jobs", "fourth");
+        for cursor in [rest[0].number, 9000] {
+            assert_eq!(messages(&next.read(Shelf::Events, Some(cursor), None, 2)), ["fourth"], "{cursor}");
         }
     }
 
     #[test]
-    fn what_comes_between_the_question_and_the_waiting_is_heard() {
+    fn record_added_before_the_first_poll_wakes_the_waiter() {
         let journal = Journal::new(Timestamp::from_unix_ms(0));
         let grown = std::pin::pin!(journal.grown());
-        say(&journal, Level::INFO, "jobs", "just now");
+        log(&journal, Level::INFO, "jobs", "just now");
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         assert!(grown.poll(&mut context).is_ready());
     }

@@ -1,15 +1,15 @@
-//! How fast the host's network devices are, as the kernel says it. Read by the monitor now and then; devices that do
-//! not say (bridges, tunnels, veth pairs) are left out.
+//! Reads network interface speeds from sysfs, periodically, for the monitor. Interfaces that report no speed (bridges,
+//! tunnels, veth pairs) are skipped.
 use std::path::Path;
 
-/// One device.
+/// A network interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Link {
     pub(crate) device: String,
     pub(crate) bytes_per_s: u64,
 }
 
-/// All devices that are up and say how fast they are, by name. `root` is `/sys/class/net` but in tests.
+/// All interfaces that are up and report a speed, sorted by name. `root` is `/sys/class/net` except in tests.
 pub(crate) fn read(root: &Path) -> Vec<Link> {
     let Ok(entries) = std::fs::read_dir(root) else { return Vec::new() };
     let mut links: Vec<Link> =
@@ -18,7 +18,7 @@ pub(crate) fn read(root: &Path) -> Vec<Link> {
     links
 }
 
-/// Names may be any bytes but `/`: others than the usual ones are left out rather than shown.
+/// An interface name may contain any byte except `/`; interfaces with unusual names are skipped.
 fn one(path: &Path) -> Option<Link> {
     let device = path.file_name()?.to_str()?;
     let usable = |c: char| c.is_ascii_alphanumeric() || ".-_:@".contains(c);
@@ -26,12 +26,12 @@ fn one(path: &Path) -> Option<Link> {
     if !device.chars().all(usable) || text("operstate")?.trim() != "up" {
         return None;
     }
-    // Megabits per second; -1 where nobody knows.
+    // Megabits per second, or -1 if unknown.
     let megabits: u64 = text("speed")?.trim().parse().ok().filter(|megabits| *megabits > 0)?;
     Some(Link { device: device.to_owned(), bytes_per_s: megabits.saturating_mul(125_000) })
 }
 
-/// The kernel's own place for them.
+/// The sysfs directory of network interfaces.
 pub(crate) const ROOT: &str = "/sys/class/net";
 const DEVICES_MAX: usize = 256;
 
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_devices_that_are_up_and_know_their_speed_count() {
+    fn lists_only_interfaces_that_are_up_with_a_known_speed() {
         let root = tempfile::tempdir().unwrap();
         for (device, state, speed) in [
             ("eth0", "up", "10000"),
@@ -49,10 +49,10 @@ mod tests {
             ("tun0", "up", "-1"),
             ("a b", "up", "1"),
         ] {
-            let folder = root.path().join(device);
-            std::fs::create_dir(&folder).unwrap();
-            std::fs::write(folder.join("operstate"), format!("{state}\n")).unwrap();
-            std::fs::write(folder.join("speed"), format!("{speed}\n")).unwrap();
+            let directory = root.path().join(device);
+            std::fs::create_dir(&directory).unwrap();
+            std::fs::write(directory.join("operstate"), format!("{state}\n")).unwrap();
+            std::fs::write(directory.join("speed"), format!("{speed}\n")).unwrap();
         }
         assert_eq!(read(root.path()), [Link { device: "eth0".into(), bytes_per_s: 1_250_000_000 }]);
         assert_eq!(read(&root.path().join("nowhere")), []);

@@ -1,5 +1,5 @@
-//! Control's log, on standard output and in the format that all three processes share. Set up once by `main`; the level
-//! follows the configuration.
+//! Sets up logging to standard output, in the format shared by all three processes. The level follows the
+//! configuration.
 use std::sync::Arc;
 
 pub(crate) use dwcp_log::Fields;
@@ -11,7 +11,7 @@ use tracing_subscriber::{Registry, reload};
 
 use crate::journal::{Journal, JournalLayer};
 
-/// The `component` of lines that name no other.
+/// The default `component` of log records.
 pub(crate) const COMPONENT: &str = "control";
 
 /// Changes the level while the process runs.
@@ -25,16 +25,16 @@ pub(crate) fn start(level: dwcp_config::LogLevel, journal: Arc<Journal>) -> Leve
     handle
 }
 
-/// A level of no log at all.
+/// A level handle for tests, attached to no subscriber.
 #[cfg(test)]
 pub(crate) fn unread() -> LevelHandle {
     reload::Layer::new(LevelFilter::OFF).1
 }
 
-/// Uses another level from now on.
+/// Changes the log level.
 pub(crate) fn set_level(handle: &LevelHandle, level: dwcp_config::LogLevel) {
     if let Err(error) = handle.reload(filter(level)) {
-        tracing::warn!(component = "control", %error, "log level not changed");
+        tracing::warn!(component = "control", %error, "cannot change the log level");
     }
 }
 

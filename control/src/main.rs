@@ -1,5 +1,5 @@
-//! `dwcp-control`: the half that decides. It serves HTTP, keeps jobs, watches the dataplane and tells it what to do;
-//! payload never passes through it. This file starts the threads and tasks and ends them; each knows its own business.
+//! `dwcp-control`, the control daemon. It serves the HTTP API, manages jobs, and configures and monitors the dataplane;
+//! payload never passes through it. This file starts and stops its threads and tasks.
 mod access;
 mod app;
 mod arguments;
@@ -49,8 +49,8 @@ use crate::settings::{Settings, Sources};
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    if let Some(order) = arguments.copy {
-        return judge_copy(order, &arguments);
+    if let Some(command) = arguments.copy {
+        return run_backup_command(command, &arguments);
     }
     if !arguments.validate {
         dwcp_log::report_panics(log::COMPONENT);
@@ -90,10 +90,10 @@ fn main() -> ExitCode {
     }
 }
 
-fn judge_copy(order: stopped::CopyOrder, arguments: &Arguments) -> ExitCode {
-    let said = stopped::take(order, &arguments.state_dir)
+fn run_backup_command(command: stopped::CopyOrder, arguments: &Arguments) -> ExitCode {
+    let output = stopped::take(command, &arguments.state_dir)
         .and_then(|verdict| serde_json::to_string(&verdict).map_err(anyhow::Error::from));
-    match said {
+    match output {
         Ok(verdict) => {
             println!("{verdict}");
             ExitCode::SUCCESS
@@ -105,7 +105,7 @@ fn judge_copy(order: stopped::CopyOrder, arguments: &Arguments) -> ExitCode {
     }
 }
 
-/// What was there before anything ran.
+/// The configuration and logging handles that are set up before the app.
 pub(crate) struct Start {
     pub(crate) settings: Settings,
     pub(crate) sources: Sources,
@@ -115,7 +115,7 @@ pub(crate) struct Start {
 
 #[cfg(test)]
 impl Start {
-    /// Defaults, and a log that nobody reads.
+    /// The default configuration, with logging disabled.
     pub(crate) fn of_defaults() -> Self {
         let sources = Sources::default();
         let settings = settings::load(&sources).unwrap();
@@ -132,12 +132,14 @@ fn run(arguments: &Arguments, start: Start) -> anyhow::Result<()> {
             let (unfinished, next_job) = (found.unfinished.len(), found.next_id);
             tracing::info!(component = "store", unfinished, next_job, "state read");
         }
-        Err(error) => tracing::error!(component = "store", %error, "no transfers are taken for now"),
+        Err(error) => {
+            tracing::error!(component = "store", %error, "cannot open the store; not accepting transfers until it recovers")
+        }
     }
     let mut app = App::new(start, store, found, dwcp_sys::doorbell::Doorbell::create()?);
     let config_trouble = app.lock().config_trouble.clone();
     if let Some(trouble) = config_trouble {
-        tracing::error!(component = "control", "configuration is wrong: {trouble}");
+        tracing::error!(component = "control", "configuration is invalid: {trouble}");
         app.note_error("control", "configuration", &trouble);
     }
     app.settings().log_warnings();
@@ -150,7 +152,10 @@ fn run(arguments: &Arguments, start: Start) -> anyhow::Result<()> {
     app.roots = Some(roots);
     app.drain_mark = DrainMark::new(places.drain_mark.clone());
     if app.drain_mark.is_set() {
-        tracing::warn!(component = "control", "the node goes on draining, as before control was killed");
+        tracing::warn!(
+            component = "control",
+            "the node was draining when control was killed; continuing to drain"
+        );
         let now = app.now();
         app.lock().jobs.set_draining(true, now);
     }
@@ -160,7 +165,7 @@ fn run(arguments: &Arguments, start: Start) -> anyhow::Result<()> {
         tracing::error!(
             component = "http",
             trouble,
-            "no token counts: the keys cannot be read (`dwcp auth rotate`)"
+            "all tokens are rejected: cannot read the signing keys (`dwcp auth rotate`)"
         );
         app.note_error("control", "token_keys", trouble);
     }
@@ -181,7 +186,7 @@ fn run(arguments: &Arguments, start: Start) -> anyhow::Result<()> {
     result
 }
 
-/// Where the configuration wants the state.
+/// The store backend that the configuration selects.
 fn store_place(state: &dwcp_config::State, places: &Places) -> anyhow::Result<store::Place> {
     let file = places.store.clone();
     Ok(match state.backend {
@@ -194,7 +199,7 @@ fn store_place(state: &dwcp_config::State, places: &Places) -> anyhow::Result<st
 }
 
 async fn serve(app: &Arc<App>, places: &Places) -> anyhow::Result<()> {
-    // Before anybody can know that this process runs: an unhandled signal would kill it.
+    // Install the handlers before announcing readiness, because an unhandled signal would kill the process.
     let mut hangup = signal(SignalKind::hangup())?;
     SigSet::from(Signal::SIGHUP).thread_unblock()?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -213,7 +218,7 @@ async fn serve(app: &Arc<App>, places: &Places) -> anyhow::Result<()> {
         tokio::select! {
             _ = hangup.recv() => {
                 let app = Arc::clone(app);
-                // What is wrong is said there. It flushes to the disk, which may be busy.
+                // `reload` logs its own errors. It calls fsync, which may block.
                 tokio::task::spawn_blocking(move || drop(app.reload()));
             }
             _ = terminate.recv() => break,
@@ -222,10 +227,10 @@ async fn serve(app: &Arc<App>, places: &Places) -> anyhow::Result<()> {
     }
     notifier.send("STOPPING=1");
     app.cluster.stop();
-    tracing::info!(component = "control", "control stops; transfers go on in the dataplane");
+    tracing::info!(component = "control", "control is stopping; transfers continue in the dataplane");
     Ok(())
 }
 
-/// sysexits.h: something is wrong with the configuration.
+/// `EX_CONFIG` from sysexits.h.
 const EXIT_CONFIG: u8 = 78;
 const SHUTDOWN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);

@@ -1,6 +1,5 @@
-//! Once a second: reads the statistics pages, moves the jobs' clock on, checks health, feeds the watchdog; in between,
-//! tries to recover what failed. A task of
-//! `main`; decides nothing itself.
+//! The periodic task. Once a second it reads the dataplane's statistics, ticks the jobs, checks health and feeds the
+//! watchdog. Between ticks it runs recovery attempts that are due.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,7 +39,7 @@ pub(crate) async fn run(app: Arc<App>, notifier: Arc<Notifier>) {
                 app.lock().links = found;
             }
             () = due(&app) => {}
-            // Something has just failed: the next pause counts from now.
+            // A component has just failed: recompute the recovery timeout.
             () = app.monitor_wake.notified() => continue,
         }
         app.recover();
@@ -50,7 +49,7 @@ pub(crate) async fn run(app: Arc<App>, notifier: Arc<Notifier>) {
     }
 }
 
-/// Until recovery has something to try.
+/// Sleeps until the next recovery attempt is due.
 async fn due(app: &App) {
     let until = app.lock().recoveries.poll_timeout();
     match until {
@@ -59,7 +58,7 @@ async fn due(app: &App) {
     }
 }
 
-/// One round.
+/// Runs one tick.
 pub(crate) fn turn(app: &Arc<App>) {
     let agreement = app.cluster.agreement();
     let news = app.sync.news();
@@ -80,33 +79,33 @@ pub(crate) fn turn(app: &Arc<App>) {
     crate::health::check(app, crate::health::Round::Scheduled);
 }
 
-/// Gives the store what is due of the history; what it does not take is due again.
+/// Writes pending history to the store. Failed writes are retried later.
 pub(crate) fn remember(app: &Arc<App>) {
     let now = app.now();
     let mut shared = app.lock();
     let (sample, given) = (shared.sampler.poll(now), shared.given.take());
     drop(shared);
     if let Some(sample) = sample {
-        let keeper = Arc::clone(app);
+        let owner = Arc::clone(app);
         app.store.record_performance(sample, move |result| {
-            keeper.lock().sampler.handle_written(result.as_ref().err());
+            owner.lock().sampler.handle_written(result.as_ref().err());
         });
     }
     if let Some(given) = given {
-        let keeper = Arc::clone(app);
+        let owner = Arc::clone(app);
         app.store.record_allocations(now.unix_ms, given, move |result| {
             if let Err(given) = result {
-                // A newer plan may have been made meanwhile.
-                keeper.lock().given.get_or_insert(given);
+                // Do not overwrite a newer allocation.
+                owner.lock().given.get_or_insert(given);
             }
         });
     }
 }
 
-/// Cables are plugged in more seldom.
+/// Interface speeds rarely change.
 const LINKS_INTERVAL: Duration = Duration::from_secs(60);
 const TICK: Duration = Duration::from_secs(1);
-/// Between two looks whether the workers turn.
+/// Interval between checks of the workers' heartbeats.
 pub(crate) const GLANCE: Duration = Duration::from_millis(300);
-/// The link's thread turns once a second at least, less often only while it waits for a dataplane's answer.
+/// The IPC thread loops at least once a second, except while it waits for the dataplane to respond.
 const LINK_IDLE_MAX: Duration = Duration::from_secs(15);

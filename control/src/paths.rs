@@ -1,8 +1,8 @@
-//! What the dataplane says of a path, in the words of the API and of the node's events. Used by [`crate::peers`].
+//! Converts the dataplane's path reports to API values and node events. Used by [`crate::peers`].
 use dwcp_abi::link::{PathDecision, PathLimit as Measured};
 use dwcp_api::PathLimit;
 
-/// The limit's name in the API.
+/// Converts a bottleneck to the API type.
 pub(crate) fn limit(limit: Measured) -> PathLimit {
     match limit {
         Measured::Unknown => PathLimit::Unknown,
@@ -20,7 +20,7 @@ pub(crate) fn limit(limit: Measured) -> PathLimit {
     }
 }
 
-/// What the lanes to a peer do, as far as events have told it. A path begins short, its lanes with bbr.
+/// The last rate control decision reported for a peer. A path starts in datacenter mode with BBR.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Decided {
     is_long: bool,
@@ -30,7 +30,7 @@ pub(crate) struct Decided {
 }
 
 impl Decided {
-    /// Takes a decision over, and tells of each thing that it changes.
+    /// Records a decision and logs an event for each change.
     pub(crate) fn follow(&mut self, peer: &str, decision: &PathDecision<'_>) {
         let &PathDecision { internet, congestion, active, target, rate_bytes_per_s, .. } = decision;
         let is_cubic = if congestion == 0 { self.is_cubic } else { congestion == 2 };
@@ -43,8 +43,8 @@ impl Decided {
         }
         if before.is_cubic != now.is_cubic {
             let (congestion, reason) = match now.is_cubic {
-                true => ("cubic", "nothing gets lost"),
-                false => ("bbr", "segments get lost, or the lanes pause"),
+                true => ("cubic", "no packet loss"),
+                false => ("bbr", "packet loss, or the lanes are idle"),
             };
             tracing::info!(component = "path", peer, congestion, reason, "Congestion control changed");
         }
@@ -65,20 +65,20 @@ impl Decided {
     }
 }
 
-/// Why a path gets as many lanes as it does, and its rate.
+/// Explains a path's lane count and rate.
 fn reason(limit: Measured) -> &'static str {
     match limit {
-        Measured::Unknown | Measured::Short => "the path is long",
-        Measured::Searching => "the rate still grows",
-        Measured::Queue => "a queue has shown what the path carries",
-        Measured::Loss => "losses have shown what the path carries",
-        Measured::Room => "there is room for more",
-        Measured::Demand => "there is not always something to send",
-        Measured::Configured => "the configuration allows no more",
-        Measured::Receiver => "the other end takes no more",
-        Measured::Buffer => "the send buffers hold less than the path",
-        Measured::Losses => "segments get lost",
-        Measured::Silent => "nothing arrives",
+        Measured::Unknown | Measured::Short => "the path has a high RTT",
+        Measured::Searching => "the rate is still increasing",
+        Measured::Queue => "queueing delay indicates the path's capacity",
+        Measured::Loss => "packet loss indicates the path's capacity",
+        Measured::Room => "the path has headroom",
+        Measured::Demand => "the sender is app-limited",
+        Measured::Configured => "the configured limit is reached",
+        Measured::Receiver => "the receiver is the bottleneck",
+        Measured::Buffer => "the send buffers are smaller than the bandwidth-delay product",
+        Measured::Losses => "packet loss",
+        Measured::Silent => "no data is being delivered",
     }
 }
 
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_no_lane_does_is_not_told() {
+    fn unspecified_congestion_control_is_not_a_change() {
         let decision = |congestion| PathDecision {
             peer: b"paris",
             internet: true,
@@ -99,9 +99,9 @@ mod tests {
             rate_bytes_per_s: 0,
         };
         let mut decided = Decided::default();
-        for (said, is_cubic) in [(1, false), (2, true), (0, true), (1, false), (0, false)] {
-            decided.follow("paris", &decision(said));
-            assert_eq!(decided.is_cubic, is_cubic, "{said}");
+        for (reported, is_cubic) in [(1, false), (2, true), (0, true), (1, false), (0, false)] {
+            decided.follow("paris", &decision(reported));
+            assert_eq!(decided.is_cubic, is_cubic, "{reported}");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! What is known of each configured peer, from lane events. Used by the app; names that are not configured are not
-//! kept, so that nothing grows with what the dataplane says.
+//! The status of each configured peer, derived from dataplane events. Events for unconfigured names are ignored, so the
+//! dataplane cannot make the table grow.
 use std::collections::BTreeMap;
 
 use dwcp_abi::link::{LaneChange, PathDecision, PathFigures, TunnelPeerFigures};
@@ -23,11 +23,11 @@ struct Known {
     /// Lanes for transfers, by worker.
     lanes: BTreeMap<usize, u16>,
     tunnel_lanes: u16,
-    /// All of them when the dataplane was heard last: coming back to that is no change.
+    /// The lane count when the dataplane detached. Returning to it after a reattach is not a change.
     lanes_before: u32,
     is_encrypted: bool,
     changed_ms: Option<u64>,
-    /// And when it was said.
+    /// The message and its time in Unix milliseconds.
     last_error: Option<(String, u64)>,
     is_failing: bool,
     path: Option<PeerPath>,
@@ -35,7 +35,7 @@ struct Known {
 }
 
 impl Peers {
-    /// Takes the peers of a new configuration; what is known of those that stay is kept.
+    /// Applies a new peer list, preserving the status of peers that remain.
     pub(crate) fn handle_config(&mut self, config: &Config) {
         let mut before = std::mem::take(&mut self.known);
         for peer in &config.peers {
@@ -48,7 +48,7 @@ impl Peers {
         }
     }
 
-    /// A lane came up or went down, or the dataplane says again how many stand. True where it is the first one.
+    /// Handles a lane opening or closing, or a repeated lane count. Returns true if this is the peer's first lane.
     pub(crate) fn handle_lane(&mut self, worker: usize, change: &LaneChange<'_>, now: Now) -> bool {
         let Ok(name) = std::str::from_utf8(change.peer) else { return false };
         let Some(known) = self.known.get_mut(name) else { return false };
@@ -69,7 +69,7 @@ impl Peers {
         had_none && known.total() > 0
     }
 
-    /// Lanes for tunnels and pings stand, or none any more. The first one shows that the peer works.
+    /// Updates the number of lanes for tunnels and pings. The first such lane shows that the peer is reachable.
     pub(crate) fn handle_tunnels(&mut self, figures: &TunnelPeerFigures<'_>) {
         let Ok(name) = std::str::from_utf8(figures.peer) else { return };
         let Some(known) = self.known.get_mut(name) else { return };
@@ -77,7 +77,7 @@ impl Peers {
         known.is_failing &= before > 0 || figures.lanes == 0;
     }
 
-    /// The dataplane has measured a path.
+    /// Records a path measurement.
     pub(crate) fn handle_path(&mut self, path: &PathFigures<'_>, now: Now) {
         let Ok(name) = std::str::from_utf8(path.peer) else { return };
         let Some(known) = self.known.get_mut(name) else { return };
@@ -97,7 +97,7 @@ impl Peers {
         });
     }
 
-    /// The dataplane decided something for all lanes to a peer: what is new becomes an event.
+    /// Logs an event for each change in a rate control decision.
     pub(crate) fn handle_decision(&mut self, decision: &PathDecision<'_>) {
         let Ok(name) = std::str::from_utf8(decision.peer) else { return };
         if let Some(known) = self.known.get_mut(name) {
@@ -105,16 +105,16 @@ impl Peers {
         }
     }
 
-    /// The dataplane has a plan that gives this. Where nothing has a ceiling any more, none holds a path back.
+    /// Clears the configured limit from paths that the new allocations no longer limit.
     pub(crate) fn handle_given(&mut self, given: &[Allocation]) {
-        let has_ceiling = |one: &&Allocation| match one.scope {
+        let has_limit = |one: &&Allocation| match one.scope {
             Scope::Node | Scope::Peer => one.terms.is_some_and(|terms| terms.rate > 0),
             Scope::Class => one.name == "bulk" && one.terms.is_some_and(|terms| terms.flow_rate > 0),
         };
-        if given.iter().filter(has_ceiling).any(|one| one.scope != Scope::Peer) {
+        if given.iter().filter(has_limit).any(|one| one.scope != Scope::Peer) {
             return;
         }
-        for one in given.iter().filter(|one| one.scope == Scope::Peer && !has_ceiling(one)) {
+        for one in given.iter().filter(|one| one.scope == Scope::Peer && !has_limit(one)) {
             let path = self.known.get_mut(&one.name).and_then(|known| known.path.as_mut());
             let Some(path) = path.filter(|path| path.configured_bytes_per_s.is_some()) else { continue };
             path.configured_bytes_per_s = None;
@@ -124,11 +124,11 @@ impl Peers {
         }
     }
 
-    /// Why a peer is down, as far as that was said lately: it may have been seen to since.
+    /// The error of a peer that is down, if it is recent. An older error may have been fixed since.
     pub(crate) fn trouble(&self, name: &str, now: Now) -> Option<&str> {
         let known = self.known.get(name).filter(|known| known.state() == PeerState::Down)?;
         let (text, unix_ms) = known.last_error.as_ref()?;
-        (now.unix_ms.saturating_sub(*unix_ms) < TROUBLE_LASTS_MS).then_some(text)
+        (now.unix_ms.saturating_sub(*unix_ms) < ERROR_AGE_MS_MAX).then_some(text)
     }
 
     /// Mode changes of all paths since the dataplane started.
@@ -137,7 +137,7 @@ impl Peers {
         paths.map(|path| u64::from(path.mode_transitions)).sum()
     }
 
-    /// The dataplane went away: its lanes are unknown.
+    /// Resets the lane counts after the dataplane has detached.
     pub(crate) fn handle_detached(&mut self) {
         for known in self.known.values_mut() {
             known.lanes_before = known.total();
@@ -147,28 +147,28 @@ impl Peers {
         }
     }
 
-    /// Number of peers that are so.
+    /// Number of peers in `state`.
     pub(crate) fn count(&self, state: PeerState) -> usize {
         self.known.values().filter(|known| known.state() == state).count()
     }
 
-    /// Names of those with a lane, in order.
+    /// Sorted names of the peers that have a lane.
     pub(crate) fn up(&self) -> impl Iterator<Item = &str> {
         let up = self.known.iter().filter(|(_, known)| known.state() == PeerState::Up);
         up.map(|(name, _)| name.as_str())
     }
 
-    /// Names, in order.
+    /// Sorted names of all peers.
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
         self.known.keys().map(String::as_str)
     }
 
-    /// The known name that is most like this one.
+    /// The configured name most similar to `name`.
     pub(crate) fn nearest(&self, name: &str) -> Option<String> {
         dwcp_config::nearest(name, self.names()).map(str::to_owned)
     }
 
-    /// Every peer for the API.
+    /// The status of every peer, for the API.
     pub(crate) fn figures(&self, breakers: &BTreeMap<String, BreakerFigures>) -> Vec<PeerFigures> {
         let state = |name: &String| {
             breakers.get(name).map_or(dwcp_policy::BreakerState::Closed, |breaker| breaker.state)
@@ -226,8 +226,8 @@ impl Known {
     }
 }
 
-/// While somebody waits for a peer, it is dialled again and again, and each failure is said.
-const TROUBLE_LASTS_MS: u64 = 60_000;
+/// While a peer is needed, it is redialled repeatedly and each failure refreshes the error.
+const ERROR_AGE_MS_MAX: u64 = 60_000;
 
 #[cfg(test)]
 mod tests {
@@ -264,7 +264,7 @@ mod tests {
                 bytes_received: 0,
                 lanes_lost: 0,
             });
-            // One more does not come.
+            // An additional lane fails to connect.
             if lanes > 0 {
                 peers.handle_lane(0, &failed, now);
             }
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn why_a_peer_is_down_is_said_of_it_for_a_minute_and_until_a_lane_stands() {
+    fn peer_error_expires_after_a_minute_or_when_a_lane_opens() {
         let mut peers = paris();
         let at = |unix_ms| Now { uptime: Duration::ZERO, unix_ms };
         let down =
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ceiling_that_is_gone_is_no_limit_of_a_path() {
+    fn removed_rate_limit_is_cleared_from_the_path() {
         let mut peers = paris();
         let measured = PathFigures {
             peer: b"paris",
@@ -319,9 +319,9 @@ mod tests {
     }
 
     #[test]
-    fn a_control_that_was_away_learns_which_peers_are_up_and_what_it_knows_is_no_change() {
+    fn repeated_lane_count_is_not_a_change() {
         let mut peers = paris();
-        let mut told = |lanes, unix_ms| {
+        let mut report = |lanes, unix_ms| {
             let (up, encrypted) = (lanes > 0, lanes > 0);
             let change = LaneChange { peer: b"paris", up, lanes, encrypted, stood_ms: 0, text: b"" };
             peers.handle_lane(0, &change, Now { uptime: Duration::ZERO, unix_ms });
@@ -329,9 +329,9 @@ mod tests {
             (figures.state, figures.lanes, figures.changed_at)
         };
         let at = |unix_ms| Some(Timestamp::from_unix_ms(unix_ms));
-        assert_eq!(told(0, 1_000), (PeerState::Idle, 0, None));
-        assert_eq!(told(32, 2_000), (PeerState::Up, 32, at(2_000)));
-        assert_eq!(told(32, 3_000), (PeerState::Up, 32, at(2_000)));
-        assert_eq!(told(0, 4_000), (PeerState::Idle, 0, at(4_000)));
+        assert_eq!(report(0, 1_000), (PeerState::Idle, 0, None));
+        assert_eq!(report(32, 2_000), (PeerState::Up, 32, at(2_000)));
+        assert_eq!(report(32, 3_000), (PeerState::Up, 32, at(2_000)));
+        assert_eq!(report(0, 4_000), (PeerState::Idle, 0, at(4_000)));
     }
 }

@@ -1,5 +1,5 @@
-//! Getting failed parts of the node back: when to try is `dwcp_policy`'s, what a try does is here. Driven by the
-//! monitor; each part is tried by itself, and nothing is done to the others.
+//! Schedules recovery attempts for the dataplane and the store, each independently. `dwcp_policy` decides the timing
+//! and the monitor drives it.
 use std::time::Duration;
 
 use dwcp_config::Config;
@@ -7,7 +7,7 @@ use dwcp_policy::{Recovery, RecoveryLimits, RecoveryState};
 
 use crate::jobs::Now;
 
-/// What can be got back.
+/// A component that can be recovered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Part {
     Dataplane,
@@ -23,17 +23,16 @@ impl Part {
     }
 }
 
-/// What a try does.
+/// A recovery action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Try {
-    /// Connect to the dataplane now, or end the one that is attached and does not turn: its service manager starts
-    /// another one.
+    /// Reconnect to the dataplane, or kill an unresponsive one so that its service manager restarts it.
     Dataplane,
-    /// Write to the store.
+    /// Probe the store with a write.
     Store,
 }
 
-/// All parts.
+/// Recovery state of all components.
 pub(crate) struct Recoveries {
     dataplane: Recovery,
     store: Recovery,
@@ -47,14 +46,14 @@ impl Recoveries {
         Self { dataplane: new(), store: new(), interval: interval(config), checked: Duration::ZERO }
     }
 
-    /// Other limits from now on.
+    /// Applies new limits.
     pub(crate) fn handle_config(&mut self, config: &Config) {
         self.dataplane.set_limits(limits(config));
         self.store.set_limits(limits(config));
         self.interval = interval(config);
     }
 
-    /// A look at a part.
+    /// Records the result of a health check.
     pub(crate) fn handle_look(&mut self, part: Part, works: bool, now: Now) {
         let recovery = self.part(part);
         let before = recovery.state();
@@ -65,19 +64,19 @@ impl Recoveries {
         }
         let after = recovery.state();
         if before != after {
-            let (part, from, to) = (part.name(), word(before), word(after));
+            let (part, from, to) = (part.name(), state_name(before), state_name(after));
             tracing::info!(component = "recovery", part, from, to, "recovery changed");
         }
     }
 
-    /// An operator wants everything tried again.
+    /// Restarts all recoveries at an operator's request.
     pub(crate) fn reset(&mut self, now: Now) {
         self.dataplane.reset(now.uptime);
         self.store.reset(now.uptime);
     }
 
-    /// What is due. The interval of the health checks tries the store even where nothing is known to be wrong: an idle
-    /// node learns of a full disk that way.
+    /// Returns the actions that are due. The store is also probed at every health check interval, so that an idle node
+    /// detects a full disk.
     pub(crate) fn poll(&mut self, now: Now) -> Vec<Try> {
         let mut tries = Vec::new();
         let is_check = now.uptime.saturating_sub(self.checked) >= self.interval;
@@ -95,7 +94,7 @@ impl Recoveries {
         tries
     }
 
-    /// When [`Self::poll`] has something new, at the latest.
+    /// The latest time at which [`Self::poll`] must be called again.
     pub(crate) fn poll_timeout(&self) -> Option<Duration> {
         self.dataplane.poll_timeout().into_iter().chain(self.store.poll_timeout()).min()
     }
@@ -107,7 +106,7 @@ impl Recoveries {
         }
     }
 
-    /// Tries and recoveries since the start.
+    /// Attempts and successful recoveries since startup.
     pub(crate) fn totals(&self) -> (u64, u64) {
         let tries = self.dataplane.tries_total() + self.store.tries_total();
         (tries, self.dataplane.successes_total() + self.store.successes_total())
@@ -121,7 +120,7 @@ impl Recoveries {
     }
 }
 
-fn word(state: RecoveryState) -> &'static str {
+fn state_name(state: RecoveryState) -> &'static str {
     match state {
         RecoveryState::Working => "working",
         RecoveryState::Recovering => "recovering",
@@ -142,24 +141,24 @@ mod tests {
     use super::*;
 
     fn at(ms: u64) -> Now {
-        // The clock that people read runs backwards here: nothing may depend on it.
+        // The wall clock runs backwards here, to show that nothing depends on it.
         Now { uptime: Duration::from_millis(ms), unix_ms: 10_000_000 - ms }
     }
 
-    /// What is tried, and when, looking every 100 ms.
+    /// Polls every 100 ms and returns the actions with their times.
     fn tries(recoveries: &mut Recoveries, from_ms: u64, to_ms: u64) -> Vec<(u64, Try)> {
-        let looks = (from_ms..to_ms).step_by(100);
-        looks.flat_map(|ms| recoveries.poll(at(ms)).into_iter().map(move |tried| (ms, tried))).collect()
+        let polls = (from_ms..to_ms).step_by(100);
+        polls.flat_map(|ms| recoveries.poll(at(ms)).into_iter().map(move |tried| (ms, tried))).collect()
     }
 
     #[test]
-    fn each_part_is_tried_by_itself_and_by_the_configured_pauses() {
+    fn components_recover_independently_with_the_configured_backoff() {
         let mut recoveries = Recoveries::new(&Config::default());
         recoveries.handle_look(Part::Dataplane, false, at(0));
         let dataplane = |ms| (ms, Try::Dataplane);
         assert_eq!(tries(&mut recoveries, 0, 9_000), [dataplane(1000), dataplane(3000), dataplane(7000)]);
         assert_eq!(recoveries.state(Part::Dataplane), RecoveryState::Recovering);
-        // The check at ten seconds comes before the verdict; the one at twenty tries what was given up.
+        // The check at 10 s comes before recovery gives up; the one at 20 s retries the abandoned component.
         assert_eq!(
             tries(&mut recoveries, 9_000, 20_100),
             [(10_000, Try::Store), dataplane(20_000), (20_000, Try::Store)]
@@ -171,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn other_limits_count_at_once() {
+    fn new_limits_apply_immediately() {
         let mut config = Config::default();
         let mut recoveries = Recoveries::new(&config);
         config.recovery.max_retries = 1;

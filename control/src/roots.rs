@@ -47,7 +47,7 @@ impl Roots {
         }
     }
 
-    /// The dataplane's view of the paths is the one that counts. Control's own view is the next best.
+    /// Prefers the dataplane's view of the paths, and falls back to control's own.
     fn pin_now(&self, job: u64, paths: &[PathText], role: Role, deletes: bool) -> io::Result<()> {
         if let Ok(mut client) = PathClient::connect(&self.runtime, PIN_TIMEOUT) {
             let are_sources = role == Role::Source;

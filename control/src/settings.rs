@@ -1,6 +1,5 @@
-//! The configuration in use and where it came from: files, what an operator set, the cluster, environment. Loaded by
-//! `main`, loaded again on SIGHUP and by HTTP; what is wrong then changes nothing. Also writes what an operator sets,
-//! at once or not at all.
+//! Loads the configuration from files, operator overrides, cluster settings and the environment. It is loaded at
+//! startup and reloaded on SIGHUP or over HTTP; an invalid reload changes nothing. Overrides are written atomically.
 mod lists;
 
 use std::collections::BTreeMap;
@@ -14,21 +13,21 @@ use dwcp_config::{
 
 use crate::tokens::replace;
 
-/// Where the configuration comes from, beside the environment.
+/// The configuration sources other than the environment.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Sources {
-    /// The file; defaults where there is none.
+    /// The configuration file; `None` selects the defaults.
     pub(crate) file: Option<PathBuf>,
-    /// What an operator set; may not exist.
+    /// The operator's overrides; may not exist.
     pub(crate) overrides: Option<PathBuf>,
-    /// What the members of the cluster agreed on; may not exist.
+    /// The cluster-wide settings; may not exist.
     pub(crate) common: Option<PathBuf>,
-    /// The configuration that was used last, whole; may not exist.
+    /// A complete copy of the last valid configuration; may not exist.
     pub(crate) last_good: Option<PathBuf>,
 }
 
 impl Sources {
-    /// A file, and what lies in the state directory.
+    /// Combines a configuration file with the files in the state directory.
     pub(crate) fn new(file: Option<PathBuf>, state: &Path) -> Self {
         let [overrides, common, last_good] =
             [OVERRIDES_NAME, COMMON_NAME, dwcp_config::LAST_GOOD_NAME].map(|name| Some(state.join(name)));
@@ -40,64 +39,65 @@ impl Sources {
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {
     pub(crate) config: Config,
-    /// The operator's file, also where what was used last stands in for it.
+    /// The configuration file, even if the last good configuration is used instead.
     pub(crate) source: Option<PathBuf>,
     pub(crate) loaded_at: Timestamp,
-    /// BLAKE3 of the files' contents, in order, and of what was set.
+    /// BLAKE3 of the files' contents in order, followed by the overrides.
     pub(crate) hash: String,
     pub(crate) warnings: Vec<String>,
     /// Those of `warnings` that come from the loader, with their keys.
     key_warnings: Vec<Finding>,
     pub(crate) origins: BTreeMap<String, String>,
     pub(crate) overrides: Overrides,
-    /// Settings of all nodes of the cluster.
+    /// The cluster-wide settings.
     pub(crate) common: Overrides,
-    /// Whether every key has the name that it has here.
+    /// Whether all keys use their canonical names.
     pub(crate) is_canonical: bool,
-    /// What is wrong with the files, where the configuration is the one that was used last instead.
+    /// The errors in the files, if this is the last good configuration used as a fallback.
     pub(crate) trouble: Option<Findings>,
 }
 
-/// Why nothing was set.
+/// Why a change was rejected.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SetError {
-    /// The configuration would be wrong.
+    /// The resulting configuration would be invalid.
     #[error("{0}")]
     Wrong(Findings),
-    /// The file of the overrides cannot be written.
+    /// The overrides file cannot be written.
     #[error("{file} cannot be written: {error}")]
     Unwritable {
-        /// Which.
+        /// The file's path.
         file: String,
-        /// What the system says.
+        /// The I/O error.
         error: std::io::Error,
     },
-    /// Another change came in between.
-    #[error("the configuration is another one by now: look at it again, then decide")]
+    /// The configuration was changed concurrently.
+    #[error("the configuration has changed in the meantime; review it and retry")]
     Stale,
-    /// This control was started without a place for overrides.
-    #[error("there is no place to keep it: dwcp-control was started without a state directory")]
+    /// Control has no state directory for overrides.
+    #[error("cannot store the change: dwcp-control was started without a state directory")]
     NoPlace,
 }
 
 /// Reads files, overrides and environment.
 ///
 /// # Errors
-/// Every mistake found.
+/// All validation errors.
 pub(crate) fn load(sources: &Sources) -> Result<Settings, Findings> {
-    // Other members cannot keep this one from starting: what is damaged is learnt anew.
+    // Cluster settings must not prevent startup. A corrupt file is ignored and fetched from the cluster again.
     let common = read_overrides(sources.common.as_deref()).unwrap_or_default();
     let overrides = read_overrides(sources.overrides.as_deref())?;
     let loaded = candidate(sources, overrides.clone(), common);
-    loaded.map_err(|findings| with_way_out(findings, sources.overrides.as_deref(), &overrides))
+    loaded.map_err(|findings| with_hint(findings, sources.overrides.as_deref(), &overrides))
 }
 
-/// What was set may be of a newer version, and no editor has ever seen that file.
-fn with_way_out(mut findings: Findings, file: Option<&Path>, overrides: &Overrides) -> Findings {
+/// Adds a hint to errors in the overrides file, which operators do not normally edit and a newer version may have
+/// written.
+fn with_hint(mut findings: Findings, file: Option<&Path>, overrides: &Overrides) -> Findings {
     let file = file.map(|path| path.display().to_string());
     let set = findings.0.iter_mut().filter(|finding| Some(&finding.file) == file.as_ref());
     for Finding { key, message, .. } in set.filter(|finding| !finding.key.is_empty()) {
-        // Entries of lists are set whole, and one of their keys is wrong.
+        // A list entry is set as a whole, but the error names one of its keys.
         let line = overrides.iter().map(|(line, _)| line).filter(|line| key.starts_with(*line)).last();
         let line = line.unwrap_or(key);
         message.push_str(&format!("; delete its line there, or `dwcp config unset {line}`"));
@@ -105,24 +105,24 @@ fn with_way_out(mut findings: Findings, file: Option<&Path>, overrides: &Overrid
     findings
 }
 
-/// What the configuration is with these overrides. Where the cluster's settings make it wrong, which is possible where
-/// this node has another version or other files than the one that set them, it is what it is without.
+/// Loads the configuration with these overrides. If the cluster's settings make it invalid, they are ignored; this can
+/// happen if the node that set them has another version or other files.
 ///
 /// # Errors
-/// Every mistake found.
+/// All validation errors.
 fn candidate(sources: &Sources, overrides: Overrides, common: Overrides) -> Result<Settings, Findings> {
-    let findings = match judge(sources, &overrides, &common) {
+    let findings = match load_layers(sources, &overrides, &common) {
         Err(findings) if !common.is_empty() => findings,
-        judged => return judged,
+        result => return result,
     };
-    let mut settings = judge(sources, &overrides, &Overrides::default())?;
+    let mut settings = load_layers(sources, &overrides, &Overrides::default())?;
     settings
         .warnings
-        .push(format!("the cluster's settings do not fit this node and are left out: {findings}"));
+        .push(format!("the cluster's settings are invalid on this node and are ignored: {findings}"));
     Ok(Settings { common, ..settings })
 }
 
-fn judge(sources: &Sources, overrides: &Overrides, common: &Overrides) -> Result<Settings, Findings> {
+fn load_layers(sources: &Sources, overrides: &Overrides, common: &Overrides) -> Result<Settings, Findings> {
     let path = sources.file.as_deref();
     let environment = std::env::vars_os().filter_map(utf8);
     let name = sources.overrides.as_deref().map_or_else(String::new, |path| path.display().to_string());
@@ -151,20 +151,20 @@ fn judge(sources: &Sources, overrides: &Overrides, common: &Overrides) -> Result
     })
 }
 
-/// The configuration that was used last, in place of files with mistakes; none where nothing was kept. What a newer
-/// version has written is left out as far as this one does not know it.
+/// Loads the last good configuration as a fallback for invalid files; `None` if none was saved. Unknown keys written by
+/// a newer version are ignored.
 pub(crate) fn load_last_good(sources: &Sources, trouble: Findings) -> Option<Settings> {
     let path = sources.last_good.as_deref()?;
     let text = std::fs::read_to_string(path).ok()?;
     let (config, unknown) = dwcp_config::parse_known(&text, &path.display().to_string()).ok()?;
-    // It lies there whole, with what was a default then.
+    // The saved file lists every key, including those that had default values.
     let keys = dwcp_config::KEYS.iter().map(|key| key.name).chain(["peers", "exports"]);
     Some(Settings {
         config,
         source: sources.file.clone(),
         loaded_at: Timestamp::from(SystemTime::now()),
         hash: blake3::hash(text.as_bytes()).to_hex().to_string(),
-        warnings: unknown.iter().map(|finding| format!("left out: {finding}")).collect(),
+        warnings: unknown.iter().map(|finding| format!("ignored: {finding}")).collect(),
         key_warnings: Vec::new(),
         origins: keys.map(|key| (key.to_owned(), LAST_GOOD.to_owned())).collect(),
         overrides: Overrides::default(),
@@ -174,26 +174,26 @@ pub(crate) fn load_last_good(sources: &Sources, trouble: Findings) -> Option<Set
     })
 }
 
-/// What is wrong with the files, for people. The way out stands first: health shows only the beginning.
+/// Describes the errors for an operator. The fix comes first, because the health response truncates the text.
 pub(crate) fn explain(trouble: &Findings) -> String {
     let first = trouble.0.first().map(ToString::to_string).unwrap_or_default();
     let count = match trouble.0.len() {
         0 | 1 => String::new(),
-        count => format!(" ({count} mistakes)"),
+        count => format!(" ({count} errors)"),
     };
-    format!("mend the file{count}, then `dwcp config reload`; the last good one is in use: {first}")
+    format!("fix the file{count}, then `dwcp config reload`; the last good one is in use: {first}")
 }
 
-/// Keeps a configuration that is in use, so that a mistake in the files cannot keep the node from its next start.
+/// Saves the active configuration, so that a later error in the files cannot prevent the next start.
 pub(crate) fn keep_last_good(sources: &Sources, config: &Config) {
     let Some(path) = &sources.last_good else { return };
     let text = dwcp_config::text(config);
-    if std::fs::read_to_string(path).is_ok_and(|kept| kept == text) {
+    if std::fs::read_to_string(path).is_ok_and(|stored| stored == text) {
         return;
     }
     if let Err(error) = replace(path, text.as_bytes()) {
         let file = path.display().to_string();
-        tracing::warn!(component = "control", file, %error, "the configuration is not kept for the next start");
+        tracing::warn!(component = "control", file, %error, "cannot save the last good configuration");
     }
 }
 
@@ -207,15 +207,15 @@ pub(crate) fn set(sources: &Sources, changes: &Changes, keep: Keep) -> Result<Se
     before.expect_known(changes).map_err(SetError::Wrong)?;
     check_postgres_url(changes).map_err(SetError::Wrong)?;
     let overrides = before.with(changes);
-    let ruled = changes.keys().filter(|key| common.iter().any(|(common, _)| common == key.as_str()));
-    let warnings: Vec<String> = ruled
+    let shadowed = changes.keys().filter(|key| common.iter().any(|(common, _)| common == key.as_str()));
+    let warnings: Vec<String> = shadowed
         .map(|key| {
-            format!("{key}: the cluster's value counts, until it is taken back (`dwcp config unset --cluster {key}`)")
+            format!("{key}: the cluster's value takes precedence until it is unset (`dwcp config unset --cluster {key}`)")
         })
         .collect();
-    // Settings of the cluster that fit are not given up for a change that does not go with them.
-    let settings = match judge(sources, &before, &common) {
-        Ok(_) => judge(sources, &overrides, &common),
+    // Reject a change that conflicts with cluster settings that were valid until now.
+    let settings = match load_layers(sources, &before, &common) {
+        Ok(_) => load_layers(sources, &overrides, &common),
         Err(_) => candidate(sources, overrides, common),
     };
     let mut settings = settings.map_err(SetError::Wrong)?;
@@ -230,11 +230,11 @@ pub(crate) fn set(sources: &Sources, changes: &Changes, keep: Keep) -> Result<Se
     if keep == Keep::Yes {
         let path = sources.overrides.as_deref().ok_or(SetError::NoPlace)?;
         let text = settings.overrides.text();
-        // A larger one would not be read again.
+        // The loader would reject a larger file.
         let fits = text.len() as u64 <= dwcp_config::FILE_BYTES_MAX;
-        let kept =
+        let stored =
             if fits { replace(path, text.as_bytes()) } else { Err(std::io::ErrorKind::FileTooLarge.into()) };
-        kept.map_err(|error| SetError::Unwritable { file: path.display().to_string(), error })?;
+        stored.map_err(|error| SetError::Unwritable { file: path.display().to_string(), error })?;
     }
     Ok(settings)
 }
@@ -251,7 +251,7 @@ fn canonical(key: &str) -> String {
     dwcp_config::canonical(key).unwrap_or_else(|| key.to_owned())
 }
 
-/// Keeps what the members of the cluster agreed on.
+/// Stores the cluster-wide settings.
 ///
 /// # Errors
 /// The file cannot be written.
@@ -259,11 +259,11 @@ pub(crate) fn keep_common(sources: &Sources, common: &Overrides) -> std::io::Res
     sources.common.as_deref().map_or(Ok(()), |path| replace(path, common.text().as_bytes()))
 }
 
-/// Whether all nodes of a cluster could have a setting: one that counts without a restart. Where a node listens, what
-/// its files are called, who its peers are and what they reach is its own.
+/// Validates a cluster-wide setting. Only keys that apply without a restart qualify; listen addresses, file paths,
+/// peers and exports are per node.
 ///
 /// # Errors
-/// Every mistake found.
+/// All validation errors.
 pub(crate) fn judge_common(
     sources: &Sources,
     current: &Settings,
@@ -272,20 +272,20 @@ pub(crate) fn judge_common(
 ) -> Result<(), Findings> {
     let known = dwcp_config::KEYS.iter().find(|key| key.name == canonical(name));
     if known.is_some_and(|key| key.applies != Applies::Reload) || dwcp_config::entry_of(name).is_some() {
-        let message = "is each node's own: set it there".into();
+        let message = "is a per-node setting: set it on each node".into();
         let finding = Finding { file: COMMON.into(), at: None, key: name.into(), message };
         return Err(Findings(vec![finding]));
     }
     let changes = Changes::from([(name.to_owned(), value.map(str::to_owned))]);
-    judge(sources, &current.overrides, &current.common.with(&changes)).map(drop)
+    load_layers(sources, &current.overrides, &current.common.with(&changes)).map(drop)
 }
 
-/// Whether changes are to last.
+/// Whether to store changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Keep {
-    /// Only a look was asked for.
+    /// Dry run.
     No,
-    /// They are.
+    /// Store them.
     Yes,
 }
 
@@ -319,7 +319,7 @@ impl Settings {
         self.warnings.iter().filter(|warning| !unrelated.contains(warning)).cloned().collect()
     }
 
-    /// What is different from another configuration, for the API.
+    /// Describes the changes relative to `before`, for the API.
     pub(crate) fn change_from(
         &self,
         before: &Self,
@@ -332,7 +332,7 @@ impl Settings {
             from: key.text(&before.config),
             to: key.text(&self.config),
         };
-        let at_once = changed.iter().filter(|key| key.applies == Applies::Reload);
+        let immediate = changed.iter().filter(|key| key.applies == Applies::Reload);
         let mut changes: Vec<KeyChange> = changed.iter().map(one).collect();
         changes.extend(lists::changes(&before.config, &self.config));
         let entries = changes[changed.len()..].iter().map(|change| change.key.clone());
@@ -340,14 +340,14 @@ impl Settings {
             schema: ConfigChange::SCHEMA,
             dry_run: keep == Keep::No,
             hash: self.hash.clone(),
-            applied: at_once.map(|key| key.name.to_owned()).chain(entries).collect(),
+            applied: immediate.map(|key| key.name.to_owned()).chain(entries).collect(),
             restart_required,
             warnings: self.warnings.clone(),
             changes,
         }
     }
 
-    /// Whose names the keys have.
+    /// Whether the configuration uses canonical or legacy key names.
     pub(crate) fn dialect(&self) -> &'static str {
         if self.is_canonical { "canonical" } else { "former" }
     }
@@ -384,11 +384,11 @@ impl Settings {
     }
 }
 
-/// What the members of the cluster agreed on, in the state directory.
+/// The file of cluster-wide settings in the state directory.
 const COMMON_NAME: &str = "cluster.yaml";
-/// Where the cluster's settings come from, for people.
+/// The origin shown for cluster-wide settings.
 const COMMON: &str = "cluster";
-/// Where values come from while the files hold mistakes, for people.
+/// The origin shown while the last good configuration is in use.
 const LAST_GOOD: &str = "last good configuration";
 
 #[cfg(test)]

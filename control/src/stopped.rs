@@ -1,5 +1,5 @@
-//! `dwcp-control --copy judge|restore`: what `dwcp backup verify` and `dwcp restore state` do while no control runs.
-//! The copy comes on standard input, the verdict goes to standard output; nothing is started.
+//! `dwcp-control --copy judge|restore`, which implements `dwcp backup verify` and `dwcp restore state` while control is
+//! not running. It reads the backup from standard input, prints the result and exits.
 use std::io::Read;
 use std::path::Path;
 
@@ -10,38 +10,38 @@ use dwcp_api::BackupVerdict;
 use crate::arguments::STORE_NAME;
 use crate::store::{Aside, COPY_BYTES_MAX, await_restart, inspect, is_in_use};
 
-/// What to do with a copy.
+/// What to do with a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum CopyOrder {
-    /// Say what is in it
+    /// Verify the backup and describe its contents
     Judge,
-    /// Also use it from the next start on
+    /// Verify the backup and restore it at the next start
     Restore,
 }
 
-/// Takes the copy and says what is in it.
+/// Reads and verifies a backup, and stages it if requested.
 ///
 /// # Errors
-/// It is none, or a control runs that must be asked instead.
-pub(crate) fn take(order: CopyOrder, state_dir: &Path) -> anyhow::Result<BackupVerdict> {
+/// The backup is invalid, or control is running and must do the restore.
+pub(crate) fn take(command: CopyOrder, state_dir: &Path) -> anyhow::Result<BackupVerdict> {
     let store = state_dir.join(STORE_NAME);
-    let aside = match order {
-        // Whoever only looks may have no right to write there.
+    let temp = match command {
+        // A user who only verifies may not have write access to the state directory.
         CopyOrder::Judge => Aside::beside(&std::env::temp_dir().join(STORE_NAME)),
         CopyOrder::Restore => Aside::beside(&store),
     };
-    if order == CopyOrder::Restore && is_in_use(&store) {
+    if command == CopyOrder::Restore && is_in_use(&store) {
         bail!(
-            "a dwcp-control uses {}: have the command ask it (--socket), or stop it first",
+            "a running dwcp-control uses {}: connect to it with --socket, or stop it first",
             store.display()
         );
     }
-    receive(aside.path()).with_context(|| format!("{} cannot be written", aside.path().display()))?;
-    let facts = inspect(aside.path())?;
-    if order == CopyOrder::Restore {
-        await_restart(&aside, &store)?;
+    receive(temp.path()).with_context(|| format!("{} cannot be written", temp.path().display()))?;
+    let facts = inspect(temp.path())?;
+    if command == CopyOrder::Restore {
+        await_restart(&temp, &store)?;
     }
-    Ok(facts.verdict(order == CopyOrder::Restore))
+    Ok(facts.verdict(command == CopyOrder::Restore))
 }
 
 fn receive(target: &Path) -> std::io::Result<()> {
@@ -49,7 +49,7 @@ fn receive(target: &Path) -> std::io::Result<()> {
     let mut file = std::fs::File::options().write(true).create_new(true).mode(0o600).open(target)?;
     let length = std::io::copy(&mut std::io::stdin().take(COPY_BYTES_MAX + 1), &mut file)?;
     if length > COPY_BYTES_MAX {
-        return Err(std::io::Error::other(format!("a copy may have {COPY_BYTES_MAX} bytes at most")));
+        return Err(std::io::Error::other(format!("the backup exceeds the limit of {COPY_BYTES_MAX} bytes")));
     }
     file.sync_all()
 }

@@ -1,5 +1,5 @@
-//! The tunnels of this node: those of the configuration, those that an operator added, and what the dataplane says of
-//! both. Used by the app; what is added is durable before it is here.
+//! The node's configured and operator-added tunnels, with the status that the dataplane reports. An added tunnel is
+//! stored durably before it enters this table.
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
@@ -13,7 +13,7 @@ use crate::jobs::Now;
 #[derive(Default)]
 pub(crate) struct Tunnels {
     added: BTreeMap<SocketAddr, Tunnel>,
-    /// By address, as the dataplane says it.
+    /// The status reported by the dataplane, by listen address.
     known: BTreeMap<String, Known>,
     peers: BTreeMap<String, TunnelPeer>,
 }
@@ -32,69 +32,69 @@ struct Known {
 }
 
 impl Tunnels {
-    /// With those that the store kept.
+    /// Starts with the added tunnels recovered from the store.
     pub(crate) fn new(added: Vec<Tunnel>) -> Self {
         let added = added.into_iter().map(|tunnel| (tunnel.listen, tunnel)).collect();
         Self { added, ..Self::default() }
     }
 
-    /// An operator's tunnel is durable.
+    /// Adds an operator's tunnel that has been stored.
     pub(crate) fn add(&mut self, tunnel: Tunnel) {
-        // What was said before of another tunnel at this address says nothing of this one.
+        // Discard the status of a previous tunnel at this address.
         self.known.remove(&tunnel.listen.to_string());
         self.added.insert(tunnel.listen, tunnel);
     }
 
-    /// An operator's tunnel is forgotten.
+    /// Removes an operator-added tunnel.
     pub(crate) fn remove(&mut self, listen: SocketAddr) -> Option<Tunnel> {
         self.known.remove(&listen.to_string());
         self.added.remove(&listen)
     }
 
-    /// An operator's tunnel.
+    /// Looks up an operator-added tunnel.
     pub(crate) fn added(&self, listen: SocketAddr) -> Option<&Tunnel> {
         self.added.get(&listen)
     }
 
-    /// Whether there are as many as may be.
+    /// Whether the limit of added tunnels is reached.
     pub(crate) fn is_full(&self) -> bool {
         self.added.len() >= ADDED_MAX
     }
 
-    /// Every tunnel and where it was ordered, those of the configuration first.
+    /// Every tunnel with its origin, configured ones first.
     pub(crate) fn all<'a>(&'a self, config: &'a Config) -> impl Iterator<Item = (&'a Tunnel, TunnelOrigin)> {
         let configured = config.tunnels.listen.iter().map(|tunnel| (tunnel, TunnelOrigin::Configuration));
         configured.chain(self.added.values().map(|tunnel| (tunnel, TunnelOrigin::Operator)))
     }
 
-    /// The tunnels that are to listen.
+    /// The tunnels that should be listening.
     pub(crate) fn in_force(&self, config: &Config) -> Vec<Tunnel> {
-        let may = self.all(config).filter(|(tunnel, origin)| obstacle(tunnel, *origin, config).is_none());
-        may.map(|(tunnel, _)| tunnel.clone()).collect()
+        let allowed = self.all(config).filter(|(tunnel, origin)| blocker(tunnel, *origin, config).is_none());
+        allowed.map(|(tunnel, _)| tunnel.clone()).collect()
     }
 
-    /// The dataplane speaks of a listener. What control has not ordered is not kept.
+    /// Records a listener's status. Reports for tunnels that control did not request are ignored.
     pub(crate) fn handle_figures(&mut self, figures: &Figures<'_>, config: &Config, now: Now) {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let (listen, peer, target) = (text(figures.listen), text(figures.peer), text(figures.target));
-        let is_ordered = self.all(config).any(|(tunnel, origin)| {
+        let is_requested = self.all(config).any(|(tunnel, origin)| {
             (&tunnel.peer, &tunnel.target) == (&peer, &target)
                 && tunnel.listen.to_string() == listen
-                && obstacle(tunnel, origin, config).is_none()
+                && blocker(tunnel, origin, config).is_none()
         });
-        if !is_ordered {
+        if !is_requested {
             return;
         }
         let last_error = Some(crate::jobs::clean(figures.text)).filter(|text| !text.is_empty());
         let last_error_ms = match self.known.get(&listen) {
-            // Tried now and then, and so it is now.
+            // A failed listener is retried periodically, so its error is current.
             _ if matches!(figures.state, State::Failed) => Some(now.unix_ms),
-            // It is repeated with every report until another connection is refused.
+            // Every report repeats the error until another connection is refused.
             Some(known) if (known.refused_total, &known.last_error) == (figures.refused, &last_error) => {
                 known.last_error_ms
             }
             Some(known) if known.state == TunnelState::Listening => Some(now.unix_ms),
-            // That may have been long before this control was started, or the tunnel failed and listens again.
+            // The time is unknown: the error may predate this control process, or the tunnel has recovered.
             _ => None,
         };
         let known = Known {
@@ -115,7 +115,7 @@ impl Tunnels {
         self.known.insert(listen, known);
     }
 
-    /// The dataplane speaks of a peer. Peers that are not configured are not kept.
+    /// Records a peer's tunnel statistics. Unconfigured peers are ignored.
     pub(crate) fn handle_peer(&mut self, figures: &TunnelPeerFigures<'_>, config: &Config) {
         let Ok(peer) = std::str::from_utf8(figures.peer) else { return };
         if !config.peers.iter().any(|known| known.name == peer) {
@@ -136,20 +136,20 @@ impl Tunnels {
         self.peers.insert(peer.to_owned(), document);
     }
 
-    /// The dataplane went away, and with it every listener.
+    /// Clears all status after the dataplane has detached.
     pub(crate) fn handle_detached(&mut self) {
         self.known.clear();
         self.peers.clear();
     }
 
-    /// Takes another configuration: what is not in force any more is forgotten.
+    /// Drops the status of tunnels and peers that a new configuration removes.
     pub(crate) fn handle_config(&mut self, config: &Config) {
         let in_force = self.in_force(config);
         self.known.retain(|listen, _| in_force.iter().any(|tunnel| tunnel.listen.to_string() == *listen));
         self.peers.retain(|name, _| config.peers.iter().any(|peer| peer.name == *name));
     }
 
-    /// Every tunnel for the API.
+    /// The status of every tunnel, for the API.
     pub(crate) fn figures(&self, config: &Config) -> Vec<TunnelFigures> {
         let mut all: Vec<TunnelFigures> =
             self.all(config).map(|(tunnel, origin)| self.one(tunnel, origin, config)).collect();
@@ -157,7 +157,7 @@ impl Tunnels {
         all
     }
 
-    /// Connections that stand, of programs here and of peers; some outlive their tunnels.
+    /// Open connections, both local and from peers. Some may belong to removed tunnels.
     pub(crate) fn connections(&self) -> u64 {
         let with =
             |peer: &TunnelPeer| u64::from(peer.begun_connections) + u64::from(peer.accepted_connections);
@@ -169,11 +169,11 @@ impl Tunnels {
         self.peers.values()
     }
 
-    /// One of them, or one that is gone.
+    /// The status of one tunnel, which may already have been removed.
     pub(crate) fn one(&self, tunnel: &Tunnel, origin: TunnelOrigin, config: &Config) -> TunnelFigures {
         let listen = tunnel.listen.to_string();
-        let obstacle = obstacle(tunnel, origin, config);
-        let known = self.known.get(&listen).filter(|_| obstacle.is_none());
+        let blocker = blocker(tunnel, origin, config);
+        let known = self.known.get(&listen).filter(|_| blocker.is_none());
         let known = known.filter(|known| known.peer == tunnel.peer && known.target == tunnel.target);
         TunnelFigures {
             listen,
@@ -181,7 +181,7 @@ impl Tunnels {
             target: tunnel.target.clone(),
             origin,
             state: known.map_or(TunnelState::Waiting, |known| known.state),
-            last_error: obstacle.or_else(|| known?.last_error.clone()),
+            last_error: blocker.or_else(|| known?.last_error.clone()),
             last_error_at: known.and_then(|known| known.last_error_ms).map(Timestamp::from_unix_ms),
             connections: known.map_or(0, |known| known.connections),
             connections_total: known.map_or(0, |known| known.connections_total),
@@ -192,9 +192,9 @@ impl Tunnels {
     }
 }
 
-/// Why a tunnel is not to listen, where that is so: it waits until it may. The configuration counts where both want an
-/// address; what it has itself was judged when it was read.
-fn obstacle(tunnel: &Tunnel, origin: TunnelOrigin, config: &Config) -> Option<String> {
+/// Why a tunnel must not listen yet, if there is a reason. A configured tunnel takes precedence over an added one at
+/// the same address, and was already validated at load.
+fn blocker(tunnel: &Tunnel, origin: TunnelOrigin, config: &Config) -> Option<String> {
     let Tunnel { listen, peer, .. } = tunnel;
     if !config.enabled {
         Some("the node is disabled (enabled: false in the configuration)".to_owned())
@@ -205,13 +205,16 @@ fn obstacle(tunnel: &Tunnel, origin: TunnelOrigin, config: &Config) -> Option<St
     } else if !config.peers.iter().any(|known| known.name == *peer) {
         Some(format!("`{peer}` is not in `peers:` any more"))
     } else if !listen.ip().is_loopback() && !config.tunnels.listen_beyond_loopback {
-        Some("other hosts would reach it: that needs tunnels.listen_beyond_loopback: true".to_owned())
+        Some(
+            "it would be reachable from other hosts, which requires tunnels.listen_beyond_loopback: true"
+                .to_owned(),
+        )
     } else {
         None
     }
 }
 
-/// Tunnels that operators may add.
+/// Maximum number of operator-added tunnels.
 pub(crate) const ADDED_MAX: usize = 1024;
 
 #[cfg(test)]
@@ -252,7 +255,7 @@ mod tests {
         let peer = dwcp_config::Peer { name: "paris".into(), ..dwcp_config::Peer::default() };
         let config = Config { peers: vec![peer], ..Config::default() };
         let mut tunnels = Tunnels::new(vec![Tunnel::new("15432", "paris:db:5432").unwrap()]);
-        let mut told = |refused, text: &[u8], unix_ms| {
+        let mut report = |refused, text: &[u8], unix_ms| {
             let figures = Figures {
                 listen: b"127.0.0.1:15432",
                 peer: b"paris",
@@ -271,10 +274,10 @@ mod tests {
             figures.last_error_at
         };
         let at = |unix_ms| Some(Timestamp::from_unix_ms(unix_ms));
-        assert_eq!(told(1, b"no route", 1_000), None, "it may be from before");
-        assert_eq!(told(2, b"no route", 2_000), at(2_000));
-        assert_eq!(told(2, b"no route", 3_000), at(2_000));
-        assert_eq!(told(2, b"too many files", 4_000), at(4_000));
-        assert_eq!(told(2, b"", 5_000), None);
+        assert_eq!(report(1, b"no route", 1_000), None, "it may be from before");
+        assert_eq!(report(2, b"no route", 2_000), at(2_000));
+        assert_eq!(report(2, b"no route", 3_000), at(2_000));
+        assert_eq!(report(2, b"too many files", 4_000), at(4_000));
+        assert_eq!(report(2, b"", 5_000), None);
     }
 }

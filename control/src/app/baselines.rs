@@ -1,4 +1,4 @@
-//! Requests that wait for what the dataplane keeps of what was sent. Part of the shared state.
+//! Pending requests for the dataplane's list of baselines.
 use std::collections::HashMap;
 use std::sync::{Arc, PoisonError};
 
@@ -9,27 +9,28 @@ use tokio::sync::oneshot;
 
 use super::App;
 
-/// Answers of which parts may be missing, by token.
+/// Incomplete responses, by request token.
 #[derive(Debug, Default)]
 pub(super) struct Awaited {
     lists: HashMap<u64, (oneshot::Sender<BaselineList>, Vec<BaselineObject>)>,
     next_token: u64,
 }
 
-/// Requests that wait at once.
+/// Maximum number of concurrent requests.
 const REQUESTS_MAX: usize = 16;
-/// Files of one answer: a store of a terabyte has fewer, for what is short is not kept.
+/// Maximum number of files in one response. A 1 TB store has fewer, because small files are not stored.
 const OBJECTS_MAX: usize = 1 << 20;
 
 impl App {
-    /// Asks the dataplane for its list, after deleting what `ask` says; none without a dataplane, or where too many wait.
+    /// Asks the dataplane to prune as `ask` specifies and to list what remains. Returns `None` if no dataplane is
+    /// attached or too many requests are pending.
     pub(crate) fn ask_baselines(
         self: &Arc<Self>,
         ask: AskBaselines<'_>,
     ) -> Option<oneshot::Receiver<BaselineList>> {
-        let (sender, answer) = oneshot::channel();
+        let (sender, response) = oneshot::channel();
         let mut awaited = self.baselines.lock().unwrap_or_else(PoisonError::into_inner);
-        // Nobody awaits those whose requests have timed out.
+        // Drop requests that have timed out.
         awaited.lists.retain(|_, (sender, _)| !sender.is_closed());
         if awaited.lists.len() >= REQUESTS_MAX {
             return None;
@@ -39,21 +40,21 @@ impl App {
         awaited.lists.insert(token, (sender, Vec::new()));
         drop(awaited);
         self.change(|shared, _| shared.jobs.command_baselines(AskBaselines { token, ..ask }))
-            .then_some(answer)
+            .then_some(response)
     }
 
     pub(super) fn handle_baselines(&self, part: &link::Baselines<'_>) {
         let mut awaited = self.baselines.lock().unwrap_or_else(PoisonError::into_inner);
         let Some((_, objects)) = awaited.lists.get_mut(&part.token) else { return };
-        let is_wrong = add(part.objects, objects).is_err() || objects.len() > OBJECTS_MAX;
-        if !is_wrong && part.parts_left > 0 {
+        let is_invalid = add(part.objects, objects).is_err() || objects.len() > OBJECTS_MAX;
+        if !is_invalid && part.parts_left > 0 {
             return;
         }
         let Some((sender, objects)) = awaited.lists.remove(&part.token) else { return };
         drop(awaited);
-        if is_wrong {
-            // Whoever waits hears that the answer was lost.
-            return tracing::warn!(component = "hde", "the dataplane's list of kept versions cannot be read");
+        if is_invalid {
+            // Dropping the sender notifies the requester that the response was lost.
+            return tracing::warn!(component = "hde", "dataplane sent an invalid baseline list");
         }
         let list = BaselineList {
             schema: BaselineList::SCHEMA,
@@ -63,7 +64,7 @@ impl App {
             deleted_versions: part.deleted.into(),
             deleted_bytes: part.deleted_bytes,
         };
-        // A request that timed out needs no answer.
+        // The request may have timed out.
         drop(sender.send(list));
     }
 }

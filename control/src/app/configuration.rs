@@ -1,4 +1,4 @@
-//! The configuration in use: read again, changed by operators, handed to whoever works by it. Part of the shared state.
+//! Reloads and changes the active configuration, and passes it to the components that use it.
 use std::sync::{Arc, PoisonError};
 
 use dwcp_config::{Applies, Changes, Config, Findings, Key, Overrides};
@@ -7,24 +7,25 @@ use super::App;
 use crate::settings::{self, Keep, SetError, Settings};
 
 impl App {
-    /// The configuration in use.
+    /// The active configuration.
     pub(crate) fn settings(&self) -> Arc<Settings> {
         self.settings.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// The node runs by the present configuration: it can do so again, whatever becomes of the files.
+    /// Saves the active configuration as the last good one, so that the node can restart even if the files become
+    /// invalid.
     pub(crate) fn keep_configuration(&self) {
         let settings = self.settings();
-        // What stands in for files with mistakes is kept, and may lack what a newer version has written there.
+        // A fallback configuration is already saved, and may lack keys that a newer version wrote to that file.
         if settings.trouble.is_none() {
             settings::keep_last_good(&self.sources, &settings.config);
         }
     }
 
-    /// Reads the configuration again and uses it. A wrong one changes nothing.
+    /// Reloads and applies the configuration.
     ///
     /// # Errors
-    /// Every mistake found.
+    /// All validation errors. The active configuration is then unchanged.
     pub(crate) fn reload(self: &Arc<Self>) -> Result<dwcp_api::ConfigChange, Findings> {
         let _one_at_a_time = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
         match settings::load(&self.sources) {
@@ -32,23 +33,23 @@ impl App {
                 settings.log_warnings();
                 let change = self.use_settings(settings);
                 let restart_required = change.restart_required.join(", ");
-                tracing::info!(component = "control", restart_required, "configuration loaded again");
+                tracing::info!(component = "control", restart_required, "configuration reloaded");
                 Ok(change)
             }
             Err(findings) => {
                 self.lock().config_trouble = Some(settings::explain(&findings));
                 self.note_error("control", "configuration", &findings.to_string());
-                tracing::error!(component = "control", %findings, "configuration is wrong: the former one stays in use");
+                tracing::error!(component = "control", %findings, "configuration is invalid; keeping the previous one");
                 crate::health::check(self, crate::health::Round::Changed);
                 Err(findings)
             }
         }
     }
 
-    /// What reading the configuration again would change.
+    /// Reports what a reload would change.
     ///
     /// # Errors
-    /// Every mistake found.
+    /// All validation errors.
     pub(crate) fn reload_dry(&self) -> Result<dwcp_api::ConfigChange, Findings> {
         let settings = settings::load(&self.sources)?;
         let restart_required = self.restart_required(&settings.config);
@@ -79,7 +80,7 @@ impl App {
         Ok(dwcp_api::ConfigChange { warnings, ..change })
     }
 
-    /// Keys that a running process has another value of than this configuration, until it is started again.
+    /// Keys whose values in `config` take effect only after control or the dataplane restarts.
     pub(crate) fn restart_required(&self, config: &Config) -> Vec<String> {
         let made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
         let waits = |key: &&Key<Config>| match key.applies {
@@ -90,28 +91,28 @@ impl App {
         dwcp_config::KEYS.iter().filter(waits).map(|key| key.name.to_owned()).collect()
     }
 
-    /// Goes by other settings of the cluster from now on, and after the next start.
+    /// Stores and applies new cluster-wide settings.
     pub(crate) fn use_common(self: &Arc<Self>, common: Overrides) {
         if self.settings().common == common {
             return;
         }
         if let Err(error) = settings::keep_common(&self.sources, &common) {
-            tracing::error!(component = "control", %error, "settings of the cluster are not kept");
+            tracing::error!(component = "control", %error, "cannot store the cluster settings");
             return self.note_error("control", "configuration", &error.to_string());
         }
-        // What is wrong is said there.
+        // `reload` logs its own errors.
         drop(self.reload());
     }
 
-    /// Whether all nodes could have this setting.
+    /// Validates a cluster-wide setting.
     ///
     /// # Errors
-    /// Every mistake found.
+    /// All validation errors.
     pub(crate) fn judge_common(&self, key: &str, value: Option<&str>) -> Result<(), Findings> {
         settings::judge_common(&self.sources, &self.settings(), key, value)
     }
 
-    /// Uses another configuration from now on.
+    /// Makes `settings` the active configuration.
     fn use_settings(self: &Arc<Self>, settings: Settings) -> dwcp_api::ConfigChange {
         let restart_required = self.restart_required(&settings.config);
         let change = settings.change_from(&self.settings(), Keep::Yes, restart_required);

@@ -1,4 +1,4 @@
-//! What the link's thread tells the shared state, and asks of it.
+//! Callbacks and queries that the IPC thread uses to access the shared state.
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -19,20 +19,20 @@ impl App {
         self.generation.load(Ordering::Acquire)
     }
 
-    /// Tunnels of the present plan.
+    /// The tunnels to include in the dataplane's runtime configuration.
     pub(crate) fn tunnels_in_force(&self) -> Vec<dwcp_config::Tunnel> {
         let settings = self.settings();
         self.lock().tunnels.in_force(&settings.config)
     }
 
-    /// The dataplane has a plan that gives this.
+    /// Records the allocations in the runtime configuration that was just sent.
     pub(crate) fn note_given(&self, given: Vec<Allocation>) {
         let mut shared = self.lock();
         shared.peers.handle_given(&given);
         shared.given = Some(given);
     }
 
-    /// A dataplane was attached that is made of this.
+    /// Records the startup configuration of the attached dataplane.
     pub(crate) fn note_made(&self, made: Made) {
         *self.made.lock().unwrap_or_else(PoisonError::into_inner) = Some(made);
     }
@@ -59,7 +59,7 @@ impl App {
         self.change(|shared, now| {
             let is_new = shared.last_instance.replace(attached.instance) != Some(attached.instance);
             if is_new {
-                // A new process may well work where the one before failed.
+                // Failures of the previous process do not count against the new one.
                 shared.jobs.gate.node().handle_replacement();
                 shared.rates = Rates::default();
             }
@@ -111,7 +111,7 @@ impl App {
             self.handle_baselines(part);
         }
         let settings = self.settings();
-        let strange = self.change(|shared, now| {
+        let invalid = self.change(|shared, now| {
             if let Event::Tunnel(figures) = event {
                 shared.tunnels.handle_figures(figures, &settings.config, now);
             }
@@ -123,7 +123,7 @@ impl App {
                 if shared.peers.handle_lane(worker, change, now) {
                     shared.jobs.handle_peer_back(change.peer, now);
                 }
-                // A lane that never came up had no life.
+                // A lane that was never established has no lifetime.
                 if !change.up && change.stood_ms > 0 {
                     shared.totals.lane_lives.observe(Duration::from_millis(change.stood_ms));
                 }
@@ -151,8 +151,8 @@ impl App {
             }
             handled
         });
-        if let Err(strange) = strange {
-            tracing::debug!(component = "link", worker, ?strange, "event does not fit");
+        if let Err(invalid) = invalid {
+            tracing::debug!(component = "link", worker, ?invalid, "unexpected event");
             self.lock().totals.garbage += 1;
         }
     }
@@ -166,7 +166,7 @@ impl App {
                     worker,
                     what,
                     total = shared.totals.garbage,
-                    "event not understood"
+                    "malformed event"
                 );
             }
             shared.note_error("control", "event", what);

@@ -1,5 +1,5 @@
-//! What the threads of control share: jobs, peers, figures and health behind one lock, and the effects of each change.
-//! Called by the link's thread, the store's thread and HTTP; holds the lock for short, never across a wait.
+//! State shared by control's threads: jobs, peers, statistics and health behind one lock. Also dispatches the effects
+//! of each change. The IPC thread, the store thread and HTTP handlers hold the lock briefly and never while waiting.
 mod baselines;
 mod configuration;
 mod incoming;
@@ -33,34 +33,34 @@ use crate::tunnels::Tunnels;
 
 /// The shared state of the process.
 pub(crate) struct App {
-    /// Rings the link's thread: commands, a new plan, the end.
+    /// Wakes the IPC thread for commands, a configuration change or shutdown.
     pub(crate) wake: Doorbell,
     pub(crate) store: Store,
     pub(crate) http: crate::metrics::HttpCounters,
     pub(crate) health: RwLock<Arc<crate::health::Rendered>>,
-    /// Wakes the monitor before its second is over.
+    /// Wakes the monitor before its next tick.
     pub(crate) monitor_wake: tokio::sync::Notify,
     pub(crate) node_id: String,
-    /// What control was started with.
+    /// Control's configuration at startup.
     start_config: Config,
-    /// What the dataplane was started with, once there was one.
+    /// The dataplane's configuration at startup, once one has attached.
     made: Mutex<Option<crate::link::Made>>,
     pub(crate) journal: Arc<Journal>,
-    /// This node's part in a cluster, if it has any.
+    /// This node's cluster membership, if any.
     pub(crate) cluster: crate::cluster::Cluster,
-    /// What its members tell each other of themselves.
+    /// State gossiped between cluster members.
     pub(crate) sync: crate::sync::Sync,
-    /// Keys that tokens are signed with. A lock of its own: their file is written under it.
+    /// Token signing keys. They have a separate lock because it is held while their file is written.
     pub(crate) tokens: Mutex<crate::tokens::Keyring>,
-    /// The store's file; copies are made beside it.
+    /// The database file. Temporary backup files are created in the same directory.
     pub(crate) store_file: std::path::PathBuf,
-    /// Tells the next control that the node drains.
+    /// Preserves the draining state across a crash of control.
     pub(crate) drain_mark: DrainMark,
     /// Pins the paths of accepted jobs; none in unit tests, which have no directories.
     pub(crate) roots: Option<crate::roots::Roots>,
     sources: Sources,
     level: crate::log::LevelHandle,
-    /// One change of the configuration at a time.
+    /// Serializes configuration changes.
     changing: Mutex<()>,
     start: Instant,
     shared: Mutex<Shared>,
@@ -76,7 +76,8 @@ pub(crate) struct App {
 }
 
 impl App {
-    /// Puts everything together; starts nothing. `found` is what the store knew, or why nobody knows yet.
+    /// Builds the state without starting any task. `found` is the state recovered from the store, or the error from
+    /// opening it.
     pub(crate) fn new(
         start: crate::Start,
         store: Store,
@@ -157,22 +158,22 @@ impl App {
         }
     }
 
-    /// Both clocks.
+    /// The current monotonic and wall-clock time.
     pub(crate) fn now(&self) -> Now {
         Now { uptime: self.start.elapsed(), unix_ms: unix_ms() }
     }
 
-    /// The lock. A thread that panicked with it has left whole values behind: every change is one assignment.
+    /// Locks the state. Poisoning is ignored: every change is a single assignment, so a panic leaves consistent values.
     pub(crate) fn lock(&self) -> MutexGuard<'_, Shared> {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The keys of tokens. A thread that panicked with them has left whole values behind.
+    /// Locks the token signing keys. Poisoning is ignored, as in [`Self::lock`].
     pub(crate) fn tokens(&self) -> MutexGuard<'_, crate::tokens::Keyring> {
         self.tokens.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes shared state, then carries out what follows for store and link.
+    /// Mutates the state, then dispatches the resulting store writes and wakes the IPC thread if there are commands.
     pub(crate) fn change<R>(self: &Arc<Self>, change: impl FnOnce(&mut Shared, Now) -> R) -> R {
         let now = self.now();
         let mut shared = self.lock();
@@ -198,13 +199,13 @@ impl App {
     }
 
     fn handle_stored(self: &Arc<Self>, id: u64, then: Then, result: Result<(), StoreError>) {
-        let is_over = matches!(then, Then::End) && result.is_ok();
+        let has_ended = matches!(then, Then::End) && result.is_ok();
         let is_changed = self.change(|shared, now| {
             let stored = result.as_ref().copied().map_err(ToString::to_string);
             shared.jobs.handle_stored(id, then, stored, now);
             shared.handle_store_result(result)
         });
-        if let Some(roots) = self.roots.as_ref().filter(|_| is_over) {
+        if let Some(roots) = self.roots.as_ref().filter(|_| has_ended) {
             roots.release(id);
         }
         if is_changed {
@@ -212,7 +213,7 @@ impl App {
         }
     }
 
-    /// Does what recovery wants done now.
+    /// Runs the recovery attempts that are due.
     pub(crate) fn recover(self: &Arc<Self>) {
         for wanted in self.change(|shared, now| shared.recoveries.poll(now)) {
             match wanted {
@@ -238,7 +239,7 @@ impl App {
             shared.handle_store_result(result)
         });
         if is_new {
-            // As after a start: the dataplane is asked what it has, and told of the tunnels.
+            // Reattach as at startup, to query the dataplane's jobs and send it the tunnels.
             self.wants_reattach.store(true, Ordering::Release);
             self.ring();
         }
@@ -247,14 +248,14 @@ impl App {
         }
     }
 
-    /// Whether the dataplane is to be attached to anew; true once.
+    /// Returns and clears the request to reattach to the dataplane.
     pub(crate) fn takes_reattach(&self) -> bool {
         self.wants_reattach.swap(false, Ordering::AcqRel)
     }
 
     fn recover_dataplane(self: &Arc<Self>) {
         let is_stuck = self.change(|shared, now| {
-            // It has failed once more: the last try, or the first look, was in vain.
+            // Count a failure: the previous recovery attempt or the initial check did not succeed.
             shared.jobs.gate.node().handle_failure(now.uptime);
             crate::health::is_stuck(shared)
         });
@@ -262,46 +263,46 @@ impl App {
         self.ring();
     }
 
-    /// Whether the attached dataplane is to be ended; true once for each try.
+    /// Returns and clears the request to kill the attached dataplane.
     pub(crate) fn takes_restart(&self) -> bool {
         self.wants_restart.swap(false, Ordering::AcqRel)
     }
 
     fn ring(&self) {
         if let Err(error) = self.wake.ring() {
-            tracing::error!(component = "link", %error, "link not woken");
+            tracing::error!(component = "link", %error, "cannot wake the IPC thread");
         }
     }
 
-    /// Changes the tunnels that operators added; the dataplane hears of it with the next plan, which is made now.
+    /// Changes the operator-added tunnels and sends the dataplane a new runtime configuration.
     pub(crate) fn change_tunnels(&self, change: impl FnOnce(&mut Tunnels)) {
         change(&mut self.lock().tunnels);
         self.renew_plan();
     }
 
-    /// Makes the dataplane hear of a new plan.
+    /// Makes the IPC thread send a new runtime configuration.
     pub(crate) fn renew_plan(&self) {
         self.generation.fetch_add(1, Ordering::Release);
         self.ring();
     }
 
-    /// Ends the link's thread at its next turn.
+    /// Stops the IPC thread at its next loop iteration.
     pub(crate) fn stop(&self) {
         self.is_stopping.store(true, Ordering::Release);
         self.ring();
     }
 
-    /// Keeps one of the last errors for `/health?verbose=true`.
+    /// Records a recent error for `/health?verbose=true`.
     pub(crate) fn note_error(&self, component: &str, kind: &str, message: &str) {
         self.lock().note_error(component, kind, message);
     }
 
-    /// A copy of the state was made.
+    /// Records a successful backup.
     pub(crate) fn note_backup(&self, bytes: u64) {
         self.lock().backup = Some((unix_ms(), bytes));
     }
 
-    /// How long the link's thread has not turned.
+    /// Time since the IPC thread's last loop iteration.
     pub(crate) fn link_idle(&self) -> Duration {
         let alive = Duration::from_millis(self.link_alive_ms.load(Ordering::Relaxed));
         self.start.elapsed().saturating_sub(alive)
@@ -320,5 +321,5 @@ fn unix_ms() -> u64 {
     Timestamp::from(SystemTime::now()).unix_ms()
 }
 
-/// Clients whose requests are counted at once.
+/// Maximum number of clients that a rate limiter tracks.
 const CLIENTS_MAX: usize = 10_000;

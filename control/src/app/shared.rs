@@ -1,4 +1,4 @@
-//! What stands behind the lock of the shared state.
+//! The mutable state that the app's lock protects.
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -18,54 +18,54 @@ use crate::recovery::Recoveries;
 use crate::store::{Recovered, StoreError};
 use crate::tunnels::Tunnels;
 
-/// What stands behind the lock.
+/// The state behind [`super::App::lock`].
 pub(crate) struct Shared {
     pub(crate) jobs: Jobs,
     /// Transfers that peers start on this node.
     pub(crate) incoming: crate::incoming::Incoming,
     pub(crate) keys: ApiKeys,
     pub(crate) limiter: RateLimiter,
-    /// Of callers that are nobody: however many they are, they take no room from those that are known.
+    /// A separate limiter for unauthenticated clients, so that they cannot evict authenticated ones.
     pub(crate) strangers: RateLimiter,
-    /// Those that the HTTPS interface uses; none where there is no such interface.
+    /// Certificates loaded by the HTTPS listener; empty if HTTPS is off.
     pub(crate) certificates: Vec<crate::certificates::InUse>,
     pub(crate) peers: Peers,
     pub(crate) tunnels: Tunnels,
     pub(crate) recoveries: Recoveries,
     pub(crate) dataplane: Option<Arc<Attachment>>,
-    /// SHA-256 of the node's certificate, once the dataplane said it.
+    /// SHA-256 of the node's certificate, once the dataplane has reported it.
     pub(crate) fingerprint: Option<[u8; 32]>,
     pub(crate) figures: Figures,
     pub(crate) rates: Rates,
     pub(crate) sampler: Sampler,
-    /// What the last plan gave, until the store has it.
+    /// Allocations of the last runtime configuration, until they are stored.
     pub(crate) given: Option<Vec<Allocation>>,
     pub(crate) links: Vec<crate::links::Link>,
     pub(crate) recent_errors: VecDeque<RecentError>,
     pub(crate) totals: Totals,
-    /// Why there is no dataplane.
+    /// Why no dataplane is attached.
     pub(crate) link_trouble: Option<String>,
-    /// The dataplane speaks another version: only a person helps.
+    /// The dataplane uses another IPC version, which only an operator can fix.
     pub(crate) is_version_wrong: bool,
     pub(crate) store_trouble: Option<String>,
-    /// How the cluster does that this node is in; `None` where it is in none.
+    /// Consensus health; `None` if the node is not in a cluster.
     pub(crate) agreement: Option<crate::cluster::Agreement>,
-    /// Whether its members hear of each other; `None` where they are not asked.
+    /// Gossip health; `None` if gossip is not running.
     pub(crate) news: Option<crate::sync::News>,
-    /// Why the configuration in use is not the one of the files.
+    /// Why the active configuration differs from the files.
     pub(crate) config_trouble: Option<String>,
-    /// When the last copy of the state was made, and its bytes.
+    /// Time (Unix milliseconds) and size of the last backup.
     pub(crate) backup: Option<(u64, u64)>,
     pub(crate) metrics_listener: Option<(u16, bool)>,
-    /// When the dataplane was attached, by the clock of its heartbeats.
+    /// When the dataplane attached, on the clock that its heartbeats use.
     pub(crate) attached_ns: u64,
     pub(super) last_instance: Option<u64>,
 }
 
-/// Counters of control itself.
+/// Control's own counters.
 #[derive(Debug, Clone)]
 pub(crate) struct Totals {
-    /// How long lanes stood that have ended.
+    /// Lifetimes of closed lanes.
     pub(crate) lane_lives: Times,
     pub(crate) dataplane_restarts: u64,
     pub(crate) garbage: u64,
@@ -77,13 +77,13 @@ impl Default for Totals {
     }
 }
 
-/// What has begun and not ended.
+/// Counts of work in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct UnderWay {
     pub(crate) transfers: u64,
-    /// Ordered by peers.
+    /// Transfers started by peers.
     pub(crate) peer_transfers: u64,
-    /// Tunnelled.
+    /// Tunnel connections.
     pub(crate) connections: u64,
 }
 
@@ -94,9 +94,9 @@ impl UnderWay {
 }
 
 impl Shared {
-    /// What would be cut off if the node stopped now.
+    /// The work that stopping the node now would interrupt.
     pub(crate) fn under_way(&self) -> UnderWay {
-        // Fresh pages: a transfer of a peer may have begun since the last look.
+        // Read fresh statistics: a peer may have started a transfer since the last poll.
         let figures = self.dataplane.as_ref().map(|dataplane| Figures::read(dataplane, &self.figures));
         UnderWay {
             transfers: self.jobs.under_way() as u64,
@@ -105,7 +105,7 @@ impl Shared {
         }
     }
 
-    /// The store is open, and this is what it knew.
+    /// Installs the state recovered from the store.
     pub(super) fn handle_recovered(&mut self, mut recovered: Recovered) {
         self.keys = ApiKeys::new(std::mem::take(&mut recovered.keys));
         self.tunnels = Tunnels::new(std::mem::take(&mut recovered.tunnels));
@@ -114,7 +114,7 @@ impl Shared {
         self.jobs.handle_recovered(recovered);
     }
 
-    /// Whether the store's state is another one now.
+    /// Records the result of a store write. Returns whether the store's health changed.
     pub(super) fn handle_store_result(&mut self, result: Result<(), StoreError>) -> bool {
         let before = self.store_trouble.is_some();
         match result {
@@ -138,14 +138,15 @@ impl Shared {
             kind: kind.to_owned(),
             message: message.to_owned(),
         };
-        // What is tried again and again fails in the same way, and is to push nothing else out.
-        self.recent_errors.retain(|former| (&former.kind, &former.message) != (&error.kind, &error.message));
+        // Deduplicate, so that an operation that is retried repeatedly does not evict other errors.
+        self.recent_errors
+            .retain(|previous| (&previous.kind, &previous.message) != (&error.kind, &error.message));
         self.recent_errors.truncate(RECENT_ERRORS_MAX - 1);
         self.recent_errors.push_front(error);
     }
 }
 
-/// From a tenth of a second to a day.
+/// Histogram bounds, from 100 ms to one day.
 const LANE_LIVES_US: &[u64] = &[
     100_000,
     1_000_000,

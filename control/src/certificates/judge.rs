@@ -1,4 +1,4 @@
-//! Says what the files of the HTTPS interface hold and what is wrong with them, before a client finds out.
+//! Checks the HTTPS certificate and key files, so that operators find problems before clients do.
 use std::net::IpAddr;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
@@ -14,11 +14,11 @@ use x509_parser::extensions::GeneralName;
 
 use super::{Files, InUse, alternatives, chain};
 
-/// Looks at every file. `in_use` is what the listener has read; empty where it does not listen.
+/// Checks every file. `in_use` lists the certificates that the listener has loaded, and is empty if HTTPS is off.
 pub(crate) fn judge(files: &Files, in_use: &[InUse], now_ms: u64) -> CertificateList {
     let mut found = Found { certificates: Vec::new(), findings: Vec::new() };
     if !files.certificate.exists() && in_use.is_empty() {
-        let detail = format!("{} does not exist: there is no HTTPS", files.certificate.display());
+        let detail = format!("{} does not exist: HTTPS is off", files.certificate.display());
         found.findings.push(finding("certificate", CertificateVerdict::Ok, detail, None));
     } else {
         found.judge_pair(files);
@@ -32,7 +32,7 @@ pub(crate) fn judge(files: &Files, in_use: &[InUse], now_ms: u64) -> Certificate
     CertificateList { schema: CertificateList::SCHEMA, serving: !in_use.is_empty(), certificates, findings }
 }
 
-/// What was found so far.
+/// Accumulates the results.
 struct Found {
     certificates: Vec<CertificateFigures>,
     findings: Vec<CertificateFinding>,
@@ -42,57 +42,65 @@ impl Found {
     fn judge_pair(&mut self, files: &Files) {
         self.findings.push(match files.read() {
             Ok(_) => {
-                let detail = format!("{} and its key belong together", files.certificate.display());
+                let detail = format!("{} matches its key", files.certificate.display());
                 finding("certificate", CertificateVerdict::Ok, detail, None)
             }
             Err(error) => finding(
                 "certificate",
                 CertificateVerdict::Fail,
                 error.to_string(),
-                Some("put the right files there, or make new ones: dwcp cert renew"),
+                Some("install the correct files, or generate new ones: dwcp cert renew"),
             ),
         });
     }
 
     fn judge_key_mode(&mut self, key: &Path) {
-        // That it cannot be read is said by then.
+        // The previous check has already reported an unreadable key.
         let Ok(metadata) = std::fs::metadata(key) else { return };
         let mode = metadata.permissions().mode() & 0o7777;
         let (file, shown) = (key.display(), format!("mode {mode:04o}"));
         self.findings.push(if mode & 0o007 == 0 {
             finding("key.mode", CertificateVerdict::Ok, format!("{file}: {shown}"), None)
         } else {
-            let detail = format!("{file} has {shown}: every user of this host may use the key");
-            finding("key.mode", CertificateVerdict::Fail, detail, Some("chmod 0640, and make a new key"))
+            let detail = format!("{file} has {shown}: all users of this host can access the key");
+            finding("key.mode", CertificateVerdict::Fail, detail, Some("chmod 0640, and generate a new key"))
         });
     }
 
-    fn judge_file(&mut self, what: &'static str, file: &Path, most: usize, in_use: &[InUse], now_ms: u64) {
-        for der in chain(file).unwrap_or_default().iter().take(most) {
-            let Some(figures) = figures(what, file, der, in_use, now_ms) else { continue };
+    fn judge_file(
+        &mut self,
+        kind: &'static str,
+        file: &Path,
+        count_max: usize,
+        in_use: &[InUse],
+        now_ms: u64,
+    ) {
+        for der in chain(file).unwrap_or_default().iter().take(count_max) {
+            let Some(figures) = figures(kind, file, der, in_use, now_ms) else { continue };
             self.judge_one(&figures, !in_use.is_empty(), now_ms);
             self.certificates.push(figures);
         }
     }
 
     fn judge_one(&mut self, figures: &CertificateFigures, is_serving: bool, now_ms: u64) {
-        let what = figures.name.as_str();
-        let id = |part: &str| format!("{what}.{part}");
+        let kind = figures.name.as_str();
+        let id = |part: &str| format!("{kind}.{part}");
         let (verdict, detail) = expiry(figures, now_ms);
-        let next = match (verdict, what) {
+        let next = match (verdict, kind) {
             (CertificateVerdict::Ok, _) => None,
-            (_, "ca") => Some("put the new one of the authority into security.tls.ca_file"),
-            (..) => Some("dwcp cert renew, or put the new files there; no restart is needed"),
+            (_, "ca") => Some("install the new CA certificate in security.tls.ca_file"),
+            (..) => Some("dwcp cert renew, or install new files; no restart is needed"),
         };
         self.findings.push(finding(&id("expiry"), verdict, detail, next));
-        if what == "server" && figures.names.is_empty() {
-            let detail = format!("{} names no host: clients look at nothing but the names", figures.subject);
+        if kind == "server" && figures.names.is_empty() {
+            let detail =
+                format!("{} has no subject alternative names, which clients require", figures.subject);
             let next = Some("dwcp cert renew --name HOST");
             self.findings.push(finding(&id("names"), CertificateVerdict::Warn, detail, next));
         }
         if is_serving && !figures.in_use {
-            let detail = "the file is newer than what is in use".to_owned();
-            let next = Some("wait 5 s; where it stays so, `dwcp logs --level error` says why");
+            let detail = "the file differs from the certificate in use".to_owned();
+            let next = Some("wait 5 s; if this persists, see `dwcp logs --level error`");
             self.findings.push(finding(&id("in_use"), CertificateVerdict::Warn, detail, next));
         }
     }
@@ -101,10 +109,10 @@ impl Found {
 fn expiry(figures: &CertificateFigures, now_ms: u64) -> (CertificateVerdict, String) {
     let (subject, days) = (&figures.subject, figures.days_left);
     if figures.expires_at.unix_ms() <= now_ms {
-        return (CertificateVerdict::Fail, format!("{subject} has expired at {}", figures.expires_at));
+        return (CertificateVerdict::Fail, format!("{subject} expired at {}", figures.expires_at));
     }
     if figures.valid_from.unix_ms() > now_ms {
-        let detail = format!("{subject} is valid from {} on: compare the clocks", figures.valid_from);
+        let detail = format!("{subject} is not valid before {}: check the system clock", figures.valid_from);
         return (CertificateVerdict::Fail, detail);
     }
     let verdict =
@@ -113,7 +121,7 @@ fn expiry(figures: &CertificateFigures, now_ms: u64) -> (CertificateVerdict, Str
 }
 
 fn figures(
-    what: &'static str,
+    kind: &'static str,
     file: &Path,
     der: &[u8],
     in_use: &[InUse],
@@ -127,7 +135,7 @@ fn figures(
     let now_s = i64::try_from(now_ms / 1000).unwrap_or(i64::MAX);
     let text = |bytes: String| crate::jobs::clean(bytes.as_bytes());
     Some(CertificateFigures {
-        name: what.to_owned(),
+        name: kind.to_owned(),
         file: PathText::new(file.as_os_str().as_bytes()).ok()?,
         subject: text(parsed.subject().to_string()),
         issuer: text(parsed.issuer().to_string()),
@@ -159,7 +167,7 @@ fn finding(id: &str, verdict: CertificateVerdict, detail: String, next: Option<&
 }
 
 const DAY_S: i64 = 24 * 3600;
-/// A file may hold all public authorities.
+/// A CA file may contain all public CAs.
 const AUTHORITIES_SHOWN: usize = 16;
 const NAMES_SHOWN: usize = 64;
 
@@ -167,8 +175,8 @@ const NAMES_SHOWN: usize = 64;
 mod tests {
     use super::*;
 
-    /// A certificate and its key as files, valid between these seconds.
-    fn site(from_s: i64, until_s: i64) -> (tempfile::TempDir, Files) {
+    /// Writes a certificate and its key, valid between the given Unix times.
+    fn write_certificate(from_s: i64, until_s: i64) -> (tempfile::TempDir, Files) {
         let directory = tempfile::tempdir().unwrap();
         let mut params = rcgen::CertificateParams::new(["node-1.example".to_owned()]).unwrap();
         let time = |s: i64| rcgen::date_time_ymd(1970, 1, 1) + std::time::Duration::from_secs(s as u64);
@@ -188,8 +196,8 @@ mod tests {
     }
 
     #[test]
-    fn expiry_is_warned_of_two_weeks_before() {
-        let (_directory, files) = site(1_000_000, 1_000_000 + 100 * DAY_S);
+    fn warns_two_weeks_before_expiry() {
+        let (_directory, files) = write_certificate(1_000_000, 1_000_000 + 100 * DAY_S);
         for (day, expected) in [
             (-1, CertificateVerdict::Fail),
             (1, CertificateVerdict::Ok),
@@ -207,17 +215,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_the_files_is_named() {
-        let (directory, files) = site(0, 100 * DAY_S);
+    fn problems_with_the_files_are_reported() {
+        let (directory, files) = write_certificate(0, 100 * DAY_S);
         let loaded = files.read().unwrap().in_use;
         let list = judge(&files, &loaded, 1000);
         assert!(list.serving && list.certificates[0].in_use);
         assert_eq!(verdict(&list, "server.in_use"), None);
-        let (other, _) = site(0, 100 * DAY_S);
+        let (other, _) = write_certificate(0, 100 * DAY_S);
         let copy = |name: &str| std::fs::copy(other.path().join(name), directory.path().join(name)).unwrap();
         copy("server.crt");
         let list = judge(&files, &loaded, 1000);
-        assert_eq!(verdict(&list, "certificate"), Some(CertificateVerdict::Fail), "a foreign key");
+        assert_eq!(verdict(&list, "certificate"), Some(CertificateVerdict::Fail), "the key does not match");
         assert_eq!(verdict(&list, "server.in_use"), Some(CertificateVerdict::Warn));
         std::fs::set_permissions(&files.key, PermissionsExt::from_mode(0o644)).unwrap();
         assert_eq!(verdict(&judge(&files, &loaded, 1000), "key.mode"), Some(CertificateVerdict::Fail));

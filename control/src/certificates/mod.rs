@@ -1,5 +1,4 @@
-//! The certificates of the HTTPS interface as files: read for the listener, and judged for people before they fail. Used
-//! by HTTP and by whoever warns; opens no connection.
+//! Loads the HTTPS certificate files into a TLS server configuration. Opens no connections.
 mod judge;
 
 use std::path::{Path, PathBuf};
@@ -17,17 +16,17 @@ use x509_parser::extensions::GeneralName;
 
 pub(crate) use judge::judge;
 
-/// Where everything lies, and what follows from the configuration.
+/// File paths and TLS options from the configuration.
 #[derive(Debug, Clone)]
 pub(crate) struct Files {
     pub(crate) certificate: PathBuf,
     pub(crate) key: PathBuf,
-    /// Where clients are asked for certificates.
+    /// Set if client certificates are requested (mTLS).
     pub(crate) clients: Option<Clients>,
     suites: Vec<CipherSuite>,
 }
 
-/// Which certificates of clients count.
+/// How client certificates are verified.
 #[derive(Debug, Clone)]
 pub(crate) struct Clients {
     pub(crate) ca: PathBuf,
@@ -39,31 +38,31 @@ pub(crate) struct Clients {
 pub(crate) struct InUse {
     /// `server` or `ca`.
     pub(crate) name: &'static str,
-    /// In seconds since 1970.
+    /// Expiry in Unix seconds.
     pub(crate) expires_s: i64,
     pub(crate) fingerprint: Fingerprint,
 }
 
-/// Why there is no TLS.
+/// Why the TLS configuration cannot be built.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CertificateError {
     #[error("{file} cannot be read: {error}")]
     Read { file: String, error: std::io::Error },
     #[error("{file} is longer than {FILE_BYTES_MAX} bytes")]
     Large { file: String },
-    #[error("{file} holds no usable PEM: {error}")]
+    #[error("{file} contains no valid PEM data: {error}")]
     Pem { file: String, error: rustls::pki_types::pem::Error },
-    #[error("{certificate} and {key} do not belong together or are not usable: {error}")]
+    #[error("{certificate} and {key} do not match or are invalid: {error}")]
     Unusable { certificate: String, key: String, error: rustls::Error },
-    #[error("{file} is no X.509 certificate")]
+    #[error("{file} is not an X.509 certificate")]
     Certificate { file: String },
-    #[error("{file} vouches for nobody: {reason}")]
+    #[error("{file} contains no usable CA certificate: {reason}")]
     Authority { file: String, reason: String },
-    #[error("no cipher suite is left: {0}")]
+    #[error("no usable cipher suite: {0}")]
     Suites(rustls::Error),
 }
 
-/// What follows from the files.
+/// A TLS configuration and its certificates.
 pub(crate) struct Loaded {
     pub(crate) config: Arc<ServerConfig>,
     pub(crate) in_use: Vec<InUse>,
@@ -82,13 +81,13 @@ impl Files {
         }
     }
 
-    /// Each file.
+    /// The paths of all files.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Path> {
         let ca = self.clients.iter().map(|clients| clients.ca.as_path());
         [self.certificate.as_path(), self.key.as_path()].into_iter().chain(ca)
     }
 
-    /// Reads everything and makes the settings of the listener of it.
+    /// Reads the files and builds the listener's TLS configuration.
     pub(crate) fn read(&self) -> Result<Loaded, CertificateError> {
         let provider = Arc::new(self.provider());
         let chain = chain(&self.certificate)?;
@@ -110,7 +109,7 @@ impl Files {
             key: name(&self.key),
             error,
         })?;
-        // A resumed session would keep a client's certificate in force that counts no longer.
+        // Disable resumption: a resumed session would keep an expired or untrusted client certificate valid.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
@@ -133,56 +132,56 @@ impl Clients {
         &self,
         provider: Arc<CryptoProvider>,
     ) -> Result<(Arc<dyn ClientCertVerifier>, Vec<InUse>), CertificateError> {
-        let wrong = |reason: String| CertificateError::Authority { file: name(&self.ca), reason };
+        let to_error = |reason: String| CertificateError::Authority { file: name(&self.ca), reason };
         let mut roots = RootCertStore::empty();
         let mut authorities = Vec::new();
         for certificate in chain(&self.ca)? {
             authorities.push(in_use("ca", &self.ca, &certificate)?);
-            roots.add(certificate).map_err(|error| wrong(error.to_string()))?;
+            roots.add(certificate).map_err(|error| to_error(error.to_string()))?;
         }
         let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
         let builder = if self.is_required { builder } else { builder.allow_unauthenticated() };
-        let verifier = builder.build().map_err(|error| wrong(error.to_string()))?;
+        let verifier = builder.build().map_err(|error| to_error(error.to_string()))?;
         Ok((verifier, authorities))
     }
 }
 
-/// Every certificate of a file; there is at least one.
+/// Reads all certificates in a file. The result is never empty.
 fn chain(file: &Path) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
-    let wrong = |error| CertificateError::Pem { file: name(file), error };
+    let to_error = |error| CertificateError::Pem { file: name(file), error };
     let bytes = read(file)?;
-    let chain = CertificateDer::pem_slice_iter(&bytes).collect::<Result<Vec<_>, _>>().map_err(wrong)?;
+    let chain = CertificateDer::pem_slice_iter(&bytes).collect::<Result<Vec<_>, _>>().map_err(to_error)?;
     if chain.is_empty() {
-        return Err(wrong(rustls::pki_types::pem::Error::NoItemsFound));
+        return Err(to_error(rustls::pki_types::pem::Error::NoItemsFound));
     }
     Ok(chain)
 }
 
 fn key(file: &Path) -> Result<PrivateKeyDer<'static>, CertificateError> {
-    let wrong = |error| CertificateError::Pem { file: name(file), error };
-    PrivateKeyDer::from_pem_slice(&read(file)?).map_err(wrong)
+    let to_error = |error| CertificateError::Pem { file: name(file), error };
+    PrivateKeyDer::from_pem_slice(&read(file)?).map_err(to_error)
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, CertificateError> {
     use std::io::Read;
-    let wrong = |error| CertificateError::Read { file: name(file), error };
+    let to_error = |error| CertificateError::Read { file: name(file), error };
     let mut bytes = Vec::new();
-    let opened = std::fs::File::open(file).map_err(wrong)?;
-    opened.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(wrong)?;
+    let opened = std::fs::File::open(file).map_err(to_error)?;
+    opened.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(to_error)?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(CertificateError::Large { file: name(file) });
     }
     Ok(bytes)
 }
 
-fn in_use(what: &'static str, file: &Path, der: &[u8]) -> Result<InUse, CertificateError> {
+fn in_use(kind: &'static str, file: &Path, der: &[u8]) -> Result<InUse, CertificateError> {
     let (_, parsed) = x509_parser::parse_x509_certificate(der)
         .map_err(|_| CertificateError::Certificate { file: name(file) })?;
     let expires_s = parsed.validity().not_after.timestamp();
-    Ok(InUse { name: what, expires_s, fingerprint: Fingerprint::of_certificate(der) })
+    Ok(InUse { name: kind, expires_s, fingerprint: Fingerprint::of_certificate(der) })
 }
 
-/// The DNS names that a certificate is for.
+/// The DNS subject alternative names of a certificate.
 pub(crate) fn dns_names(parsed: &X509Certificate<'_>) -> Vec<String> {
     let name = |name: &GeneralName<'_>| match name {
         GeneralName::DNSName(name) => Some((*name).to_owned()),
@@ -202,5 +201,5 @@ fn name(file: &Path) -> String {
     file.display().to_string()
 }
 
-/// A chain has a few kilobytes, the certificates of all public authorities a few hundred.
+/// A chain takes a few kilobytes, and a bundle of all public CAs a few hundred.
 const FILE_BYTES_MAX: u64 = 1 << 20;

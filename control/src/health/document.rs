@@ -1,4 +1,4 @@
-//! The verdict as the document that probes read: one shape, one length. Called for each round of checks.
+//! Renders the result of a health check as the fixed-length `/health` response.
 use std::time::Duration;
 
 use dwcp_api::{ComponentHealth, ComponentState, Components, Health, HealthStatus};
@@ -11,7 +11,7 @@ impl Verdict {
     fn state(&self, wanted: Component) -> (ComponentState, Option<String>) {
         let found = self.reports.iter().find(|(component, ..)| *component == wanted);
         found.map_or((ComponentState::Disabled, None), |(_, state, detail)| {
-            (*state, detail.as_deref().map(|text| cut(text, DETAIL_BYTES_MAX)))
+            (*state, detail.as_deref().map(|text| truncate(text, DETAIL_BYTES_MAX)))
         })
     }
 
@@ -28,17 +28,18 @@ impl Verdict {
             .map(|(component, ..)| component.name().into())
             .collect();
         let failed = self.reports.iter().find(|(_, state, _)| *state == ComponentState::Unhealthy);
-        let mut troubled = self.reports.iter().filter(|(_, state, _)| bad(*state));
+        let mut degraded = self.reports.iter().filter(|(_, state, _)| bad(*state));
         let error = match (self.overall, failed) {
-            (Overall::Unhealthy, Some((component, _, detail))) => Some(cut(
+            (Overall::Unhealthy, Some((component, _, detail))) => Some(truncate(
                 &format!("{} failed: {}", component.name(), detail.as_deref().unwrap_or("")),
                 DETAIL_BYTES_MAX,
             )),
             (Overall::Unhealthy, None) => Some("the circuit breaker is open".into()),
-            // What works in part, and why. Control is the first of them, and has no place among the components below.
-            (Overall::Degraded | Overall::Healthy, _) => troubled
+            // Report the first degraded component's reason. Control comes first, because it has no entry in
+            // `components`.
+            (Overall::Degraded | Overall::Healthy, _) => degraded
                 .find_map(|(_, _, detail)| detail.as_deref())
-                .map(|detail| cut(detail, DETAIL_BYTES_MAX)),
+                .map(|detail| truncate(detail, DETAIL_BYTES_MAX)),
         };
         Health {
             status: match self.overall {
@@ -46,7 +47,7 @@ impl Verdict {
                 Overall::Degraded => HealthStatus::Degraded,
                 Overall::Unhealthy => HealthStatus::Unhealthy,
             },
-            version: cut(version, 64),
+            version: truncate(version, 64),
             build_version: env!("CARGO_PKG_VERSION").into(),
             enabled,
             uptime_seconds: uptime.as_secs(),
@@ -77,17 +78,17 @@ impl Verdict {
     }
 }
 
-/// Probes such as ab count an answer of another length as a failure: the body never changes its own.
+/// Pads the body to a fixed length, because probes such as `ab` count a response of a different length as a failure.
 pub(super) fn padded(health: &Health) -> Vec<u8> {
     let mut body = serde_json::to_vec(health).unwrap_or_else(|_| b"{}".to_vec());
-    // All texts in it are cut, so that it fits; if it did not, a longer answer is better than half a one.
+    // All strings are truncated so that the body fits. If it still does not, send it in full.
     body.resize(body.len().max(HEALTH_BYTES - 1), b' ');
     body.push(b'\n');
     body
 }
 
-/// A bounded text whose JSON is as long as itself.
-fn cut(text: &str, bytes_max: usize) -> String {
+/// Truncates `text` and replaces the characters that JSON would escape, so that its encoded length is bounded.
+fn truncate(text: &str, bytes_max: usize) -> String {
     let plain: String = text
         .chars()
         .map(|c| match c {
@@ -103,7 +104,7 @@ fn cut(text: &str, bytes_max: usize) -> String {
     format!("{}…", &plain[..plain.floor_char_boundary(bytes_max)])
 }
 
-/// Length of the answer to `/health`, a multiple of 512 with room for the longest one.
+/// Length of the `/health` body: a multiple of 512 that fits the longest response.
 const HEALTH_BYTES: usize = 2560;
 const DETAIL_BYTES_MAX: usize = 160;
 
@@ -112,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_is_degraded_says_why() {
+    fn degraded_node_reports_the_reason() {
         let report = |component, state, detail: Option<&str>| (component, state, detail.map(str::to_owned));
         let verdict = Verdict {
             overall: Overall::Degraded,
@@ -130,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_answer_fits() {
+    fn longest_response_fits() {
         for text in ["\u{1}", "\"", "x", "\\", "ä"] {
             let detail = Some(text.repeat(5000));
             let report = |component| (component, ComponentState::Recovering, detail.clone());
@@ -142,7 +143,7 @@ mod tests {
                 parts: Vec::new(),
             };
             let mut long = verdict.document(&"9".repeat(500), true, Duration::from_secs(u64::MAX));
-            long.error = Some(cut(&text.repeat(5000), DETAIL_BYTES_MAX));
+            long.error = Some(truncate(&text.repeat(5000), DETAIL_BYTES_MAX));
             assert_eq!(padded(&long).len(), HEALTH_BYTES);
         }
         assert_eq!(crate::health::Rendered::starting().body.len(), HEALTH_BYTES);

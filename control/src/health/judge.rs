@@ -1,5 +1,4 @@
-//! The verdict on every component from what is known. Called for each round of checks; sends nothing and renders
-//! nothing.
+//! Evaluates the health of each component from the shared state. Does no I/O and renders nothing.
 use std::time::Duration;
 
 use dwcp_abi::shm::{NodeCounter, WorkerCounter};
@@ -15,12 +14,12 @@ use crate::jobs::Now;
 use crate::recovery::Part;
 use crate::sync::News;
 
-/// What causes a round of checks.
+/// What triggered a health check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Round {
-    /// A second has passed: the breaker counts that all is well.
+    /// The per-second tick. A healthy result counts as a success for the circuit breaker.
     Scheduled,
-    /// Something changed: probes must see it at once.
+    /// A state change that probes must see immediately.
     Changed,
 }
 
@@ -28,33 +27,33 @@ pub(super) struct Verdict {
     pub(super) overall: Overall,
     pub(super) breaker: BreakerState,
     pub(super) reports: Vec<(Component, ComponentState, Option<String>)>,
-    /// No transfers are taken.
+    /// The node accepts no new transfers.
     pub(super) is_draining: bool,
-    /// What components are made of, for the verbose document.
+    /// Health of subcomponents, for the verbose response.
     pub(super) parts: Vec<PartHealth>,
 }
 
-/// A cluster that does not decide degrades the node and no more: transfers do not depend on it.
+/// A consensus failure only degrades the node, because transfers do not depend on it.
 fn consensus(agreement: Option<&Agreement>) -> (ComponentState, Option<String>) {
     match agreement {
-        None => (ComponentState::Disabled, Some("in no cluster: dwcp cluster init makes one".into())),
+        None => (ComponentState::Disabled, Some("not in a cluster: dwcp cluster init creates one".into())),
         Some(Agreement::Decides) => (ComponentState::Healthy, None),
         Some(Agreement::Starts) => (ComponentState::Starting, None),
         Some(Agreement::Fails(why)) => (ComponentState::Degraded, Some(why.clone())),
     }
 }
 
-/// News that are old degrade the node and no more: nothing is decided by them.
+/// Stale gossip only degrades the node, because no decision depends on it.
 fn sync(news: Option<&News>) -> (ComponentState, Option<String>) {
     match news {
-        None => (ComponentState::Disabled, Some("in no cluster, or sync.enabled is false".into())),
+        None => (ComponentState::Disabled, Some("not in a cluster, or sync.enabled is false".into())),
         Some(News::Fresh) => (ComponentState::Healthy, None),
         Some(News::Starting) => (ComponentState::Starting, None),
         Some(News::Stale(why)) => (ComponentState::Degraded, Some(why.clone())),
     }
 }
 
-/// The control loop works as its store does, and in part where it has to do without what the files say.
+/// Control is as healthy as its store, and degraded while the configuration files are invalid.
 fn control(shared: &Shared, store: ComponentState) -> (ComponentState, Option<String>) {
     match &shared.config_trouble {
         Some(trouble) if store == ComponentState::Healthy => {
@@ -64,18 +63,18 @@ fn control(shared: &Shared, store: ComponentState) -> (ComponentState, Option<St
     }
 }
 
-/// The workers compress what they send: it works where they do.
+/// Compression runs in the workers, so its health follows the dataplane's.
 fn compression(config: &Config, dataplane: ComponentState) -> (ComponentState, Option<String>) {
     match (config.compression.enabled, dataplane) {
         (false, _) => (ComponentState::Disabled, Some("compression.enabled is false".into())),
         (true, ComponentState::Healthy | ComponentState::Degraded) => (ComponentState::Healthy, None),
-        (true, _) => (dataplane, Some("a part of the dataplane, which does not work".into())),
+        (true, _) => (dataplane, Some("runs in the dataplane, which is not working".into())),
     }
 }
 
-/// Looks at everything, tells recovery and breaker what was found, and judges.
+/// Checks all components and reports the results to recovery and to the circuit breaker.
 pub(super) fn judge(shared: &mut Shared, config: &Config, round: Round, now: Now) -> Verdict {
-    let dataplane = look(shared, now);
+    let dataplane = check_dataplane(shared, now);
     if dataplane.is_certain {
         shared.recoveries.handle_look(Part::Dataplane, dataplane.state != ComponentState::Unhealthy, now);
     }
@@ -98,7 +97,7 @@ pub(super) fn judge(shared: &mut Shared, config: &Config, round: Round, now: Now
         dataplane.state
     };
     let stalled = stalled_storage(shared);
-    let held = stalled.clone().or_else(|| held_back(shared, now));
+    let held = stalled.clone().or_else(|| open_breakers(shared, now));
     let (transport, detail) = match (state, &held) {
         (ComponentState::Healthy, Some(held)) => (ComponentState::Degraded, Some(held.clone())),
         _ => (state, dataplane.detail.clone()),
@@ -136,45 +135,50 @@ pub(super) fn judge(shared: &mut Shared, config: &Config, round: Round, now: Now
     Verdict { overall, breaker: BreakerState::from_policy(breaker), reports, is_draining, parts }
 }
 
-/// What a look at the dataplane found.
-struct Look {
+/// The result of checking the dataplane.
+struct DataplaneHealth {
     state: ComponentState,
     detail: Option<String>,
-    /// Whether recovery is to know of it: not while it may just be starting, nor where only a person helps.
+    /// Whether to report the result to recovery. False while the dataplane may still be starting, or if only an
+    /// operator can fix it.
     is_certain: bool,
     cores: Vec<PartHealth>,
 }
 
-/// The dataplane: attached, and every thread of it alive.
-fn look(shared: &Shared, now: Now) -> Look {
+/// Checks that the dataplane is attached and that all its workers are responsive.
+fn check_dataplane(shared: &Shared, now: Now) -> DataplaneHealth {
     if shared.dataplane.is_none() {
-        let away = if shared.fingerprint.is_some() { "the dataplane went away" } else { "no dataplane yet" };
-        let trouble = shared.link_trouble.clone().unwrap_or_else(|| away.into());
+        let absent =
+            if shared.fingerprint.is_some() { "the dataplane disconnected" } else { "no dataplane yet" };
+        let trouble = shared.link_trouble.clone().unwrap_or_else(|| absent.into());
         let is_starting =
             shared.fingerprint.is_none() && !shared.is_version_wrong && now.uptime < START_GRACE;
-        return Look {
+        return DataplaneHealth {
             state: if is_starting { ComponentState::Starting } else { ComponentState::Unhealthy },
             detail: Some(trouble),
             is_certain: !is_starting && !shared.is_version_wrong,
             cores: Vec::new(),
         };
     }
-    let ages = ages(shared);
+    let heartbeat_ages = heartbeat_ages(shared);
     let core = |(index, age): (usize, &Duration)| {
-        let (status, seconds) = (turning(*age), age.as_secs_f64());
+        let (status, seconds) = (heartbeat_health(*age), age.as_secs_f64());
         let detail = (status != ComponentState::Healthy)
-            .then(|| format!("worker {index} has not turned for {seconds:.1} s"));
+            .then(|| format!("worker {index} has been unresponsive for {seconds:.1} s"));
         PartHealth { name: format!("worker {index}"), status, detail }
     };
-    let cores: Vec<PartHealth> = ages.iter().enumerate().map(core).collect();
-    let slowest = ages.iter().enumerate().max_by_key(|(_, age)| **age);
-    let (state, detail) = slowest
-        .map_or((ComponentState::Healthy, None), |(index, age)| (turning(*age), cores[index].detail.clone()));
+    let cores: Vec<PartHealth> = heartbeat_ages.iter().enumerate().map(core).collect();
+    let slowest = heartbeat_ages.iter().enumerate().max_by_key(|(_, age)| **age);
+    let (state, detail) = slowest.map_or((ComponentState::Healthy, None), |(index, age)| {
+        (heartbeat_health(*age), cores[index].detail.clone())
+    });
     let (state, detail) = match state {
-        ComponentState::Healthy if cannot_accept(shared) => (ComponentState::Degraded, Some(NO_ROOM.into())),
+        ComponentState::Healthy if cannot_accept(shared) => {
+            (ComponentState::Degraded, Some(ACCEPT_FAILED.into()))
+        }
         _ => (state, detail),
     };
-    Look { state, detail, is_certain: true, cores }
+    DataplaneHealth { state, detail, is_certain: true, cores }
 }
 
 /// The exports and paths whose storage does not respond. The dataplane itself works, so nothing is recovered.
@@ -185,15 +189,15 @@ fn stalled_storage(shared: &Shared) -> Option<String> {
     (!stalls.is_empty()).then(|| format!("storage is stalled: {}", stalls.join(", ")))
 }
 
-/// Whether peers stand before a door that cannot let them in: it tries every two seconds at least.
+/// Whether `accept` on the peer port failed recently. The dataplane retries at least every two seconds.
 fn cannot_accept(shared: &Shared) -> bool {
     let failed_ns = shared.figures.node.value(NodeCounter::AcceptFailedNs);
     let age = Duration::from_nanos(monotonic_ns().saturating_sub(failed_ns));
     failed_ns != 0 && age < ACCEPT_AGE_MIN
 }
 
-/// How a worker is that has not turned for so long: each turns ten times a second, also without work.
-fn turning(age: Duration) -> ComponentState {
+/// Maps a worker's heartbeat age to its health. Each worker updates its heartbeat ten times a second, even when idle.
+fn heartbeat_health(age: Duration) -> ComponentState {
     match age {
         _ if age <= LATE_AGE_MIN => ComponentState::Healthy,
         _ if age <= HEARTBEAT_AGE_MAX => ComponentState::Degraded,
@@ -201,35 +205,34 @@ fn turning(age: Duration) -> ComponentState {
     }
 }
 
-/// Since when each worker of the attached dataplane has not turned, as it is at this moment.
-fn ages(shared: &Shared) -> Vec<Duration> {
+/// The current heartbeat age of each worker.
+fn heartbeat_ages(shared: &Shared) -> Vec<Duration> {
     let Some(dataplane) = &shared.dataplane else { return Vec::new() };
     let clock = monotonic_ns();
     let age = |(index, region): (usize, &dwcp_sys::link::WorkerRegion)| {
-        // A page that is never consistent keeps its former value; a stale heartbeat then tells.
+        // A page that cannot be read consistently keeps its previous value, which shows as a stale heartbeat.
         let seen = region.stats().ok().or_else(|| shared.figures.workers.get(index).cloned());
         let alive_ns = seen.map_or(0, |worker| worker.value(WorkerCounter::HeartbeatNs));
-        // A worker that has just been attached to may not have turned yet.
+        // Right after attaching, a worker may not have written a heartbeat yet.
         Duration::from_nanos(clock.saturating_sub(alive_ns.max(shared.attached_ns)))
     };
     dataplane.workers.iter().enumerate().map(age).collect()
 }
 
-/// Whether a worker turns no longer, or again, since the last round of checks. Cheap enough for every quarter of a
-/// second.
+/// Whether any worker's health changed since the last check. Cheap enough to call several times a second.
 pub(crate) fn has_news(shared: &Shared, parts: &[PartHealth]) -> bool {
-    let ages = ages(shared);
+    let heartbeat_ages = heartbeat_ages(shared);
     let known = parts.iter().filter(|part| part.name.starts_with("worker "));
-    known.zip(&ages).any(|(part, age)| part.status != turning(*age))
+    known.zip(&heartbeat_ages).any(|(part, age)| part.status != heartbeat_health(*age))
 }
 
-/// Whether the attached dataplane has a worker that has not turned for so long that it will not turn again.
+/// Whether a worker has been unresponsive for so long that it is considered hung.
 pub(crate) fn is_stuck(shared: &Shared) -> bool {
-    ages(shared).into_iter().any(|age| age > STUCK_AGE_MIN)
+    heartbeat_ages(shared).into_iter().any(|age| age > STUCK_AGE_MIN)
 }
 
-/// The peers whose breakers are not closed.
-fn held_back(shared: &mut Shared, now: Now) -> Option<String> {
+/// Describes the peer circuit breakers that are not closed.
+fn open_breakers(shared: &mut Shared, now: Now) -> Option<String> {
     let figures = shared.jobs.gate.peer_figures(now);
     let held = figures.iter().filter(|(_, breaker)| breaker.state != dwcp_policy::BreakerState::Closed);
     let held: Vec<String> = held
@@ -238,17 +241,17 @@ fn held_back(shared: &mut Shared, now: Now) -> Option<String> {
     (!held.is_empty()).then(|| held.join(", "))
 }
 
-/// Whether work is taken, and why not.
+/// Whether the node accepts work, with the reasons if it does not.
 pub(super) fn readiness(is_enabled: bool, verdict: &Verdict) -> Ready {
     let mut reasons = Vec::new();
     if !is_enabled {
         reasons.push("disabled by the configuration (enabled: false)".to_owned());
     }
     if verdict.is_draining {
-        reasons.push("the node is draining (`dwcp undrain` ends that)".to_owned());
+        reasons.push("the node is draining (`dwcp undrain` cancels the drain)".to_owned());
     }
     if verdict.breaker == BreakerState::Open {
-        reasons.push("the circuit breaker is open: jobs wait".into());
+        reasons.push("the circuit breaker is open: transfers are waiting".into());
     }
     for (component, state, detail) in &verdict.reports {
         let is_needed = matches!(component, Component::Control | Component::Transport);
@@ -261,28 +264,28 @@ pub(super) fn readiness(is_enabled: bool, verdict: &Verdict) -> Ready {
     Ready { ready: reasons.is_empty(), reasons }
 }
 
-/// How long the dataplane may take to come up beside us before that counts as a failure.
+/// Time that the dataplane may take to start before its absence counts as a failure.
 const START_GRACE: Duration = Duration::from_secs(10);
-/// A worker that has not turned for so long is worth a word, within a second of its last turn.
+/// Heartbeat age above which a worker is degraded. Low enough to be reported within one second.
 const LATE_AGE_MIN: Duration = Duration::from_millis(700);
 const _: () = assert!(LATE_AGE_MIN.as_millis() + crate::monitor::GLANCE.as_millis() <= 1000);
-/// A machine that does much else makes a worker late; more than that is a failure.
+/// Heartbeat age above which a worker is unhealthy. A busy host can cause shorter delays.
 const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(2);
-/// A worker that the machine merely starves turns sooner than that.
+/// Heartbeat age above which a worker is considered hung and not just starved of CPU.
 const STUCK_AGE_MIN: Duration = Duration::from_secs(5);
-/// Connections that could be accepted for so long, or that nobody tried to make, are no trouble any more.
+/// Time after the last `accept` failure until the node is healthy again.
 const ACCEPT_AGE_MIN: Duration = Duration::from_secs(10);
-const NO_ROOM: &str =
-    "peers cannot connect: the dataplane lacks descriptors (`LimitNOFILE=`, `ulimit -n`) or memory for them";
+const ACCEPT_FAILED: &str =
+    "peers cannot connect: the dataplane is out of file descriptors (`LimitNOFILE=`, `ulimit -n`) or memory";
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_worker_is_late_before_it_has_failed() {
-        let ages = [100, 700, 750, 1000, 2000, 2001, 60_000];
-        let states = ages.map(|ms| turning(Duration::from_millis(ms)).policy().name());
+    fn worker_is_degraded_before_it_is_unhealthy() {
+        let heartbeat_ages = [100, 700, 750, 1000, 2000, 2001, 60_000];
+        let states = heartbeat_ages.map(|ms| heartbeat_health(Duration::from_millis(ms)).policy().name());
         assert_eq!(
             states,
             ["healthy", "healthy", "degraded", "degraded", "degraded", "unhealthy", "unhealthy"]

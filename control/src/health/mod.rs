@@ -1,5 +1,5 @@
-//! How the node is: judged once a second from what is known, rendered once, served many times. Called by the monitor
-//! and by HTTP; the rules are `dwcp_policy`'s.
+//! Node health. The monitor evaluates and renders it once a second, and HTTP serves the cached result. The rules are in
+//! `dwcp_policy`.
 mod document;
 mod judge;
 mod words;
@@ -17,10 +17,10 @@ use judge::Verdict;
 pub(crate) use judge::{Round, is_stuck};
 pub(crate) use words::{FromPolicy, Translate};
 
-/// What the last round of checks found.
+/// The result of the last health check.
 #[derive(Debug, Clone)]
 pub(crate) struct Rendered {
-    /// The document, always of the same length.
+    /// The fixed-length response body.
     pub(crate) body: axum::body::Bytes,
     pub(crate) health: Health,
     pub(crate) ready: Ready,
@@ -29,7 +29,7 @@ pub(crate) struct Rendered {
 }
 
 impl Rendered {
-    /// Before the first round.
+    /// The state before the first check.
     pub(crate) fn starting() -> Self {
         let reports = Component::ALL.map(|component| (component, ComponentState::Starting, None)).to_vec();
         let verdict = Verdict {
@@ -49,7 +49,7 @@ impl Rendered {
     }
 }
 
-/// Checks everything and keeps the result.
+/// Runs a health check and caches the result.
 pub(crate) fn check(app: &Arc<App>, round: Round) {
     let settings = app.settings();
     let (verdict, has_failed) = app.change(|shared, now| {
@@ -72,7 +72,7 @@ pub(crate) fn check(app: &Arc<App>, round: Round) {
     }
 }
 
-/// Between two rounds: checks where a worker stopped turning, or began to again.
+/// Runs an extra check between ticks if a worker became unresponsive or recovered.
 pub(crate) fn glance(app: &Arc<App>) {
     let known = Arc::clone(&app.health.read().unwrap_or_else(std::sync::PoisonError::into_inner));
     let has_news = judge::has_news(&app.lock(), &known.parts);
@@ -81,7 +81,7 @@ pub(crate) fn glance(app: &Arc<App>) {
     }
 }
 
-/// The document with everything, for `?verbose=true`. Its length varies.
+/// The variable-length response for `?verbose=true`.
 pub(crate) fn verbose(app: &App) -> Health {
     let rendered = Arc::clone(&app.health.read().unwrap_or_else(std::sync::PoisonError::into_inner));
     let mut health = rendered.health.clone();
@@ -106,7 +106,7 @@ pub(crate) fn verbose(app: &App) -> Health {
 }
 
 impl Shared {
-    /// Lanes that stand.
+    /// Number of open lanes.
     pub(crate) fn streams(&self) -> u64 {
         if self.dataplane.is_some() { self.figures.sum(WorkerCounter::Lanes) } else { 0 }
     }

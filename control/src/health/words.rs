@@ -1,9 +1,9 @@
-//! The API's words for the policy's states, and back. Used by health and by the metrics page.
+//! Conversions between the state enums of `dwcp_api` and `dwcp_policy`.
 use dwcp_api::{BreakerState, ComponentState};
 
-/// The API's words for the policy's.
+/// Converts an API type to the corresponding policy type.
 pub(crate) trait Translate {
-    /// The policy's value.
+    /// The policy type.
     type Policy;
     fn policy(self) -> Self::Policy;
 }
@@ -22,7 +22,7 @@ impl Translate for ComponentState {
     }
 }
 
-/// The API's word for the breaker's state.
+/// Converts the policy's circuit breaker state to the API type.
 pub(crate) trait FromPolicy {
     fn from_policy(state: dwcp_policy::BreakerState) -> Self;
 }

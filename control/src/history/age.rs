@@ -1,23 +1,23 @@
-//! When what is old is forgotten: the times in the store are of the clock that people read, which may jump; how much time
-//! passes is told by one that does not. Asked by the monitor; the store does the removing.
+//! Decides when to prune history. Stored timestamps use the wall clock, which may jump, so it is checked against the
+//! monotonic clock. The monitor polls this module and the store deletes the rows.
 use std::time::Duration;
 
 use dwcp_config::State;
 
 use crate::jobs::Now;
 
-/// When history was last looked at, by both clocks.
+/// The time of the last retention check.
 #[derive(Debug, Default)]
 pub(crate) struct Aging {
     looked: Option<Now>,
 }
 
-/// What is older than these times, in milliseconds since 1970, is forgotten.
+/// Cutoffs in Unix milliseconds. Older records are deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Horizon {
     pub(crate) transfers_ms: u64,
     pub(crate) performance_ms: u64,
-    /// Older performance is kept by the hour.
+    /// Older performance samples are merged into hourly ones.
     pub(crate) minutes_ms: u64,
     pub(crate) allocations_ms: u64,
 }
@@ -35,10 +35,10 @@ impl Horizon {
 }
 
 impl Aging {
-    /// What is to be forgotten now.
+    /// Returns the cutoffs if pruning is due.
     pub(crate) fn poll(&mut self, now: Now, state: &State) -> Option<Horizon> {
         let Some(looked) = self.looked else {
-            // The clock may not be set yet when a machine starts.
+            // The wall clock may not be set yet at boot.
             self.looked = Some(now);
             return None;
         };
@@ -49,8 +49,8 @@ impl Aging {
         self.looked = Some(now);
         let expected_ms = looked.unix_ms.saturating_add(milliseconds(passed));
         if now.unix_ms.abs_diff(expected_ms) > milliseconds(JUMP_MAX) {
-            // Believed from the next time on, unless it jumps back until then.
-            tracing::warn!(component = "store", "the clock has jumped: nothing is forgotten this time");
+            // The new time is trusted at the next check, unless the clock jumps back first.
+            tracing::warn!(component = "store", "the wall clock jumped; skipping history pruning once");
             return None;
         }
         Some(Horizon::new(state, now.unix_ms))
@@ -63,7 +63,7 @@ fn milliseconds(duration: Duration) -> u64 {
 
 const INTERVAL: Duration = Duration::from_secs(3600);
 const KEEP_MINUTES: Duration = Duration::from_secs(2 * 86_400);
-/// A clock that was wrong for long is set by no more than this by a time service that slews it.
+/// The largest drift per interval that a time service causes by slewing the clock.
 const JUMP_MAX: Duration = Duration::from_secs(600);
 
 #[cfg(test)]
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn once_an_hour_by_the_age_that_is_kept() {
+    fn prunes_hourly_by_retention_period() {
         let mut aging = Aging::default();
         let mut transfers_ms =
             |now, keep_for| aging.poll(now, &keep(keep_for)).map(|horizon| horizon.transfers_ms);
@@ -94,15 +94,15 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_jumps_is_not_believed_at_once() {
+    fn clock_jump_skips_one_pruning() {
         let mut aging = Aging::default();
         let decade_ms = 315_576_000_000;
-        let mut looks = |now| aging.poll(now, &keep(DAY)).is_some();
-        looks(at(0, 0));
-        assert!(!looks(at(1, decade_ms)), "forwards");
-        assert!(!looks(at(2, 0)), "and back");
-        assert!(looks(at(3, 0)));
-        assert!(!looks(at(4, -decade_ms)));
-        assert!(looks(at(5, -decade_ms)), "whoever set it meant it");
+        let mut prunes = |now| aging.poll(now, &keep(DAY)).is_some();
+        prunes(at(0, 0));
+        assert!(!prunes(at(1, decade_ms)), "forwards");
+        assert!(!prunes(at(2, 0)), "and back");
+        assert!(prunes(at(3, 0)));
+        assert!(!prunes(at(4, -decade_ms)));
+        assert!(prunes(at(5, -decade_ms)), "the new time is trusted after one interval");
     }
 }

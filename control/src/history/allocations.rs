@@ -1,8 +1,8 @@
-//! What the dataplane was given to use: rates and lanes of the node, of each peer and of each class of traffic. Made of every
-//! plan that was sent; the store keeps what is another than before.
+//! The rate and lane limits allocated to the node, each peer and each traffic class. They are derived from every
+//! runtime configuration sent to the dataplane; the store records only changes.
 use dwcp_config::Config;
 
-/// Whom something is given to.
+/// What an allocation applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scope {
     Node,
@@ -13,7 +13,7 @@ pub(crate) enum Scope {
 impl Scope {
     pub(crate) const ALL: [Self; 3] = [Self::Node, Self::Peer, Self::Class];
 
-    /// As the store and the interface have it.
+    /// The name used in the store and the API.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Node => "node",
@@ -23,31 +23,31 @@ impl Scope {
     }
 }
 
-/// Ceilings; 0 = none.
+/// Limits; 0 means unlimited.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Terms {
-    /// Bytes per second of all together.
+    /// Aggregate rate in bytes per second.
     pub(crate) rate: u64,
-    /// Bytes per second of each connection.
+    /// Per-connection rate in bytes per second.
     pub(crate) flow_rate: u64,
-    /// Fewest lanes while there is much to send.
+    /// Minimum number of lanes while backlogged.
     pub(crate) lanes_min: u64,
-    /// Most lanes.
+    /// Maximum number of lanes.
     pub(crate) lanes_max: u64,
 }
 
-/// What one of them has from some time on.
+/// The limits of the node, a peer or a class.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Allocation {
     pub(crate) scope: Scope,
     /// Empty for the node.
     pub(crate) name: String,
-    /// `None`: it is not there any more.
+    /// `None` if the entry was removed.
     pub(crate) terms: Option<Terms>,
 }
 
-/// Everything that a plan gives. Rates are those in force now, in bytes per second: of the node, and of the peers in the
-/// order of the configuration.
+/// All allocations of a runtime configuration. `total` and `peers` are the current rate limits in bytes per second, for
+/// the node and for each peer in configuration order.
 pub(crate) fn given(config: &Config, total: u64, peers: &[u64]) -> Vec<Allocation> {
     let transport = &config.transport;
     let (lanes_min, lanes_max) = (transport.min_streams.into(), transport.max_streams.into());
@@ -64,12 +64,13 @@ pub(crate) fn given(config: &Config, total: u64, peers: &[u64]) -> Vec<Allocatio
     all
 }
 
-/// What of `given` is another than `before`, and what is gone.
+/// The allocations that were added, changed or removed since `before`.
 pub(crate) fn changes(before: &[Allocation], given: &[Allocation]) -> Vec<Allocation> {
     let is_same = |a: &Allocation, b: &Allocation| (a.scope, &a.name) == (b.scope, &b.name);
-    let gone = before.iter().filter(|old| old.terms.is_some() && !given.iter().any(|new| is_same(old, new)));
-    let gone = gone.map(|old| Allocation { terms: None, ..old.clone() });
-    given.iter().filter(|new| !before.contains(new)).cloned().chain(gone).collect()
+    let removed =
+        before.iter().filter(|old| old.terms.is_some() && !given.iter().any(|new| is_same(old, new)));
+    let removed = removed.map(|old| Allocation { terms: None, ..old.clone() });
+    given.iter().filter(|new| !before.contains(new)).cloned().chain(removed).collect()
 }
 
 #[cfg(test)]
@@ -81,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_changed_is_said() {
+    fn only_changes_are_reported() {
         let peers = |names: &str| {
             let identity = "identity: 'sha256:00112233445566778899aabbccddeeff00112233445566778899aabbccddee";
             let entry = |(at, name): (usize, &str)| format!("{{name: {name}, {identity}{at:02x}'}}");
@@ -92,8 +93,8 @@ mod tests {
         assert_eq!(changes(&[], &first), first);
         assert_eq!(changes(&first, &first), []);
         let second = plan(&format!("{}classes: {{bulk: {{flow_rate: 8Mbps}}}}\n", peers("b")), &[5]);
-        let said = changes(&first, &second);
-        let said = said.iter().map(|one| (one.name.as_str(), one.terms.map(|terms| terms.flow_rate)));
-        assert_eq!(said.collect::<Vec<_>>(), [("bulk", Some(1_000_000)), ("a", None)]);
+        let changed = changes(&first, &second);
+        let changed = changed.iter().map(|one| (one.name.as_str(), one.terms.map(|terms| terms.flow_rate)));
+        assert_eq!(changed.collect::<Vec<_>>(), [("bulk", Some(1_000_000)), ("a", None)]);
     }
 }

@@ -1,5 +1,4 @@
-//! What the node remembers beside its transfers: how it performed, and what its dataplane was given. Pure; the monitor
-//! asks, the store keeps.
+//! Performance and allocation history. Does no I/O: the monitor polls it and the store persists the results.
 mod age;
 mod allocations;
 mod performance;

@@ -1,5 +1,5 @@
-//! How the node performed, a sample a minute. Totals are added up and latencies are kept as a histogram, so that samples can
-//! be joined to longer ones without a word becoming untrue. A sample that the store did not take is part of the next one.
+//! Performance history, one sample per minute. Samples hold sums and a latency histogram, so they can be merged into
+//! longer intervals without loss of accuracy. A sample that cannot be stored is merged into the next one.
 use std::time::Duration;
 
 use dwcp_abi::shm::{LATENCY_BOUNDS_US, LATENCY_BUCKETS, WorkerCounter};
@@ -7,24 +7,23 @@ use dwcp_abi::shm::{LATENCY_BOUNDS_US, LATENCY_BUCKETS, WorkerCounter};
 use crate::figures::Figures;
 use crate::jobs::{Ends, Now};
 
-/// What happened within some time.
+/// Activity during one interval.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Sample {
-    /// When it began, in milliseconds since 1970.
+    /// Start of the interval in Unix milliseconds.
     pub(crate) at_ms: u64,
-    /// Time that was looked at.
+    /// Observed duration.
     pub(crate) span_ms: u64,
-    /// Plain bytes sent and received, bytes before and after compression, transfers that ended, those of them that
-    /// failed.
+    /// Uncompressed bytes sent and received, bytes before and after compression, ended transfers, and failed transfers.
     pub(crate) totals: [u64; 6],
-    /// Most lanes at once.
+    /// Peak number of lanes.
     pub(crate) lanes: u64,
     /// Sends per bucket of [`LATENCY_BOUNDS_US`].
     pub(crate) latency: [u64; LATENCY_BUCKETS],
 }
 
 impl Sample {
-    /// Takes in what another one saw at another time.
+    /// Merges the sample of another interval into this one.
     fn add(&mut self, other: &Self) {
         self.span_ms = self.span_ms.saturating_add(other.span_ms);
         self.lanes = self.lanes.max(other.lanes);
@@ -34,7 +33,7 @@ impl Sample {
         }
     }
 
-    /// What `percent` of 100 sends took at most, in microseconds, as the upper bound of a bucket; none without sends.
+    /// The given percentile of send latency in microseconds (bucket upper bound); `None` if there were no sends.
     pub(crate) fn latency_us(&self, percent: u64) -> Option<u64> {
         let all = self.latency.iter().fold(0_u64, |sum, count| sum.saturating_add(*count));
         let mut seen = 0_u64;
@@ -46,7 +45,7 @@ impl Sample {
     }
 }
 
-/// One sample for each `width_ms` in which there are any; those given are in the order of time.
+/// Merges chronologically ordered samples into one per non-empty interval of `width_ms`.
 pub(crate) fn merge(samples: Vec<Sample>, width_ms: u64) -> Vec<Sample> {
     let width_ms = width_ms.max(1);
     let mut merged: Vec<Sample> = Vec::new();
@@ -59,19 +58,19 @@ pub(crate) fn merge(samples: Vec<Sample>, width_ms: u64) -> Vec<Sample> {
     merged
 }
 
-/// Makes samples of what is looked at every second.
+/// Aggregates the per-second snapshots into samples.
 #[derive(Debug, Default)]
 pub(crate) struct Sampler {
-    /// Counters and latencies at the last look.
+    /// Counters and latencies of the previous snapshot.
     seen: Option<Sample>,
     current: Sample,
     begun: Duration,
-    /// The store has one: until it answers, the current one grows.
+    /// A write is pending. The current sample keeps accumulating until it completes.
     is_writing: bool,
 }
 
 impl Sampler {
-    /// One more look at an attached dataplane.
+    /// Adds a snapshot of the attached dataplane.
     pub(crate) fn observe(&mut self, figures: &Figures, ends: Ends) {
         let totals = [
             figures.sum(WorkerCounter::PlainBytesSent),
@@ -87,27 +86,27 @@ impl Sampler {
                 *sum = sum.saturating_add(*count);
             }
         }
-        // What a dataplane did before control knew it belongs to no minute of now.
+        // The first snapshot is only a reference: earlier activity does not belong to this interval.
         if let Some(seen) = &self.seen {
             let mut growth = Sample { lanes: figures.sum(WorkerCounter::Lanes), ..Sample::default() };
-            for (place, (new, old)) in growth.totals.iter_mut().zip(now.totals.iter().zip(seen.totals)) {
-                *place = new.saturating_sub(old);
+            for (delta, (new, old)) in growth.totals.iter_mut().zip(now.totals.iter().zip(seen.totals)) {
+                *delta = new.saturating_sub(old);
             }
-            for (place, (new, old)) in growth.latency.iter_mut().zip(now.latency.iter().zip(seen.latency)) {
-                *place = new.saturating_sub(old);
+            for (delta, (new, old)) in growth.latency.iter_mut().zip(now.latency.iter().zip(seen.latency)) {
+                *delta = new.saturating_sub(old);
             }
             self.current.add(&growth);
         }
         self.seen = Some(now);
     }
 
-    /// Another dataplane counts from zero. Ends are control's own count, which goes on.
+    /// A new dataplane's counters start at zero. Control counts ended transfers itself, so those continue.
     pub(crate) fn handle_replacement(&mut self) {
         let [.., ended, failed] = self.seen.take().unwrap_or_default().totals;
         self.seen = Some(Sample { totals: [0, 0, 0, 0, ended, failed], ..Sample::default() });
     }
 
-    /// A sample for the store, a minute after the last; [`Self::handle_written`] has to follow.
+    /// Returns a sample to store, once a minute. The caller must then call [`Self::handle_written`].
     pub(crate) fn poll(&mut self, now: Now) -> Option<Sample> {
         let span = now.uptime.saturating_sub(self.begun);
         if self.is_writing || span < INTERVAL {
@@ -120,7 +119,7 @@ impl Sampler {
         Some(sample)
     }
 
-    /// The store has taken the sample, or gives it back.
+    /// Completes a write. `refused` is the sample if the write failed.
     pub(crate) fn handle_written(&mut self, refused: Option<&Sample>) {
         self.is_writing = false;
         if let Some(sample) = refused {
@@ -138,7 +137,7 @@ mod tests {
 
     use super::*;
 
-    /// Figures of one worker that has sent so much, each send in 60 µs.
+    /// Statistics of one worker that has sent `bytes` in `sends` sends of 60 µs each.
     fn figures(bytes: u64, sends: u32) -> Figures {
         let memory: Vec<_> = std::iter::repeat_with(dwcp_abi::shm::AtomicU64::default).take(1024).collect();
         let mut figures = WorkerFigures::default();
@@ -154,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_minute_holds_what_grew_in_it_whatever_dataplane_counted() {
+    fn sample_holds_counter_increases_across_dataplane_restarts() {
         let mut sampler = Sampler::default();
         sampler.observe(&figures(1_000_000, 5), Ends { all: 9, failed: 3 });
         assert_eq!(sampler.poll(at(59)), None);
@@ -170,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_store_refuses_is_in_the_next_sample() {
+    fn failed_write_is_merged_into_the_next_sample() {
         let mut sampler = Sampler::default();
         sampler.handle_replacement();
         sampler.observe(&figures(50, 0), Ends::default());
@@ -185,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn joined_samples_say_what_the_parts_said() {
+    fn merging_preserves_totals() {
         let part = |at_ms, sent| Sample {
             at_ms,
             span_ms: 60_000,
@@ -193,7 +192,7 @@ mod tests {
             ..Sample::default()
         };
         let merged = merge(vec![part(10, 1), part(60_010, 2), part(3_600_000, 4)], 3_600_000);
-        let said: Vec<_> = merged.iter().map(|one| (one.at_ms, one.span_ms, one.totals[0])).collect();
-        assert_eq!(said, [(10, 120_000, 3), (3_600_000, 60_000, 4)]);
+        let summary: Vec<_> = merged.iter().map(|one| (one.at_ms, one.span_ms, one.totals[0])).collect();
+        assert_eq!(summary, [(10, 120_000, 3), (3_600_000, 60_000, 4)]);
     }
 }

@@ -1,5 +1,5 @@
-//! The audit log: who changed what, or tried to. The guard notes every request that changes something; handlers say
-//! with [`changed`] what path and query do not, in words that hold no secret.
+//! The audit log. The middleware records every mutating request, including rejected ones. Handlers use [`changed`] to
+//! add details that the path and query do not show.
 use std::sync::Arc;
 
 use axum::extract::rejection::QueryRejection;
@@ -14,68 +14,68 @@ use super::problem::Failure;
 use crate::access::AuditRecord;
 use crate::app::App;
 
-/// What a request changed; travels with its answer as far as the guard.
+/// Describes what a request changed. Passed to the middleware as a response extension.
 #[derive(Debug, Clone)]
 struct Detail(String);
 
-/// Says what was changed. Never a key, a token or a value that somebody may keep secret.
+/// Attaches an audit detail to a response. It must not contain keys, tokens or other secrets.
 pub(super) fn changed(mut response: Response, detail: impl Into<String>) -> Response {
     response.extensions_mut().insert(Detail(detail.into()));
     response
 }
 
-/// Keys of the configuration with their former and their new values.
+/// Formats configuration keys with their old and new values.
 pub(super) fn keys(changes: &[KeyChange]) -> String {
     let one = |change: &KeyChange| format!("{}: {} -> {}", change.key, change.from, change.to);
     changes.iter().map(one).collect::<Vec<_>>().join("; ")
 }
 
-/// One request that changes something.
+/// A mutating request.
 pub(super) struct Asked<'a> {
     pub(super) kind: PeerKind,
     pub(super) caller: Option<Caller>,
     pub(super) method: &'a Method,
     pub(super) path: &'a str,
-    /// Empty where there is none.
+    /// Empty if there is no query string.
     pub(super) query: &'a str,
     pub(super) id: &'a str,
 }
 
-/// Notes a request and its answer: in the log, and durably in the store.
-pub(super) fn note(app: &Arc<App>, asked: Asked<'_>, response: &mut Response) {
-    let caller = asked.caller.unwrap_or_else(|| Caller::stranger(format!("{:?}", asked.kind)));
-    let said = response.extensions_mut().remove::<Detail>();
-    let detail = said.map_or_else(|| asked.query.to_owned(), |detail| detail.0);
+/// Records a request and its status in the log and, durably, in the store.
+pub(super) fn note(app: &Arc<App>, request: Asked<'_>, response: &mut Response) {
+    let caller = request.caller.unwrap_or_else(|| Caller::stranger(format!("{:?}", request.kind)));
+    let attached = response.extensions_mut().remove::<Detail>();
+    let detail = attached.map_or_else(|| request.query.to_owned(), |detail| detail.0);
     let record = AuditRecord {
         number: 0,
         at_ms: app.now().unix_ms,
         who: caller.name,
         role: caller.role.map_or("", Role::name).to_owned(),
-        method: asked.method.as_str().to_owned(),
-        // Paths of strangers are of their making; what is shown of them is bounded.
-        path: shown(asked.path, PATH_CHARS_MAX),
+        method: request.method.as_str().to_owned(),
+        // Unauthenticated clients control the path, so it is truncated.
+        path: sanitize(request.path, PATH_CHARS_MAX),
         status: response.status().as_u16(),
-        request_id: asked.id.to_owned(),
-        detail: shown(&detail, DETAIL_CHARS_MAX),
+        request_id: request.id.to_owned(),
+        detail: sanitize(&detail, DETAIL_CHARS_MAX),
     };
     let AuditRecord { who, role, method, path, status, request_id, detail, .. } = &record;
     tracing::info!(component = "audit", who, role, method, path, status, request_id, detail, "request");
     if caller.role.is_none() {
-        // Strangers must not be able to fill the store.
+        // Unauthenticated clients must not be able to fill the store.
         return;
     }
     app.store.audit(record, |result| {
         if let Err(error) = result {
-            tracing::error!(component = "audit", %error, "audit log not written");
+            tracing::error!(component = "audit", %error, "cannot write the audit log");
         }
     });
 }
 
-fn shown(text: &str, chars_max: usize) -> String {
+fn sanitize(text: &str, chars_max: usize) -> String {
     text.chars().filter(|c| !c.is_control()).take(chars_max).collect()
 }
 
-/// Who changed what, or tried to; a page of it, newest first.
+/// Lists a page of the audit log, newest first.
 #[utoipa::path(get, path = paths::AUDIT, tag = "access", params(AuditQuery),
     responses((status = 200, body = AuditList), (status = 400, body = Problem), (status = 403, body = Problem),
         (status = 507, body = Problem)))]
@@ -93,7 +93,7 @@ pub(super) async fn audit(
         Some(Ok(below)) => Some(below),
         Some(Err(_)) => return Err(Failure::invalid("cursor must be the next_cursor of another page")),
     };
-    // One more than asked for says whether there is another page.
+    // Fetch one extra record to detect whether another page follows.
     let mut records = app.store.audited(below, limit + 1).await.map_err(super::auth::not_stored)?;
     let has_more = records.len() > usize::from(limit);
     records.truncate(usize::from(limit));

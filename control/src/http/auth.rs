@@ -1,4 +1,4 @@
-//! API keys over HTTP.
+//! Routes for API keys.
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -15,7 +15,7 @@ use crate::access::KEYS_MAX;
 use crate::access::{ApiKey, RANDOM_BYTES, new_key};
 use crate::app::App;
 
-/// Every API key, without the keys themselves.
+/// Lists the API keys, without their secrets.
 #[utoipa::path(get, path = paths::AUTH_KEYS, tag = "access",
     responses((status = 200, body = KeyList), (status = 403, body = Problem)))]
 pub(super) async fn list(State(app): State<Arc<App>>) -> Response {
@@ -23,7 +23,7 @@ pub(super) async fn list(State(app): State<Arc<App>>) -> Response {
     json(StatusCode::OK, &KeyList { schema: KeyList::SCHEMA, keys })
 }
 
-/// Makes an API key. This answer is the only place where it is ever shown.
+/// Creates an API key. The secret appears only in this response.
 #[utoipa::path(post, path = paths::AUTH_KEYS, tag = "access", request_body = KeyRequest,
     responses((status = 201, body = KeyCreated), (status = 400, body = Problem), (status = 403, body = Problem),
         (status = 413, body = Problem), (status = 415, body = Problem), (status = 503, body = Problem), (status = 507, body = Problem)))]
@@ -40,7 +40,7 @@ pub(super) async fn create(
     if app.lock().keys.is_full() {
         return Err(Failure::refused(format!("the limit of {KEYS_MAX} API keys is reached; revoke some")));
     }
-    let random = random().map_err(|error| Failure::refused(format!("no random bytes: {error}")))?;
+    let random = random().map_err(|error| Failure::refused(format!("cannot read random bytes: {error}")))?;
     let now_ms = app.now().unix_ms;
     let expires_ms = request.ttl_seconds.map(|seconds| now_ms.saturating_add(seconds * 1000));
     let (key, text) = new_key(request.name, request.role, expires_ms, &random, now_ms);
@@ -51,18 +51,18 @@ pub(super) async fn create(
     Ok(changed(json(StatusCode::CREATED, &document), detail))
 }
 
-/// Revokes an API key: it counts no longer from this answer on.
-#[utoipa::path(delete, path = paths::AUTH_KEY_PATTERN, tag = "access", params(("id" = String, Path, description = "Its id")),
+/// Revokes an API key with immediate effect.
+#[utoipa::path(delete, path = paths::AUTH_KEY_PATTERN, tag = "access", params(("id" = String, Path, description = "Key ID")),
     responses((status = 200, body = KeyList), (status = 403, body = Problem), (status = 404, body = Problem), (status = 507, body = Problem)))]
 pub(super) async fn revoke(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, Failure> {
     let Some(key) = app.lock().keys.remove(&id) else {
         let id: String = id.chars().filter(|c| c.is_ascii_alphanumeric()).take(64).collect();
-        let detail = format!("no key has the id {id} (`dwcp auth key list` has them)");
+        let detail = format!("no key has the id {id} (`dwcp auth key list` lists them)");
         return Err(Failure::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_KEY, "Unknown key", detail));
     };
     let detail = format!("key {id} '{}': {} -> none", key.name, key.role.name());
     if let Err(error) = app.store.delete_key(id).await {
-        // It would count again after the next start: say so instead of pretending.
+        // The key would be valid again after a restart, so undo the removal and report the error.
         app.lock().keys.insert(key);
         return Err(not_stored(error));
     }
@@ -84,7 +84,7 @@ pub(super) fn not_stored(error: crate::store::StoreError) -> Failure {
     Failure::new(status, Problem::REFUSED, "Not stored", format!("nothing was changed: {error}"))
 }
 
-/// Names of keys and tokens are shown to people.
+/// Validates the display name of a key or token.
 pub(super) fn check_name(name: &str) -> Result<(), Failure> {
     let is_usable =
         (1..=NAME_CHARS_MAX).contains(&name.chars().count()) && !name.chars().any(char::is_control);
@@ -94,7 +94,7 @@ pub(super) fn check_name(name: &str) -> Result<(), Failure> {
     Err(Failure::invalid(format!("name must be 1 to {NAME_CHARS_MAX} printable characters")))
 }
 
-/// From the kernel.
+/// Reads random bytes from the kernel.
 fn random() -> std::io::Result<[u8; RANDOM_BYTES]> {
     use std::io::Read;
     let mut bytes = [0; RANDOM_BYTES];

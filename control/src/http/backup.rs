@@ -1,5 +1,5 @@
-//! Copies of the state: made while the node works, judged, and handed back for the next start. What reads or writes
-//! them whole runs apart from the thread that answers everybody else.
+//! Routes for online backup, verification and restore of the state database. Operations on a whole file run on a
+//! blocking thread.
 use std::io::Seek;
 use std::path::Path;
 use std::sync::Arc;
@@ -21,19 +21,21 @@ use super::problem::Failure;
 use crate::app::App;
 use crate::store::{Aside, COPY_BYTES_MAX, await_restart, forget_pending, inspect};
 
-/// A consistent copy of the transfers, as an SQLite file. Neither configuration nor identity is in it.
+/// Returns a consistent backup of the transfer database as an SQLite file. It contains neither the configuration nor
+/// the node's identity.
 #[utoipa::path(post, path = paths::BACKUP, tag = "state",
     responses((status = 200, content_type = "application/vnd.sqlite3", body = Vec<u8>), (status = 507, body = Problem)))]
 pub(super) async fn backup(State(app): State<Arc<App>>) -> Result<Response, Failure> {
-    let aside = Aside::beside(&app.store_file);
-    app.store.copy(aside.path().to_owned()).await.map_err(|error| no_room(&error.to_string()))?;
-    let copy = apart(move || Copy::open(&aside)).await?.map_err(|error| no_room(&error.to_string()))?;
+    let temp = Aside::beside(&app.store_file);
+    app.store.copy(temp.path().to_owned()).await.map_err(|error| write_failed(&error.to_string()))?;
+    let copy =
+        apart(move || BackupFile::open(&temp)).await?.map_err(|error| write_failed(&error.to_string()))?;
     tracing::info!(component = "store", bytes = copy.length, "state backed up");
     app.note_backup(copy.length);
     let mut response = Response::new(Body::from_stream(pieces(copy.file)));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(SQLITE));
-    // Whoever reads less than that knows that it broke off.
+    // Content-Length lets the client detect a truncated download.
     headers.insert(header::CONTENT_LENGTH, HeaderValue::from(copy.length));
     if let Ok(digest) = HeaderValue::from_str(&format!("\"{}\"", copy.digest.to_hex())) {
         headers.insert(header::ETAG, digest);
@@ -41,8 +43,8 @@ pub(super) async fn backup(State(app): State<Arc<App>>) -> Result<Response, Fail
     Ok(changed(response, format!("{} bytes", copy.length)))
 }
 
-/// Takes a copy for the next start of control; what is there now is kept beside it. Only while the node is drained;
-/// `?dry_run=true` judges the copy at any time.
+/// Stages a backup to be restored at control's next start; the current database is preserved next to it. The node must
+/// be drained. `?dry_run=true` only verifies the backup and works at any time.
 #[utoipa::path(post, path = paths::RESTORE, tag = "state", params(ConfigChangeQuery),
     request_body(content = Vec<u8>, content_type = "application/vnd.sqlite3"),
     responses((status = 200, body = BackupVerdict), (status = 202, body = BackupVerdict), (status = 400, body = Problem),
@@ -59,7 +61,7 @@ pub(super) async fn restore(
         let detail = format!("Content-Type must be {SQLITE}");
         return Err(Failure::new(status, Problem::INVALID_REQUEST, "Unsupported type", detail));
     }
-    // What peers send and fetch is in no copy: it need not have ended.
+    // Transfers started by peers do not have to finish first.
     let is_drained = {
         let shared = app.lock();
         shared.jobs.is_draining() && shared.jobs.under_way() == 0
@@ -67,9 +69,9 @@ pub(super) async fn restore(
     if !query.dry_run && !is_drained {
         return Err(Failure::refused("the node must be drained first: `dwcp shutdown --drain`"));
     }
-    let aside = Aside::beside(&app.store_file);
-    receive(body, aside.path()).await?;
-    let verdict = apart(move || take(&app, &aside, query.dry_run)).await??;
+    let temp = Aside::beside(&app.store_file);
+    receive(body, temp.path()).await?;
+    let verdict = apart(move || take(&app, &temp, query.dry_run)).await??;
     if query.dry_run {
         return Ok(json(StatusCode::OK, &verdict));
     }
@@ -77,56 +79,54 @@ pub(super) async fn restore(
     Ok(changed(json(StatusCode::ACCEPTED, &verdict), detail))
 }
 
-/// Judges a copy, and has it wait for the next start where it is not only to be judged. In one piece: it goes on when
-/// whoever asked has hung up.
-fn take(app: &App, aside: &Aside, dry_run: bool) -> Result<BackupVerdict, Failure> {
-    let facts = inspect(aside.path()).map_err(|error| Failure::impossible(error.to_string()))?;
+/// Verifies a backup and, unless this is a dry run, stages it. Runs to completion even if the client disconnects.
+fn take(app: &App, temp: &Aside, dry_run: bool) -> Result<BackupVerdict, Failure> {
+    let facts = inspect(temp.path()).map_err(|error| Failure::impossible(error.to_string()))?;
     if dry_run {
         return Ok(facts.verdict(false));
     }
-    await_restart(aside, &app.store_file).map_err(|error| no_room(&error.to_string()))?;
-    // The node may take transfers again since the copy began to come in. Who ends the draining deletes what waits after
-    // that: one of the two sees the other.
+    await_restart(temp, &app.store_file).map_err(|error| write_failed(&error.to_string()))?;
+    // The drain may have been cancelled during the upload. Undraining clears the flag and then deletes a staged backup,
+    // so one of the two checks always sees the other's change.
     if !app.lock().jobs.is_draining() {
-        forget(&app.store_file)?;
-        return Err(Failure::refused("the node takes transfers again: nothing is restored"));
+        delete_staged(&app.store_file)?;
+        return Err(Failure::refused("the drain was cancelled: nothing is restored"));
     }
     tracing::warn!(
         component = "store",
         transfers = facts.transfers,
-        "state waits for the next start of control"
+        "backup staged; it will be restored when control next starts"
     );
     Ok(facts.verdict(true))
 }
 
-/// Deletes a copy that waits for the next start; whether there was one.
+/// Deletes a staged backup. Returns whether one existed.
 pub(super) async fn give_up_restore(app: &App) -> Result<bool, Failure> {
     let store = app.store_file.clone();
-    apart(move || forget(&store)).await?
+    apart(move || delete_staged(&store)).await?
 }
 
-fn forget(store: &Path) -> Result<bool, Failure> {
-    let was_there = forget_pending(store).map_err(|error| {
-        let detail =
-            format!("a copy of the state still waits for the next start and cannot be deleted: {error}");
+fn delete_staged(store: &Path) -> Result<bool, Failure> {
+    let existed = forget_pending(store).map_err(|error| {
+        let detail = format!("cannot delete the backup that is staged for the next start: {error}");
         Failure::new(StatusCode::INSUFFICIENT_STORAGE, Problem::REFUSED, "Not deleted", detail)
     })?;
-    if was_there {
-        tracing::warn!(component = "store", "the copy that waited for the next start of control is deleted");
+    if existed {
+        tracing::warn!(component = "store", "staged backup deleted; the restore is cancelled");
     }
-    Ok(was_there)
+    Ok(existed)
 }
 
-/// A copy that was made, ready to be read from its beginning. Its name is gone already.
-struct Copy {
+/// An open backup file, positioned at its start and already unlinked.
+struct BackupFile {
     file: std::fs::File,
     length: u64,
     digest: blake3::Hash,
 }
 
-impl Copy {
-    fn open(aside: &Aside) -> std::io::Result<Self> {
-        let mut file = std::fs::File::open(aside.path())?;
+impl BackupFile {
+    fn open(temp: &Aside) -> std::io::Result<Self> {
+        let mut file = std::fs::File::open(temp.path())?;
         let mut hasher = blake3::Hasher::new();
         hasher.update_reader(&file)?;
         file.rewind()?;
@@ -134,7 +134,7 @@ impl Copy {
     }
 }
 
-/// The file's bytes, read as they are taken. An error breaks the answer off.
+/// Streams the file with backpressure. A read error aborts the response.
 fn pieces(file: std::fs::File) -> ReceiverStream<std::io::Result<Bytes>> {
     let (sender, receiver) = tokio::sync::mpsc::channel(1);
     tokio::spawn(async move {
@@ -146,7 +146,7 @@ fn pieces(file: std::fs::File) -> ReceiverStream<std::io::Result<Bytes>> {
                 read => read.map(|_| piece.into()),
             };
             let is_last = piece.is_err();
-            // Whoever asked may have gone.
+            // The client may have disconnected.
             if sender.send(piece).await.is_err() || is_last {
                 return;
             }
@@ -156,15 +156,15 @@ fn pieces(file: std::fs::File) -> ReceiverStream<std::io::Result<Bytes>> {
 }
 
 async fn receive(body: Body, target: &Path) -> Result<(), Failure> {
-    let write_error = |error: std::io::Error| no_room(&error.to_string());
+    let write_error = |error: std::io::Error| write_failed(&error.to_string());
     let mut file = tokio::fs::File::create(target).await.map_err(write_error)?;
     let mut stream = body.into_data_stream();
     let mut total = 0;
     while let Some(piece) = stream.next().await {
-        let piece = piece.map_err(|_| Failure::invalid("the body broke off"))?;
+        let piece = piece.map_err(|_| Failure::invalid("the request body is truncated"))?;
         total += piece.len() as u64;
         if total > COPY_BYTES_MAX {
-            let detail = format!("a copy may have {COPY_BYTES_MAX} bytes at most");
+            let detail = format!("the backup exceeds the limit of {COPY_BYTES_MAX} bytes");
             return Err(Failure::new(
                 StatusCode::PAYLOAD_TOO_LARGE,
                 Problem::INVALID_REQUEST,
@@ -178,8 +178,8 @@ async fn receive(body: Body, target: &Path) -> Result<(), Failure> {
     file.sync_all().await.map_err(write_error)
 }
 
-fn no_room(reason: &str) -> Failure {
-    let detail = format!("the state directory did not take it: {reason}");
+fn write_failed(reason: &str) -> Failure {
+    let detail = format!("cannot write to the state directory: {reason}");
     Failure::new(StatusCode::INSUFFICIENT_STORAGE, Problem::REFUSED, "Not stored", detail)
 }
 
@@ -191,9 +191,9 @@ mod tests {
     use super::*;
     use crate::store::{Place, Store};
 
-    /// Nobody looks at the answer of [`take`] where the one who asked has hung up.
+    /// If the client has disconnected, the result of [`take`] is ignored, so it must clean up itself.
     #[tokio::test]
-    async fn a_copy_waits_only_while_the_node_drains() {
+    async fn backup_is_staged_only_while_draining() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("control.db");
         let (store, recovered) = Store::open(Place::File(file.clone())).unwrap();
@@ -203,9 +203,9 @@ mod tests {
         for is_draining in [true, false] {
             let now = app.now();
             app.lock().jobs.set_draining(is_draining, now);
-            let aside = Aside::beside(&app.store_file);
-            app.store.copy(aside.path().to_owned()).await.unwrap();
-            assert_eq!(take(&app, &aside, false).is_ok(), is_draining);
+            let temp = Aside::beside(&app.store_file);
+            app.store.copy(temp.path().to_owned()).await.unwrap();
+            assert_eq!(take(&app, &temp, false).is_ok(), is_draining);
             assert_eq!(directory.path().join("control.db.pending").exists(), is_draining);
         }
     }

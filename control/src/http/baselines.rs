@@ -1,4 +1,4 @@
-//! What the dataplane keeps of what was sent: listed, and deleted.
+//! Routes to list and prune the dataplane's baselines.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,15 +13,15 @@ use super::documents::json;
 use super::problem::Failure;
 use crate::app::App;
 
-/// Versions of sent files that this node keeps, so that the next ones can be sent as their differences.
+/// Lists the baselines: stored versions of sent files, against which later versions are delta-encoded.
 #[utoipa::path(get, path = paths::HDE_BASELINES, tag = "node",
     responses((status = 200, body = BaselineList), (status = 503, body = Problem)))]
 pub(super) async fn list(State(app): State<Arc<App>>) -> Result<Response, Failure> {
     answer(&app, AskBaselines { token: 0, keep_bytes: u64::MAX, unused_s: 0, path: b"" }).await
 }
 
-/// Deletes kept versions that fit everything that is said, longest unused first; what is left. At least one thing has to
-/// be said: `keep_bytes=0` deletes all.
+/// Deletes the baselines that match all given criteria, least recently used first, and lists the rest. At least one
+/// criterion is required; `keep_bytes=0` deletes all.
 #[utoipa::path(delete, path = paths::HDE_BASELINES, tag = "node", params(BaselineQuery),
     responses((status = 200, body = BaselineList), (status = 400, body = Problem), (status = 403, body = Problem),
         (status = 503, body = Problem)))]
@@ -31,8 +31,7 @@ pub(super) async fn prune(
 ) -> Result<Response, Failure> {
     let Query(query) = query.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
     if query == BaselineQuery::default() {
-        let detail =
-            "say what may go: keep_bytes, unused_seconds or path; keep_bytes=0 alone deletes everything";
+        let detail = "specify what to delete: keep_bytes, unused_seconds or path; keep_bytes=0 alone deletes everything";
         return Err(Failure::invalid(detail));
     }
     let path = query.path.map(PathText::new).transpose();
@@ -52,12 +51,12 @@ async fn answer(app: &Arc<App>, ask: AskBaselines<'_>) -> Result<Response, Failu
             "the dataplane is not attached, or the limit of 16 concurrent baseline requests is reached; retry",
         ));
     };
-    match tokio::time::timeout(PATIENCE, answer).await {
+    match tokio::time::timeout(TIMEOUT, answer).await {
         Ok(Ok(list)) => Ok(json(StatusCode::OK, &list)),
-        Ok(Err(_)) => Err(Failure::refused("the dataplane's answer was lost: ask again")),
-        Err(_) => Err(Failure::refused(format!("no answer within {} s: ask again", PATIENCE.as_secs()))),
+        Ok(Err(_)) => Err(Failure::refused("the dataplane's response was lost; retry")),
+        Err(_) => Err(Failure::refused(format!("no response within {} s; retry", TIMEOUT.as_secs()))),
     }
 }
 
-/// Deleting takes the time that the disk takes.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Long enough for deletions on a slow disk.
+const TIMEOUT: Duration = Duration::from_secs(20);

@@ -1,4 +1,4 @@
-//! Reads the bodies of requests: their type, their length, their JSON. Used by every handler that takes one.
+//! Reads JSON request bodies, checking their content type and length.
 use axum::body::{Body, to_bytes};
 use axum::http::{HeaderMap, StatusCode, header};
 use dwcp_api::Problem;
@@ -6,13 +6,13 @@ use serde::de::DeserializeOwned;
 
 use super::problem::Failure;
 
-/// The body as JSON; `what` it should be, for people.
+/// Parses the body as JSON. `what` names the expected content in error messages.
 pub(super) async fn read_json<T: DeserializeOwned>(
     headers: &HeaderMap,
     body: Body,
     what: &str,
 ) -> Result<T, Failure> {
-    // A form of a web page cannot send this type without being asked first.
+    // CSRF protection: a browser cannot send this content type cross-origin without a preflight.
     let content_type = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("");
     let media_type = content_type.split(';').next().unwrap_or("").trim();
     if !media_type.eq_ignore_ascii_case("application/json") {
@@ -24,7 +24,7 @@ pub(super) async fn read_json<T: DeserializeOwned>(
         let detail = format!("the request body exceeds the limit of {BODY_BYTES_MAX} bytes, or was cut off");
         Failure::new(StatusCode::PAYLOAD_TOO_LARGE, Problem::INVALID_REQUEST, "Too large", detail)
     })?;
-    // The fields of a structure may stand in a row as well for serde, and an empty row would be no change at all.
+    // serde also accepts a struct as an array, so `[]` would pass as an empty change.
     if !body.trim_ascii_start().starts_with(b"{") {
         return Err(Failure::invalid(format!("not {what}: it must be a JSON object")));
     }

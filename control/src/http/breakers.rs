@@ -1,4 +1,4 @@
-//! The circuit breakers: shown, and closed by an operator.
+//! Routes to show and reset the circuit breakers.
 use std::sync::Arc;
 
 use axum::extract::rejection::QueryRejection;
@@ -15,7 +15,7 @@ use super::problem::Failure;
 use crate::app::App;
 use crate::health::{FromPolicy, Round};
 
-/// The node's circuit breaker as one word: a JSON string, or plain text for those who ask for it.
+/// Returns the state of the node's circuit breaker as a JSON string, or as plain text with `Accept: text/plain`.
 #[utoipa::path(get, path = paths::BREAKER_STATE, tag = "circuit breakers",
     responses((status = 200, content((BreakerState = "application/json"), (String = "text/plain")))))]
 pub(super) async fn state(State(app): State<Arc<App>>, headers: HeaderMap) -> Response {
@@ -26,7 +26,7 @@ pub(super) async fn state(State(app): State<Arc<App>>, headers: HeaderMap) -> Re
     if wants_text { format!("{state}\n").into_response() } else { json(StatusCode::OK, &state) }
 }
 
-/// All circuit breakers.
+/// Lists all circuit breakers.
 #[utoipa::path(get, path = paths::BREAKERS, tag = "circuit breakers", responses((status = 200, body = CircuitBreakers)))]
 pub(super) async fn list(State(app): State<Arc<App>>) -> Response {
     let now = app.now();
@@ -47,7 +47,7 @@ fn figures(breaker: &crate::jobs::BreakerFigures) -> BreakerFigures {
     }
 }
 
-/// Closes all breakers, or that of one peer, and tries again what was given up.
+/// Closes one peer's circuit breaker, or closes all breakers and restarts abandoned recoveries.
 #[utoipa::path(post, path = paths::BREAKER_RESET, tag = "circuit breakers", params(BreakerResetQuery),
     responses((status = 200, body = BreakerReset), (status = 400, body = Problem), (status = 404, body = Problem)))]
 pub(super) async fn reset(

@@ -1,5 +1,5 @@
-//! Who asks: what a connection, a certificate, a key or a token says of the caller. Decides nothing about what the
-//! caller may do; that is the guard's.
+//! Authenticates a request by its connection, client certificate, API key or token. Authorization is done in the
+//! middleware.
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -13,40 +13,40 @@ use crate::app::App;
 /// Where a request comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PeerKind {
-    /// The unix socket; its mode says who may connect, and this user did.
+    /// The Unix socket. Its file mode controls who can connect.
     Unix {
-        /// Who.
+        /// The client's user ID.
         uid: u32,
     },
-    /// This host; both ends of the connection say whose it is.
+    /// Loopback TCP. The two addresses identify the client's socket, and thus its owner.
     Loopback {
-        /// The caller's.
+        /// The client's address.
         client: SocketAddr,
-        /// Ours.
+        /// The listener's address.
         server: SocketAddr,
     },
-    /// Any other host, in clear.
+    /// Another host, in plaintext.
     Remote {
-        /// Which.
+        /// The client's address.
         ip: IpAddr,
     },
-    /// Any host, by way of TLS.
+    /// Any host, over TLS.
     Secure {
-        /// Which.
+        /// The client's address.
         ip: IpAddr,
     },
 }
 
-/// Names in the certificate that a client has shown, and that was signed by one that we trust.
+/// The names in a verified client certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Shown {
-    /// Where there is exactly one.
+    /// Set only if the subject has exactly one common name.
     pub(super) common_name: Option<String>,
     pub(super) dns_names: Vec<String>,
 }
 
 impl Shown {
-    /// Of a certificate that was verified. Names that cannot be read are none.
+    /// Extracts the names from a verified certificate, skipping those that cannot be parsed.
     pub(super) fn of(certificate: &[u8]) -> Option<Arc<Self>> {
         let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
         let mut names = parsed.subject().iter_common_name();
@@ -62,28 +62,28 @@ impl Shown {
     }
 }
 
-/// By what the caller is known.
+/// How the caller was authenticated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Means {
-    /// It is on this host.
+    /// As a user of this host.
     Local,
     ApiKey,
     Token,
     Certificate,
-    /// It is not.
+    /// Not authenticated.
     Nothing,
 }
 
-/// Who asks, as far as it is known.
+/// The identity of a caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Caller {
     /// For the audit log.
     pub(super) name: String,
-    /// Whose requests are counted together.
+    /// The rate limiter's key.
     pub(super) client: String,
     pub(super) means: Means,
     pub(super) role: Option<Role>,
-    /// Why there is no role, where more is known than that nothing was said.
+    /// Why authentication failed, if there is a more specific reason than missing credentials.
     pub(super) why: Option<String>,
 }
 
@@ -102,7 +102,7 @@ impl Caller {
     }
 }
 
-/// The caller's name and role.
+/// Determines the caller's name and role.
 pub(super) fn identify(app: &App, kind: PeerKind, shown: Option<&Shown>, headers: &HeaderMap) -> Caller {
     let settings = app.settings();
     let security = &settings.config.security;
@@ -111,9 +111,11 @@ pub(super) fn identify(app: &App, kind: PeerKind, shown: Option<&Shown>, headers
         PeerKind::Loopback { client, server } if security.trust_loopback => {
             let owner = dwcp_sys::neighbour::owner(client, server).unwrap_or_default();
             if owner.dscp == FOR_PEERS_DSCP {
-                return Caller::stranger("tunnel").because("a tunnel of a peer is not this host");
+                return Caller::stranger("tunnel")
+                    .because("requests through a peer's tunnel are not trusted as local");
             }
-            // Whom the kernel does not name may be anybody: a tunnel, too, that was broken off behind its request.
+            // A socket without a known owner could be anything, including a tunnel connection that was reset after its
+            // request.
             let others = owner.user.map_or(Role::Read, |_| role(security.loopback_role));
             local(owner.user, others)
         }
@@ -122,8 +124,9 @@ pub(super) fn identify(app: &App, kind: PeerKind, shown: Option<&Shown>, headers
         PeerKind::Secure { ip } => {
             let stranger = Caller::stranger(ip.to_string());
             match headers.get(header::AUTHORIZATION) {
-                // What is said counts, also where it is wrong and the certificate alone would have been enough.
-                Some(said) => match said.to_str().ok().and_then(bearer) {
+                // An Authorization header takes precedence, even if it is invalid and the certificate would have
+                // sufficed.
+                Some(value) => match value.to_str().ok().and_then(bearer) {
                     Some(text) => by_bearer(app, security, text).unwrap_or_else(|why| stranger.because(why)),
                     None => stranger.because("Authorization must be `Bearer` and an API key or a token"),
                 },
@@ -141,7 +144,7 @@ pub(super) fn identify(app: &App, kind: PeerKind, shown: Option<&Shown>, headers
     }
 }
 
-/// A user of this host: root and our own may do everything, others what is left to them.
+/// A local user. Root and control's own user are admins; other users get the role `others`.
 fn local(uid: Option<u32>, others: Role) -> Caller {
     let is_ours = uid.is_some_and(|uid| uid == 0 || uid == nix::unistd::geteuid().as_raw());
     let name = uid.map_or_else(|| "loopback".to_owned(), |uid| format!("uid {uid}"));
@@ -161,30 +164,30 @@ fn bearer(text: &str) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| rest.trim())
 }
 
-/// A token has dots and a key has none. What is wrong with a key is not said: who holds one knows.
+/// Tokens contain dots and API keys do not. The error does not reveal why a key was rejected.
 fn by_bearer(app: &App, security: &Security, text: &str) -> Result<Caller, String> {
-    let takes = |mechanism| security.mechanisms.0.contains(&mechanism);
+    let is_enabled = |mechanism| security.mechanisms.0.contains(&mechanism);
     let now_ms = app.now().unix_ms;
     if text.contains('.') {
-        if !takes(Mechanism::Jwt) {
-            return Err("tokens are switched off (security.authentication.mechanism)".into());
+        if !is_enabled(Mechanism::Jwt) {
+            return Err("tokens are disabled (security.authentication.mechanism)".into());
         }
         let verdict = app.tokens().verify(text, &app.node_id, now_ms);
-        let claims = verdict.map_err(|error| format!("the token does not count: {error}"))?;
+        let claims = verdict.map_err(|error| format!("invalid token: {error}"))?;
         let caller = Caller::known(format!("token {} {}", claims.sub, claims.jti), Means::Token, claims.role);
         return Ok(Caller { client: format!("token {}", claims.sub), ..caller });
     }
-    if !takes(Mechanism::ApiKey) {
-        return Err("API keys are switched off (security.authentication.mechanism)".into());
+    if !is_enabled(Mechanism::ApiKey) {
+        return Err("API keys are disabled (security.authentication.mechanism)".into());
     }
     let shared = app.lock();
-    let key = shared.keys.verify(text, now_ms).ok_or("no such API key counts")?;
+    let key = shared.keys.verify(text, now_ms).ok_or("invalid API key")?;
     Ok(Caller::known(format!("key {}", key.id), Means::ApiKey, key.role))
 }
 
 fn by_certificate(security: &Security, shown: &Shown) -> Result<Caller, String> {
     if !security.mechanisms.0.contains(&Mechanism::MutualTls) {
-        return Err("certificates are switched off (security.authentication.mechanism)".into());
+        return Err("certificates are disabled (security.authentication.mechanism)".into());
     }
     let rules = &security.allowed_subjects;
     match dwcp_config::subject_role(rules, shown.common_name.as_deref(), &shown.dns_names) {
@@ -192,21 +195,21 @@ fn by_certificate(security: &Security, shown: &Shown) -> Result<Caller, String> 
             Ok(Caller::known(format!("certificate {}", shown.name()), Means::Certificate, role(found)))
         }
         None => Err(format!(
-            "the certificate of {} stands for no role (security.authentication.allowed_subjects)",
+            "the certificate of {} is not mapped to a role (security.authentication.allowed_subjects)",
             shown.name()
         )),
     }
 }
 
 const ONLY_CERTIFICATES: &str = "this node accepts only client certificates (security.authentication.mechanism), and \
-    asks for them only if security.enable_mtls is on";
+    requests them only if security.enable_mtls is on";
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn the_scheme_has_no_case_and_needs_a_space() {
+    fn bearer_scheme_is_case_insensitive_and_needs_a_space() {
         assert_eq!(bearer("Bearer abc"), Some("abc"));
         assert_eq!(bearer("bEARER  abc "), Some("abc"));
         for text in ["", "Bearer", "Bearerabc", "Basic abc", "abc"] {
@@ -215,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_is_known_by_its_names() {
+    fn names_are_extracted_from_a_certificate() {
         let mut params = rcgen::CertificateParams::new(["node-1.example".to_owned()]).unwrap();
         params.distinguished_name.push(rcgen::DnType::CommonName, "node-1");
         let key = rcgen::KeyPair::generate().unwrap();

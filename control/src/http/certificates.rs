@@ -1,4 +1,4 @@
-//! The certificates of the HTTPS interface, over HTTP.
+//! Route that reports on the HTTPS certificates.
 use std::sync::Arc;
 
 use axum::extract::State;
@@ -11,14 +11,14 @@ use super::problem::Failure;
 use crate::app::App;
 use crate::certificates::{Files, judge};
 
-/// The certificates of the HTTPS interface, their expiry, and what is wrong with them.
+/// Lists the HTTPS certificates with their expiry dates and any problems.
 #[utoipa::path(get, path = paths::CERTIFICATES, tag = "access",
     responses((status = 200, body = CertificateList), (status = 403, body = Problem), (status = 503, body = Problem)))]
 pub(super) async fn list(State(app): State<Arc<App>>) -> Result<Response, Failure> {
     let files = Files::of(&app.settings().config.security);
     let (in_use, now_ms) = (app.lock().certificates.clone(), app.now().unix_ms);
-    // Files may lie on a disk that does not answer.
-    let judged = tokio::task::spawn_blocking(move || judge(&files, &in_use, now_ms)).await;
-    let list = judged.map_err(|_| Failure::refused("the certificates could not be read; see the log"))?;
+    // The files may be on unresponsive storage.
+    let checked = tokio::task::spawn_blocking(move || judge(&files, &in_use, now_ms)).await;
+    let list = checked.map_err(|_| Failure::refused("the certificates could not be read; see the log"))?;
     Ok(json(StatusCode::OK, &list))
 }

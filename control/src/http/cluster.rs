@@ -1,4 +1,4 @@
-//! Clusters over HTTP: begin, join, leave, list, what is agreed on, how well it goes.
+//! Cluster routes: membership, replicated values and consensus status.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ use crate::cluster::{
     View, is_key, reached_at,
 };
 
-/// Begins a cluster with this node as its only member.
+/// Creates a cluster with this node as its only member.
 #[utoipa::path(post, path = paths::CLUSTER, tag = "cluster", request_body = ClusterNode,
     responses((status = 201, body = ClusterMembers), (status = 400, body = Problem), (status = 409, body = Problem),
         (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
@@ -47,7 +47,7 @@ pub(super) async fn init(
     Ok(json(StatusCode::CREATED, &members(&running)))
 }
 
-/// The members of the cluster that this node is in.
+/// Lists the members of this node's cluster.
 #[utoipa::path(get, path = paths::CLUSTER_MEMBERS, tag = "cluster",
     responses((status = 200, body = ClusterMembers), (status = 404, body = Problem), (status = 503, body = Problem)))]
 pub(super) async fn list(State(app): State<Arc<App>>) -> Result<Response, Failure> {
@@ -59,7 +59,7 @@ pub(super) async fn list(State(app): State<Arc<App>>) -> Result<Response, Failur
     Ok(json(StatusCode::OK, &list))
 }
 
-/// Has this node admitted to a cluster, by a member that made a token.
+/// Joins a cluster through the member that issued the token.
 #[utoipa::path(post, path = paths::CLUSTER_MEMBERS, tag = "cluster", request_body = ClusterJoinRequest,
     responses((status = 201, body = ClusterMembers), (status = 400, body = Problem), (status = 409, body = Problem),
         (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
@@ -78,10 +78,10 @@ pub(super) async fn join(
     Ok(changed(json(StatusCode::CREATED, &members(&running)), format!("admitted by {}", request.peer)))
 }
 
-/// Lets a member go: this node, or another one that is named.
+/// Removes this node, or the named member, from the cluster.
 #[utoipa::path(delete, path = paths::CLUSTER_MEMBERS, tag = "cluster",
     params(ClusterLeaveQuery,
-        ("Prefer" = Option<String>, Header, description = "`wait=SECONDS`: say by then why there is no answer")),
+        ("Prefer" = Option<String>, Header, description = "`wait=SECONDS`: time to wait for a decision before returning an error")),
     responses((status = 200, body = ClusterMembers), (status = 400, body = Problem), (status = 404, body = Problem),
         (status = 409, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(super) async fn leave(
@@ -98,7 +98,7 @@ pub(super) async fn leave(
     let own = before.members.iter().find(|member| member.replica == running.me.0);
     let named = query.node.filter(|name| own.is_none_or(|own| own.name != *name));
     let Some(name) = named else {
-        app.cluster.leave(patience(&headers)).await.map_err(failure)?;
+        app.cluster.leave(client_timeout(&headers)).await.map_err(failure)?;
         app.use_common(Default::default());
         return Ok(json(StatusCode::OK, &before));
     };
@@ -109,14 +109,14 @@ pub(super) async fn leave(
         let failure = Failure::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_PEER, "Unknown member", detail);
         return Err(failure.with_nearest(near));
     };
-    done(in_time(&running, &headers, running.remove(ReplicaId(member.replica))).await?)?;
+    done(await_decision(&running, &headers, running.remove(ReplicaId(member.replica))).await?)?;
     Ok(json(StatusCode::OK, &members(&running)))
 }
 
-/// Ends this node's part, even where it cannot take it.
+/// Discards this node's membership without consensus, even if the member is not running.
 async fn forget(app: &Arc<App>, other: Option<&str>) -> Result<Response, Failure> {
     if other.is_some() {
-        return Err(Failure::invalid("only this node can go by force; others are removed"));
+        return Err(Failure::invalid("force applies only to this node; remove other members without it"));
     }
     let before = app.cluster.member().ok().map(|running| members(&running));
     app.cluster.forget().await.map_err(failure)?;
@@ -124,7 +124,7 @@ async fn forget(app: &Arc<App>, other: Option<&str>) -> Result<Response, Failure
     Ok(json(StatusCode::OK, &before.unwrap_or_else(unknown)))
 }
 
-/// What members have told each other of themselves. It needs no majority, and may be a few seconds old.
+/// Returns the gossiped state of all members. It needs no quorum and may be a few seconds old.
 #[utoipa::path(get, path = paths::CLUSTER_STATE, tag = "cluster",
     responses((status = 200, body = ClusterState), (status = 404, body = Problem), (status = 503, body = Problem)))]
 pub(super) async fn state(State(app): State<Arc<App>>) -> Result<Response, Failure> {
@@ -139,7 +139,7 @@ pub(super) async fn state(State(app): State<Arc<App>>) -> Result<Response, Failu
     Ok(json(StatusCode::OK, &app.sync.state().unwrap_or_else(nothing)))
 }
 
-/// Makes a token that admits one node, at this member, within an hour.
+/// Creates a join token, valid for one node at this member for one hour.
 #[utoipa::path(post, path = paths::CLUSTER_TOKEN, tag = "cluster",
     responses((status = 201, body = ClusterToken), (status = 404, body = Problem), (status = 503, body = Problem)))]
 pub(super) async fn token(State(app): State<Arc<App>>) -> Result<Response, Failure> {
@@ -150,10 +150,10 @@ pub(super) async fn token(State(app): State<Arc<App>>) -> Result<Response, Failu
     Ok(json(StatusCode::CREATED, &document))
 }
 
-/// A replicated value, as it is after everything that any member answered before.
+/// Reads a replicated value. The read is linearizable: it reflects every write that any member has acknowledged.
 #[utoipa::path(get, path = paths::CLUSTER_VALUE_PATTERN, tag = "cluster",
-    params(("key" = String, Path, description = "Its key"),
-        ("Prefer" = Option<String>, Header, description = "`wait=SECONDS`: say by then why there is no answer")),
+    params(("key" = String, Path, description = "Key of the value"),
+        ("Prefer" = Option<String>, Header, description = "`wait=SECONDS`: time to wait for a decision before returning an error")),
     responses((status = 200, body = ClusterValue), (status = 400, body = Problem), (status = 404, body = Problem), (status = 503, body = Problem)))]
 pub(super) async fn read_value(
     State(app): State<Arc<App>>,
@@ -162,20 +162,20 @@ pub(super) async fn read_value(
 ) -> Result<Response, Failure> {
     let running = app.cluster.member().map_err(failure)?;
     let key = checked(key)?;
-    let value = in_time(&running, &headers, running.read(&key)).await?;
+    let value = await_decision(&running, &headers, running.read(&key)).await?;
     let version = value.as_ref().map(|value| value.version);
     let value = value.map(|value| String::from_utf8_lossy(&value.bytes).into_owned());
     let schema = ClusterValue::SCHEMA;
     Ok(json(StatusCode::OK, &ClusterValue { schema, key, value, version, repeated: false }))
 }
 
-/// Sets a replicated value. With an `Idempotency-Key` it is set once, however often the same request comes and
-/// wherever. Below `config/` stand settings of all nodes: as those of `rollout/percent`, they are set once so many
-/// members were asked to that one of them is honest; until then the answer is 409.
+/// Sets a replicated value. With an `Idempotency-Key`, the request is applied once, however often and on whichever
+/// member it is repeated. Cluster-wide settings (`config/…`) and `rollout/percent` must be requested on enough members
+/// to include an honest one; until then the response is 409.
 #[utoipa::path(put, path = paths::CLUSTER_VALUE_PATTERN, tag = "cluster", request_body = ClusterPut,
-    params(("key" = String, Path, description = "Its key"),
-        ("Idempotency-Key" = Option<String>, Header, description = "Name of this request; at most 128 bytes"),
-        ("Prefer" = Option<String>, Header, description = "`wait=SECONDS`: say by then why there is no answer")),
+    params(("key" = String, Path, description = "Key of the value"),
+        ("Idempotency-Key" = Option<String>, Header, description = "Unique ID of this request; at most 128 bytes"),
+        ("Prefer" = Option<String>, Header, description = "`wait=SECONDS`: time to wait for a decision before returning an error")),
     responses((status = 200, body = ClusterValue), (status = 400, body = Problem), (status = 404, body = Problem),
         (status = 409, body = Problem), (status = 413, body = Problem), (status = 415, body = Problem),
         (status = 422, body = Problem), (status = 503, body = Problem)))]
@@ -191,7 +191,7 @@ pub(super) async fn put_value(
     if let Some(setting) = key.strip_prefix(SETTINGS) {
         app.judge_common(setting, Some(&put.value)).map_err(|findings| super::config::wrong(&findings))?;
     } else if key == ROLLOUT_PERCENT && !put.value.parse().is_ok_and(|percent: u8| percent <= 100) {
-        return Err(Failure::invalid(format!("{ROLLOUT_PERCENT} is a whole number from 0 to 100")));
+        return Err(Failure::invalid(format!("{ROLLOUT_PERCENT} must be an integer from 0 to 100")));
     }
     let expected = put.expected_version.unwrap_or(u64::MAX);
     let command = ReplicatedPut { key: key.as_bytes(), value: put.value.as_bytes(), expected };
@@ -200,9 +200,9 @@ pub(super) async fn put_value(
 
 /// Removes a replicated value.
 #[utoipa::path(delete, path = paths::CLUSTER_VALUE_PATTERN, tag = "cluster",
-    params(("key" = String, Path, description = "Its key"),
-        ("Idempotency-Key" = Option<String>, Header, description = "Name of this request; at most 128 bytes"),
-        ("Prefer" = Option<String>, Header, description = "`wait=SECONDS`: say by then why there is no answer")),
+    params(("key" = String, Path, description = "Key of the value"),
+        ("Idempotency-Key" = Option<String>, Header, description = "Unique ID of this request; at most 128 bytes"),
+        ("Prefer" = Option<String>, Header, description = "`wait=SECONDS`: time to wait for a decision before returning an error")),
     responses((status = 200, body = ClusterValue), (status = 400, body = Problem), (status = 404, body = Problem),
         (status = 409, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(super) async fn delete_value(
@@ -223,7 +223,7 @@ async fn change(
     value: Option<&str>,
 ) -> Result<Response, Failure> {
     let name = name(headers)?;
-    let answer = in_time(running, headers, running.submit(command, name)).await?;
+    let answer = await_decision(running, headers, running.submit(command, name)).await?;
     let (version, repeated) = match answer {
         Answer::Repeated => (None, true),
         other => (Some(done(other)?), false),
@@ -232,7 +232,7 @@ async fn change(
     Ok(json(StatusCode::OK, &ClusterValue { schema, key, value, version, repeated }))
 }
 
-/// How the group of a cluster's members does.
+/// Returns the consensus status of the cluster.
 #[utoipa::path(get, path = paths::CONSENSUS_PATTERN, tag = "cluster", params(("group" = String, Path, description = "`cluster`")),
     responses((status = 200, body = ConsensusStatus), (status = 404, body = Problem), (status = 503, body = Problem)))]
 pub(super) async fn consensus(
@@ -243,10 +243,10 @@ pub(super) async fn consensus(
     Ok(json(StatusCode::OK, &status(&running)))
 }
 
-/// Has the members agree in another way from the next epoch on.
+/// Switches the consensus algorithm, starting with the next epoch.
 #[utoipa::path(put, path = paths::CONSENSUS_PATTERN, tag = "cluster", request_body = ConsensusChange,
     params(("group" = String, Path, description = "`cluster`"),
-        ("Prefer" = Option<String>, Header, description = "`wait=SECONDS`: say by then why there is no answer")),
+        ("Prefer" = Option<String>, Header, description = "`wait=SECONDS`: time to wait for a decision before returning an error")),
     responses((status = 200, body = ConsensusStatus), (status = 400, body = Problem), (status = 404, body = Problem),
         (status = 409, body = Problem), (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(super) async fn change_consensus(
@@ -259,11 +259,11 @@ pub(super) async fn change_consensus(
     let running = member_of(&app, &group)?;
     let (protocol, rotation) = algorithm(&app, &wanted.algorithm)?;
     let command = ReplicatedCommand::Protocol(wire(protocol, rotation));
-    done(in_time(&running, &headers, running.submit(&command, None)).await?)?;
+    done(await_decision(&running, &headers, running.submit(&command, None)).await?)?;
     Ok(changed(json(StatusCode::OK, &status(&running)), format!("algorithm: {}", wanted.algorithm)))
 }
 
-/// Members that were shown to lie.
+/// Lists the members with proven Byzantine behaviour.
 #[utoipa::path(get, path = paths::CONSENSUS_SUSPECTS_PATTERN, tag = "cluster", params(("group" = String, Path, description = "`cluster`")),
     responses((status = 200, body = ConsensusSuspects), (status = 404, body = Problem), (status = 503, body = Problem)))]
 pub(super) async fn suspects(
@@ -277,13 +277,13 @@ pub(super) async fn suspects(
 
 fn member_of(app: &App, group: &str) -> Result<Arc<Running>, Failure> {
     if group != GROUP {
-        let detail = format!("there is one group of consensus, `{GROUP}`");
+        let detail = format!("the only consensus group is `{GROUP}`");
         return Err(Failure::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_ENDPOINT, "Unknown group", detail));
     }
     app.cluster.member().map_err(failure)
 }
 
-/// How this node presents itself to others, from the request and the configuration.
+/// This node's advertised name, address and region, from the request and the configuration.
 async fn about(app: &App, node: ClusterNode, others: &[&str]) -> Result<About, Failure> {
     let settings = app.settings();
     let consensus = &settings.config.consensus;
@@ -293,7 +293,10 @@ async fn about(app: &App, node: ClusterNode, others: &[&str]) -> Result<About, F
         None => reached_at(consensus.listen, others).await.map(|address| address.to_string()),
     };
     let address = address.ok_or_else(|| {
-        Failure::impossible("under which address do the others reach this node? Give address (--address HOST:PORT) or set consensus.address")
+        Failure::impossible(
+            "cannot determine the address at which other members reach this node; specify address (--address \
+         HOST:PORT) or set consensus.address",
+        )
     })?;
     let name = node.node_id.unwrap_or_else(|| app.node_id.clone());
     Ok(About { name, address, region: node.region.unwrap_or_default() })
@@ -310,7 +313,7 @@ fn algorithm(app: &App, name: &str) -> Result<(ProtocolKind, Option<Rotation>), 
     Ok((protocol, (protocol == ProtocolKind::TPbft).then_some(rotation)))
 }
 
-/// A protocol as it stands in a command.
+/// Converts a protocol to its wire representation.
 fn wire(protocol: ProtocolKind, rotation: Option<Rotation>) -> ReplicatedProtocol {
     let rotation = rotation.unwrap_or(Rotation { positions: 0, seats: 0 });
     ReplicatedProtocol { protocol: protocol as u8, positions: rotation.positions, seats: rotation.seats }
@@ -320,7 +323,7 @@ fn checked(key: String) -> Result<String, Failure> {
     if is_key(&key) { Ok(key) } else { Err(Failure::invalid("a key is 1 to 128 letters, digits and `._-/`")) }
 }
 
-/// The request's own name: what has the same one and says the same is applied once.
+/// Derives the command ID from `Idempotency-Key`. Identical commands with the same ID are applied once.
 fn name(headers: &HeaderMap) -> Result<Option<[u8; 16]>, Failure> {
     let Some(value) = headers.get("idempotency-key") else { return Ok(None) };
     let bytes = value.as_bytes();
@@ -330,34 +333,34 @@ fn name(headers: &HeaderMap) -> Result<Option<[u8; 16]>, Failure> {
     Ok(blake3::hash(bytes).as_bytes().first_chunk().copied())
 }
 
-/// How long the caller waits (RFC 7240 section 4.3).
-fn patience(headers: &HeaderMap) -> Duration {
+/// The client's timeout from `Prefer: wait` (RFC 7240 section 4.3).
+fn client_timeout(headers: &HeaderMap) -> Duration {
     let preferences = headers.get("prefer").and_then(|value| value.to_str().ok()).unwrap_or_default();
     let wait = preferences.split([',', ';']).find_map(|one| one.trim().strip_prefix("wait=")?.parse().ok());
     wait.map_or(Duration::MAX, Duration::from_secs)
 }
 
-/// What the members decide while the caller waits, or why they have not.
-async fn in_time<T>(
+/// Waits for a decision until the client's timeout, then reports why there is none.
+async fn await_decision<T>(
     running: &Running,
     headers: &HeaderMap,
     deciding: impl Future<Output = Result<T, SubmitError>>,
 ) -> Result<T, Failure> {
-    let decided = tokio::time::timeout(patience(headers), deciding).await;
+    let decided = tokio::time::timeout(client_timeout(headers), deciding).await;
     decided.unwrap_or_else(|_| Err(running.late())).map_err(|error| failure(error.into()))
 }
 
-/// The position of what was done.
+/// The log position of an applied command.
 fn done(answer: Answer) -> Result<u64, Failure> {
     match answer {
         Answer::Outcome(Outcome::Done(position)) => Ok(position),
         Answer::Outcome(Outcome::Changed(version)) => {
             let detail = format!("the value has version {version}");
-            Err(Failure::new(StatusCode::CONFLICT, Problem::CONFLICT, "Changed meanwhile", detail))
+            Err(Failure::new(StatusCode::CONFLICT, Problem::CONFLICT, "Version conflict", detail))
         }
-        Answer::Outcome(Outcome::Wanted(support)) => {
-            let (status, detail) = (StatusCode::CONFLICT, support.to_string());
-            Err(Failure::new(status, Problem::CONFLICT, "Not enough members want this", detail))
+        Answer::Outcome(Outcome::Wanted(approvals)) => {
+            let (status, detail) = (StatusCode::CONFLICT, approvals.to_string());
+            Err(Failure::new(status, Problem::CONFLICT, "More approvals required", detail))
         }
         Answer::Outcome(Outcome::Impossible(why)) => Err(Failure::impossible(why)),
         Answer::Outcome(Outcome::Admitted(_)) | Answer::Value(_) | Answer::Repeated => Ok(0),
@@ -380,7 +383,7 @@ fn members(running: &Running) -> ClusterMembers {
     }
 }
 
-/// A cluster of which nothing can be read here.
+/// An empty member list, for when the local cluster state is unreadable.
 fn unknown() -> ClusterMembers {
     let (cluster, replica, let_go, epoch, algorithm, members) = Default::default();
     ClusterMembers { schema: ClusterMembers::SCHEMA, cluster, replica, let_go, epoch, algorithm, members }
@@ -401,7 +404,7 @@ fn member(member: &dwcp_consensus::Member, view: &View) -> ClusterMember {
         votes: view.plan.as_ref().is_some_and(|plan| plan.committee.contains(&member.replica)),
         trust: trust.map(|(_, millionths)| f64::from(*millionths) / 1e6),
         suspect: view.suspects.contains(&member.replica.0),
-        // Who has just come is connected to in a moment.
+        // Left unknown: a member that has just joined is not connected yet.
         reached: None,
     }
 }
@@ -456,7 +459,7 @@ fn failure(error: ClusterError) -> Failure {
             Failure::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_ENDPOINT, "No cluster", detail)
         }
         ClusterError::Member => {
-            Failure::new(StatusCode::CONFLICT, Problem::CONFLICT, "Member already", detail)
+            Failure::new(StatusCode::CONFLICT, Problem::CONFLICT, "Already a member", detail)
         }
         ClusterError::Impossible(_) | ClusterError::Refused(_) => Failure::impossible(detail),
         ClusterError::Submit(SubmitError::TooLarge) => {
@@ -475,5 +478,5 @@ fn failure(error: ClusterError) -> Failure {
     }
 }
 
-/// The one group that there is: the members of the cluster.
+/// The only consensus group, which contains all members.
 pub(super) const GROUP: &str = "cluster";

@@ -1,4 +1,5 @@
-//! The configuration over HTTP: shown, judged, set, read again. Every change is judged whole before any of it counts.
+//! Routes to show, validate, change and reload the configuration. Each change is validated in full before any of it is
+//! applied.
 use std::sync::Arc;
 
 use axum::Extension;
@@ -22,14 +23,14 @@ use super::problem::Failure;
 use crate::app::App;
 use crate::settings::{Keep, SetError};
 
-type Asked<T> = Result<Query<T>, QueryRejection>;
+type QueryResult<T> = Result<Query<T>, QueryRejection>;
 
-/// The configuration in use; with `If-Match` of a later `PATCH` in mind, its `ETag` is `hash`.
+/// Returns the active configuration. The `ETag` equals `hash` and can be used in `If-Match` of a later `PATCH`.
 #[utoipa::path(get, path = paths::CONFIG, tag = "configuration", params(ConfigQuery),
     responses((status = 200, body = ConfigDocument), (status = 400, body = Problem)))]
 pub(super) async fn show(
     State(app): State<Arc<App>>,
-    query: Asked<ConfigQuery>,
+    query: QueryResult<ConfigQuery>,
 ) -> Result<Response, Failure> {
     let Query(query) = query.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
     let settings = app.settings();
@@ -42,31 +43,37 @@ pub(super) async fn show(
     Ok(response)
 }
 
-/// The same as `/api/v1/dwcp/config`.
+/// Alias of `/api/v1/dwcp/config`.
 #[utoipa::path(get, path = paths::CONFIG_EFFECTIVE, tag = "configuration", params(ConfigQuery),
     responses((status = 200, body = ConfigDocument), (status = 400, body = Problem)))]
-pub(super) async fn effective(app: State<Arc<App>>, query: Asked<ConfigQuery>) -> Result<Response, Failure> {
+pub(super) async fn effective(
+    app: State<Arc<App>>,
+    query: QueryResult<ConfigQuery>,
+) -> Result<Response, Failure> {
     show(app, query).await
 }
 
-/// Keys of the transport.
+/// Returns the `transport.*` keys.
 #[utoipa::path(get, path = paths::AMST_CONFIG, tag = "configuration", params(ConfigQuery),
     responses((status = 200, body = ConfigSection), (status = 400, body = Problem)))]
 pub(super) async fn amst(
     State(app): State<Arc<App>>,
-    query: Asked<ConfigQuery>,
+    query: QueryResult<ConfigQuery>,
 ) -> Result<Response, Failure> {
     section(&app, "transport.", query)
 }
 
-/// Keys of compression.
+/// Returns the `compression.*` keys.
 #[utoipa::path(get, path = paths::HDE_CONFIG, tag = "configuration", params(ConfigQuery),
     responses((status = 200, body = ConfigSection), (status = 400, body = Problem)))]
-pub(super) async fn hde(State(app): State<Arc<App>>, query: Asked<ConfigQuery>) -> Result<Response, Failure> {
+pub(super) async fn hde(
+    State(app): State<Arc<App>>,
+    query: QueryResult<ConfigQuery>,
+) -> Result<Response, Failure> {
     section(&app, "compression.", query)
 }
 
-fn section(app: &App, prefix: &str, query: Asked<ConfigQuery>) -> Result<Response, Failure> {
+fn section(app: &App, prefix: &str, query: QueryResult<ConfigQuery>) -> Result<Response, Failure> {
     let Query(query) = query.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
     let settings = app.settings();
     let Value::Object(all) = dwcp_config::effective(&settings.config) else {
@@ -80,23 +87,23 @@ fn section(app: &App, prefix: &str, query: Asked<ConfigQuery>) -> Result<Respons
     Ok(json(StatusCode::OK, &document))
 }
 
-/// Sets keys (`{"transport.max_streams": 512}`) and takes back what was set (`null`). All or nothing; it lasts.
+/// Sets keys (`{"transport.max_streams": 512}`) or unsets them (`null`). The change is atomic and persistent.
 #[utoipa::path(patch, path = paths::CONFIG, tag = "configuration",
-    params(ConfigChangeQuery, ("if-match" = Option<String>, Header, description = "`hash` of the configuration that the change is meant for")),
-    request_body(content = Object, content_type = "application/json", description = "Canonical keys with their new values; null takes back what was set"),
+    params(ConfigChangeQuery, ("if-match" = Option<String>, Header, description = "Apply the change only if the active configuration has this `hash`")),
+    request_body(content = Object, content_type = "application/json", description = "Canonical keys with their new values; null unsets a key"),
     responses((status = 200, body = ConfigChange), (status = 400, body = Problem), (status = 412, body = Problem),
         (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(super) async fn patch(
     State(app): State<Arc<App>>,
     Extension(caller): Extension<Caller>,
-    query: Asked<ConfigChangeQuery>,
+    query: QueryResult<ConfigChangeQuery>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Failure> {
     let Query(query) = query.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
     let members: serde_json::Map<String, Value> = read_json(&headers, body, "an object of keys").await?;
     if members.is_empty() || members.len() > KEYS_MAX {
-        return Err(Failure::invalid(format!("the body must name 1 to {KEYS_MAX} keys")));
+        return Err(Failure::invalid(format!("the body must contain 1 to {KEYS_MAX} keys")));
     }
     let changes = members.into_iter().map(|(key, value)| Ok((key, text(value)?)));
     let changes: Changes = changes.collect::<Result<_, Failure>>()?;
@@ -109,11 +116,11 @@ pub(super) async fn patch(
             tracing::info!(component = "control", key, from, to, "configuration set");
         }
     }
-    Ok(answer(&change))
+    Ok(respond(&change))
 }
 
-/// The only way to the configuration from here. Who the peers are and what they may use is decided at the node itself,
-/// whatever key or token somebody elsewhere has.
+/// All handlers change the configuration through this function. Only local callers may change peers and exports,
+/// whatever a remote caller's role.
 pub(super) async fn set(
     app: Arc<App>,
     caller: &Caller,
@@ -123,15 +130,15 @@ pub(super) async fn set(
 ) -> Result<ConfigChange, Failure> {
     if caller.means != Means::Local && changes.keys().any(|key| dwcp_config::entry_of(key).is_some()) {
         super::guard::refuse(
-            "peers and exports are changed only at the node itself, or at its socket by way of `ssh -L`",
+            "peers and exports can be changed only on the node itself, or through its socket with `ssh -L`",
         )?;
     }
     super::apart(move || app.set(&changes, expected_hash.as_deref(), keep)).await?.map_err(not_set)
 }
 
-/// What was changed, or would be: the audit log has it too.
-fn answer(change: &ConfigChange) -> Response {
-    let prefix = if change.dry_run { "only judged: " } else { "" };
+/// Builds the response and attaches the changes for the audit log.
+fn respond(change: &ConfigChange) -> Response {
+    let prefix = if change.dry_run { "dry run: " } else { "" };
     audit::changed(json(StatusCode::OK, change), format!("{prefix}{}", audit::keys(&change.changes)))
 }
 
@@ -147,7 +154,7 @@ impl<'a> From<&'a dwcp_api::KeyChange> for KeyText<'a> {
     }
 }
 
-/// A JSON value as the text that a configuration file would have.
+/// Converts a JSON value to its configuration file syntax.
 fn text(value: Value) -> Result<Option<String>, Failure> {
     let text = match value {
         Value::Null => return Ok(None),
@@ -157,14 +164,14 @@ fn text(value: Value) -> Result<Option<String>, Failure> {
         Value::Array(items) => {
             let items = items.into_iter().map(|item| match item {
                 Value::Array(_) | Value::Object(_) | Value::Null => {
-                    Err(Failure::invalid("a list may hold single values only"))
+                    Err(Failure::invalid("a list may contain only scalar values"))
                 }
                 item => text(item).map(Option::unwrap_or_default),
             });
             items.collect::<Result<Vec<_>, _>>()?.join(",")
         }
         Value::Object(_) => {
-            return Err(Failure::invalid("keys are given whole, such as \"transport.max_streams\": 512"));
+            return Err(Failure::invalid("use full dotted keys, such as \"transport.max_streams\": 512"));
         }
     };
     if text.len() > VALUE_BYTES_MAX {
@@ -178,7 +185,7 @@ fn not_set(error: SetError) -> Failure {
         SetError::Wrong(findings) => wrong(&findings),
         SetError::Stale => {
             let status = StatusCode::PRECONDITION_FAILED;
-            Failure::new(status, Problem::CONFLICT, "Changed in between", error.to_string())
+            Failure::new(status, Problem::CONFLICT, "Concurrent change", error.to_string())
         }
         SetError::Unwritable { .. } | SetError::NoPlace => Failure::refused(error.to_string()),
     }
@@ -186,12 +193,12 @@ fn not_set(error: SetError) -> Failure {
 
 pub(super) fn wrong(findings: &Findings) -> Failure {
     let errors: Vec<String> = findings.0.iter().map(ToString::to_string).collect();
-    let detail = format!("the configuration would be wrong, nothing was changed: {}", errors.join("; "));
-    Failure::new(StatusCode::UNPROCESSABLE_ENTITY, Problem::CONFIGURATION, "Wrong configuration", detail)
+    let detail = format!("the configuration would be invalid, nothing was changed: {}", errors.join("; "));
+    Failure::new(StatusCode::UNPROCESSABLE_ENTITY, Problem::CONFIGURATION, "Invalid configuration", detail)
         .with_errors(errors)
 }
 
-/// Judges a whole file; nothing is changed.
+/// Validates a complete configuration file without applying it.
 #[utoipa::path(post, path = paths::CONFIG_VALIDATE, tag = "configuration", request_body = ConfigText,
     responses((status = 200, body = ConfigVerdict), (status = 400, body = Problem), (status = 413, body = Problem),
         (status = 415, body = Problem)))]
@@ -207,26 +214,26 @@ pub(super) async fn validate(headers: HeaderMap, body: Body) -> Result<Response,
     Ok(json(StatusCode::OK, &verdict))
 }
 
-/// Reads files, overrides and environment again, as SIGHUP does. A wrong configuration changes nothing.
+/// Reloads files, overrides and environment, as SIGHUP does. An invalid configuration changes nothing.
 #[utoipa::path(post, path = paths::CONFIG_RELOAD, tag = "configuration", params(ConfigChangeQuery),
     responses((status = 200, body = ConfigChange), (status = 400, body = Problem), (status = 422, body = Problem)))]
 pub(super) async fn reload(
     State(app): State<Arc<App>>,
-    query: Asked<ConfigChangeQuery>,
+    query: QueryResult<ConfigChangeQuery>,
 ) -> Result<Response, Failure> {
     let Query(query) = query.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
     let change = super::apart(move || if query.dry_run { app.reload_dry() } else { app.reload() });
-    Ok(answer(&change.await?.map_err(|findings| wrong(&findings))?))
+    Ok(respond(&change.await?.map_err(|findings| wrong(&findings))?))
 }
 
-/// How links are treated.
+/// Returns the network mode.
 #[utoipa::path(get, path = paths::MODE, tag = "configuration", responses((status = 200, body = ModeDocument)))]
 pub(super) async fn mode(State(app): State<Arc<App>>) -> Response {
     let mode = mode_in_use(&app.settings().config);
     json(StatusCode::OK, &ModeDocument { schema: ModeDocument::SCHEMA, mode })
 }
 
-/// Sets the mode, as `PATCH` of the configuration does.
+/// Sets the network mode; equivalent to a `PATCH` of the `mode` key.
 #[utoipa::path(put, path = paths::MODE, tag = "configuration", request_body = ModeDocument,
     responses((status = 200, body = ModeDocument), (status = 400, body = Problem), (status = 413, body = Problem),
         (status = 415, body = Problem), (status = 503, body = Problem)))]

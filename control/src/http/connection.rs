@@ -1,4 +1,4 @@
-//! Accepts and serves connections, so many at once and each for so long. Called by the listeners; knows no route.
+//! Accepts and serves HTTP connections, enforcing connection limits and timeouts.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,16 +14,16 @@ use super::hosts::{Hosts, Share};
 use super::tls::Tls;
 use crate::app::App;
 
-/// Serves the unix socket until the process ends.
+/// Serves the Unix socket until the process exits.
 pub(super) async fn serve_unix(listener: UnixListener, router: Router, app: Arc<App>) {
     let hosts = Hosts::default();
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
-                let Some(share) = hosts.enter(None) else { continue };
-                // Whoever the kernel does not name is nobody.
+                let Some(slot) = hosts.enter(None) else { continue };
+                // A client with unknown credentials gets an unprivileged user ID.
                 let uid = stream.peer_cred().map_or(u32::MAX, |credentials| credentials.uid());
-                start(stream, router.clone().layer(Extension(PeerKind::Unix { uid })), share);
+                start(stream, router.clone().layer(Extension(PeerKind::Unix { uid })), slot);
             }
             Err(error) => pause(&app, &error).await,
         }
@@ -37,26 +37,27 @@ pub(super) async fn serve_tcp(listener: TcpListener, router: Router, app: Arc<Ap
         match listener.accept().await {
             Ok((stream, client)) => {
                 let ip = client.ip().to_canonical();
-                let Some(share) = hosts.enter(Some(ip)) else { continue };
+                let Some(slot) = hosts.enter(Some(ip)) else { continue };
                 let kind = match stream.local_addr() {
                     Ok(server) if ip.is_loopback() => PeerKind::Loopback { client, server },
                     _ => PeerKind::Remote { ip },
                 };
-                start(stream, router.clone().layer(Extension(kind)), share);
+                start(stream, router.clone().layer(Extension(kind)), slot);
             }
             Err(error) => pause(&app, &error).await,
         }
     }
 }
 
-/// Serves the listener for other hosts until the process ends. A handshake has so long, and counts as a connection.
+/// Serves the HTTPS listener until the process exits. A handshake has a timeout and counts towards the connection
+/// limit.
 pub(super) async fn serve_tls(listener: TcpListener, tls: Arc<Tls>, router: Router, app: Arc<App>) {
     let hosts = Hosts::default();
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {
                 let ip = peer.ip().to_canonical();
-                let Some(share) = hosts.enter(Some(ip)) else { continue };
+                let Some(slot) = hosts.enter(Some(ip)) else { continue };
                 let (acceptor, router) = (tls.acceptor(), router.clone());
                 tokio::spawn(async move {
                     let kind = PeerKind::Secure { ip };
@@ -66,10 +67,10 @@ pub(super) async fn serve_tls(listener: TcpListener, tls: Arc<Tls>, router: Rout
                             let shown = certificates.and_then(|chain| Shown::of(chain.first()?));
                             serve(stream, router.layer(Extension(kind)).layer(Extension(shown))).await;
                         }
-                        Ok(Err(error)) => tracing::debug!(component = "http", %error, "no TLS handshake"),
-                        Err(_) => tracing::debug!(component = "http", "TLS handshake took too long"),
+                        Ok(Err(error)) => tracing::debug!(component = "http", %error, "TLS handshake failed"),
+                        Err(_) => tracing::debug!(component = "http", "TLS handshake timed out"),
                     }
-                    drop(share);
+                    drop(slot);
                 });
             }
             Err(error) => pause(&app, &error).await,
@@ -77,10 +78,10 @@ pub(super) async fn serve_tls(listener: TcpListener, tls: Arc<Tls>, router: Rout
     }
 }
 
-fn start(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, router: Router, share: Share) {
+fn start(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, router: Router, slot: Share) {
     tokio::spawn(async move {
         serve(stream, router).await;
-        drop(share);
+        drop(slot);
     });
 }
 
@@ -95,9 +96,9 @@ async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, rou
     }
 }
 
-/// Out of descriptors, most likely: give the others time to end.
+/// Backs off after an `accept` error, usually EMFILE, so that other connections can close.
 async fn pause(app: &App, error: &std::io::Error) {
-    tracing::warn!(component = "http", %error, "connection not accepted");
+    tracing::warn!(component = "http", %error, "cannot accept a connection");
     app.note_error("control", "accept", &error.to_string());
     tokio::time::sleep(ACCEPT_PAUSE).await;
 }

@@ -1,4 +1,4 @@
-//! Documents that only show: status, statistics, peers, version, the page for people.
+//! Read-only routes: status, statistics, peers, version and the web page.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -17,9 +17,9 @@ use serde::Serialize;
 use crate::app::{App, Shared};
 use crate::figures::pinned;
 
-/// A JSON answer that ends with a line feed.
+/// Builds a JSON response with a trailing newline.
 pub(super) fn json(status: StatusCode, value: &impl Serialize) -> Response {
-    // Our own documents have string keys and finite numbers: they always serialize.
+    // Our responses have string keys and finite numbers, so serialization cannot fail.
     let mut body = serde_json::to_vec(value).unwrap_or_else(|_| b"{}".to_vec());
     body.push(b'\n');
     let mut response = Response::new(Body::from(body));
@@ -28,7 +28,7 @@ pub(super) fn json(status: StatusCode, value: &impl Serialize) -> Response {
     response
 }
 
-/// The node at a glance.
+/// Returns a summary of the node's status.
 #[utoipa::path(get, path = paths::STATUS, tag = "node", responses((status = 200, body = Status)))]
 pub(super) async fn status(State(app): State<Arc<App>>) -> Response {
     let settings = app.settings();
@@ -65,7 +65,7 @@ pub(super) async fn status(State(app): State<Arc<App>>) -> Response {
     json(StatusCode::OK, &document)
 }
 
-/// The API's word for the configured mode.
+/// Converts the configured mode to the API type.
 pub(super) fn mode_in_use(config: &dwcp_config::Config) -> Mode {
     match config.mode {
         dwcp_config::Mode::Hybrid => Mode::Hybrid,
@@ -108,7 +108,7 @@ fn cores(shared: &Shared) -> Vec<CoreFigures> {
     figures.collect()
 }
 
-/// Every counter there is.
+/// Returns all dataplane counters.
 #[utoipa::path(get, path = paths::STATS, tag = "node", responses((status = 200, body = Stats)))]
 pub(super) async fn stats(State(app): State<Arc<App>>) -> Response {
     let shared = app.lock();
@@ -138,9 +138,9 @@ pub(super) async fn stats(State(app): State<Arc<App>>) -> Response {
 fn bpf(node: &NodeFigures, features: &[dwcp_api::Feature]) -> BpfStats {
     let programs = [ProgramFlag::ClassifyEgress, ProgramFlag::ClassifyIngress];
     let loaded = programs.into_iter().any(|program| node.has_program(program));
-    let said = features.iter().find(|feature| feature.name.contains("bpf"));
-    let unsaid = if loaded { "attached" } else { "not loaded" };
-    let reason = said.map_or_else(|| unsaid.to_owned(), |feature| feature.reason.clone());
+    let reported = features.iter().find(|feature| feature.name.contains("bpf"));
+    let fallback = if loaded { "attached" } else { "not loaded" };
+    let reason = reported.map_or_else(|| fallback.to_owned(), |feature| feature.reason.clone());
     BpfStats { loaded, reason, classes: classes(node) }
 }
 
@@ -167,7 +167,7 @@ fn classes(node: &NodeFigures) -> Vec<BpfClass> {
     classes
 }
 
-/// The configured peers.
+/// Lists the configured peers.
 #[utoipa::path(get, path = paths::PEERS, tag = "node", responses((status = 200, body = PeerList)))]
 pub(super) async fn peers(State(app): State<Arc<App>>) -> Response {
     let now = app.now();
@@ -178,13 +178,13 @@ pub(super) async fn peers(State(app): State<Arc<App>>) -> Response {
     json(StatusCode::OK, &PeerList { schema: PeerList::SCHEMA, peers })
 }
 
-/// Which program answers.
+/// Returns the name and version of the daemon.
 #[utoipa::path(get, path = paths::VERSION, tag = "node", responses((status = 200, content_type = "application/json")))]
 pub(super) async fn version() -> Response {
     json(StatusCode::OK, &serde_json::json!({ "name": "dwcp-control", "version": env!("CARGO_PKG_VERSION") }))
 }
 
-/// The node live, for people: one page that needs nothing but this node.
+/// Serves a self-contained live status page.
 #[utoipa::path(get, path = "/", tag = "node", responses((status = 200, content_type = "text/html", body = String)))]
 pub(super) async fn index() -> Response {
     let mut response = Html(PAGE).into_response();
@@ -196,7 +196,7 @@ pub(super) async fn index() -> Response {
 }
 
 const PAGE: &str = include_str!("page.html");
-/// The page asks this node alone, and nobody may frame it.
+/// The page may connect only to this node and may not be framed.
 const PAGE_POLICY: &str = "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 fn bounded(value: usize) -> u32 {

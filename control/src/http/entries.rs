@@ -1,5 +1,5 @@
-//! Single entries of `peers:` and `exports:` over HTTP, kept beside what `PATCH` of the configuration sets. What stands
-//! in a file is changed there.
+//! Routes for single entries of `peers:` and `exports:`. They are stored as overrides, like keys set by `PATCH`.
+//! Entries defined in a configuration file must be changed in that file.
 use std::sync::Arc;
 
 use axum::Extension;
@@ -19,10 +19,9 @@ use super::problem::Failure;
 use crate::app::App;
 use crate::settings::Keep;
 
-/// Lists a peer, in place of what was set for it before. It lasts; the same once more changes nothing. Only for callers
-/// of the node's host.
-#[utoipa::path(put, path = paths::PEER_PATTERN, tag = "configuration", params(("name" = String, Path, description = "Its name")),
-    request_body(content = Object, content_type = "application/json", description = "`identity`, and what else an entry of `peers:` may have"),
+/// Adds or replaces a peer. Persistent and idempotent. Local callers only.
+#[utoipa::path(put, path = paths::PEER_PATTERN, tag = "configuration", params(("name" = String, Path, description = "Name of the entry")),
+    request_body(content = Object, content_type = "application/json", description = "`identity`, and any other key of an entry in `peers:`"),
     responses((status = 200, body = ConfigChange), (status = 400, body = Problem), (status = 403, body = Problem),
         (status = 409, body = Problem), (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem),
         (status = 503, body = Problem)))]
@@ -36,8 +35,8 @@ pub(super) async fn set_peer(
     change(app, &caller, format!("peers.{name}"), Some(read(&headers, body).await?)).await
 }
 
-/// Forgets a peer that was listed by `PUT`. One that is not there is no error. Only for callers of the node's host.
-#[utoipa::path(delete, path = paths::PEER_PATTERN, tag = "configuration", params(("name" = String, Path, description = "Its name")),
+/// Removes a peer that was added by `PUT`. Succeeds if it does not exist. Local callers only.
+#[utoipa::path(delete, path = paths::PEER_PATTERN, tag = "configuration", params(("name" = String, Path, description = "Name of the entry")),
     responses((status = 200, body = ConfigChange), (status = 403, body = Problem), (status = 409, body = Problem),
         (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(super) async fn remove_peer(
@@ -48,9 +47,9 @@ pub(super) async fn remove_peer(
     change(app, &caller, format!("peers.{name}"), None).await
 }
 
-/// Lets peers use a directory, in place of what was set for this export before. Only for callers of the node's host.
-#[utoipa::path(put, path = paths::EXPORT_PATTERN, tag = "configuration", params(("name" = String, Path, description = "Its name")),
-    request_body(content = Object, content_type = "application/json", description = "`path`, and what else an entry of `exports:` may have"),
+/// Adds or replaces an export, a directory that peers may access. Local callers only.
+#[utoipa::path(put, path = paths::EXPORT_PATTERN, tag = "configuration", params(("name" = String, Path, description = "Name of the entry")),
+    request_body(content = Object, content_type = "application/json", description = "`path`, and any other key of an entry in `exports:`"),
     responses((status = 200, body = ConfigChange), (status = 400, body = Problem), (status = 403, body = Problem),
         (status = 409, body = Problem), (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem),
         (status = 503, body = Problem)))]
@@ -64,8 +63,8 @@ pub(super) async fn set_export(
     change(app, &caller, format!("exports.{name}"), Some(read(&headers, body).await?)).await
 }
 
-/// Takes an export back that was made by `PUT`. One that is not there is no error. Only for callers of the node's host.
-#[utoipa::path(delete, path = paths::EXPORT_PATTERN, tag = "configuration", params(("name" = String, Path, description = "Its name")),
+/// Removes an export that was added by `PUT`. Succeeds if it does not exist. Local callers only.
+#[utoipa::path(delete, path = paths::EXPORT_PATTERN, tag = "configuration", params(("name" = String, Path, description = "Name of the entry")),
     responses((status = 200, body = ConfigChange), (status = 403, body = Problem), (status = 409, body = Problem),
         (status = 422, body = Problem), (status = 503, body = Problem)))]
 pub(super) async fn remove_export(
@@ -76,10 +75,10 @@ pub(super) async fn remove_export(
     change(app, &caller, format!("exports.{name}"), None).await
 }
 
-/// The keys of an entry as the configuration keeps them: JSON is YAML, too.
+/// Reads an entry in the form in which it is stored. JSON is valid YAML.
 async fn read(headers: &HeaderMap, body: Body) -> Result<String, Failure> {
     let mut keys: Map<String, Value> = read_json(headers, body, "an object of keys").await?;
-    // Null stands for the default, as in `PATCH`.
+    // Null selects the default, as in `PATCH`.
     keys.retain(|_, value| !value.is_null());
     Ok(Value::from(keys).to_string())
 }
@@ -92,13 +91,13 @@ async fn change(
 ) -> Result<Response, Failure> {
     let settings = app.settings();
     let is_added = settings.overrides.iter().any(|(added, _)| added == key);
-    if let Some(place) = settings.origins.get(&key).filter(|_| !is_added) {
-        let detail = format!("{key} stands in {place}: change it there, then `dwcp config reload`");
+    if let Some(origin) = settings.origins.get(&key).filter(|_| !is_added) {
+        let detail = format!("{key} is defined in {origin}: change it there, then `dwcp config reload`");
         return Err(Failure::new(StatusCode::CONFLICT, Problem::CONFLICT, "Configured", detail));
     }
     let changes = Changes::from([(key, entry.clone())]);
     let change = super::config::set(app, caller, changes, None, Keep::Yes).await?;
-    // That something is listed does not say what was opened, and to whom.
+    // Audit the whole entry, to record what was made accessible and to whom.
     let detail = format!("{} {}", audit::keys(&change.changes), entry.unwrap_or_default());
     Ok(audit::changed(json(StatusCode::OK, &change), detail.trim()))
 }

@@ -1,6 +1,7 @@
-//! What every request passes: who may ask what, how long it may take, its id, its count. Loopback is trusted only
-//! where no web page can stand behind it: a page on another site can make a browser of this host send requests, and
-//! a name that resolves to 127.0.0.1 lets it read the answers.
+//! Middleware for every request: authorization, rate limiting, timeout, request ID and metrics.
+//!
+//! Loopback requests are trusted only if they cannot come from a web page. Another site can make a local browser send
+//! requests (CSRF), and can read the responses through a name that resolves to 127.0.0.1 (DNS rebinding).
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,7 +17,7 @@ use super::caller::{Caller, Means, PeerKind, Shown, identify};
 use super::problem::{Failure, Limited};
 use crate::app::App;
 
-/// What of a request decides whether it is served.
+/// The parts of a request that authorization depends on.
 struct Asked<'a> {
     kind: PeerKind,
     shown: Option<&'a Shown>,
@@ -25,12 +26,12 @@ struct Asked<'a> {
     is_public: bool,
 }
 
-/// Said of requests to the listener that has the metrics at this path, and nothing else.
+/// Marks requests to the dedicated metrics listener, which serves only this path.
 #[derive(Debug, Clone)]
 pub(super) struct OnlyMetrics(pub(super) Arc<str>);
 
-/// Wraps every handler. What changes something goes on to its end, and into the audit log, also when whoever asked has
-/// hung up: what hyper awaits is dropped then.
+/// Wraps every handler. Mutating requests run in their own task, so that they complete and are audited even if the
+/// client disconnects and hyper drops the future.
 pub(super) async fn guard(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
     if !is_change(request.method()) {
         return pass(app, request, next).await;
@@ -50,12 +51,13 @@ async fn pass(app: Arc<App>, mut request: Request, next: Next) -> Response {
     let path = request.uri().path().to_owned();
     let query = request.uri().query().unwrap_or_default().to_owned();
     let id = request_id(request.headers());
-    let kind = request.extensions().get::<PeerKind>().copied().unwrap_or(PeerKind::Remote { ip: NOBODY });
+    let kind =
+        request.extensions().get::<PeerKind>().copied().unwrap_or(PeerKind::Remote { ip: UNKNOWN_ADDRESS });
     let shown = request.extensions().get::<Option<Arc<Shown>>>().cloned().flatten();
     let mut caller = None;
     let is_public = is_public(&path) || request.extensions().get::<OnlyMetrics>().is_some();
-    let asked = Asked { kind, shown: shown.as_deref(), method: &method, path: &path, is_public };
-    let admitted = admit(&app, &asked, request.headers(), &mut caller);
+    let info = Asked { kind, shown: shown.as_deref(), method: &method, path: &path, is_public };
+    let admitted = admit(&app, &info, request.headers(), &mut caller);
     if let Some(caller) = caller.clone() {
         request.extensions_mut().insert(caller);
     }
@@ -71,10 +73,10 @@ async fn pass(app: Arc<App>, mut request: Request, next: Next) -> Response {
         Err(failure) => failure.into_response(),
     };
     let route = route.as_ref().map_or("other", MatchedPath::as_str);
-    // A ping is a POST because it is made anew each time. It changes nothing, and `dwcp doctor` makes many.
+    // A ping is a POST only because it must not be cached. It changes nothing, and `dwcp doctor` sends many.
     if is_change(&method) && route != paths::PING_PATTERN {
-        let asked = audit::Asked { kind, caller, method: &method, path: &path, query: &query, id: &id };
-        audit::note(&app, asked, &mut response);
+        let info = audit::Asked { kind, caller, method: &method, path: &path, query: &query, id: &id };
+        audit::note(&app, info, &mut response);
     }
     if let Some(mut problem) = response.extensions_mut().remove::<Problem>() {
         problem.instance = Some(path);
@@ -86,52 +88,52 @@ async fn pass(app: Arc<App>, mut request: Request, next: Next) -> Response {
     }
     let took = begin.elapsed();
     app.http.count(route, &method, response.status(), took);
-    if !waits(&query) && !waits_for_others(route) {
+    if !is_long_poll(&query) && !waits_for_others(route) {
         app.http.observe(app.now().uptime, took);
     }
     response
 }
 
-/// Whether the caller wants its answer only when there are news.
-fn waits(query: &str) -> bool {
+/// Whether the request is a long poll.
+fn is_long_poll(query: &str) -> bool {
     query.split('&').any(|pair| pair.starts_with("wait="))
 }
 
-/// Whether the answer takes as long as other hosts do, or as a copy of the state takes on its way.
+/// Whether the route's latency depends on other hosts or on the size of a backup.
 fn waits_for_others(route: &str) -> bool {
-    let asks_others = [paths::PING_PATTERN, paths::CLUSTER_VALUE_PATTERN, paths::CONSENSUS_PATTERN];
-    timeout_of(route) != REQUEST_TIMEOUT || asks_others.contains(&route)
+    let remote_routes = [paths::PING_PATTERN, paths::CLUSTER_VALUE_PATTERN, paths::CONSENSUS_PATTERN];
+    timeout_of(route) != REQUEST_TIMEOUT || remote_routes.contains(&route)
 }
 
-/// Whether the request may be served; says who the caller is where that was asked at all.
+/// Authorizes the request. Sets `caller` if authentication was needed.
 fn admit(
     app: &App,
-    asked: &Asked<'_>,
+    info: &Asked<'_>,
     headers: &HeaderMap,
     caller: &mut Option<Caller>,
 ) -> Result<(), Failure> {
-    if asked.is_public && asked.method != Method::POST {
+    if info.is_public && info.method != Method::POST {
         return Ok(());
     }
-    // A page has to know a key or a token, but a browser shows its certificate for every page that makes it ask.
+    // A web page would have to know a key or token, but a browser presents its client certificate automatically.
     let is_bare = !headers.contains_key(header::AUTHORIZATION);
-    match asked.kind {
+    match info.kind {
         PeerKind::Loopback { .. } if app.settings().config.security.trust_loopback => {
             no_foreign_host(headers)?;
             no_web_page(headers)?;
         }
-        PeerKind::Secure { .. } if is_bare && is_change(asked.method) => no_web_page(headers)?,
+        PeerKind::Secure { .. } if is_bare && is_change(info.method) => no_web_page(headers)?,
         PeerKind::Unix { .. }
         | PeerKind::Loopback { .. }
         | PeerKind::Remote { .. }
         | PeerKind::Secure { .. } => {}
     }
-    let known = caller.insert(identify(app, asked.kind, asked.shown, headers));
-    limit(app, asked.kind, known)?;
-    permit(asked.kind, known, asked.method, asked.path)
+    let known = caller.insert(identify(app, info.kind, info.shown, headers));
+    limit(app, info.kind, known)?;
+    permit(info.kind, known, info.method, info.path)
 }
 
-/// A key has its requests, and an address that is nobody has its own: who guesses keys runs out of them.
+/// Applies the rate limit per credential, or per address if unauthenticated. The latter also slows down key guessing.
 fn limit(app: &App, kind: PeerKind, caller: &Caller) -> Result<(), Failure> {
     let client = match kind {
         PeerKind::Unix { .. } | PeerKind::Loopback { .. } => return Ok(()),
@@ -153,7 +155,7 @@ fn limit(app: &App, kind: PeerKind, caller: &Caller) -> Result<(), Failure> {
     Err(Failure::limited(Limited { per_minute, seconds }))
 }
 
-/// The part of an address that stands for one client: an IPv6 site has 2^64 of its own.
+/// The rate-limiting key of an address. IPv6 uses the /64, because one site controls all of it.
 pub(super) fn network(ip: IpAddr) -> String {
     match ip {
         IpAddr::V4(ip) => ip.to_string(),
@@ -171,31 +173,32 @@ fn permit(kind: PeerKind, caller: &Caller, method: &Method, path: &str) -> Resul
             PeerKind::Secure { .. } => Err(Failure::new(
                 StatusCode::UNAUTHORIZED,
                 Problem::UNAUTHENTICATED,
-                "Who are you",
-                caller.why.as_deref().unwrap_or(WHO),
+                "Authentication required",
+                caller.why.as_deref().unwrap_or(CREDENTIALS_HINT),
             )),
-            PeerKind::Loopback { .. } => refuse(caller.why.as_deref().unwrap_or(CLOSED)),
+            PeerKind::Loopback { .. } => refuse(caller.why.as_deref().unwrap_or(LOOPBACK_UNTRUSTED)),
             PeerKind::Unix { .. } | PeerKind::Remote { .. } => refuse(
-                "from other hosts only health, readiness and metrics are served in clear: use HTTPS (api.tls_listen), `dwcp` on the node itself, or its socket by way of `ssh -L`",
+                "other hosts can get only health, readiness and metrics in plaintext: use HTTPS \
+                 (api.tls_listen), `dwcp` on the node itself, or its socket through `ssh -L`",
             ),
         };
     };
     let needed = match path {
-        // Any user of the host could do so with curl in former runbooks; it makes nothing but another try.
+        // Old runbooks have any local user do this with curl. It only triggers another attempt.
         paths::BREAKER_RESET if caller.means == Means::Local => Role::Read,
         _ => crate::access::required(method, path),
     };
     if role >= needed {
         return Ok(());
     }
-    let way_out = match kind {
+    let hint = match kind {
         PeerKind::Unix { .. } => "use sudo",
         PeerKind::Loopback { .. } => "use sudo, or see security.loopback_role",
         PeerKind::Remote { .. } | PeerKind::Secure { .. } => {
             "use a key, a token or a certificate with that role"
         }
     };
-    refuse(&format!("this needs the role {}, {} has {}: {way_out}", needed.name(), caller.name, role.name()))
+    refuse(&format!("this needs the role {}, {} has {}: {hint}", needed.name(), caller.name, role.name()))
 }
 
 fn no_foreign_host(headers: &HeaderMap) -> Result<(), Failure> {
@@ -209,18 +212,18 @@ fn no_web_page(headers: &HeaderMap) -> Result<(), Failure> {
     let is_foreign =
         headers.get("sec-fetch-site").is_some_and(|site| site != "same-origin" && site != "none");
     if headers.contains_key(header::ORIGIN) || is_foreign {
-        return refuse("requests from web pages are not taken");
+        return refuse("requests from web pages are not accepted");
     }
     Ok(())
 }
 
-/// Copies of the state may be large; who joins a cluster waits for an epoch.
+/// Backups can be large, and joining a cluster waits for a new epoch.
 fn timeout_of(path: &str) -> Duration {
     let is_long = [paths::BACKUP, paths::RESTORE, paths::CLUSTER_MEMBERS].contains(&path);
-    if is_long { COPY_TIMEOUT } else { REQUEST_TIMEOUT }
+    if is_long { LONG_TIMEOUT } else { REQUEST_TIMEOUT }
 }
 
-/// Whether everybody may ask for it.
+/// Whether the path needs no authentication.
 pub(super) fn is_public(path: &str) -> bool {
     let fixed = [paths::HEALTH, paths::READY, paths::LIVE, paths::METRICS, paths::BREAKER_STATE];
     let mut all = fixed.into_iter().chain(paths::READY_ALIASES).chain(paths::LIVE_ALIASES);
@@ -236,25 +239,26 @@ fn host_is_local(headers: &HeaderMap) -> bool {
     ["localhost", "127.0.0.1", "[::1]"].iter().any(|local| name.eq_ignore_ascii_case(local))
 }
 
-/// The caller's id where it is harmless, else a new one.
+/// The client's request ID if it is safe to log, otherwise a new one.
 fn request_id(headers: &HeaderMap) -> String {
     static NEXT: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(1);
     let given = headers.get("x-request-id").and_then(|id| id.to_str().ok());
-    let harmless = |id: &&str| {
+    let is_safe = |id: &&str| {
         (1..=64).contains(&id.len()) && id.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
     };
-    match given.filter(harmless) {
+    match given.filter(is_safe) {
         Some(id) => id.to_owned(),
         None => format!("{}-{}", std::process::id(), NEXT.fetch_add(1, std::sync::atomic::Ordering::Relaxed)),
     }
 }
 
-const WHO: &str = "give an API key (`dwcp auth key create` on the node makes one) or a token (`dwcp auth token`) as `Authorization: Bearer …`, or show a certificate where security.enable_mtls is on";
-const CLOSED: &str = "security.trust_loopback is false: use the unix socket";
+const CREDENTIALS_HINT: &str = "send an API key (`dwcp auth key create` on the node creates one) or a token (`dwcp auth token`) as \
+ `Authorization: Bearer …`, or present a client certificate if security.enable_mtls is on";
+const LOOPBACK_UNTRUSTED: &str = "security.trust_loopback is false: use the unix socket";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-const COPY_TIMEOUT: Duration = Duration::from_secs(600);
-/// A request without a peer, which there is none of.
-const NOBODY: IpAddr = IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED);
+const LONG_TIMEOUT: Duration = Duration::from_secs(600);
+/// Fallback address for a request without a peer, which does not occur in practice.
+const UNKNOWN_ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED);
 
 #[cfg(test)]
 mod tests {
@@ -267,7 +271,7 @@ mod tests {
     const IP: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1));
 
     #[test]
-    fn web_pages_are_no_local_programs() {
+    fn web_pages_are_not_trusted_as_local() {
         let ok = |pairs: &[(&'static str, &'static str)]| {
             let headers = headers(pairs);
             no_foreign_host(&headers).and_then(|()| no_web_page(&headers)).is_ok()
@@ -288,13 +292,13 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_for_news_says_so() {
-        assert!(waits("wait=5") && waits("after=7&wait=25"));
-        assert!(!waits("") && !waits("await=1&after=7"));
+    fn long_polls_are_detected() {
+        assert!(is_long_poll("wait=5") && is_long_poll("after=7&wait=25"));
+        assert!(!is_long_poll("") && !is_long_poll("await=1&after=7"));
     }
 
     #[test]
-    fn what_others_take_is_not_controls_latency() {
+    fn latency_excludes_routes_that_wait_for_other_hosts() {
         for route in
             [paths::PING_PATTERN, paths::CLUSTER_MEMBERS, paths::RESTORE, paths::CLUSTER_VALUE_PATTERN]
         {
@@ -304,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn roles_decide_and_strangers_may_nothing() {
+    fn routes_require_their_role_and_reject_anonymous_callers() {
         let caller = |role| Caller { role, ..Caller::stranger("x") };
         let may = |kind, role, method: &Method, path: &str| permit(kind, &caller(role), method, path).is_ok();
         let secure = PeerKind::Secure { ip: IP };

@@ -1,4 +1,4 @@
-//! What is remembered of performance and allocations, out of the store.
+//! Routes for the stored performance and allocation history.
 use std::sync::Arc;
 
 use axum::extract::rejection::QueryRejection;
@@ -15,7 +15,7 @@ use super::problem::Failure;
 use crate::app::App;
 use crate::history::{Allocation, Sample};
 
-/// How the node performed.
+/// Returns the node's performance history.
 #[utoipa::path(
     get, path = paths::HISTORY_PERFORMANCE, tag = "node", params(PerformanceQuery),
     responses((status = 200, body = PerformanceHistory), (status = 400, body = Problem), (status = 503, body = Problem))
@@ -31,7 +31,7 @@ pub(super) async fn performance(
         return Err(Failure::invalid(format!("points must be from 1 to {}", PerformanceQuery::POINTS.end())));
     }
     let now_ms = app.now().unix_ms;
-    // Parts begin at whole multiples of their length: the first one would be cut otherwise.
+    // Align the range to the interval width, so that the first interval is complete.
     let width_ms = (seconds * 1000).div_ceil(points.into()).max(MINUTE_MS);
     let from_ms = (now_ms / width_ms + 1).saturating_sub(points.into()) * width_ms;
     let samples = app.store.performance(from_ms, now_ms, width_ms).await;
@@ -40,7 +40,7 @@ pub(super) async fn performance(
     Ok(json(StatusCode::OK, &PerformanceHistory { schema: PerformanceHistory::SCHEMA, points }))
 }
 
-/// What the dataplane was given.
+/// Returns the history of rate and lane limits given to the dataplane.
 #[utoipa::path(
     get, path = paths::HISTORY_ALLOCATIONS, tag = "node", params(AllocationQuery),
     responses((status = 200, body = AllocationHistory), (status = 400, body = Problem), (status = 503, body = Problem))
@@ -52,7 +52,7 @@ pub(super) async fn allocations(
     let Query(query) = query.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
     let seconds = seconds(query.seconds, AllocationQuery::SECONDS_DEFAULT)?;
     let from_ms = app.now().unix_ms.saturating_sub(seconds * 1000);
-    // The plan of a moment ago counts, too.
+    // Store pending allocations first, so that the response includes them.
     crate::monitor::remember(&app);
     let changes = app.store.allocations(from_ms, AllocationQuery::LIMIT).await;
     let changes = changes.map_err(|error| Failure::refused(error.to_string()))?;
@@ -60,8 +60,8 @@ pub(super) async fn allocations(
     Ok(json(StatusCode::OK, &AllocationHistory { schema: AllocationHistory::SCHEMA, changes }))
 }
 
-fn seconds(asked: Option<u32>, default: u32) -> Result<u64, Failure> {
-    let seconds = asked.unwrap_or(default);
+fn seconds(requested: Option<u32>, default: u32) -> Result<u64, Failure> {
+    let seconds = requested.unwrap_or(default);
     if !PerformanceQuery::SECONDS.contains(&seconds) {
         return Err(Failure::invalid("seconds must be from 60 (a minute) to 31622400 (a year)"));
     }

@@ -1,5 +1,5 @@
-//! Places for the connections at one port. One other host has a quarter of them at most, and all programs on this host
-//! have three quarters, so that nobody keeps all others out. Taken by [`super::connection`] for as long as it serves.
+//! Connection limits for one listener. A remote host may use at most a quarter of the slots and local clients three
+//! quarters, so that no host can lock out the others. [`super::connection`] holds a slot for each connection.
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,21 +9,21 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::guard::network;
 
-/// The places of a port, and who has them.
+/// The connection slots of a listener.
 pub(super) struct Hosts {
     places: Arc<Semaphore>,
     taken: Taken,
-    /// Whether it was said that there are too few.
+    /// Whether reaching the limit has been logged.
     is_told: AtomicBool,
 }
 
-/// Connections by network. Who has none is not in it, so it is never longer than there are places.
+/// Connection counts by network. Zero counts are removed, so the map never has more entries than there are slots.
 type Taken = Arc<Mutex<BTreeMap<String, usize>>>;
 
-/// One place, given back when it is dropped.
+/// A connection slot, released on drop.
 pub(super) struct Share {
     _place: OwnedSemaphorePermit,
-    /// Whose it is; none at the unix socket.
+    /// The client's network; `None` on the Unix socket.
     network: Option<String>,
     taken: Taken,
 }
@@ -36,8 +36,8 @@ impl Default for Hosts {
 }
 
 impl Hosts {
-    /// A place for a connection from this address, or from the unix socket, which has none. Where there is no place the
-    /// connection is to be closed at once: one that waits would cost as much as one that is served.
+    /// Acquires a slot for a client address, or for the Unix socket if `from` is `None`. If none is free, the caller
+    /// must close the connection immediately, because a waiting connection costs as much as a served one.
     pub(super) fn enter(&self, from: Option<IpAddr>) -> Option<Share> {
         let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
             self.tell("all clients", CONNECTIONS_MAX);
@@ -47,13 +47,17 @@ impl Hosts {
         if let Some(network) = &network {
             let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
             let count = taken.entry(network.clone()).or_default();
-            let is_ours = network == THIS_HOST;
-            let most = if is_ours { OF_THIS_HOST_MAX } else { OF_ONE_HOST_MAX };
-            if *count >= most {
-                if is_ours {
-                    self.tell(network, most);
+            let is_local = network == THIS_HOST;
+            let limit = if is_local { OF_THIS_HOST_MAX } else { OF_ONE_HOST_MAX };
+            if *count >= limit {
+                if is_local {
+                    self.tell(network, limit);
                 }
-                tracing::debug!(component = "http", network, "closed: one host has no more connections");
+                tracing::debug!(
+                    component = "http",
+                    network,
+                    "per-host connection limit reached; closing the connection"
+                );
                 return None;
             }
             *count += 1;
@@ -61,7 +65,7 @@ impl Hosts {
         Some(Share { _place: place, network, taken: Arc::clone(&self.taken) })
     }
 
-    /// Says once that places have run out: whoever takes them all would fill the log as well.
+    /// Logs only once, because a client that takes all slots could otherwise flood the log.
     fn tell(&self, whose: &str, limit: usize) {
         if !self.is_told.swap(true, Ordering::Relaxed) {
             tracing::warn!(
@@ -89,7 +93,7 @@ impl Drop for Share {
 
 const CONNECTIONS_MAX: usize = 512;
 const OF_ONE_HOST_MAX: usize = CONNECTIONS_MAX / 4;
-/// Whoever scrapes or watches the node from elsewhere gets in all the same.
+/// Leaves slots for remote monitoring.
 const OF_THIS_HOST_MAX: usize = CONNECTIONS_MAX / 4 * 3;
 const THIS_HOST: &str = "this host";
 
@@ -97,18 +101,18 @@ const THIS_HOST: &str = "this host";
 mod tests {
     use super::*;
 
-    /// As many as there are to be had.
+    /// Acquires as many slots as possible.
     fn fill(hosts: &Hosts, from: Option<&str>) -> Vec<Share> {
         let from = from.map(|ip| ip.parse().unwrap());
         std::iter::from_fn(|| hosts.enter(from)).collect()
     }
 
     #[test]
-    fn one_host_keeps_no_other_out() {
+    fn one_host_cannot_lock_out_others() {
         let hosts = Hosts::default();
         let mut greedy = fill(&hosts, Some("192.0.2.1"));
         assert_eq!(greedy.len(), OF_ONE_HOST_MAX);
-        // All of an IPv6 network may be one host.
+        // A whole IPv6 /64 may belong to one host.
         let site = fill(&hosts, Some("2001:db8::1"));
         assert_eq!((site.len(), fill(&hosts, Some("2001:db8::2:3")).len()), (OF_ONE_HOST_MAX, 0));
         assert!(hosts.enter(Some("2001:db8:0:1::1".parse().unwrap())).is_some());
@@ -116,11 +120,11 @@ mod tests {
         greedy.pop();
         assert_eq!(fill(&hosts, Some("192.0.2.1")).len(), 1);
         drop((greedy, site));
-        assert!(hosts.taken.lock().unwrap().is_empty(), "who is gone is forgotten");
+        assert!(hosts.taken.lock().unwrap().is_empty(), "released slots leave no entries");
     }
 
     #[test]
-    fn programs_on_this_host_leave_some_to_others_and_the_socket_is_theirs() {
+    fn local_clients_are_limited_on_tcp_but_may_fill_the_unix_socket() {
         for from in ["127.0.0.1", "::1"] {
             let hosts = Hosts::default();
             let ours = fill(&hosts, Some(from));

@@ -45,7 +45,7 @@ pub(super) async fn list(
 
 /// One transfer that a peer started on this node.
 #[utoipa::path(get, path = paths::INCOMING_PATTERN, tag = "transfers",
-    params(("id" = String, Path, description = "Its id, such as `in-7`")),
+    params(("id" = String, Path, description = "Transfer ID, such as `in-7`")),
     responses((status = 200, body = IncomingTransfer), (status = 404, body = Problem), (status = 503, body = Problem)))]
 pub(super) async fn show(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, Failure> {
     let unknown = || {

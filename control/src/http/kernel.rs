@@ -1,4 +1,4 @@
-//! The kernel's flows and the state of its programs, out of the node's shared pages.
+//! Routes for eBPF flows and program status, read from the node's shared memory.
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::app::App;
 use crate::figures::monotonic_ns;
 use crate::jobs::clean;
 
-/// Connections that the kernel programs follow, busiest first.
+/// Lists the connections that the eBPF programs track, busiest first.
 #[utoipa::path(get, path = paths::FLOWS, tag = "node", responses((status = 200, body = FlowList)))]
 pub(super) async fn flows(State(app): State<Arc<App>>) -> Response {
     let shared = app.lock();
@@ -31,7 +31,7 @@ pub(super) async fn flows(State(app): State<Arc<App>>) -> Response {
     json(StatusCode::OK, &document)
 }
 
-/// Programs, maps and attachments in the kernel, and what is not as it was asked for.
+/// Lists the eBPF programs, maps and attachments, and any deviations from the configuration.
 #[utoipa::path(get, path = paths::KERNEL, tag = "node", responses((status = 200, body = KernelReport)))]
 pub(super) async fn kernel(State(app): State<Arc<App>>) -> Response {
     let text = app.lock().dataplane.as_ref().and_then(|dataplane| dataplane.node.kernel().ok());
@@ -45,7 +45,7 @@ pub(super) async fn kernel(State(app): State<Arc<App>>) -> Response {
         None => vec![KernelEntry {
             kind: "trouble".into(),
             name: "dataplane".into(),
-            detail: "it is not attached, and nobody else knows".into(),
+            detail: "it is not attached, so the eBPF status is unknown".into(),
         }],
     };
     json(StatusCode::OK, &KernelReport { schema: KernelReport::SCHEMA, entries })
@@ -91,7 +91,7 @@ mod tests {
     use dwcp_abi::bpf::{Flow, FlowKey, mapped};
 
     #[test]
-    fn a_record_becomes_words() {
+    fn flow_record_converts_to_the_api_type() {
         let key = FlowKey {
             local: mapped(u32::from_ne_bytes([10, 0, 0, 1])),
             remote: [0, 0, 0, 1_u32.to_be()],

@@ -1,4 +1,4 @@
-//! Where the time of chunks goes, out of the workers' shared pages. A request costs the workers nothing.
+//! Per-stage chunk latency, read from the workers' shared memory without involving the workers.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use super::problem::Failure;
 use crate::app::App;
 use crate::figures::monotonic_ns;
 
-/// Stages of some chunks of late, measured.
+/// Returns the time spent in each stage by a sample of recent chunks.
 #[utoipa::path(
     get, path = paths::DEBUG_LATENCY, tag = "node", params(LatencyQuery),
     responses((status = 200, body = LatencyReport), (status = 400, body = Problem), (status = 404, body = Problem))
@@ -33,8 +33,8 @@ pub(super) async fn latency(
         return Err(Failure::new(
             StatusCode::NOT_FOUND,
             Problem::UNKNOWN_PEER,
-            "There is no such peer",
-            "see `dwcp peers` for those of the configuration",
+            "Unknown peer",
+            "`dwcp peers` lists the configured peers",
         ));
     }
     let wanted = |record: &TraceRecord| {
@@ -84,7 +84,7 @@ fn breakdown(
     }
 }
 
-/// The dataplane's words may be anything: nothing overflows.
+/// Saturates, because values from the dataplane are untrusted.
 fn total(times: &[u64]) -> u64 {
     times.iter().fold(0, |sum, time| sum.saturating_add(*time))
 }
@@ -92,8 +92,8 @@ fn total(times: &[u64]) -> u64 {
 fn summary(stage: &str, mut times: Vec<u64>) -> StageTimes {
     times.sort_unstable();
     let rank = |percent: usize| {
-        let place = (times.len() * percent).div_ceil(100).max(1) - 1;
-        times.get(place).copied().unwrap_or(0)
+        let index = (times.len() * percent).div_ceil(100).max(1) - 1;
+        times.get(index).copied().unwrap_or(0)
     };
     StageTimes { stage: stage.to_owned(), p50_ns: rank(50), p99_ns: rank(99), sum_ns: total(&times) }
 }

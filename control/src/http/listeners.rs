@@ -1,5 +1,5 @@
-//! Addresses that cannot be had now, because another program holds them: said once, tried again, and no reason to stop.
-//! The unix socket serves the node meanwhile.
+//! Binds TCP listeners. If an address is in use, the error is logged once and the bind is retried while the Unix socket
+//! keeps serving.
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -7,34 +7,35 @@ use tokio::net::TcpListener;
 
 use crate::app::App;
 
-/// One listener as people know it.
+/// A listener's address and the names used in its log messages.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Place {
     pub(super) address: SocketAddr,
     /// Such as `HTTPS`.
     pub(super) what: &'static str,
-    /// The key that decides the address.
+    /// The configuration key that sets the address.
     pub(super) key: &'static str,
 }
 
 impl Place {
-    /// One try; what stands in the way is said.
+    /// Tries to bind once, and logs a failure.
     pub(super) async fn bind(self, app: &App) -> Option<TcpListener> {
         match bind_tcp(self.address) {
             Ok(listener) => Some(listener),
             Err(error) => {
                 let Self { address, what, key } = self;
                 let line = format!(
-                    "{what} does not listen on {address}: {error}. `ss -ltnp` says who has the port; free it, or set {key}"
+                    "{what} cannot listen on {address}: {error}. `ss -ltnp` shows which process has the port; \
+                     free it, or set {key}"
                 );
-                tracing::error!(component = "http", "{line}; tried again while the rest goes on");
+                tracing::error!(component = "http", "{line}; retrying in the background");
                 app.note_error("control", "listener", &line);
                 None
             }
         }
     }
 
-    /// The listener that was had at once, or comes to be had later.
+    /// Returns `first` if it is bound, otherwise retries until the bind succeeds.
     pub(super) async fn wait(self, first: Option<TcpListener>) -> TcpListener {
         if let Some(listener) = first {
             return listener;
@@ -43,7 +44,7 @@ impl Place {
             tokio::time::sleep(RETRY).await;
             if let Ok(listener) = bind_tcp(self.address) {
                 let (address, what) = (self.address.to_string(), self.what);
-                tracing::info!(component = "http", address, "{what} listens at last");
+                tracing::info!(component = "http", address, "{what} is now listening");
                 return listener;
             }
         }
@@ -55,7 +56,7 @@ pub(super) fn bind_tcp(address: SocketAddr) -> std::io::Result<TcpListener> {
     TcpListener::from_std(dwcp_sys::socket::listen::bind(address)?)
 }
 
-/// Where it listens; empty where it does not yet.
+/// The local address, or an empty string if not bound yet.
 pub(super) fn address_of(listener: Option<&TcpListener>) -> String {
     let address = listener.and_then(|listener| listener.local_addr().ok());
     address.map_or_else(String::new, |address| address.to_string())

@@ -1,5 +1,5 @@
-//! The HTTP interface: listeners, routes, limits. Handlers read shared state and order changes through the app; none
-//! waits for the dataplane.
+//! The HTTP API: listeners, routes and limits. Handlers read the shared state and request changes through the app; none
+//! blocks on the dataplane.
 mod audit;
 mod auth;
 mod backup;
@@ -50,55 +50,55 @@ use self::listeners::Place;
 use crate::app::App;
 use crate::arguments::Places;
 
-/// Binds every listener and starts serving. The unix socket disappears with the value.
+/// Binds all listeners and starts serving. Dropping the result removes the Unix socket.
 ///
 /// # Errors
-/// A socket that cannot be had. Ports that are taken are waited for, and so is a certificate that can be used.
+/// The Unix socket cannot be bound. Ports in use and missing certificates are retried in the background.
 pub(crate) async fn start(app: &Arc<App>, places: &Places) -> anyhow::Result<SocketFile> {
     let router = router(app);
     let (unix, file) = bind_socket(app, places)?;
-    let place = Place { address: places.listen, what: "HTTP", key: "api.listen" };
-    let tcp = place.bind(app).await;
+    let endpoint = Place { address: places.listen, what: "HTTP", key: "api.listen" };
+    let tcp = endpoint.bind(app).await;
     let (address, socket) = (listeners::address_of(tcp.as_ref()), file.0.display().to_string());
     start_metrics(app, places);
     start_tls(app, places, &router).await;
     tracing::info!(component = "http", address, socket, "listening");
     tokio::spawn(connection::serve_unix(unix, router.clone(), Arc::clone(app)));
     let app = Arc::clone(app);
-    tokio::spawn(async move { connection::serve_tcp(place.wait(tcp).await, router, app).await });
+    tokio::spawn(async move { connection::serve_tcp(endpoint.wait(tcp).await, router, app).await });
     Ok(file)
 }
 
-/// The listener for other hosts, as soon as there is a certificate for it.
+/// Starts the HTTPS listener as soon as a usable certificate exists.
 async fn start_tls(app: &Arc<App>, places: &Places, router: &Router) {
     let mut files = tls::Awaited::new(crate::certificates::Files::of(&app.settings().config.security));
-    let place = Place { address: places.tls_listen, what: "HTTPS", key: "api.tls_listen" };
+    let endpoint = Place { address: places.tls_listen, what: "HTTPS", key: "api.tls_listen" };
     let (app, router) = (Arc::clone(app), router.clone());
     if let Some(tls) = files.look(&app) {
-        return serve_tls(app, place, tls, router).await;
+        return serve_tls(app, endpoint, tls, router).await;
     }
     tokio::spawn(async move {
         let tls = files.wait(&app).await;
-        serve_tls(app, place, tls, router).await;
+        serve_tls(app, endpoint, tls, router).await;
     });
 }
 
-async fn serve_tls(app: Arc<App>, place: Place, tls: tls::Tls, router: Router) {
+async fn serve_tls(app: Arc<App>, endpoint: Place, tls: tls::Tls, router: Router) {
     app.lock().certificates = tls.in_use();
-    let listener = place.bind(&app).await;
+    let listener = endpoint.bind(&app).await;
     let address = listeners::address_of(listener.as_ref());
     tracing::info!(component = "http", address, "HTTPS listening");
     let tls = Arc::new(tls);
     tokio::spawn(Arc::clone(&tls).follow(Arc::clone(&app)));
-    tokio::spawn(async move { connection::serve_tls(place.wait(listener).await, tls, router, app).await });
+    tokio::spawn(async move { connection::serve_tls(endpoint.wait(listener).await, tls, router, app).await });
 }
 
-/// The second listener is a convenience: Prometheus itself often has its port.
+/// Starts the dedicated metrics listener. Failure is not fatal, because Prometheus itself often uses this port.
 fn start_metrics(app: &Arc<App>, places: &Places) {
     let settings = app.settings();
     let monitoring = &settings.config.monitoring;
     let port = monitoring.metrics_port;
-    // The dataplane cannot start without its port.
+    // Never take the API or peer port: the dataplane cannot start without its port.
     let is_reserved = [places.listen.port(), settings.config.peer_listen.port()].contains(&port);
     if port == 0 || !monitoring.prometheus_enabled || is_reserved {
         return;
@@ -116,13 +116,13 @@ fn start_metrics(app: &Arc<App>, places: &Places) {
         }
         Err(error) => {
             let (address, api) = (address.to_string(), places.listen.to_string());
-            tracing::warn!(component = "http", address, %error, "no second metrics listener; /metrics stays on {api}");
+            tracing::warn!(component = "http", address, %error, "cannot bind the dedicated metrics listener; /metrics stays on {api}");
             app.note_error("control", "metrics_listener", &format!("{address}: {error}"));
         }
     }
 }
 
-/// Every route; each is described where its handler stands, and [`openapi`] is made of those descriptions.
+/// Builds the router. [`openapi`] is generated from the annotations on the handlers.
 fn router(app: &Arc<App>) -> Router {
     let mut router = Router::from(documented());
     for alias in paths::READY_ALIASES {
@@ -206,13 +206,13 @@ fn with_fallbacks(router: Router, app: &Arc<App>) -> Router {
         .layer(from_fn_with_state(Arc::clone(app), guard::guard))
 }
 
-/// Does what keeps its thread for long, such as a flush to a busy disk: the one that serves requests goes on.
+/// Runs blocking work, such as an fsync, off the thread that serves requests.
 async fn apart<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, problem::Failure> {
     let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|_| problem::Failure::refused("it broke off; the log says why"))
+    done.map_err(|_| problem::Failure::refused("the operation was aborted; see the log"))
 }
 
-/// Removes the socket when the process ends in good order.
+/// Removes the socket on a clean shutdown.
 pub(crate) struct SocketFile(std::path::PathBuf);
 
 impl Drop for SocketFile {
@@ -240,7 +240,10 @@ fn bind_unix(path: &Path) -> anyhow::Result<(UnixListener, SocketFile)> {
     let context = || format!("the API cannot listen on {}", path.display());
     if std::fs::symlink_metadata(path).is_ok_and(|metadata| metadata.file_type().is_socket()) {
         if std::os::unix::net::UnixStream::connect(path).is_ok() {
-            anyhow::bail!("{}: another dwcp-control is listening there; stop it or give --socket", context());
+            anyhow::bail!(
+                "{}: another dwcp-control is listening there; stop it or specify --socket",
+                context()
+            );
         }
         // Left behind by a process that was killed.
         std::fs::remove_file(path).with_context(context)?;

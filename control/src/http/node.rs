@@ -1,4 +1,4 @@
-//! What the node is made of, what happens to it, and draining it.
+//! Routes for components, compression statistics, draining, events and logs.
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::figures::Figures;
 use crate::health::Round;
 use crate::journal::Shelf;
 
-/// The six components.
+/// Lists the six components and their health.
 #[utoipa::path(get, path = paths::COMPONENTS, tag = "node", responses((status = 200, body = ComponentList)))]
 pub(super) async fn components(State(app): State<Arc<App>>) -> Response {
     let health = app.health.read().unwrap_or_else(PoisonError::into_inner).health.components.clone();
@@ -51,7 +51,7 @@ fn of_component(health: &Components, component: Component) -> ComponentHealth {
     .clone()
 }
 
-/// What compression did.
+/// Returns compression and delta encoding statistics.
 #[utoipa::path(get, path = paths::HDE_STATS, tag = "node", responses((status = 200, body = CompressionStats)))]
 pub(super) async fn compression(State(app): State<Arc<App>>) -> Response {
     let settings = app.settings();
@@ -79,23 +79,23 @@ pub(super) async fn compression(State(app): State<Arc<App>>) -> Response {
     json(StatusCode::OK, &document)
 }
 
-/// Those that did something.
+/// Statistics of the algorithms that have been used.
 fn algorithms(figures: &Figures) -> BTreeMap<String, AlgorithmFigures> {
     let each = Algorithm::ALL.iter().map(|algorithm| (algorithm.name(), figures.algorithm(*algorithm)));
-    let named = each.filter(|(_, did)| did.bytes_in > 0).map(|(name, did)| {
+    let named = each.filter(|(_, stats)| stats.bytes_in > 0).map(|(name, stats)| {
         let figures = AlgorithmFigures {
-            blocks: did.blocks,
-            bytes_in: did.bytes_in,
-            bytes_out: did.bytes_out,
-            ratio: did.bytes_in as f64 / did.bytes_out.max(1) as f64,
-            ns_per_byte: did.ns as f64 / did.bytes_in as f64,
+            blocks: stats.blocks,
+            bytes_in: stats.bytes_in,
+            bytes_out: stats.bytes_out,
+            ratio: stats.bytes_in as f64 / stats.bytes_out.max(1) as f64,
+            ns_per_byte: stats.ns as f64 / stats.bytes_in as f64,
         };
         (name.to_owned(), figures)
     });
     named.collect()
 }
 
-/// Figures of one part, as the path of its own has them.
+/// Returns one component's statistics, in the same format as its own route.
 #[utoipa::path(get, path = paths::STATS_PATTERN, tag = "node",
     params(("component" = String, Path, description = "`transport`, `compression`, `sync` or `consensus`")),
     responses((status = 200, content_type = "application/json"), (status = 404, body = Problem), (status = 503, body = Problem)))]
@@ -109,27 +109,27 @@ pub(super) async fn stats_of(
         "sync" => super::cluster::state(app).await,
         "consensus" => super::cluster::consensus(app, Path(super::cluster::GROUP.into())).await,
         _ => {
-            let detail =
-                "figures are of transport, compression, sync and consensus; this version has no others";
-            Err(Failure::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_ENDPOINT, "Unknown part", detail))
+            let detail = "statistics exist only for transport, compression, sync and consensus";
+            Err(Failure::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_ENDPOINT, "Unknown component", detail))
         }
     }
 }
 
-/// Whether the node is draining.
+/// Returns the drain status.
 #[utoipa::path(get, path = paths::DRAIN, tag = "node", responses((status = 200, body = DrainStatus)))]
 pub(super) async fn drain_status(State(app): State<Arc<App>>) -> Response {
     json(StatusCode::OK, &drain_document(&app))
 }
 
-/// Takes no new transfers and starts none; what is under way ends. Until `DELETE`, or an orderly stop of control.
+/// Starts draining: the node accepts and starts no new transfers, and running ones finish. Lasts until `DELETE` or a
+/// clean shutdown of control.
 #[utoipa::path(post, path = paths::DRAIN, tag = "node", responses((status = 202, body = DrainStatus)))]
 pub(super) async fn drain(State(app): State<Arc<App>>) -> Response {
     set_draining(&app, true);
     json(StatusCode::ACCEPTED, &drain_document(&app))
 }
 
-/// Takes transfers again. A copy of the state that waits for the next start is deleted: they would be gone then.
+/// Cancels the drain. Also deletes a staged backup, because restoring it would lose the new transfers.
 #[utoipa::path(delete, path = paths::DRAIN, tag = "node",
     responses((status = 200, body = DrainStatus), (status = 507, body = Problem)))]
 pub(super) async fn undrain(State(app): State<Arc<App>>) -> Result<Response, Failure> {
@@ -141,7 +141,7 @@ pub(super) async fn undrain(State(app): State<Arc<App>>) -> Result<Response, Fai
 fn set_draining(app: &Arc<App>, is_draining: bool) {
     app.drain_mark.keep(is_draining);
     app.change(|shared, now| shared.jobs.set_draining(is_draining, now));
-    // Peers are put off by the dataplane.
+    // The dataplane must defer transfers that peers start.
     app.renew_plan();
     tracing::warn!(component = "control", is_draining, "draining changed");
     crate::health::check(app, Round::Changed);
@@ -167,7 +167,7 @@ fn drain_document(app: &App) -> DrainStatus {
     }
 }
 
-/// What happened to the node: information, warnings and errors.
+/// Lists node events: log records of level info, warn and error.
 #[utoipa::path(get, path = paths::EVENTS, tag = "node", params(EventQuery),
     responses((status = 200, body = EventList), (status = 400, body = Problem)))]
 pub(super) async fn events(
@@ -178,7 +178,7 @@ pub(super) async fn events(
     Ok(json(StatusCode::OK, &EventList { schema: EventList::SCHEMA, events }))
 }
 
-/// What control logs.
+/// Lists control's recent log records.
 #[utoipa::path(get, path = paths::LOGS, tag = "node", params(EventQuery),
     responses((status = 200, body = LogLines), (status = 400, body = Problem)))]
 pub(super) async fn logs(
@@ -191,7 +191,7 @@ pub(super) async fn logs(
 
 async fn read(
     app: &App,
-    shelf: Shelf,
+    buffer: Shelf,
     query: Result<Query<EventQuery>, QueryRejection>,
 ) -> Result<Vec<NodeEvent>, Failure> {
     let Query(query) = query.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
@@ -202,21 +202,21 @@ async fn read(
     if query.wait.is_some_and(|wait| wait == 0 || wait > EventQuery::WAIT_MAX) {
         return Err(Failure::invalid(format!("wait must be from 1 to {} seconds", EventQuery::WAIT_MAX)));
     }
-    let look = || app.journal.read(shelf, query.after, query.component.as_deref(), usize::from(limit));
-    let Some(wait) = query.wait else { return Ok(look()) };
+    let poll = || app.journal.read(buffer, query.after, query.component.as_deref(), usize::from(limit));
+    let Some(wait) = query.wait else { return Ok(poll()) };
     let until = tokio::time::Instant::now() + Duration::from_secs(wait.into());
     loop {
         let grown = app.journal.grown();
-        let found = look();
+        let found = poll();
         if !found.is_empty() || tokio::time::timeout_at(until, grown).await.is_err() {
             return Ok(found);
         }
     }
 }
 
-/// Transfers that draining names; it counts them all.
+/// Maximum number of transfers listed in the drain status. The count includes all.
 const NAMED_MAX: usize = 10;
-/// Both readings of the letters: components keep the first, the second is a function within them.
+/// Each acronym has two expansions: the component's name, and a function within that component.
 const COMPONENTS: [(Component, &str, &str); 6] = [
     (Component::Transport, "Adaptive Multi-Stream Transport", "scheduling of streams and pre-transforms"),
     (Component::Compression, "Hybrid Delta Encoding", "hierarchy of dictionaries"),

@@ -1,5 +1,4 @@
-//! The interface as OpenAPI 3.1, made of the descriptions beside the handlers. `openapi.json` in docs/ is the same,
-//! kept true by a test.
+//! Generates the OpenAPI 3.1 document from the handlers' annotations. A test keeps `docs/openapi.json` identical to it.
 use std::sync::LazyLock;
 
 use axum::http::header;
@@ -12,28 +11,28 @@ use utoipa::openapi::{self, Content, KnownFormat, OpenApi, Ref, RefOr, Schema, S
 
 use super::guard;
 
-/// This description of the interface, as OpenAPI 3.1.
+/// Returns this OpenAPI 3.1 document.
 #[utoipa::path(get, path = paths::OPENAPI, tag = "node", responses((status = 200, content_type = "application/json")))]
 pub(super) async fn description() -> Response {
     static RENDERED: LazyLock<String> = LazyLock::new(rendered);
     ([(header::CONTENT_TYPE, "application/json")], RENDERED.as_str()).into_response()
 }
 
-/// Title, version and tags; everything else comes from the handlers. The one that is not always routed stands here.
+/// Title, version and tags. Also lists `/metrics`, which is routed conditionally.
 #[derive(utoipa::OpenApi)]
 #[openapi(
     paths(super::probes::metrics),
     info(title = "DWCP control", description = "HTTP interface of a DWCP node. Errors are RFC 9457 problems.",
         license(name = "Apache-2.0", identifier = "Apache-2.0")),
     tags(
-        (name = "probes", description = "For load balancers and monitors; open to every host"),
-        (name = "node", description = "The node at a glance and in detail"),
-        (name = "transfers", description = "Ordering, following and cancelling transfers"),
-        (name = "tunnels", description = "Programs' connections that a peer connects to their targets"),
-        (name = "configuration", description = "Showing, judging and changing the configuration"),
+        (name = "probes", description = "For load balancers and monitors; no authentication required"),
+        (name = "node", description = "Status, statistics and logs"),
+        (name = "transfers", description = "Submit, monitor and cancel transfers"),
+        (name = "tunnels", description = "TCP connections forwarded through a peer"),
+        (name = "configuration", description = "Show, validate and change the configuration"),
         (name = "access", description = "API keys and the audit log"),
-        (name = "state", description = "Copies of what the node knows"),
-        (name = "circuit breakers", description = "What holds transfers back while something keeps failing"),
+        (name = "state", description = "Backup and restore of the state database"),
+        (name = "circuit breakers", description = "Circuit breakers that delay transfers after repeated failures"),
     ),
 )]
 struct Head;
@@ -43,30 +42,29 @@ pub(super) fn head() -> OpenApi {
     Head::openapi()
 }
 
-/// The whole document.
+/// Renders the complete document.
 fn rendered() -> String {
     let mut description = super::documented().into_openapi();
     correct(&mut description);
     complete(&mut description);
-    // Our own description always serializes.
+    // Serializing our own document cannot fail.
     description.to_pretty_json().unwrap_or_default() + "\n"
 }
 
-/// Says what the descriptions beside the handlers cannot: the type of errors, in one place; the name of a path's last
-/// part, which the router writes with a star; that a number may use all 64 bits.
+/// Applies fixes that the annotations cannot express: the media type of errors, wildcard path parameters without the
+/// router's `*`, and the `uint64` format.
 fn correct(description: &mut OpenApi) {
     let paths = std::mem::take(&mut description.paths.paths);
     description.paths.paths = paths.into_iter().map(|(path, item)| (path.replace("{*", "{"), item)).collect();
     for operation in description.paths.paths.values_mut().flat_map(operations) {
-        // Each has to be the only one of its name, and handlers of several modules have the same.
+        // Operation IDs must be unique, but handlers in different modules share names.
         operation.operation_id = None;
         operation.parameters.iter_mut().flatten().for_each(correct_parameter);
         operation.responses.responses.values_mut().for_each(correct_response);
     }
 }
 
-/// Says what the router and the guard do beside the handlers: other names of probes, who may ask, and how others are
-/// refused.
+/// Adds what the router and middleware contribute: probe aliases, security requirements and rejection responses.
 fn complete(description: &mut OpenApi) {
     let described = &mut description.paths.paths;
     for (path, aliases) in [(paths::READY, paths::READY_ALIASES), (paths::LIVE, paths::LIVE_ALIASES)] {
@@ -95,7 +93,7 @@ fn complete(description: &mut OpenApi) {
     }
     let bearer = HttpBuilder::new().scheme(HttpAuthScheme::Bearer).description(Some(BEARER)).build();
     components.security_schemes.insert("bearer".to_owned(), RefOr::T(SecurityScheme::Http(bearer)));
-    // The empty one: callers of this host show nothing.
+    // The empty requirement is for local callers, which need no credentials.
     description.security =
         Some(vec![SecurityRequirement::default(), SecurityRequirement::new("bearer", [""; 0])]);
 }
@@ -129,21 +127,21 @@ fn correct_parameter(parameter: &mut RefOr<openapi::path::Parameter>) {
     }
 }
 
-/// What the guard answers in place of any handler: status, name, meaning.
+/// Responses that the middleware can return for any route: status, name and description.
 const REFUSALS: [(&str, &str, &str); 3] = [
-    ("401", "Unauthenticated", "Over HTTPS: nothing that was shown says who asks"),
-    ("403", "Forbidden", "Not permitted to this caller, or not from where it asks"),
-    ("429", "Limited", "Too many requests; `Retry-After` says for how long (`security.rate_limit`)"),
+    ("401", "Unauthenticated", "HTTPS request without valid credentials"),
+    ("403", "Forbidden", "Not permitted for this caller or from its address"),
+    ("429", "Limited", "Too many requests; `Retry-After` gives the time to wait (`security.rate_limit`)"),
 ];
-const BEARER: &str = "An API key (`dwcp auth key create`) or a token (`dwcp auth token`), at `api.tls_listen`. A client's \
-    certificate does as well, where `security.enable_mtls` is on. Callers of the node's own host need none.";
+const BEARER: &str = "An API key (`dwcp auth key create`) or a token (`dwcp auth token`), at `api.tls_listen`. A client certificate \
+ also works if `security.enable_mtls` is on. Local callers need no credentials.";
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn the_committed_description_is_true() {
+    fn committed_description_is_up_to_date() {
         let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/openapi.json");
         let rendered = rendered();
         if std::env::var_os("DWCP_BLESS").is_some() {
@@ -152,12 +150,12 @@ mod tests {
         let found = std::fs::read_to_string(path).unwrap_or_default();
         assert!(
             found == rendered,
-            "docs/openapi.json is old: DWCP_BLESS=1 cargo test -p dwcp-control description"
+            "docs/openapi.json is out of date: DWCP_BLESS=1 cargo test -p dwcp-control description"
         );
     }
 
     #[test]
-    fn whatever_is_served_is_described() {
+    fn every_route_is_described() {
         let document: serde_json::Value = serde_json::from_str(&rendered()).unwrap();
         let aliases = paths::READY_ALIASES.into_iter().chain(paths::LIVE_ALIASES);
         for path in paths::ALL.into_iter().chain(aliases) {
@@ -168,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn no_get_changes_anything_and_every_answer_is_described() {
+    fn operations_are_documented_and_gets_have_no_body() {
         let (_, description) = super::super::documented().split_for_parts();
         let document = serde_json::to_value(description).unwrap();
         let paths = document["paths"].as_object().unwrap();

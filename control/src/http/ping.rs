@@ -1,4 +1,4 @@
-//! A round trip to a peer, measured by the dataplane.
+//! Route that has the dataplane measure the RTT to a peer.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::documents::json;
 use super::problem::Failure;
 use crate::app::App;
 
-/// Measures one round trip to a peer over an authenticated connection, which is made where there is none.
+/// Measures the RTT to a peer over an authenticated connection, connecting first if necessary.
 #[utoipa::path(post, path = paths::PING_PATTERN, tag = "node", params(("name" = String, Path, description = "Name of the peer")),
     responses((status = 200, body = PingAnswer), (status = 403, body = Problem), (status = 404, body = Problem), (status = 503, body = Problem)))]
 pub(super) async fn ping(State(app): State<Arc<App>>, Path(name): Path<String>) -> Result<Response, Failure> {
@@ -22,18 +22,18 @@ pub(super) async fn ping(State(app): State<Arc<App>>, Path(name): Path<String>) 
         let failure = Failure::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_PEER, "Unknown peer", detail);
         return Err(failure.with_nearest(near.as_deref()));
     }
-    let Some(answer) = app.ping(&name) else {
+    let Some(response) = app.ping(&name) else {
         return Err(Failure::refused(
             "the dataplane is not attached, or the limit of 64 concurrent pings is reached; retry",
         ));
     };
-    let (rtt_ns, error) = match tokio::time::timeout(PATIENCE, answer).await {
+    let (rtt_ns, error) = match tokio::time::timeout(TIMEOUT, response).await {
         Ok(Ok(Ok(rtt_ns))) => (Some(rtt_ns), None),
         Ok(Ok(Err(text))) => (None, Some(text)),
-        Ok(Err(_)) => (None, Some("the dataplane went away".to_owned())),
-        Err(_) => (None, Some(format!("no answer within {} s", PATIENCE.as_secs()))),
+        Ok(Err(_)) => (None, Some("the dataplane disconnected".to_owned())),
+        Err(_) => (None, Some(format!("no response within {} s", TIMEOUT.as_secs()))),
     };
     Ok(json(StatusCode::OK, &PingAnswer { schema: PingAnswer::SCHEMA, peer: name, rtt_ns, error }))
 }
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,5 +1,5 @@
-//! What load balancers, monitors and scripts ask again and again: health, readiness, metrics. Cheap by
-//! design: the health document is rendered once a second.
+//! Frequently polled routes: health, readiness, liveness and metrics. The health response is pre-rendered once a second
+//! to keep it cheap.
 use std::sync::{Arc, PoisonError};
 
 use axum::body::Body;
@@ -12,16 +12,16 @@ use serde::Deserialize;
 use super::documents::json;
 use crate::app::App;
 
-/// Query of `/health`; unknown keys are let pass, probes add some against caches.
+/// Query of `/health`. Unknown keys are ignored, because probes add cache-busting parameters.
 #[derive(Deserialize)]
 pub(super) struct HealthQuery {
     #[serde(default)]
     verbose: Option<String>,
 }
 
-/// How the node is: 200 while it is healthy or degraded.
+/// Returns the node's health: 200 if it is healthy or degraded, otherwise 503.
 #[utoipa::path(get, path = paths::HEALTH, tag = "probes",
-    params(("verbose" = Option<String>, Query, description = "`true`: with parts, recent errors, configuration and figures")),
+    params(("verbose" = Option<String>, Query, description = "`true`: include subcomponents, recent errors, configuration and performance")),
     responses((status = 200, body = Health), (status = 503, body = Health)))]
 pub(super) async fn health(State(app): State<Arc<App>>, Query(query): Query<HealthQuery>) -> Response {
     let is_verbose = query.verbose.is_some_and(|text| matches!(text.as_str(), "true" | "1" | ""));
@@ -43,7 +43,7 @@ fn status_of(status: HealthStatus) -> StatusCode {
     }
 }
 
-/// Whether transfers are taken.
+/// Readiness probe: whether the node accepts transfers.
 #[utoipa::path(get, path = paths::READY, tag = "probes",
     responses((status = 200, body = Ready), (status = 503, body = Ready)))]
 pub(super) async fn ready(State(app): State<Arc<App>>) -> Response {
@@ -51,13 +51,13 @@ pub(super) async fn ready(State(app): State<Arc<App>>) -> Response {
     json(if ready.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, &ready)
 }
 
-/// Whether the process turns.
+/// Liveness probe: whether control is responding.
 #[utoipa::path(get, path = paths::LIVE, tag = "probes", responses((status = 200, body = Live)))]
 pub(super) async fn live() -> Response {
     json(StatusCode::OK, &Live { live: true })
 }
 
-/// Figures for Prometheus, text format 0.0.4.
+/// Returns Prometheus metrics in text format 0.0.4.
 #[utoipa::path(get, path = paths::METRICS, tag = "probes",
     responses((status = 200, content_type = "text/plain", body = String)))]
 pub(super) async fn metrics(State(app): State<Arc<App>>) -> Response {

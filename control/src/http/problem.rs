@@ -1,4 +1,4 @@
-//! Errors as `application/problem+json`. Handlers make them, the guard adds path and request id.
+//! Errors as `application/problem+json` (RFC 9457). Handlers create them; the middleware adds the path and request ID.
 use axum::Extension;
 use axum::body::Body;
 use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
@@ -7,16 +7,16 @@ use dwcp_api::{Problem, paths};
 
 use super::guard::OnlyMetrics;
 
-/// A request that was not served.
+/// An error response.
 #[derive(Debug)]
 pub(super) struct Failure(Box<Problem>, Option<Limited>);
 
-/// A client that asked too often.
+/// Details of a rate-limit rejection.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Limited {
-    /// Requests a minute.
+    /// The limit in requests per minute.
     pub(super) per_minute: u32,
-    /// Until one more is served.
+    /// Time until the next request is allowed.
     pub(super) seconds: u64,
 }
 
@@ -25,17 +25,17 @@ impl Failure {
         Self(Box::new(Problem::new(kind, title, status.as_u16(), detail)), None)
     }
 
-    /// 400: the request is not what the endpoint takes.
+    /// 400: the request is malformed.
     pub(super) fn invalid(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, Problem::INVALID_REQUEST, "Invalid request", detail)
     }
 
-    /// 422: it is well formed and cannot be done.
+    /// 422: the request is well formed but cannot be carried out.
     pub(super) fn impossible(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::UNPROCESSABLE_ENTITY, Problem::INVALID_REQUEST, "Invalid request", detail)
     }
 
-    /// 503: not now.
+    /// 503: temporarily unavailable.
     pub(super) fn refused(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, Problem::REFUSED, "Refused", detail)
     }
@@ -46,9 +46,9 @@ impl Failure {
         Self::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_TRANSFER, "Unknown transfer", detail)
     }
 
-    /// 429: the client may ask again, but later.
+    /// 429: the rate limit is exceeded.
     pub(super) fn limited(limited: Limited) -> Self {
-        let detail = format!("too many requests: again in {} s (security.rate_limit)", limited.seconds);
+        let detail = format!("too many requests: retry in {} s (security.rate_limit)", limited.seconds);
         let status = StatusCode::TOO_MANY_REQUESTS;
         let Self(problem, _) = Self::new(status, Problem::RATE_LIMITED, "Too many requests", detail);
         Self(problem, Some(limited))
@@ -73,7 +73,7 @@ impl IntoResponse for Failure {
         if let Some(Limited { per_minute, seconds }) = self.1 {
             let headers = response.headers_mut();
             headers.insert(header::RETRY_AFTER, HeaderValue::from(seconds));
-            // draft-ietf-httpapi-ratelimit-headers-07, which clients know best.
+            // The headers of draft-ietf-httpapi-ratelimit-headers-07, which most clients understand.
             headers.insert("ratelimit-limit", HeaderValue::from(per_minute));
             headers.insert("ratelimit-remaining", HeaderValue::from(0));
             headers.insert("ratelimit-reset", HeaderValue::from(seconds));
@@ -86,7 +86,7 @@ impl IntoResponse for Failure {
     }
 }
 
-/// Gives a response the problem as its body.
+/// Replaces the response body with the problem.
 pub(super) fn render(response: Response, problem: &Problem) -> Response {
     let (mut parts, _) = response.into_parts();
     let mut body = serde_json::to_vec(problem).unwrap_or_else(|_| b"{}".to_vec());
@@ -96,21 +96,21 @@ pub(super) fn render(response: Response, problem: &Problem) -> Response {
     Response::from_parts(parts, Body::from(body))
 }
 
-/// 404 for everything that is not routed.
+/// 404: no route matches.
 pub(super) async fn unknown_endpoint(only: Option<Extension<OnlyMetrics>>, uri: Uri) -> Failure {
     let unknown = |detail: String| {
         Failure::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_ENDPOINT, "Unknown endpoint", detail)
     };
     match only {
-        Some(Extension(OnlyMetrics(path))) => unknown(format!("this port serves {path} alone")),
+        Some(Extension(OnlyMetrics(path))) => unknown(format!("this port serves only {path}")),
         None => unknown(format!("no such endpoint; `{}` lists all", paths::OPENAPI))
             .with_nearest(dwcp_config::nearest(uri.path(), paths::ALL)),
     }
 }
 
-/// 405.
+/// 405: the route does not support the method.
 pub(super) async fn unknown_method(method: Method) -> Failure {
-    let detail = format!("this endpoint does not take {method}");
+    let detail = format!("this endpoint does not support {method}");
     Failure::new(StatusCode::METHOD_NOT_ALLOWED, Problem::UNKNOWN_ENDPOINT, "Method not allowed", detail)
 }
 
@@ -119,11 +119,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_finds_nothing_hears_what_there_is() {
+    async fn unknown_endpoint_suggests_alternatives() {
         let only = Some(Extension(OnlyMetrics("/figures".into())));
         for (only, detail, nearest) in [
             (None, "no such endpoint; `/openapi.json` lists all", Some("/health")),
-            (only, "this port serves /figures alone", None),
+            (only, "this port serves only /figures", None),
         ] {
             let Failure(problem, _) = unknown_endpoint(only, Uri::from_static("/helth")).await;
             assert_eq!((problem.detail.as_deref(), problem.nearest.as_deref()), (Some(detail), nearest));

@@ -1,5 +1,5 @@
-//! The listener for other hosts: TLS 1.3 and nothing older. Its files are read once they are there, and again when they
-//! change, without a restart; files that are wrong leave the former ones in use, and keep nothing else from working.
+//! TLS 1.3 configuration of the HTTPS listener. The files are loaded as soon as they exist and reloaded when they
+//! change. Invalid files leave the previous certificate in use and affect nothing else.
 use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, SystemTime};
@@ -9,19 +9,19 @@ use tokio_rustls::TlsAcceptor;
 use crate::app::App;
 use crate::certificates::{Files, InUse, Loaded};
 
-/// What is in use.
+/// The active TLS configuration.
 pub(super) struct Tls {
     files: Files,
     inner: RwLock<(Loaded, Vec<Stamp>)>,
 }
 
-/// When a file was changed last, and its length.
+/// A file's mtime and size.
 type Stamp = Option<(SystemTime, u64)>;
 
-/// Files that could not be used yet.
+/// Certificate files that have not been usable yet.
 pub(super) struct Awaited {
     files: Files,
-    /// As they were at the last look.
+    /// The stamps at the last poll.
     looked: Option<Vec<Stamp>>,
 }
 
@@ -30,7 +30,7 @@ impl Awaited {
         Self { files, looked: None }
     }
 
-    /// Uses them if that is possible by now. What stands in the way is said once for each change.
+    /// Loads the files if they are now usable. Logs an error once per change of the files.
     pub(super) fn look(&mut self, app: &App) -> Option<Tls> {
         let stamps = stamps(&self.files);
         if self.looked.as_ref() == Some(&stamps) {
@@ -39,23 +39,23 @@ impl Awaited {
         self.looked = Some(stamps.clone());
         if !self.files.certificate.exists() {
             let file = self.files.certificate.display().to_string();
-            tracing::info!(component = "http", file, "no HTTPS: there is no certificate");
+            tracing::info!(component = "http", file, "HTTPS is off: there is no certificate");
             return None;
         }
         match self.files.read() {
             Ok(loaded) => Some(Tls { files: self.files.clone(), inner: RwLock::new((loaded, stamps)) }),
             Err(error) => {
                 app.note_error("control", "certificate", &error.to_string());
-                tracing::error!(component = "http", %error, "no HTTPS until its files can be used");
+                tracing::error!(component = "http", %error, "HTTPS is off until its certificate files are valid");
                 None
             }
         }
     }
 
-    /// Looks now and then until they can be used.
+    /// Polls until the files are usable.
     pub(super) async fn wait(mut self, app: &App) -> Tls {
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             if let Some(tls) = self.look(app) {
                 return tls;
             }
@@ -69,16 +69,16 @@ impl Tls {
         self.inner.read().unwrap_or_else(PoisonError::into_inner).0.in_use.clone()
     }
 
-    /// For the next connection.
+    /// An acceptor with the current configuration.
     pub(super) fn acceptor(&self) -> TlsAcceptor {
         let inner = self.inner.read().unwrap_or_else(PoisonError::into_inner);
         TlsAcceptor::from(Arc::clone(&inner.0.config))
     }
 
-    /// Looks now and then whether the files have changed.
+    /// Polls the files and reloads them when they change.
     pub(super) async fn follow(self: Arc<Self>, app: Arc<App>) {
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let stamps = stamps(&self.files);
             if stamps == self.inner.read().unwrap_or_else(PoisonError::into_inner).1 {
                 continue;
@@ -88,13 +88,13 @@ impl Tls {
                     let expires_s = loaded.in_use.first().map(|first| first.expires_s);
                     app.lock().certificates = loaded.in_use.clone();
                     *self.inner.write().unwrap_or_else(PoisonError::into_inner) = (loaded, stamps);
-                    tracing::info!(component = "http", expires_s, "certificates read again");
+                    tracing::info!(component = "http", expires_s, "certificates reloaded");
                 }
                 Err(error) => {
-                    // Said once for each change.
+                    // Remember the stamps, so that the error is logged once per change.
                     self.inner.write().unwrap_or_else(PoisonError::into_inner).1 = stamps;
                     app.note_error("control", "certificate", &error.to_string());
-                    tracing::error!(component = "http", %error, "new certificate not used; the former one stays");
+                    tracing::error!(component = "http", %error, "cannot load the new certificate; keeping the previous one");
                 }
             }
         }
@@ -109,4 +109,4 @@ fn stamps(files: &Files) -> Vec<Stamp> {
     files.all().map(stamp).collect()
 }
 
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);

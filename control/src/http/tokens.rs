@@ -1,4 +1,4 @@
-//! Tokens over HTTP: made for whoever is known already, with at most what that caller may do.
+//! Routes for tokens. A token is issued to an authenticated caller and has at most that caller's role.
 use std::sync::Arc;
 
 use axum::Extension;
@@ -16,8 +16,8 @@ use super::problem::Failure;
 use crate::app::App;
 use crate::tokens::{KeyInfo, KeyringError, Order};
 
-/// Makes a token, a JWT signed by EdDSA, for `Authorization: Bearer` at the HTTPS interface. A token opens at most what
-/// its caller may do, and makes no further ones.
+/// Issues a token (a JWT signed with EdDSA) for `Authorization: Bearer` over HTTPS. The token has at most the caller's
+/// role and cannot be used to issue further tokens.
 #[utoipa::path(post, path = paths::AUTH_TOKEN, tag = "access", request_body = TokenRequest,
     responses((status = 201, body = TokenIssued), (status = 400, body = Problem), (status = 403, body = Problem),
         (status = 413, body = Problem), (status = 415, body = Problem), (status = 503, body = Problem), (status = 507, body = Problem)))]
@@ -36,18 +36,18 @@ pub(super) async fn issue(
             "ttl_seconds must be from 1 to {longest_s} (security.jwt_ttl)"
         )));
     }
-    may_have(&caller, &request)?;
+    authorize(&caller, &request)?;
     let (name, role) = (request.name, request.role);
-    let order = Order { issuer: app.node_id.clone(), subject: name.clone(), role, lifetime_s };
+    let request = Order { issuer: app.node_id.clone(), subject: name.clone(), role, lifetime_s };
     let (token, claims) =
-        on_disk(&app, move |app, now_ms| app.tokens().issue(order, now_ms)).await?.map_err(failure)?;
+        on_disk(&app, move |app, now_ms| app.tokens().issue(request, now_ms)).await?.map_err(failure)?;
     let expires_at = Timestamp::from_unix_ms(claims.exp.saturating_mul(1000));
     let detail = format!("token {} '{name}': {}, until {expires_at}", claims.jti, role.name());
     let issued = TokenIssued { schema: TokenIssued::SCHEMA, token, id: claims.jti, name, role, expires_at };
     Ok(changed(json(StatusCode::CREATED, &issued), detail))
 }
 
-/// The keys that tokens are signed with, without the keys themselves.
+/// Lists the token signing keys, without key material.
 #[utoipa::path(get, path = paths::AUTH_TOKEN_KEYS, tag = "access",
     responses((status = 200, body = TokenKeyList), (status = 403, body = Problem)))]
 pub(super) async fn keys(State(app): State<Arc<App>>) -> Response {
@@ -62,37 +62,37 @@ pub(super) async fn keys(State(app): State<Arc<App>>) -> Response {
     json(StatusCode::OK, &TokenKeyList { schema: TokenKeyList::SCHEMA, keys, trouble })
 }
 
-/// Replaces the key that signs tokens: none counts any more that was made before.
+/// Replaces the token signing key, which invalidates all existing tokens.
 #[utoipa::path(post, path = paths::AUTH_TOKEN_KEYS, tag = "access",
     responses((status = 200, body = TokenKeyList), (status = 403, body = Problem), (status = 503, body = Problem),
         (status = 507, body = Problem)))]
 pub(super) async fn rotate(State(app): State<Arc<App>>) -> Result<Response, Failure> {
     on_disk(&app, |app, now_ms| app.tokens().rotate(now_ms)).await?.map_err(failure)?;
-    tracing::warn!(component = "http", "signing key of tokens replaced: no earlier token counts");
+    tracing::warn!(component = "http", "token signing key rotated; all earlier tokens are invalid");
     Ok(keys(State(app)).await)
 }
 
-/// Otherwise a token that was stolen could be renewed for ever, and a reader could make itself an administrator.
-fn may_have(caller: &Caller, request: &TokenRequest) -> Result<(), Failure> {
+/// Prevents indefinite renewal of a stolen token, and privilege escalation.
+fn authorize(caller: &Caller, request: &TokenRequest) -> Result<(), Failure> {
     let refuse = |detail: String| {
         Err(Failure::new(StatusCode::FORBIDDEN, Problem::PERMISSION, "Not permitted", detail))
     };
     if caller.means == Means::Token {
         return refuse(
-            "a token makes no further ones: use an API key, a certificate or the node itself".into(),
+            "a token cannot issue tokens: use an API key, a certificate or the node itself".into(),
         );
     }
     match caller.role {
         Some(role) if role >= request.role => Ok(()),
         role => refuse(format!(
-            "{} has the role {} and can give no more than that",
+            "{} has the role {} and cannot grant a higher one",
             caller.name,
             role.map_or("none", dwcp_api::Role::name)
         )),
     }
 }
 
-/// A new key is flushed to the disk.
+/// Runs `work` on a blocking thread, because it may fsync a new key.
 async fn on_disk<T: Send + 'static>(
     app: &Arc<App>,
     work: impl FnOnce(&App, u64) -> T + Send + 'static,

@@ -1,5 +1,5 @@
-//! Transfers: create, list, show, cancel, pause, resume. A request is checked whole before it becomes a job; it is
-//! durable before it is answered.
+//! Routes to create, list, show, change, cancel, pause and resume transfers. A request is fully validated before it
+//! becomes a job, and is durable before the response is sent.
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -23,9 +23,10 @@ use crate::app::{App, Shared};
 use crate::jobs::{JobRequest, Order, Pace, fits_the_ring, join_filters};
 use crate::store::PageQuery;
 
-/// Orders a transfer; once this answers, it is durable.
+/// Submits a transfer. It is durable when the response is sent.
 #[utoipa::path(post, path = paths::TRANSFERS, tag = "transfers", request_body = SafeguardedRequest,
-    params(("idempotency-key" = Option<String>, Header, description = "1 to 64 letters, digits, `-`, `_`, `.`: a repeated request with the same key orders nothing and gets the first one's transfer")),
+    params(("idempotency-key" = Option<String>, Header, description = "1 to 64 letters, digits, `-`, `_`, `.`: a repeated request with the same key returns the original transfer \
+     and creates no new one")),
     responses((status = 201, body = Transfer), (status = 400, body = Problem), (status = 409, body = Problem),
         (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem),
         (status = 503, body = Problem), (status = 507, body = Problem)))]
@@ -48,7 +49,7 @@ pub(super) async fn create(
     let request = Arc::new(JobRequest::from(request.with_safeguards(safeguards)));
     if !fits_the_ring(&request) {
         return Err(Failure::impossible(
-            "the sources and filters are too long for one transfer (16 KiB together): order several",
+            "the sources and filters are too long for one transfer (16 KiB together): split it into several transfers",
         ));
     }
     if let Some(key) = &key
@@ -62,7 +63,7 @@ pub(super) async fn create(
             return Err(not_stored(shared));
         }
         if key.as_ref().is_some_and(|key| shared.jobs.find_key(key).is_some()) {
-            return Err(conflict("another request with this Idempotency-Key is being answered: ask again"));
+            return Err(conflict("another request with this Idempotency-Key is in progress; retry"));
         }
         let admission = Admission { active_max: JOBS_ACTIVE_MAX };
         admission.admit(is_enabled, shared.jobs.is_draining(), shared.jobs.active()).map_err(refused)?;
@@ -87,9 +88,9 @@ fn not_stored(shared: &Shared) -> Failure {
     Failure::new(StatusCode::INSUFFICIENT_STORAGE, Problem::REFUSED, "Not stored", detail)
 }
 
-/// In the store's own words, which say what to do. It may be well again by now.
+/// The store's error message, which includes the fix. The store may have recovered since.
 fn store_trouble(shared: &Shared) -> &str {
-    shared.store_trouble.as_deref().unwrap_or("the job store did not take it, see /health?verbose=true")
+    shared.store_trouble.as_deref().unwrap_or("the job store rejected the write; see /health?verbose=true")
 }
 
 async fn created(app: &App, id: u64) -> Result<Response, Failure> {
@@ -101,7 +102,7 @@ async fn created(app: &App, id: u64) -> Result<Response, Failure> {
     Ok(changed(response, summary(&transfer)))
 }
 
-/// What was ordered, for the audit log.
+/// Describes a transfer for the audit log.
 fn summary(transfer: &Transfer) -> String {
     let Transfer { id, peer, sources, destination, .. } = transfer;
     let first = sources.first().map(ToString::to_string).unwrap_or_default();
@@ -115,7 +116,7 @@ fn summary(transfer: &Transfer) -> String {
     }
 }
 
-/// The key of an order that may be repeated.
+/// Parses the `Idempotency-Key` header.
 fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Failure> {
     let Some(value) = headers.get("idempotency-key") else { return Ok(None) };
     let usable = |key: &&str| {
@@ -127,7 +128,7 @@ fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Failure> {
     }
 }
 
-/// The answer to an order that was given before under the same key.
+/// Replays the response to an earlier request with the same key.
 async fn replay(app: &App, key: &str, request: &JobRequest) -> Result<Option<Response>, Failure> {
     let live = app.lock().jobs.find_key(key);
     let found = match live {
@@ -143,7 +144,7 @@ async fn replay(app: &App, key: &str, request: &JobRequest) -> Result<Option<Res
         return Err(conflict("this Idempotency-Key was used for another transfer: use a new one"));
     }
     if find(app, record.id).await.is_err() {
-        return Err(conflict("the first request with this Idempotency-Key is not durable yet: ask again"));
+        return Err(conflict("the first request with this Idempotency-Key is not durable yet; retry"));
     }
     let mut response = created(app, record.id).await?;
     response.headers_mut().insert("idempotent-replayed", HeaderValue::from_static("true"));
@@ -205,15 +206,15 @@ fn check_filters(list: &[u8]) -> Result<(), Failure> {
     }
 }
 
-/// A stream is one file, of which nothing is known before it comes.
+/// A stream is a single file with no metadata, so tree options do not apply.
 fn check_stream(request: &TransferRequest) -> Result<(), Failure> {
     if request.sources.len() > 1 {
-        return Err(Failure::impossible("a stream (`-`) is a transfer of its own: name one source"));
+        return Err(Failure::impossible("a stream (`-`) must be the only source of a transfer"));
     }
     let TransferOptions { streams, priority, bandwidth_limit, .. } = request.options.clone();
     let allowed = TransferOptions { streams, priority, bandwidth_limit, ..TransferOptions::default() };
     if request.options != allowed {
-        return Err(Failure::impossible("options of trees do not go with a stream (`-`): leave them out"));
+        return Err(Failure::impossible("tree options do not apply to a stream (`-`): omit them"));
     }
     Ok(())
 }
@@ -239,7 +240,7 @@ fn check_peer(app: &App, peer: &str) -> Result<(), Failure> {
     let shown: String = peer.chars().filter(|c| !c.is_control()).take(64).collect();
     let detail = match shared.peers.names().next() {
         Some(_) => format!("no peer is called '{shown}': `dwcp peers` lists them"),
-        None => "there are no peers yet: `dwcp peers add` lists one".to_owned(),
+        None => "there are no peers yet: `dwcp peers add` adds one".to_owned(),
     };
     let failure =
         Failure::new(StatusCode::UNPROCESSABLE_ENTITY, Problem::UNKNOWN_PEER, "Unknown peer", detail);
@@ -250,7 +251,7 @@ fn refused(refusal: Refusal) -> Failure {
     match refusal {
         Refusal::Disabled => Failure::refused("the node is disabled (enabled: false in the configuration)"),
         Refusal::Draining => {
-            Failure::refused("the node is draining: `dwcp undrain` lets it take transfers again")
+            Failure::refused("the node is draining: `dwcp undrain` makes it accept transfers again")
         }
         Refusal::Full { active_max } => {
             Failure::refused(format!("{active_max} transfers are unfinished, which is the limit"))
@@ -258,7 +259,7 @@ fn refused(refusal: Refusal) -> Failure {
     }
 }
 
-/// A page of transfers, newest first.
+/// Lists a page of transfers, newest first.
 #[utoipa::path(get, path = paths::TRANSFERS, tag = "transfers", params(TransferQuery),
     responses((status = 200, body = TransferList), (status = 400, body = Problem), (status = 503, body = Problem)))]
 pub(super) async fn list(
@@ -280,7 +281,7 @@ pub(super) async fn list(
             && query.peer.as_ref().is_none_or(|peer| transfer.peer == *peer)
             && below.is_none_or(|below| transfer.id.0 < below)
     };
-    // One more than asked for says whether there is another page.
+    // Fetch one extra record to detect whether another page follows.
     let more = usize::from(limit) + 1;
     let mut transfers = stored(&app, &query, below, limit + 1).await?;
     let now_ms = app.now().unix_ms;
@@ -296,7 +297,7 @@ pub(super) async fn list(
     Ok(json(StatusCode::OK, &TransferList { schema: TransferList::SCHEMA, transfers, next_cursor }))
 }
 
-/// What the store has for the page. Unfinished jobs are newer in memory and replace what comes from here.
+/// Reads a page from the store. The caller replaces unfinished jobs with their newer in-memory state.
 async fn stored(
     app: &App,
     query: &TransferQuery,
@@ -311,26 +312,26 @@ async fn stored(
     Ok(page.iter().map(|record| record.document(Pace::default(), app.now().unix_ms)).collect())
 }
 
-/// One transfer.
-#[utoipa::path(get, path = paths::TRANSFER_PATTERN, tag = "transfers", params(("id" = u64, Path, description = "Its number")),
+/// Returns one transfer.
+#[utoipa::path(get, path = paths::TRANSFER_PATTERN, tag = "transfers", params(("id" = u64, Path, description = "Transfer ID")),
     responses((status = 200, body = Transfer), (status = 404, body = Problem), (status = 503, body = Problem)))]
 pub(super) async fn show(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, Failure> {
     let document = find(&app, parse_id(&id)?).await?;
     Ok(json(StatusCode::OK, &document))
 }
 
-/// Asks for a transfer's end; the state follows when the dataplane agrees.
-#[utoipa::path(delete, path = paths::TRANSFER_PATTERN, tag = "transfers", params(("id" = u64, Path, description = "Its number")),
+/// Cancels a transfer. Its state changes once the dataplane confirms.
+#[utoipa::path(delete, path = paths::TRANSFER_PATTERN, tag = "transfers", params(("id" = u64, Path, description = "Transfer ID")),
     responses((status = 202, body = Transfer), (status = 404, body = Problem), (status = 409, body = Problem), (status = 503, body = Problem)))]
 pub(super) async fn cancel(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, Failure> {
     let id = parse_id(&id)?;
-    let order = app.change(|shared, now| shared.jobs.cancel(id, now));
-    obeyed(&app, id, order).await
+    let outcome = app.change(|shared, now| shared.jobs.cancel(id, now));
+    respond_when_durable(&app, id, outcome).await
 }
 
-/// Gives a transfer another priority or limit, also while it runs.
+/// Changes a transfer's priority or bandwidth limit, even while it runs.
 #[utoipa::path(patch, path = paths::TRANSFER_PATTERN, tag = "transfers", request_body = TransferChange,
-    params(("id" = u64, Path, description = "Its number")),
+    params(("id" = u64, Path, description = "Transfer ID")),
     responses((status = 202, body = Transfer), (status = 400, body = Problem), (status = 404, body = Problem),
         (status = 409, body = Problem), (status = 413, body = Problem), (status = 415, body = Problem),
         (status = 422, body = Problem), (status = 503, body = Problem)))]
@@ -346,31 +347,31 @@ pub(super) async fn change(
     let priority = change.priority.map(|priority| format!("priority: {}", priority.name()));
     let limit = change.bandwidth_limit.as_ref().map(|limit| format!("bandwidth_limit: {limit}"));
     let detail = priority.into_iter().chain(limit).collect::<Vec<_>>().join("; ");
-    let order = app.change(|shared, _| shared.jobs.change(id, change));
-    Ok(changed(obeyed(&app, id, order).await?, detail))
+    let outcome = app.change(|shared, _| shared.jobs.change(id, change));
+    Ok(changed(respond_when_durable(&app, id, outcome).await?, detail))
 }
 
-/// Lets a transfer rest until it is resumed; the state follows when the dataplane has ended the attempt.
-#[utoipa::path(post, path = paths::TRANSFER_PAUSE_PATTERN, tag = "transfers", params(("id" = u64, Path, description = "Its number")),
+/// Pauses a transfer. Its state changes once the dataplane has ended the attempt.
+#[utoipa::path(post, path = paths::TRANSFER_PAUSE_PATTERN, tag = "transfers", params(("id" = u64, Path, description = "Transfer ID")),
     responses((status = 202, body = Transfer), (status = 404, body = Problem), (status = 409, body = Problem), (status = 503, body = Problem)))]
 pub(super) async fn pause(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, Failure> {
     let id = parse_id(&id)?;
-    let order = app.change(|shared, _| shared.jobs.pause(id));
-    obeyed(&app, id, order).await
+    let outcome = app.change(|shared, _| shared.jobs.pause(id));
+    respond_when_durable(&app, id, outcome).await
 }
 
-/// Lets a transfer go on with what has arrived.
-#[utoipa::path(post, path = paths::TRANSFER_RESUME_PATTERN, tag = "transfers", params(("id" = u64, Path, description = "Its number")),
+/// Resumes a paused transfer, reusing the data already transferred.
+#[utoipa::path(post, path = paths::TRANSFER_RESUME_PATTERN, tag = "transfers", params(("id" = u64, Path, description = "Transfer ID")),
     responses((status = 202, body = Transfer), (status = 404, body = Problem), (status = 409, body = Problem), (status = 503, body = Problem)))]
 pub(super) async fn resume(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, Failure> {
     let id = parse_id(&id)?;
-    let order = app.change(|shared, _| shared.jobs.resume(id));
-    obeyed(&app, id, order).await
+    let outcome = app.change(|shared, _| shared.jobs.resume(id));
+    respond_when_durable(&app, id, outcome).await
 }
 
-/// The answer to an order, when it is durable.
-async fn obeyed(app: &App, id: u64, order: Order) -> Result<Response, Failure> {
-    match order {
+/// Waits until a command is durable, then builds the response.
+async fn respond_when_durable(app: &App, id: u64, outcome: Order) -> Result<Response, Failure> {
+    match outcome {
         Order::Accepted(durable) => {
             if durable.await != Ok(true) {
                 return Err(Failure::refused(store_trouble(&app.lock())));
@@ -382,9 +383,8 @@ async fn obeyed(app: &App, id: u64, order: Order) -> Result<Response, Failure> {
             return Err(Failure::new(StatusCode::CONFLICT, Problem::FINISHED, "Finished", detail));
         }
         Order::Stream => {
-            let detail = format!(
-                "transfer {id} is a stream: what it has read cannot be read again, so it cannot rest"
-            );
+            let detail =
+                format!("transfer {id} is a stream: its input cannot be reread, so it cannot be paused");
             return Err(conflict(&detail));
         }
         Order::Unknown => {
@@ -396,7 +396,7 @@ async fn obeyed(app: &App, id: u64, order: Order) -> Result<Response, Failure> {
     Ok(json(StatusCode::ACCEPTED, &find(app, id).await?))
 }
 
-/// A number that is no number names no transfer.
+/// An ID that is not a number is reported as an unknown transfer.
 pub(super) fn parse_id(text: &str) -> Result<u64, Failure> {
     text.parse().map_err(|_| {
         Failure::unknown_transfer(&text.chars().filter(|c| !c.is_control()).take(32).collect::<String>())

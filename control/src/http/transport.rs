@@ -1,4 +1,4 @@
-//! What stands between lanes and RDMA on this host: ports, addresses, modules, limits, and what the dataplane says of it.
+//! RDMA diagnostics: ports, GIDs, kernel modules, limits and the dataplane's status.
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use super::documents::json;
 use super::problem::Failure;
 use crate::app::App;
 
-/// What to look into.
+/// Selects the transport to diagnose.
 #[derive(Debug, Deserialize, IntoParams)]
 pub(super) struct Wanted {
     /// Only `rdma`.
@@ -25,7 +25,7 @@ pub(super) struct Wanted {
     mode: TransportMode,
 }
 
-/// Whether lanes go over RDMA, why not, and what this host has for it.
+/// Reports whether lanes can use RDMA, why not, and the host's RDMA devices and limits.
 #[utoipa::path(
     get, path = paths::DEBUG_TRANSPORT, tag = "node", params(Wanted),
     responses((status = 200, body = TransportReport), (status = 400, body = Problem))
@@ -42,7 +42,7 @@ pub(super) async fn transport(
     drop(shared);
     let settings = app.settings();
     let transport = &settings.config.transport;
-    let said = figures.features.iter().find(|feature| feature.name == "rdma").filter(|_| pid.is_some());
+    let rdma = figures.features.iter().find(|feature| feature.name == "rdma").filter(|_| pid.is_some());
     let mut entries = vec![
         entry("configuration", "transport.enable_rdma", transport.enable_rdma.to_string()),
         entry("configuration", "transport.rdma_device", named(&transport.rdma_device)),
@@ -62,14 +62,14 @@ pub(super) async fn transport(
     let report = TransportReport {
         schema: TransportReport::SCHEMA,
         mode: TransportMode::Rdma,
-        usable: said.is_some_and(|feature| feature.state == FeatureState::On),
-        why: said.map_or("the dataplane is not attached".into(), |feature| feature.reason.clone()),
+        usable: rdma.is_some_and(|feature| feature.state == FeatureState::On),
+        why: rdma.map_or("the dataplane is not attached".into(), |feature| feature.reason.clone()),
         entries,
     };
     Ok(json(StatusCode::OK, &report))
 }
 
-/// What the kernel shows. `pid` is the dataplane's.
+/// Collects RDMA information from sysfs and procfs. `pid` is the dataplane's.
 fn host(pid: Option<u32>) -> Vec<KernelEntry> {
     let mut entries = Vec::new();
     let found = ports();
@@ -81,7 +81,7 @@ fn host(pid: Option<u32>) -> Vec<KernelEntry> {
     }
     for name in MODULES {
         let loaded = Path::new("/sys/module").join(name).exists();
-        // Which driver there should be depends on the card: those that are absent are no news.
+        // The required driver depends on the NIC, so absent drivers are not reported.
         if loaded || name == "ib_uverbs" {
             let detail = if loaded { "loaded" } else { "not loaded: `modprobe ib_uverbs`" };
             entries.push(entry("module", name, detail.into()));
@@ -111,7 +111,7 @@ fn of_port(port: &PortFacts) -> Vec<KernelEntry> {
     entries
 }
 
-/// The dataplane's limit, and whether it is bound by it.
+/// Describes the dataplane's `RLIMIT_MEMLOCK` and whether it applies.
 fn locked_memory(pid: u32) -> String {
     let read = |name: &str| fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap_or_default();
     let limits = read("limits");
@@ -128,7 +128,7 @@ fn locked_memory(pid: u32) -> String {
         (_, Some(capabilities)) if capabilities & CAP_IPC_LOCK != 0 => "not limited (CAP_IPC_LOCK)".into(),
         (Some("unlimited"), _) => "not limited".into(),
         (Some(limit), _) => {
-            format!("{limit} bytes, with the buffers of a worker and 2 MiB a lane to be locked")
+            format!("{limit} bytes; must cover a worker's buffers plus 2 MiB per lane")
         }
         (None, _) => "unknown".into(),
     }
@@ -139,15 +139,15 @@ fn entry(kind: &str, name: &str, detail: String) -> KernelEntry {
 }
 
 fn named(device: &str) -> String {
-    if device.is_empty() { "one with an active port".into() } else { device.into() }
+    if device.is_empty() { "any with an active port".into() } else { device.into() }
 }
 
 fn port(number: u16) -> String {
-    if number == 0 { "one that is active".into() } else { number.to_string() }
+    if number == 0 { "any active port".into() } else { number.to_string() }
 }
 
-fn names(folder: &Path) -> Vec<String> {
-    let Ok(entries) = fs::read_dir(folder) else { return Vec::new() };
+fn names(directory: &Path) -> Vec<String> {
+    let Ok(entries) = fs::read_dir(directory) else { return Vec::new() };
     let mut names: Vec<String> =
         entries.flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect();
     names.sort();
@@ -156,6 +156,6 @@ fn names(folder: &Path) -> Vec<String> {
 
 /// `CAP_IPC_LOCK` (include/uapi/linux/capability.h).
 const CAP_IPC_LOCK: u64 = 1 << 14;
-/// The core, the way of programs to it, and drivers.
+/// The RDMA core, the userspace verbs interface, and drivers.
 const MODULES: [&str; 10] =
     ["ib_core", "ib_uverbs", "mlx5_ib", "mlx4_ib", "irdma", "bnxt_re", "qedr", "efa", "siw", "rdma_rxe"];

@@ -1,5 +1,5 @@
-//! Tunnels over HTTP: listed, added for good, removed. Adding waits for the dataplane's word, so that an address that
-//! is taken is an error of the request and not a line in a list.
+//! Routes to list, add and remove tunnels. Adding waits for the dataplane's result, so that an address in use fails the
+//! request.
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use super::problem::Failure;
 use crate::app::App;
 use crate::tunnels::ADDED_MAX;
 
-/// Every tunnel of this node, and what is tunnelled with each peer.
+/// Lists this node's tunnels and the tunnel statistics of each peer.
 #[utoipa::path(get, path = paths::TUNNELS, tag = "tunnels", responses((status = 200, body = TunnelList)))]
 pub(super) async fn list(State(app): State<Arc<App>>) -> Response {
     let settings = app.settings();
@@ -34,7 +34,7 @@ pub(super) async fn list(State(app): State<Arc<App>>) -> Response {
     json(StatusCode::OK, &TunnelList { schema: TunnelList::SCHEMA, tunnels, peers })
 }
 
-/// Adds a tunnel, for good: it listens again after every restart. One that is there already is answered with 200.
+/// Adds a tunnel that persists across restarts. Returns 200 if the same tunnel already exists.
 #[utoipa::path(post, path = paths::TUNNELS, tag = "tunnels", request_body = TunnelRequest,
     responses((status = 200, body = TunnelAnswer), (status = 201, body = TunnelAnswer), (status = 400, body = Problem),
         (status = 403, body = Problem), (status = 409, body = Problem), (status = 413, body = Problem),
@@ -48,19 +48,19 @@ pub(super) async fn add(
     let request: TunnelRequest = read_json(&headers, body, "a request for a tunnel").await?;
     let destination = format!("{}:{}", request.peer, request.target);
     let tunnel = Tunnel::new(&request.listen, &destination).map_err(Failure::impossible)?;
-    let is_new = judge(&app, &tunnel)?;
+    let is_new = validate(&app, &tunnel)?;
     if is_new {
         app.store.insert_tunnel(tunnel.clone()).await.map_err(not_stored)?;
         app.change_tunnels(|tunnels| tunnels.add(tunnel.clone()));
     }
-    let figures = said(&app, &tunnel).await;
+    let figures = await_status(&app, &tunnel).await;
     if figures.state == TunnelState::Failed {
         if is_new {
-            // A tunnel that never listened is not wanted: nothing is left of it.
-            forget(&app, tunnel.listen).await?;
+            // Roll back a new tunnel that could not listen.
+            delete(&app, tunnel.listen).await?;
         }
         let why = own_address(&app.settings().config, tunnel.listen).or(figures.last_error);
-        return Err(taken(why.unwrap_or_default()));
+        return Err(cannot_listen(why.unwrap_or_default()));
     }
     let document = TunnelAnswer { schema: TunnelAnswer::SCHEMA, tunnel: figures };
     if !is_new {
@@ -70,7 +70,7 @@ pub(super) async fn add(
     Ok(changed(json(StatusCode::CREATED, &document), tunnel.to_string()))
 }
 
-/// Removes a tunnel that was added. Its connections run to their ends.
+/// Removes an added tunnel. Its open connections continue until they close.
 #[utoipa::path(delete, path = paths::TUNNELS, tag = "tunnels", params(TunnelQuery),
     responses((status = 200, body = TunnelList), (status = 400, body = Problem), (status = 403, body = Problem),
         (status = 404, body = Problem), (status = 409, body = Problem), (status = 507, body = Problem)))]
@@ -79,7 +79,7 @@ pub(super) async fn remove(
     query: Result<Query<TunnelQuery>, QueryRejection>,
 ) -> Result<Response, Failure> {
     let Query(query) = query.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
-    // Any peer and target do: only the address is asked for.
+    // The peer and target are placeholders; only the listen address is needed.
     let listen = Tunnel::new(&query.listen, "x:x:1").map_err(Failure::invalid)?.listen;
     let settings = app.settings();
     let is_configured = settings.config.tunnels.listen.iter().any(|tunnel| tunnel.listen == listen);
@@ -90,17 +90,17 @@ pub(super) async fn remove(
             );
             Failure::new(StatusCode::CONFLICT, Problem::CONFLICT, "Configured", detail)
         } else {
-            let detail = format!("no tunnel listens at {listen} (`dwcp tunnel list` has them)");
+            let detail = format!("no tunnel listens at {listen} (`dwcp tunnel list` lists them)");
             Failure::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_TUNNEL, "Unknown tunnel", detail)
         });
     }
-    forget(&app, listen).await?;
+    delete(&app, listen).await?;
     tracing::info!(component = "tunnels", %listen, "tunnel removed");
     Ok(list(State(app)).await)
 }
 
-/// Whether it is a new one, if there may be such a tunnel.
-fn judge(app: &App, tunnel: &Tunnel) -> Result<bool, Failure> {
+/// Validates a tunnel and returns whether it is new.
+fn validate(app: &App, tunnel: &Tunnel) -> Result<bool, Failure> {
     let settings = app.settings();
     let config = &settings.config;
     let shared = app.lock();
@@ -118,7 +118,7 @@ fn judge(app: &App, tunnel: &Tunnel) -> Result<bool, Failure> {
     }
     if !tunnel.listen.ip().is_loopback() && !config.tunnels.listen_beyond_loopback {
         return Err(Failure::impossible(format!(
-            "{} is reached by other hosts: set tunnels.listen_beyond_loopback to true if that is wanted",
+            "{} is reachable from other hosts: set tunnels.listen_beyond_loopback to true to allow this",
             tunnel.listen
         )));
     }
@@ -127,12 +127,12 @@ fn judge(app: &App, tunnel: &Tunnel) -> Result<bool, Failure> {
         if other == tunnel {
             return Ok(false);
         }
-        let way_out = match origin {
+        let hint = match origin {
             TunnelOrigin::Configuration => "it is in tunnels.listen of the configuration",
-            TunnelOrigin::Operator => "`dwcp tunnel remove` takes it away",
+            TunnelOrigin::Operator => "`dwcp tunnel remove` removes it",
         };
-        return Err(taken(format!(
-            "{} is a tunnel to {}:{} already: {way_out}",
+        return Err(cannot_listen(format!(
+            "{} is a tunnel to {}:{} already: {hint}",
             other.listen, other.peer, other.target
         )));
     }
@@ -142,22 +142,22 @@ fn judge(app: &App, tunnel: &Tunnel) -> Result<bool, Failure> {
     Ok(true)
 }
 
-/// What the dataplane says of a new tunnel, if it says so in time.
-async fn said(app: &App, tunnel: &Tunnel) -> TunnelFigures {
+/// Waits, with a timeout, for the dataplane to report a new tunnel's state.
+async fn await_status(app: &App, tunnel: &Tunnel) -> TunnelFigures {
     let listen = tunnel.listen.to_string();
-    // One with a reason to wait is no part of the plan: nothing will be said of it.
+    // A tunnel that waits with an error is not sent to the dataplane, so no report will come.
     let waits =
         |figures: &TunnelFigures| figures.state == TunnelState::Waiting && figures.last_error.is_none();
     let mut tries = 0;
     loop {
-        let (has_dataplane, found) = look(app, &listen);
+        let (has_dataplane, found) = poll_status(app, &listen);
         tries += 1;
         match found {
             Some(figures) if !waits(&figures) || !has_dataplane || tries > TRIES_MAX => {
                 return figures;
             }
             Some(_) => tokio::time::sleep(TRY_INTERVAL).await,
-            // Removed in between.
+            // It was removed concurrently.
             None => {
                 let settings = app.settings();
                 return app.lock().tunnels.one(tunnel, TunnelOrigin::Operator, &settings.config);
@@ -166,21 +166,21 @@ async fn said(app: &App, tunnel: &Tunnel) -> TunnelFigures {
     }
 }
 
-/// Whether there is a dataplane to wait for, and the tunnel.
-fn look(app: &App, listen: &str) -> (bool, Option<TunnelFigures>) {
+/// Returns whether a dataplane is attached, and the tunnel's status.
+fn poll_status(app: &App, listen: &str) -> (bool, Option<TunnelFigures>) {
     let settings = app.settings();
     let shared = app.lock();
     let tunnels = shared.tunnels.figures(&settings.config);
     (shared.dataplane.is_some(), tunnels.into_iter().find(|figures| figures.listen == listen))
 }
 
-async fn forget(app: &Arc<App>, listen: SocketAddr) -> Result<(), Failure> {
+async fn delete(app: &Arc<App>, listen: SocketAddr) -> Result<(), Failure> {
     app.store.delete_tunnel(listen.to_string()).await.map_err(not_stored)?;
     app.change_tunnels(|tunnels| drop(tunnels.remove(listen)));
     Ok(())
 }
 
-/// Whose an address is that cannot be had, where this node listens there itself.
+/// Names the configuration key if the address conflicts with one of this node's own listeners.
 fn own_address(config: &Config, listen: SocketAddr) -> Option<String> {
     let metrics = SocketAddr::new(config.api.listen.ip(), config.monitoring.metrics_port);
     let own = [
@@ -190,18 +190,18 @@ fn own_address(config: &Config, listen: SocketAddr) -> Option<String> {
         ("consensus.listen", config.consensus.listen),
         ("monitoring.metrics_port", metrics),
     ];
-    let is_it = |own: SocketAddr| {
-        let is_every = own.ip().is_unspecified() || listen.ip().is_unspecified();
-        own.port() == listen.port() && (is_every || own.ip() == listen.ip())
+    let conflicts = |own: SocketAddr| {
+        let is_wildcard = own.ip().is_unspecified() || listen.ip().is_unspecified();
+        own.port() == listen.port() && (is_wildcard || own.ip() == listen.ip())
     };
-    let (key, _) = own.into_iter().find(|(_, own)| is_it(*own))?;
-    Some(format!("{listen} is this node's own by `{key}`: choose another address"))
+    let (key, _) = own.into_iter().find(|(_, own)| conflicts(*own))?;
+    Some(format!("{listen} is used by this node's `{key}`: choose another address"))
 }
 
-fn taken(detail: String) -> Failure {
+fn cannot_listen(detail: String) -> Failure {
     Failure::new(StatusCode::CONFLICT, Problem::CONFLICT, "Cannot listen", detail)
 }
 
 const TRY_INTERVAL: Duration = Duration::from_millis(20);
-/// Eight seconds: the command waits for ten.
+/// Eight seconds in total; the CLI times out after ten.
 const TRIES_MAX: u32 = 400;

@@ -1,4 +1,4 @@
-//! The table of incoming transfers, with a store that does as the test says.
+//! Tests of the incoming transfer table, with a simulated store.
 use dwcp_abi::link::{Counts, JobState, Outcome};
 use dwcp_abi::wire::TreeOptions;
 

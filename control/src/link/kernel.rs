@@ -1,4 +1,4 @@
-//! The part of the plan that the kernel programs carry out: classes of traffic, what belongs to them, the guard.
+//! The eBPF part of the runtime configuration: traffic classes, their selectors and the guard.
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
@@ -10,10 +10,10 @@ use dwcp_sys::link::{LinkError, send_message};
 
 use super::plan::congestion;
 
-/// Sends it, between the exports and the plan's end.
+/// Sends the eBPF configuration. It must come after the exports and before `PlanEnd`.
 pub(super) fn send(socket: &UnixStream, config: &Config) -> Result<(), LinkError> {
     send_message(socket, &Setup::Kernel(kernel(config)))?;
-    // Before what operators say of the same ports: the last word counts.
+    // Send these first: a later selector for the same port, configured by the operator, takes precedence.
     for (class, port) in own_ports(config) {
         let port = dwcp_config::Selector::Port(Protocol::Tcp, port);
         send_message(socket, &Setup::Selector(selector(class.number() as u8, &port)))?;
@@ -38,7 +38,7 @@ pub(super) fn send(socket: &UnixStream, config: &Config) -> Result<(), LinkError
     Ok(())
 }
 
-/// Where nodes speak to each other beside the lanes, whose port the dataplane knows.
+/// The ports for traffic between nodes other than lanes, whose port the dataplane already knows.
 fn own_ports(config: &Config) -> impl Iterator<Item = (bpf::Class, u16)> {
     let consensus = (bpf::Class::Consensus, config.consensus.listen.port());
     let control = (bpf::Class::Control, config.api.tls_listen.port());
@@ -59,7 +59,7 @@ fn kernel(config: &Config) -> Kernel<'_> {
     }
 }
 
-/// The class of a name; the configuration has no other names than the kernel programs.
+/// The class number for a name. The configuration and the eBPF programs use the same names.
 fn number(name: &str) -> u8 {
     bpf::Class::ALL.into_iter().find(|class| class.name() == name).map_or(0, |class| class.number() as u8)
 }
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn agreement_and_management_are_told_by_where_they_listen() {
+    fn consensus_and_control_traffic_are_classified_by_port() {
         let config = dwcp_config::parse(
             "consensus: {listen: \"10.0.0.1:7\"}\napi: {tls_listen: \"[::]:0\"}\n",
             "test",
@@ -124,11 +124,11 @@ mod tests {
         assert!(own_ports(&config.unwrap()).eq([(bpf::Class::Consensus, 7)]));
         let config = Config::default();
         let ports = own_ports(&config).map(|(_, port)| port);
-        assert!(ports.eq([6000, 8443]), "as the documents have it");
+        assert!(ports.eq([6000, 8443]), "the documented defaults");
     }
 
     #[test]
-    fn selectors_say_what_they_are() {
+    fn selectors_convert_to_ipc_messages() {
         let config = dwcp_config::parse(
             "classes:\n  tunnel:\n    match: [udp/4789, \"tcp/10.0.0.1:5-10.0.0.2:6\", mark/7, cgroup/a/b]\n",
             "test",

@@ -1,6 +1,6 @@
-//! What the attached dataplane is made of. It takes that from the first control that it hears and outlives it, so that a
-//! later one reads here which keys wait for the dataplane's next start. A file beside the dataplane's socket, in the
-//! run-time directory, which a reboot empties: no disk holds the link up.
+//! Records the dataplane's startup configuration. The dataplane gets it from the first control process and may outlive
+//! that process, so later ones read this file to find the keys that need a dataplane restart. The file is next to the
+//! dataplane's socket in the runtime directory, so a reboot clears it and a slow disk cannot delay the IPC thread.
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
@@ -9,7 +9,7 @@ use std::path::Path;
 use dwcp_config::{Applies, Config, Key};
 use serde::{Deserialize, Serialize};
 
-/// Values of the keys that a dataplane takes at its start.
+/// Values of the keys that the dataplane reads only at startup.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Made {
     instance: u64,
@@ -17,24 +17,24 @@ pub(crate) struct Made {
 }
 
 impl Made {
-    /// Of the dataplane that has just answered control with this configuration: that is what it is made of, unless
-    /// another control came first.
+    /// Returns the stored record for `instance`. If there is none, this process started the dataplane with `config`,
+    /// which is then stored.
     pub(super) fn of(instance: u64, config: &Config, file: &Path) -> Self {
-        if let Some(kept) = Self::read(file).filter(|kept| kept.instance == instance) {
-            return kept;
+        if let Some(stored) = Self::read(file).filter(|stored| stored.instance == instance) {
+            return stored;
         }
         let keys = dwcp_config::KEYS.iter().filter(|key| key.applies == Applies::DataplaneRestart);
-        let made =
+        let startup =
             Self { instance, values: keys.map(|key| (key.name.to_owned(), key.text(config))).collect() };
-        let text = serde_json::to_vec(&made).map_err(std::io::Error::from);
-        // Not flushed: no crash of a process takes it away.
+        let text = serde_json::to_vec(&startup).map_err(std::io::Error::from);
+        // The file only has to survive a process crash, so it is not synced.
         if let Err(error) = text.and_then(|text| std::fs::write(file, text)) {
-            tracing::warn!(component = "link", %error, "the next control will not know what the dataplane is made of");
+            tracing::warn!(component = "link", %error, "cannot store the dataplane's startup configuration");
         }
-        made
+        startup
     }
 
-    /// Whether the dataplane has another value than this configuration.
+    /// Whether the dataplane was started with a different value for `key`.
     pub(crate) fn differs(&self, key: &Key<Config>, config: &Config) -> bool {
         self.values.get(key.name).is_some_and(|value| *value != key.text(config))
     }
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_dataplane_stays_what_the_first_control_made_it() {
+    fn startup_configuration_survives_a_control_restart() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("made");
         let config =
@@ -61,8 +61,8 @@ mod tests {
         let key = dwcp_config::KEYS.iter().find(|key| key.name == "peer.listen").unwrap();
         let differs = |instance, port| Made::of(instance, &config(port), &file).differs(key, &config(port));
         assert!(!differs(1, 1000) && differs(1, 2000) && !differs(1, 1000));
-        assert!(!differs(2, 2000), "another dataplane is another one");
+        assert!(!differs(2, 2000), "a new dataplane gets a new record");
         std::fs::write(&file, "{").unwrap();
-        assert!(!differs(2, 1000), "what is damaged is nothing");
+        assert!(!differs(2, 1000), "a corrupt file is ignored");
     }
 }

@@ -1,6 +1,6 @@
-//! The thread that speaks with the dataplane: connects for ever, sends plans, moves commands into the rings and events
-//! out of them. What they mean is decided by the app; a region of the other side is never trusted further than
-//! `dwcp_abi::shm` checks it.
+//! The IPC thread. It connects to the dataplane, reconnects indefinitely, sends the runtime configuration, and moves
+//! commands and events through the shared-memory rings. The app interprets the events. The dataplane's memory is
+//! trusted only as far as `dwcp_abi::shm` validates it.
 mod kernel;
 mod limits;
 mod made;
@@ -28,7 +28,7 @@ use limits::Schedule;
 pub(crate) use limits::week_time;
 pub(crate) use made::Made;
 
-/// What other threads may see of an attached dataplane: its statistics.
+/// The statistics regions of an attached dataplane, shared with other threads.
 pub(crate) struct Attachment {
     pub(crate) attached: Attached,
     pub(crate) node: dwcp_sys::link::NodeRegion,
@@ -37,7 +37,7 @@ pub(crate) struct Attachment {
 
 /// Why the dataplane is not attached.
 #[derive(Debug, thiserror::Error)]
-enum Trouble {
+enum IpcError {
     #[error("no dataplane at {path}: {error}")]
     Connect { path: String, error: std::io::Error },
     #[error(transparent)]
@@ -46,7 +46,7 @@ enum Trouble {
         "the dataplane did not answer within {} s; it may still be starting",
         SETUP_TIMEOUT.as_secs()
     )]
-    Late,
+    Timeout,
     #[error("link: {0}")]
     Ring(#[from] RingError),
     #[error("link: {0}")]
@@ -55,43 +55,41 @@ enum Trouble {
     System(#[from] nix::errno::Errno),
     #[error("link: the dataplane closed the connection")]
     Closed,
-    #[error("link: the dataplane said something after the set-up")]
-    Chatty,
-    #[error(
-        "the dataplane did not turn any more and was given up: its service manager has to start another one"
-    )]
+    #[error("link: the dataplane sent unexpected data after setup")]
+    UnexpectedData,
+    #[error("the dataplane was unresponsive and was abandoned; its service manager must restart it")]
     Stuck,
-    #[error("link: it is attached to anew")]
-    Anew,
+    #[error("link: reattaching")]
+    Reattach,
 }
 
-impl From<LinkError> for Trouble {
+impl From<LinkError> for IpcError {
     fn from(error: LinkError) -> Self {
-        // So the system calls it when a socket's time is over.
-        let is_late = matches!(
+        // A socket timeout is reported as `WouldBlock`.
+        let is_timeout = matches!(
             &error,
             LinkError::Socket(cause) | LinkError::Descriptors(FdsError::System(cause))
                 if cause.kind() == std::io::ErrorKind::WouldBlock
         );
-        if is_late { Self::Late } else { Self::Link(error) }
+        if is_timeout { Self::Timeout } else { Self::Link(error) }
     }
 }
 
-/// Starts the thread. It ends when the app stops.
+/// Starts the thread, which exits when the app stops.
 pub(crate) fn start(app: Arc<App>, socket: PathBuf) -> std::io::Result<std::thread::JoinHandle<()>> {
     std::thread::Builder::new().name("link".into()).spawn(move || run(&app, &socket))
 }
 
 fn run(app: &Arc<App>, path: &PathBuf) {
     let mut backoff = Backoff::new(&RECONNECT_PAUSES);
-    // What the latest dataplane said. While the next one is not there yet, nothing says more.
-    let mut said: Option<String> = None;
+    // The last error that a dataplane reported. It is more useful than the connection errors that follow it.
+    let mut reported: Option<String> = None;
     while !app.is_stopping() {
         app.note_link_alive();
         let ended = match attach(app, path) {
             Ok((socket, attached, link)) => {
                 backoff.handle_success();
-                said = None;
+                reported = None;
                 let ended = serve(app, socket, attached, link);
                 app.handle_detached();
                 ended
@@ -100,21 +98,21 @@ fn run(app: &Arc<App>, path: &PathBuf) {
         };
         let trouble = match ended {
             Ok(()) => return,
-            Err(Trouble::Anew) => continue,
+            Err(IpcError::Reattach) => continue,
             Err(trouble) => trouble,
         };
-        let is_version = matches!(&trouble, Trouble::Link(LinkError::Version { .. }));
-        if is_version || matches!(&trouble, Trouble::Link(LinkError::Unable(_))) {
-            said = Some(trouble.to_string());
+        let is_version = matches!(&trouble, IpcError::Link(LinkError::Version { .. }));
+        if is_version || matches!(&trouble, IpcError::Link(LinkError::Unable(_))) {
+            reported = Some(trouble.to_string());
         }
-        app.handle_link_trouble(&said.clone().unwrap_or_else(|| trouble.to_string()), is_version);
+        app.handle_link_trouble(&reported.clone().unwrap_or_else(|| trouble.to_string()), is_version);
         wait(app, backoff.next_pause());
     }
 }
 
-fn attach(app: &App, path: &PathBuf) -> Result<(UnixStream, Attached, Link), Trouble> {
+fn attach(app: &App, path: &PathBuf) -> Result<(UnixStream, Attached, Link), IpcError> {
     let connect = UnixStream::connect(path);
-    let socket = connect.map_err(|error| Trouble::Connect { path: path.display().to_string(), error })?;
+    let socket = connect.map_err(|error| IpcError::Connect { path: path.display().to_string(), error })?;
     socket.set_read_timeout(Some(SETUP_TIMEOUT)).map_err(LinkError::from)?;
     socket.set_write_timeout(Some(SETUP_TIMEOUT)).map_err(LinkError::from)?;
     let settings = app.settings();
@@ -122,12 +120,12 @@ fn attach(app: &App, path: &PathBuf) -> Result<(UnixStream, Attached, Link), Tro
     let cores = plan::cores(config);
     let listen = config.peer_listen.to_string();
     let (attached, link) = Link::request(&socket, plan::attach(config, &cores, &listen))?;
-    app.note_made(Made::of(attached.instance, config, &path.with_file_name(MADE_NAME)));
+    app.note_made(Made::of(attached.instance, config, &path.with_file_name(STARTUP_CONFIG_NAME)));
     Ok((socket, attached, link))
 }
 
-/// Until the dataplane goes away; `Ok` = the app stops.
-fn serve(app: &Arc<App>, socket: UnixStream, attached: Attached, link: Link) -> Result<(), Trouble> {
+/// Serves one connection. Returns `Ok` if the app stops, and an error if the dataplane disconnects.
+fn serve(app: &Arc<App>, socket: UnixStream, attached: Attached, link: Link) -> Result<(), IpcError> {
     let mut generation = app.settings_generation();
     let mut schedule = Schedule::default();
     send_plan(app, &socket, &mut schedule, generation)?;
@@ -141,11 +139,11 @@ fn serve(app: &Arc<App>, socket: UnixStream, attached: Attached, link: Link) -> 
             return Ok(());
         }
         if app.takes_restart() {
-            end(&socket, attached.pid)?;
-            return Err(Trouble::Stuck);
+            kill_dataplane(&socket, attached.pid)?;
+            return Err(IpcError::Stuck);
         }
         if app.takes_reattach() {
-            return Err(Trouble::Anew);
+            return Err(IpcError::Reattach);
         }
         if schedule.is_over(&app.settings().config, app.now()) {
             app.renew_plan();
@@ -163,11 +161,11 @@ fn serve(app: &Arc<App>, socket: UnixStream, attached: Attached, link: Link) -> 
         }
         sleep(app, &socket, &workers, is_busy)?;
         if let Err(trouble) = expect_silence(&socket) {
-            // What it said last is still in the rings: ends of jobs among it.
-            let is_over = matches!(trouble, Trouble::Closed);
+            // Drain the rings: they still hold the last events, including job completions.
+            let is_over = matches!(trouble, IpcError::Closed);
             for (index, worker) in workers.iter_mut().enumerate().filter(|_| is_over) {
-                // Many times what a ring holds; who goes on writing is not listened to for ever.
-                for _ in 0..TURNS_AT_LAST {
+                // The bound is many times a ring's capacity, and stops a writer that never ends.
+                for _ in 0..FINAL_BATCHES_MAX {
                     if !worker.take_events(app, index)? {
                         break;
                     }
@@ -192,25 +190,29 @@ fn send_plan(
     Ok(())
 }
 
-/// Ends the process at the other end of the socket. While the socket is connected, the process id that the kernel noted
-/// with it belongs to nobody else. It must be the one that the dataplane said: whoever merely opened the socket for it
-/// is left alone.
-fn end(socket: &UnixStream, said: u32) -> Result<(), Trouble> {
+/// Kills the process at the other end of the socket. Its PID (`SO_PEERCRED`) cannot be reused while the socket is
+/// connected. The PID must match the one that the dataplane reported, so that a process that only opened the socket for
+/// it is not killed.
+fn kill_dataplane(socket: &UnixStream, reported: u32) -> Result<(), IpcError> {
     expect_silence(socket)?;
     let pid = nix::sys::socket::getsockopt(&socket, nix::sys::socket::sockopt::PeerCredentials)?.pid();
-    if u32::try_from(pid) == Ok(said) {
-        tracing::error!(component = "recovery", pid, "the dataplane does not turn any more: ending it");
+    if u32::try_from(pid) == Ok(reported) {
+        tracing::error!(
+            component = "recovery",
+            pid,
+            "dataplane is unresponsive; killing it so that it restarts"
+        );
         nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL)?;
     }
     Ok(())
 }
 
-/// Until there is something to do, or a second has passed.
-fn sleep(app: &App, socket: &UnixStream, workers: &[Worker], is_busy: bool) -> Result<(), Trouble> {
+/// Sleeps until there is work, for at most one second.
+fn sleep(app: &App, socket: &UnixStream, workers: &[Worker], is_busy: bool) -> Result<(), IpcError> {
     let is_quiet = !is_busy && workers.iter().all(|worker| worker.events.prepare_sleep());
     let timeout = match (is_quiet, app.has_commands()) {
         (false, _) => PollTimeout::ZERO,
-        // A full ring rings no bell when it has room again.
+        // No doorbell signals free space in a full ring, so poll.
         (true, true) => PollTimeout::from(FULL_RING_PAUSE_MS),
         (true, false) => PollTimeout::from(IDLE_PAUSE_MS),
     };
@@ -226,7 +228,7 @@ fn sleep(app: &App, socket: &UnixStream, workers: &[Worker], is_busy: bool) -> R
 
 fn wait(app: &App, pause: Duration) {
     let timeout = PollTimeout::try_from(pause).unwrap_or(PollTimeout::from(IDLE_PAUSE_MS));
-    // Whatever goes wrong here ends in another attempt to connect.
+    // On any error, sleep and then try to connect again.
     if wait_for(app.wake.as_fd(), std::iter::empty(), timeout).is_err() || app.wake.answer().is_err() {
         std::thread::park_timeout(pause);
     }
@@ -245,11 +247,11 @@ fn wait_for<'a>(
     }
 }
 
-/// After the set-up the dataplane says nothing on the socket: its end is all that can be read.
-fn expect_silence(mut socket: &UnixStream) -> Result<(), Trouble> {
+/// After setup the dataplane sends nothing on the socket, so only EOF can be read.
+fn expect_silence(mut socket: &UnixStream) -> Result<(), IpcError> {
     match socket.read(&mut [0; 16]) {
-        Ok(0) => Err(Trouble::Closed),
-        Ok(_) => Err(Trouble::Chatty),
+        Ok(0) => Err(IpcError::Closed),
+        Ok(_) => Err(IpcError::UnexpectedData),
         Err(error)
             if matches!(error.kind(), std::io::ErrorKind::WouldBlock | std::io::ErrorKind::Interrupted) =>
         {
@@ -269,18 +271,18 @@ struct Worker {
 }
 
 impl Worker {
-    fn new(worker: dwcp_sys::link::WorkerLink) -> Result<Self, Trouble> {
+    fn new(worker: dwcp_sys::link::WorkerLink) -> Result<Self, IpcError> {
         let commands = worker.region.command_producer()?;
         let events = worker.region.event_consumer()?;
-        // What a control before this one left in the ring may not have been rung for.
+        // A previous control process may have queued commands without ringing the doorbell.
         worker.command_doorbell.ring()?;
         let (command_doorbell, event_doorbell) = (worker.command_doorbell, worker.event_doorbell);
         Ok(Self { commands, events, command_doorbell, event_doorbell, buffer: vec![0; RECORD_BYTES_MAX] })
     }
 
-    /// Whether there may be more.
-    fn take_events(&mut self, app: &Arc<App>, index: usize) -> Result<bool, Trouble> {
-        for _ in 0..EVENTS_PER_TURN {
+    /// Handles a batch of events. Returns whether more may be pending.
+    fn take_events(&mut self, app: &Arc<App>, index: usize) -> Result<bool, IpcError> {
+        for _ in 0..EVENTS_PER_BATCH {
             match self.events.pop(&mut self.buffer) {
                 Ok(None) => return Ok(false),
                 Ok(Some(length)) => match Event::decode(&self.buffer[..length]) {
@@ -297,8 +299,9 @@ impl Worker {
         Ok(true)
     }
 
-    /// The worker is woken once, when all is there: a job's own rate is not to come after its first bytes.
-    fn give_commands(&mut self, app: &App, index: usize) -> Result<(), Trouble> {
+    /// Pushes pending commands and wakes the worker once at the end, so that a job's rate limit arrives before it
+    /// starts sending.
+    fn give_commands(&mut self, app: &App, index: usize) -> Result<(), IpcError> {
         let mut wakes = false;
         while let Some(command) = app.next_command(index) {
             match self.commands.push(&command) {
@@ -308,7 +311,7 @@ impl Worker {
                 }
                 Err(PushError::Full) => break,
                 Err(PushError::Corrupt { .. }) => {
-                    // The worker finds out, empties its ring and says so, which ends in a snapshot.
+                    // The worker detects the corruption, resets its ring and reports it, which triggers a snapshot.
                     wakes = true;
                     break;
                 }
@@ -325,8 +328,8 @@ impl Worker {
     }
 }
 
-/// What the dataplane is made of, beside its socket.
-const MADE_NAME: &str = "dataplane.json";
+/// The file with the dataplane's startup configuration, next to its socket.
+const STARTUP_CONFIG_NAME: &str = "dataplane.json";
 const RECONNECT_PAUSES: [Duration; 4] = [
     Duration::from_millis(50),
     Duration::from_millis(200),
@@ -334,8 +337,8 @@ const RECONNECT_PAUSES: [Duration; 4] = [
     Duration::from_millis(1000),
 ];
 const SETUP_TIMEOUT: Duration = Duration::from_secs(5);
-const TURNS_AT_LAST: u32 = 64;
-const EVENTS_PER_TURN: usize = 512;
+const FINAL_BATCHES_MAX: u32 = 64;
+const EVENTS_PER_BATCH: usize = 512;
 const FULL_RING_PAUSE_MS: u8 = 20;
 const IDLE_PAUSE_MS: u16 = 1000;
 
@@ -348,8 +351,8 @@ mod tests {
         let (ours, _theirs) = UnixStream::pair().unwrap();
         ours.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
         let attach = plan::attach(&dwcp_config::Config::default(), &[], "");
-        let trouble = Trouble::from(Link::request(&ours, attach).unwrap_err());
-        let said = "the dataplane did not answer within 5 s; it may still be starting";
-        assert_eq!(trouble.to_string(), said);
+        let trouble = IpcError::from(Link::request(&ours, attach).unwrap_err());
+        let reported = "the dataplane did not answer within 5 s; it may still be starting";
+        assert_eq!(trouble.to_string(), reported);
     }
 }

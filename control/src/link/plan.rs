@@ -1,4 +1,5 @@
-//! The configuration as the plan that the dataplane works by. Sent whole at every attach and after every reload.
+//! Converts the configuration into the dataplane's runtime configuration, which is sent in full on every attach and
+//! reload.
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
@@ -15,8 +16,8 @@ use dwcp_sys::link::{LinkError, send_message};
 
 use super::limits::Limits;
 
-/// Sends transport, peers, exports, tunnels, the kernel's part, RDMA, whether peers may begin jobs, and the plan's end.
-/// `tunnels` are those of the configuration and those that operators added.
+/// Sends the transport settings, peers, exports, tunnels, eBPF and RDMA settings and the admission state, followed by
+/// `PlanEnd`. `tunnels` includes both configured and operator-added tunnels.
 pub(super) fn send(
     socket: &UnixStream,
     config: &Config,
@@ -50,9 +51,9 @@ pub(super) fn send(
         let (peer, target) = (tunnel.peer.as_bytes(), tunnel.target.as_bytes());
         send_message(socket, &Setup::Tunnel(Tunnel { listen: listen.as_bytes(), peer, target }))?;
     }
-    // A node that is switched off connects nobody.
+    // A disabled node allows no tunnel targets.
     for allow in config.tunnels.allow.iter().filter(|_| config.enabled) {
-        // Empty means all there.
+        // In the IPC message, an empty value matches everything.
         let (peer, host) = (allow.peer.as_deref().unwrap_or(""), allow.host.as_deref().unwrap_or(""));
         send_message(
             socket,
@@ -82,7 +83,7 @@ pub(super) fn send(
     send_message(socket, &Setup::PlanEnd(PlanEnd { generation }))
 }
 
-/// What the dataplane is made of; `cores` and `listen` in the form of the link.
+/// Builds the dataplane's startup configuration. `cores` and `listen` are already encoded.
 pub(super) fn attach<'a>(config: &Config, cores: &'a [u8], listen: &'a str) -> Attach<'a> {
     Attach {
         version: LINK_VERSION,
@@ -102,7 +103,7 @@ pub(super) fn attach<'a>(config: &Config, cores: &'a [u8], listen: &'a str) -> A
     }
 }
 
-/// The configured cores, each `u16`; empty = chosen from the topology.
+/// Encodes the configured CPUs as `u16` values. An empty list selects them from the topology.
 pub(super) fn cores(config: &Config) -> Vec<u8> {
     match &config.dataplane.cores {
         Cores::Auto => Vec::new(),
@@ -148,7 +149,7 @@ fn transport(config: &Config, pacing_bytes_per_s: u64) -> Transport {
             Algorithm::ZstdMax => compression.level.0.max(ZSTD_MAX_LEVEL),
             _ => compression.level.0,
         },
-        // Who asks for the most means it, whatever the path carries.
+        // `zstd-max` always uses its level, regardless of the path's bandwidth.
         codec_adaptive: compression.enable_adaptive && compression.algorithm != Algorithm::ZstdMax,
         codec_ratio_min_thousandths: (compression.min_compression_ratio * 1000.0) as u16,
         deltas: compression.enabled && compression.enable_delta_encoding,
@@ -171,11 +172,11 @@ fn transport(config: &Config, pacing_bytes_per_s: u64) -> Transport {
     }
 }
 
-/// Of `compression.algorithm: zstd-max`.
+/// The level for `compression.algorithm: zstd-max`.
 const ZSTD_MAX_LEVEL: u8 = 19;
 
-/// Names of the peers that may use the export, as the link lists them; none where nobody may, because an empty list
-/// means everybody there.
+/// Encodes the names of the peers that may use the export. Returns `None` if no peer may, because an empty list means
+/// all peers in the IPC message.
 fn allowed(export: &dwcp_config::Export) -> Option<Vec<u8>> {
     let names = match &export.peers {
         ExportPeers::All => return Some(Vec::new()),

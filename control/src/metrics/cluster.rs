@@ -1,4 +1,4 @@
-//! The cluster's families. A node that is in none has no samples of `dwcp_acp_*`, so that nothing alerts.
+//! Consensus metrics. A node outside a cluster exports no `dwcp_acp_*` samples, so no alert fires.
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::ClusterAbout;
 use dwcp_consensus::ProtocolKind;
@@ -7,10 +7,10 @@ use super::table::FAMILIES;
 use super::text::Page;
 use crate::cluster::{Cluster, LATENCY_BOUNDS_S, Latency, MESSAGES, Running};
 
-/// The one group of members that there is.
+/// The label of the only consensus group.
 const GROUP: (&str, &str) = ("group", "cluster");
 
-/// All of them.
+/// Writes all consensus families.
 pub(super) fn cluster(page: &mut Page, cluster: &Cluster) {
     let member = cluster.member();
     let rollout_percent = member.as_ref().map_or(0, |running| running.view().rollout_percent);

@@ -1,4 +1,5 @@
-//! Counts requests to control. Used by the guard; labels are bounded by the routes, methods and statuses there are.
+//! HTTP request metrics, updated by the middleware. Label cardinality is bounded by the known routes, methods and
+//! statuses.
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -8,7 +9,7 @@ use dwcp_abi::shm::LATENCY_BOUNDS_US;
 
 use super::times::{RecentTimes, Times};
 
-/// Requests since the start.
+/// Request counters since startup.
 #[derive(Default)]
 pub(crate) struct HttpCounters {
     inner: Mutex<Inner>,
@@ -35,14 +36,14 @@ impl Default for Inner {
 }
 
 impl Inner {
-    /// Of the last five minutes.
+    /// Latencies of the last five minutes.
     pub(super) fn recent(&self, now: Duration) -> Option<Times> {
         self.recent.all(now)
     }
 }
 
 impl HttpCounters {
-    /// One request was answered.
+    /// Counts a completed request.
     pub(crate) fn count(&self, route: &str, method: &Method, status: StatusCode, took: Duration) {
         let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         let key = (route.to_owned(), known(method), status.as_u16());
@@ -56,17 +57,17 @@ impl HttpCounters {
         }
     }
 
-    /// One answer took as long as control needed for it, `now` after control started. Who waits for news or for another
-    /// host is told when there is something: that says nothing of control.
+    /// Records the latency of a request that control served by itself; `now` is the uptime. Long polls and requests
+    /// that wait for other hosts are excluded, because they do not measure control.
     pub(crate) fn observe(&self, now: Duration, took: Duration) {
         let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         inner.all.observe(took);
         inner.recent.observe(now, took, &LATENCY_BOUNDS_US);
     }
 
-    /// One request was refused because its client made too many.
+    /// Counts a request rejected by the rate limit.
     pub(crate) fn count_limited(&self) {
-        // Relaxed: a figure of its own.
+        // Relaxed: the counter is independent of other data.
         self.limited.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
     }
 
@@ -78,7 +79,8 @@ impl HttpCounters {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Upper bounds of median, 95th and 99th percentile over five minutes, in milliseconds; 0 where there were no requests.
+    /// The p50, p95 and p99 latency over five minutes in milliseconds (bucket upper bounds); 0 if there were no
+    /// requests.
     pub(crate) fn latency_ms(&self, now: Duration) -> [f64; 3] {
         let recent = self.inner.lock().unwrap_or_else(PoisonError::into_inner).recent(now);
         [0.5, 0.95, 0.99]
@@ -86,7 +88,7 @@ impl HttpCounters {
     }
 }
 
-/// Methods are the caller's choice: unknown ones share a label.
+/// Clients can send arbitrary methods, so unknown ones share a label.
 fn known(method: &Method) -> &'static str {
     match method.as_str() {
         "GET" => "GET",

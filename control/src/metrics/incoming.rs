@@ -8,7 +8,8 @@ use crate::incoming::OUTCOMES;
 pub(super) fn incoming(page: &mut Page, shared: &Shared) {
     let directions = |peer| IncomingDirection::ALL.map(|direction| (peer, direction));
     let series = shared.peers.names().flat_map(directions);
-    let series: Vec<_> = series.map(|(peer, way)| (peer, way, shared.incoming.totals(peer, way))).collect();
+    let series: Vec<_> =
+        series.map(|(peer, direction)| (peer, direction, shared.incoming.totals(peer, direction))).collect();
     page.family("dwcp_incoming_transfers_active");
     for &(peer, direction, _) in &series {
         let running = shared.incoming.running();
@@ -30,7 +31,9 @@ pub(super) fn incoming(page: &mut Page, shared: &Shared) {
         page.sample(&[("peer", peer), ("direction", direction.name())], totals.bytes);
     }
     page.family("dwcp_incoming_deleted_entries_total");
-    for &(peer, _, totals) in series.iter().filter(|(_, way, _)| *way == IncomingDirection::Receive) {
+    for &(peer, _, totals) in
+        series.iter().filter(|(_, direction, _)| *direction == IncomingDirection::Receive)
+    {
         page.sample(&[("peer", peer)], totals.deleted);
     }
 }

@@ -1,5 +1,5 @@
-//! Figures for Prometheus, text format 0.0.4: every name is declared once, in [`table`]; [`render`] writes what the
-//! monitor has read last, so that a scrape costs the dataplane nothing.
+//! Prometheus metrics in text format 0.0.4. [`table`] declares every name once. [`render`] writes the monitor's latest
+//! snapshot, so a scrape adds no load to the dataplane.
 mod cluster;
 mod http;
 mod incoming;

@@ -1,9 +1,8 @@
-//! What the kernel says of this process, and of the dataplane's. Used by the metrics page; a file that cannot be read
-//! counts as zero.
+//! Process statistics of control and the dataplane, from procfs. An unreadable file yields zeros.
 use std::sync::OnceLock;
 use std::time::SystemTime;
 
-/// One look at /proc/self.
+/// A snapshot of `/proc/self`.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct ProcessFigures {
     pub(super) cpu_s: f64,
@@ -21,7 +20,7 @@ impl ProcessFigures {
 
     fn of(process: &str) -> Self {
         let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
-        // The name in parentheses may hold anything; fields are counted behind it (proc_pid_stat(5)).
+        // The command name in parentheses may contain any character, so count fields from its end (proc_pid_stat(5)).
         let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or("").split_ascii_whitespace().collect();
         let field =
             |number: usize| fields.get(number - 3).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
@@ -40,15 +39,15 @@ pub(crate) fn resident_bytes() -> u64 {
     ProcessFigures::read().resident_bytes
 }
 
-/// CPU time of this process and of another one so far.
+/// Total CPU time of this process and, optionally, another one.
 pub(crate) fn cpu_ns(other: Option<u32>) -> u64 {
     let ours = ProcessFigures::of("self").cpu_s;
     let others = other.map_or(0.0, |pid| ProcessFigures::of(&pid.to_string()).cpu_s);
     ((ours + others) * 1e9) as u64
 }
 
-/// Seconds since 1970, `uptime` ago at the first look. It stays what it was then: the two clocks drift apart, and a
-/// value that changes means another process.
+/// The process start time in Unix seconds. It is computed once, because the two clocks drift apart and a changing value
+/// would look like a restart.
 pub(super) fn started_s(uptime: std::time::Duration) -> f64 {
     static STARTED_S: OnceLock<f64> = OnceLock::new();
     *STARTED_S.get_or_init(|| {
@@ -57,6 +56,6 @@ pub(super) fn started_s(uptime: std::time::Duration) -> f64 {
     })
 }
 
-/// USER_HZ of every Linux port there is.
+/// `USER_HZ` on Linux.
 const TICKS_PER_S: f64 = 100.0;
 const PAGE_BYTES: u64 = 4096;

@@ -1,4 +1,4 @@
-//! The page. Each function writes one group of families from figures that were read before.
+//! Renders `/metrics`. Each function writes one group of families from the latest snapshot.
 use std::sync::{Arc, PoisonError};
 
 use dwcp_abi::bpf::{Class, Direction};
@@ -15,7 +15,7 @@ use crate::app::{App, Shared};
 use crate::figures::{Figures, monotonic_ns, pinned};
 use crate::health::Translate;
 
-/// The whole page.
+/// Renders all metrics.
 pub(crate) fn render(app: &Arc<App>) -> String {
     let settings = app.settings();
     let uptime = app.now().uptime;
@@ -69,7 +69,7 @@ pub(crate) fn render(app: &Arc<App>) -> String {
     }
     page.family("dwcp_tls_certificate_expiry_timestamp_seconds");
     for what in ["server", "ca"] {
-        // Of several authorities, the one that is missed first.
+        // Of several CAs, report the one that expires first.
         let named = shared.certificates.iter().filter(|certificate| certificate.name == what);
         if let Some(expires_s) = named.map(|certificate| certificate.expires_s).min() {
             page.sample(&[("cert", what)], expires_s as f64);
@@ -92,7 +92,7 @@ pub(crate) fn render(app: &Arc<App>) -> String {
 
 fn tunnels(page: &mut Page, shared: &Shared, config: &dwcp_config::Config) {
     let mut tunnels = shared.tunnels.figures(config);
-    // What has a reason to wait is not to listen, and may have the address of another one.
+    // Skip blocked tunnels: they are not meant to listen, and may share their address with another tunnel.
     tunnels.retain(|tunnel| tunnel.state != TunnelState::Waiting || tunnel.last_error.is_none());
     let mut family = |name: &str, value: &dyn Fn(&TunnelFigures) -> u64| {
         page.family(name);
@@ -254,7 +254,7 @@ fn dataplane(page: &mut Page, shared: &Shared) {
 }
 
 fn cores(page: &mut Page, figures: &Figures) {
-    // An empty label is none to Prometheus: the worker is pinned nowhere.
+    // Prometheus treats an empty label as absent, which here means that the worker is not pinned.
     let core = |worker: &WorkerSnapshot| pinned(worker).map_or_else(String::new, |core| core.to_string());
     let workers = figures.workers.iter().enumerate();
     let workers: Vec<_> = workers.map(|(index, worker)| (core(worker), index.to_string(), worker)).collect();
@@ -276,7 +276,7 @@ fn cores(page: &mut Page, figures: &Figures) {
     }
 }
 
-/// The port that is used, or the one that is wanted and cannot be; none where RDMA is not wanted.
+/// Reports the port in use, or the configured port if it is unusable. `dwcp_rdma_up` has no sample if RDMA is disabled.
 fn rdma(page: &mut Page, shared: &Shared, transport: &dwcp_config::Transport) {
     let figures = &shared.figures;
     for (name, counter) in [
@@ -288,11 +288,11 @@ fn rdma(page: &mut Page, shared: &Shared, transport: &dwcp_config::Transport) {
         page.one(name, figures.sum(counter));
     }
     page.family("dwcp_rdma_up");
-    let said = figures.features.iter().find(|feature| feature.name == "rdma");
-    if let Some(said) = said.filter(|_| transport.enable_rdma) {
-        let is_up = said.state == FeatureState::On;
-        // What is used begins with "DEVICE port NUMBER,": what the configuration leaves open is known by that only.
-        let mut used = said.reason.split([' ', ',']).filter(|_| is_up);
+    let feature_status = figures.features.iter().find(|feature| feature.name == "rdma");
+    if let Some(feature_status) = feature_status.filter(|_| transport.enable_rdma) {
+        let is_up = feature_status.state == FeatureState::On;
+        // The reason starts with "DEVICE port NUMBER,", the only source for values that were selected automatically.
+        let mut used = feature_status.reason.split([' ', ',']).filter(|_| is_up);
         let (device, port) = (used.next(), used.nth(1));
         let port = port.map_or_else(|| transport.rdma_port.to_string(), str::to_owned);
         page.sample(&[("device", device.unwrap_or(&transport.rdma_device)), ("port", &port)], is_up);
@@ -377,7 +377,7 @@ fn requests(page: &mut Page, app: &App) {
 }
 
 fn process(page: &mut Page, uptime: std::time::Duration, dialect: &str) {
-    // `cargo xtask build` says them; who builds otherwise knows.
+    // `cargo xtask build` sets these variables.
     let revision = option_env!("DWCP_REVISION").unwrap_or("unknown");
     let rustc = option_env!("DWCP_RUSTC").unwrap_or("unknown");
     let version = env!("CARGO_PKG_VERSION");
@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_can_keep_no_transfer_has_a_component_that_fails() {
+    fn store_failure_shows_as_an_unhealthy_component() {
         let mut page = Page::new();
         components(&mut page, &[(Component::Control, ComponentState::Unhealthy)]);
         let page = page.finish();
@@ -467,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_has_one_start_however_its_clocks_drift() {
+    fn start_time_is_stable_under_clock_drift() {
         let started = |uptime_ms| {
             let mut page = Page::new();
             process(&mut page, std::time::Duration::from_millis(uptime_ms), "yaml");
@@ -478,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_slower_than_any_bound_are_the_slowest() {
+    fn latency_above_all_buckets_reports_the_last_bound() {
         let (_directory, app) = app();
         assert!(render(&app).contains("\ndwcp_latency_p99_ms NaN\n"));
         app.http.observe(std::time::Duration::ZERO, std::time::Duration::from_secs(1000));

@@ -1,10 +1,10 @@
-//! Families of what members tell each other. A node that does not take part has no samples of them, so that nothing alerts.
+//! Gossip metrics. A node that does not gossip exports no samples, so no alert fires.
 use super::table::FAMILIES;
 use super::text::Page;
 use crate::cluster::LATENCY_BOUNDS_S;
 use crate::sync::Sync;
 
-/// All of them.
+/// Writes all gossip families.
 pub(super) fn sync(page: &mut Page, sync: &Sync) {
     let Some(figures) = sync.figures() else {
         for family in FAMILIES.iter().filter(|family| family.name.starts_with("dwcp_ass_")) {

@@ -1,11 +1,11 @@
-//! Writes the text format. A family is begun by its declared name and then given samples; an undeclared name is a
-//! mistake of ours.
+//! Writer for the Prometheus text format. The caller starts a declared family and then adds samples; an undeclared name
+//! is a bug.
 use std::fmt::Write;
 
 use super::table::{FAMILIES, Family};
 use super::times::Times;
 
-/// A page that grows.
+/// The response being built.
 pub(super) struct Page {
     out: String,
     family: &'static Family,
@@ -27,17 +27,17 @@ impl Page {
         self
     }
 
-    /// A family with one sample.
+    /// Writes a family with one unlabelled sample.
     pub(super) fn one(&mut self, name: &str, value: impl Number) {
         self.family(name).sample(&[], value);
     }
 
-    /// A sample of the family.
+    /// Writes a sample of the current family.
     pub(super) fn sample(&mut self, labels: &[(&str, &str)], value: impl Number) -> &mut Self {
         self.suffixed("", labels, value)
     }
 
-    /// A sample of a histogram's `_bucket`, `_sum`, `_count`.
+    /// Writes a sample with a suffix such as `_bucket`, `_sum` or `_count`.
     pub(super) fn suffixed(
         &mut self,
         suffix: &str,
@@ -57,7 +57,7 @@ impl Page {
         self
     }
 
-    /// A whole histogram: upper bounds in seconds, observations per bucket, all observations, their sum.
+    /// Writes a histogram family. `bounds` are in seconds and `buckets` are not cumulative.
     pub(super) fn histogram(&mut self, name: &str, bounds: &[f64], buckets: &[u64], count: u64, sum: f64) {
         self.family(name);
         let mut cumulative = 0_u64;
@@ -65,13 +65,13 @@ impl Page {
             cumulative = cumulative.saturating_add(*bucket);
             self.suffixed("_bucket", &[("le", &bound.to_string())], cumulative);
         }
-        // Pages of the other process may disagree with themselves; a histogram must not shrink.
+        // The dataplane's counters may be inconsistent, but cumulative buckets must not decrease.
         let count = count.max(cumulative);
         self.suffixed("_bucket", &[("le", "+Inf")], count);
         self.suffixed("_sum", &[], sum).suffixed("_count", &[], count);
     }
 
-    /// One series of a histogram whose family has begun.
+    /// Writes one series of the current histogram family.
     pub(super) fn times(&mut self, labels: &[(&str, &str)], times: &Times) {
         let (buckets, count, sum_s) = times.figures();
         let mut cumulative = 0;

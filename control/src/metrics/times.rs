@@ -1,8 +1,8 @@
-//! Durations, counted in buckets. Used for what is answered and for what stands; a histogram on the page.
+//! Duration histograms, used for request latency and lane lifetime.
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// How often something took how long.
+/// A histogram of durations.
 #[derive(Debug, Clone)]
 pub(crate) struct Times {
     bounds_us: &'static [u64],
@@ -17,7 +17,7 @@ impl Times {
         Self { bounds_us, buckets: vec![0; bounds_us.len()], count: 0, sum_s: 0.0 }
     }
 
-    /// Something took this long.
+    /// Records a duration.
     pub(crate) fn observe(&mut self, took: Duration) {
         let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let bucket = self.bounds_us.partition_point(|bound| *bound < took_us);
@@ -28,8 +28,8 @@ impl Times {
         self.sum_s += took.as_secs_f64();
     }
 
-    /// Upper bound of the bucket below which `share` of them lie, the last one where they took longer than any; none where
-    /// there are none.
+    /// The upper bound of the bucket that contains the quantile `share`, or the last bound if it exceeds all buckets.
+    /// `None` if the histogram is empty.
     pub(crate) fn quantile_ms(&self, share: f64) -> Option<f64> {
         if self.count == 0 {
             return None;
@@ -59,15 +59,15 @@ impl Times {
     }
 }
 
-/// Those of the last five minutes.
+/// A histogram over a sliding five-minute window.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RecentTimes {
-    /// The newest minute last.
+    /// One histogram per minute, newest last.
     minutes: VecDeque<(u64, Times)>,
 }
 
 impl RecentTimes {
-    /// Something took this long; `now` is the time since control started.
+    /// Records a duration; `now` is the time since control started.
     pub(crate) fn observe(&mut self, now: Duration, took: Duration, bounds_us: &'static [u64]) {
         let minute = now.as_secs() / 60;
         if self.minutes.back().is_none_or(|(newest, _)| *newest != minute) {
@@ -79,7 +79,7 @@ impl RecentTimes {
         self.minutes.retain(|(begun, _)| begun + MINUTES > minute);
     }
 
-    /// All of them; none where there were none.
+    /// The merged histogram; `None` if the window is empty.
     pub(crate) fn all(&self, now: Duration) -> Option<Times> {
         let minute = now.as_secs() / 60;
         let mut recent = self.minutes.iter().filter(|(begun, _)| begun + MINUTES > minute);
@@ -98,7 +98,7 @@ mod tests {
     const BOUNDS_US: &[u64] = &[1_000, 10_000, 100_000];
 
     #[test]
-    fn a_quantile_is_the_bound_above_it() {
+    fn quantile_is_the_bucket_upper_bound() {
         let mut times = Times::new(BOUNDS_US);
         assert_eq!(times.quantile_ms(0.99), None);
         for _ in 0..98 {
@@ -112,13 +112,13 @@ mod tests {
         assert_eq!(
             times.quantile_ms(0.99),
             Some(100.0),
-            "what is slower than any bound must not hide itself"
+            "values above the last bound must raise the quantile"
         );
         assert_eq!(times.figures().1, 197);
     }
 
     #[test]
-    fn what_is_older_than_five_minutes_is_forgotten() {
+    fn samples_expire_after_five_minutes() {
         let mut recent = RecentTimes::default();
         let minute = |minute: u64| Duration::from_secs(60 * minute);
         recent.observe(minute(1), Duration::from_millis(50), BOUNDS_US);

@@ -1,18 +1,18 @@
-//! What is different in `peers:` and `exports:`, entry by entry: another fingerprint leaves their number as it was.
-//! Called for whoever asks what a change does; the audit log has it too.
+//! Compares `peers:` and `exports:` entry by entry, for change reports and the audit log. Comparing counts would miss a
+//! changed fingerprint.
 use std::collections::BTreeMap;
 
 use dwcp_api::KeyChange;
 use dwcp_config::{Config, EXPORT_KEYS, Export, Key, PEER_KEYS, Peer};
 
-/// Entries that came or went, and every key of the others that has another value, such as `peers.paris.identity`.
+/// Lists added and removed entries, and the changed keys of the others, such as `peers.paris.identity`.
 pub(super) fn changes(before: &Config, after: &Config) -> Vec<KeyChange> {
     let mut changes = compare("peers", PEER_KEYS, &peers(before), &peers(after));
     changes.extend(compare("exports", EXPORT_KEYS, &exports(before), &exports(after)));
     changes
 }
 
-/// By name.
+/// Entries by name.
 type Entries<'a, T> = BTreeMap<&'a str, &'a T>;
 
 fn peers(config: &Config) -> Entries<'_, Peer> {
@@ -30,9 +30,9 @@ fn compare<T: 'static>(
     after: &Entries<'_, T>,
 ) -> Vec<KeyChange> {
     let change = |key: String, from: &str, to: &str| KeyChange { key, from: from.into(), to: to.into() };
-    let gone = before.keys().filter(|name| !after.contains_key(**name));
+    let removed = before.keys().filter(|name| !after.contains_key(**name));
     let mut changes: Vec<KeyChange> =
-        gone.map(|name| change(format!("{list}.{name}"), LISTED, ABSENT)).collect();
+        removed.map(|name| change(format!("{list}.{name}"), LISTED, ABSENT)).collect();
     for (name, new) in after {
         let Some(old) = before.get(*name) else {
             changes.push(change(format!("{list}.{name}"), ABSENT, LISTED));
@@ -58,20 +58,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_are_named_with_what_is_different() {
+    fn reports_changes_per_entry() {
         let peer = |name: &str, identity: Identity| Peer { name: name.into(), identity, ..Peer::default() };
         let [first, second] = [Identity([1; 32]), Identity([2; 32])];
         let before = Config { peers: vec![peer("a", first), peer("b", first)], ..Config::default() };
         let after = Config { peers: vec![peer("c", first), peer("b", second)], ..Config::default() };
-        let said = |before, after| {
+        let describe = |before, after| {
             let changes = changes(before, after).into_iter();
             changes.map(|KeyChange { key, from, to }| format!("{key}: {from} -> {to}")).collect::<Vec<_>>()
         };
         let identity = format!("peers.b.identity: {first} -> {second}");
         assert_eq!(
-            said(&before, &after),
+            describe(&before, &after),
             ["peers.a: listed -> absent", identity.as_str(), "peers.c: absent -> listed"]
         );
-        assert!(said(&after, &after).is_empty());
+        assert!(describe(&after, &after).is_empty());
     }
 }

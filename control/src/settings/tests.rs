@@ -1,4 +1,4 @@
-//! What is wrong changes nothing, and what is set lasts.
+//! Tests of loading, changing and storing the configuration.
 use std::os::unix::fs::PermissionsExt;
 
 use super::*;
@@ -14,7 +14,7 @@ fn change(key: &str, value: Option<&str>) -> Changes {
 }
 
 #[test]
-fn what_is_set_lasts_and_what_is_wrong_changes_nothing() {
+fn valid_changes_persist_and_invalid_ones_change_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let sources = sources(&directory);
     let first = load(&sources).unwrap();
@@ -37,7 +37,7 @@ fn what_is_set_lasts_and_what_is_wrong_changes_nothing() {
 }
 
 #[test]
-fn entries_of_lists_last_like_keys_and_are_taken_back_whole() {
+fn list_entries_persist_and_are_unset_as_a_whole() {
     let directory = tempfile::tempdir().unwrap();
     let sources = sources(&directory);
     let (export, identity) = ("{path: /srv/in, peers: [rome]}", dwcp_config::Identity([1; 32]));
@@ -54,14 +54,14 @@ fn entries_of_lists_last_like_keys_and_are_taken_back_whole() {
     assert!(matches!(set(&sources, &long, Keep::Yes), Err(SetError::Unwritable { .. })));
 
     std::fs::write(sources.overrides.as_ref().unwrap(), format!("exports.in: '{export}'\n")).unwrap();
-    let said = load(&sources).unwrap_err().to_string();
-    assert!(said.ends_with("or `dwcp config unset exports.in`"), "{said}");
+    let explanation = load(&sources).unwrap_err().to_string();
+    assert!(explanation.ends_with("or `dwcp config unset exports.in`"), "{explanation}");
     set(&sources, &change("exports.in", None), Keep::Yes).unwrap();
     assert!(load(&sources).unwrap().config.exports.is_empty());
 }
 
 #[test]
-fn what_was_used_last_stands_in_for_files_with_mistakes() {
+fn last_good_configuration_replaces_invalid_files() {
     let directory = tempfile::tempdir().unwrap();
     let sources = sources(&directory);
     let wrong = |sources: &Sources| {
@@ -78,20 +78,20 @@ fn what_was_used_last_stands_in_for_files_with_mistakes() {
 }
 
 #[test]
-fn the_way_out_stands_where_only_the_beginning_is_shown() {
+fn hint_survives_truncation() {
     let finding = |key: &str| {
         let (file, message) = ("/etc/dwcp/config.yaml".into(), "unknown key ".repeat(20));
         Finding { file, at: None, key: key.into(), message }
     };
-    let said = explain(&Findings(vec![finding("transport.max_strems"), finding("mod")]));
-    let (beginning, _) = said.split_at(160);
-    for part in ["2 mistakes", "`dwcp config reload`", "/etc/dwcp/config.yaml transport.max_strems"] {
+    let explanation = explain(&Findings(vec![finding("transport.max_strems"), finding("mod")]));
+    let (beginning, _) = explanation.split_at(160);
+    for part in ["2 errors", "`dwcp config reload`", "/etc/dwcp/config.yaml transport.max_strems"] {
         assert!(beginning.contains(part), "{beginning}");
     }
 }
 
 #[test]
-fn what_a_newer_version_has_left_keeps_no_node_from_its_start() {
+fn keys_from_a_newer_version_do_not_prevent_startup() {
     let directory = tempfile::tempdir().unwrap();
     let sources = sources(&directory);
     let export = |name: &str| dwcp_config::Export {
@@ -107,17 +107,20 @@ fn what_a_newer_version_has_left_keeps_no_node_from_its_start() {
 
     std::fs::write(sources.overrides.as_ref().unwrap(), "warp.factor: 9\n").unwrap();
     let findings = load(&sources).unwrap_err();
-    let said = findings.to_string();
-    assert!(said.contains("overrides.yaml warp.factor: unknown key"), "{said}");
-    assert!(said.contains("delete its line there, or `dwcp config unset warp.factor`"), "{said}");
+    let explanation = findings.to_string();
+    assert!(explanation.contains("overrides.yaml warp.factor: unknown key"), "{explanation}");
+    assert!(
+        explanation.contains("delete its line there, or `dwcp config unset warp.factor`"),
+        "{explanation}"
+    );
     let instead = load_last_good(&sources, findings).unwrap();
     let names: Vec<_> = instead.config.exports.iter().map(|export| export.name.as_str()).collect();
-    assert_eq!(names, ["in"], "the other one may have been open to fewer");
+    assert_eq!(names, ["in"], "an unknown key may have restricted the other export");
     assert_eq!(instead.warnings.len(), 2, "{:?}", instead.warnings);
 }
 
 #[test]
-fn a_place_that_cannot_be_written_is_named() {
+fn write_error_names_the_file() {
     let directory = tempfile::tempdir().unwrap();
     let sources = Sources::new(None, &directory.path().join("gone"));
     let error = set(&sources, &change("mode", Some("internet")), Keep::Yes).unwrap_err();
@@ -127,7 +130,7 @@ fn a_place_that_cannot_be_written_is_named() {
 }
 
 #[test]
-fn settings_of_the_cluster_count_before_the_node_s_own_and_never_stop_it() {
+fn cluster_settings_take_precedence_and_never_prevent_startup() {
     let directory = tempfile::tempdir().unwrap();
     let sources = sources(&directory);
     let first = load(&sources).unwrap();
@@ -150,17 +153,17 @@ fn settings_of_the_cluster_count_before_the_node_s_own_and_never_stop_it() {
         assert!(judge_common(&sources, &first, key, Some(value)).is_err(), "{key}");
         keep_common(&sources, &Overrides::default().with(&change(key, Some(value)))).unwrap();
     }
-    // Another version or other files may make wrong what was right where it was set.
+    // A setting that was valid on the node that set it may be invalid with another version or other files.
     keep_common(&sources, &Overrides::default().with(&change("transport.max_streams", Some("2")))).unwrap();
     let third = load(&sources).unwrap();
     assert_eq!(third.config.transport.max_streams, 300);
-    assert!(third.warnings[0].contains("left out"), "{:?}", third.warnings);
+    assert!(third.warnings[0].contains("are ignored"), "{:?}", third.warnings);
     std::fs::write(sources.common.as_ref().unwrap(), "- damaged").unwrap();
     assert_eq!(load(&sources).unwrap().config.transport.max_streams, 300);
 }
 
 #[test]
-fn changes_say_what_counts_at_once() {
+fn change_report_lists_keys_that_apply_immediately() {
     let directory = tempfile::tempdir().unwrap();
     let sources = sources(&directory);
     let before = load(&sources).unwrap();

@@ -1,48 +1,48 @@
-//! JSON Web Tokens (RFC 7519) as compact JWS (RFC 7515), signed by Ed25519 (`EdDSA`, RFC 8037) and by nothing else.
-//! Pure: keys, clock and what is expected are arguments. Follows RFC 8725: the algorithm is not the token's to choose, a
-//! header with anything that we do not write is refused, and nothing of the claims counts before the signature.
+//! JSON Web Tokens (RFC 7519) as compact JWS (RFC 7515), signed only with Ed25519 (`EdDSA`, RFC 8037). Keys, time and
+//! expected values are arguments. Following RFC 8725, the token cannot choose the algorithm, unknown header fields are
+//! rejected, and claims are parsed only after the signature is verified.
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use dwcp_api::Role;
 use ring::signature::{ED25519, Ed25519KeyPair, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};
 
-/// What a token says. Times are seconds since 1970.
+/// The claims of a token. Times are Unix seconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Claims {
-    /// Which node made it.
+    /// The issuing node.
     pub(crate) iss: String,
-    /// For whom: always [`AUDIENCE`].
+    /// Always [`AUDIENCE`].
     pub(crate) aud: String,
-    /// Who uses it.
+    /// The name of the token's user.
     pub(crate) sub: String,
-    /// What it opens.
+    /// The role that it grants.
     pub(crate) role: Role,
     pub(crate) iat: u64,
     pub(crate) exp: u64,
-    /// Its own number, for the audit log.
+    /// A unique ID, for the audit log.
     pub(crate) jti: String,
 }
 
-/// Why a token counts for nothing.
+/// Why a token is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum TokenError {
-    #[error("it is no token of this node")]
+    #[error("it is malformed")]
     Form,
     #[error("its algorithm is not EdDSA")]
     Algorithm,
-    #[error("its signing key is not in use any more, or never was")]
+    #[error("its signing key is unknown or was rotated")]
     Key,
-    #[error("its signature is wrong")]
+    #[error("its signature is invalid")]
     Signature,
-    #[error("its claims are not those of this node's tokens")]
+    #[error("its claims are invalid")]
     Claims,
-    #[error("another node made it")]
+    #[error("it was issued by another node")]
     Issuer,
-    #[error("it is not meant for DWCP")]
+    #[error("its audience is not DWCP")]
     Audience,
-    #[error("it says that it was made in the future: compare the clocks")]
+    #[error("its issue time is in the future: check the clocks")]
     Early,
     #[error("it has expired")]
     Expired,
@@ -56,7 +56,7 @@ struct Header {
     kid: String,
 }
 
-/// The token's text.
+/// Signs the claims and returns the encoded token.
 pub(crate) fn sign(claims: &Claims, kid: &str, pair: &Ed25519KeyPair) -> String {
     let header = Header { alg: ALGORITHM.into(), typ: TYPE.into(), kid: kid.into() };
     let signed = format!("{}.{}", encode(&header), encode(claims));
@@ -64,7 +64,7 @@ pub(crate) fn sign(claims: &Claims, kid: &str, pair: &Ed25519KeyPair) -> String 
     format!("{signed}.{signature}")
 }
 
-/// The claims of a token that counts now. `key` gives the public key of an id, while it is in use.
+/// Verifies a token and returns its claims. `key` maps a key ID to its public key, if that key is still in use.
 pub(crate) fn verify<'k>(
     text: &str,
     issuer: &str,
@@ -114,7 +114,7 @@ fn check(claims: &Claims, issuer: &str, now_s: u64) -> Result<(), TokenError> {
 }
 
 fn encode(part: &impl Serialize) -> String {
-    // Structures of texts and numbers always serialize.
+    // Structs of strings and numbers always serialize.
     URL_SAFE_NO_PAD.encode(serde_json::to_vec(part).unwrap_or_default())
 }
 
@@ -122,16 +122,16 @@ fn decode<T: serde::de::DeserializeOwned>(part: &str) -> Option<T> {
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
 }
 
-/// Who tokens are for.
+/// The `aud` claim of all tokens.
 pub(crate) const AUDIENCE: &str = "dwcp";
 /// RFC 8037, section 3.1.
 const ALGORITHM: &str = "EdDSA";
 const TYPE: &str = "JWT";
-/// How far clocks may differ, or step, without harm.
+/// Tolerated clock skew.
 pub(super) const SKEW_S: u64 = 60;
 /// A day: the largest `security.jwt_ttl`.
 pub(super) const LIFETIME_S_MAX: u64 = 24 * 3600;
-/// Ours have a third of it.
+/// Our tokens are about a third of this size.
 const TOKEN_BYTES_MAX: usize = 2048;
 
 #[cfg(test)]
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_counts_from_its_making_to_its_expiry_give_or_take_the_skew() {
+    fn token_is_valid_from_issue_to_expiry_within_the_skew() {
         let text = sign(&claims(), "k1", &pair(1));
         assert_eq!(verified(&text, 1000), Ok(claims()));
         for (now_s, verdict) in [
@@ -178,12 +178,12 @@ mod tests {
     }
 
     #[test]
-    fn the_algorithm_is_not_the_tokens_to_choose() {
+    fn other_algorithms_are_rejected() {
         for alg in ["none", "None", "HS256", "RS256", "ES256", "eddsa", ""] {
             let text = with_header(&format!(r#"{{"alg":"{alg}","typ":"JWT","kid":"k1"}}"#));
             assert_eq!(verified(&text, 1000), Err(TokenError::Algorithm), "{alg}");
         }
-        // The key that is public, taken for a secret: what makes confusion of algorithms an attack.
+        // Algorithm confusion attack: the public key is used as an HMAC secret.
         let public = pair(1);
         let secret = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, public.public_key().as_ref());
         for alg in ["HS256", "EdDSA"] {
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn claims_of_others_do_not_count() {
+    fn invalid_claims_are_rejected() {
         let verdict = |change: fn(&mut Claims)| {
             let mut claims = claims();
             change(&mut claims);

@@ -1,6 +1,6 @@
-//! Tokens: short-lived proofs of a role, and the keys that sign them. The keys are of this node alone and lie in a file
-//! of the state directory that is no part of copies of the state: restoring one brings no revoked token back. A key is
-//! replaced after a month, and its tokens live on to their ends; a key that an operator replaces takes them along.
+//! Short-lived tokens that grant a role, and their signing keys. The keys are per node and are stored in a file in the
+//! state directory that backups exclude, so a restore cannot revive revoked tokens. A key is rotated monthly and its
+//! tokens stay valid until they expire; rotation by an operator invalidates them immediately.
 mod jws;
 
 use std::io::Write;
@@ -15,14 +15,14 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use jws::{Claims, TokenError};
 
-/// The keys in use.
+/// The signing keys in use.
 #[derive(Debug, Default)]
 pub(crate) struct Keyring {
     file: PathBuf,
     current: Option<Signer>,
-    /// Signs nothing any more.
+    /// The previous key, used only for verification.
     former: Option<Signer>,
-    /// Why the file of the keys cannot be used.
+    /// Why the key file cannot be used.
     trouble: Option<String>,
 }
 
@@ -34,7 +34,7 @@ struct Signer {
     created_ms: u64,
 }
 
-/// Bytes that no log shows.
+/// Bytes that `Debug` does not print.
 struct Secret(Vec<u8>);
 
 impl std::fmt::Debug for Secret {
@@ -43,7 +43,7 @@ impl std::fmt::Debug for Secret {
     }
 }
 
-/// One key, as others may see it.
+/// The public metadata of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct KeyInfo {
     pub(crate) id: String,
@@ -51,7 +51,7 @@ pub(crate) struct KeyInfo {
     pub(crate) signs: bool,
 }
 
-/// Who a token is for.
+/// The parameters of a token to issue.
 #[derive(Debug, Clone)]
 pub(crate) struct Order {
     pub(crate) issuer: String,
@@ -60,20 +60,20 @@ pub(crate) struct Order {
     pub(crate) lifetime_s: u64,
 }
 
-/// Why there is no token, or no new key.
+/// Why a token cannot be issued or a key cannot be created.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum KeyringError {
-    #[error("{file} cannot be used: {reason}; `dwcp auth rotate` makes it anew, and every token with it")]
+    #[error("{file} cannot be used: {reason}; `dwcp auth rotate` recreates it and invalidates all tokens")]
     Unusable { file: String, reason: String },
     #[error("{file} cannot be written: {error}")]
     Unwritable { file: String, error: std::io::Error },
-    #[error("the kernel gives no random bytes")]
+    #[error("cannot get random bytes from the kernel")]
     NoRandom,
 }
 
 impl Keyring {
-    /// Reads the keys of a state directory; there are none before the first token. What cannot be read keeps nothing
-    /// else from working.
+    /// Loads the keys from a state directory; none exist before the first token. An unreadable file disables only
+    /// tokens.
     pub(crate) fn open(state_directory: &Path) -> Self {
         let file = state_directory.join(FILE_NAME);
         let mut keyring = Self { file, current: None, former: None, trouble: None };
@@ -81,20 +81,20 @@ impl Keyring {
             Ok(None) => {}
             Ok(Some(stored)) => match stored.signers() {
                 Some((current, former)) => (keyring.current, keyring.former) = (Some(current), former),
-                None => keyring.trouble = Some("it holds no usable keys".into()),
+                None => keyring.trouble = Some("it contains no usable keys".into()),
             },
             Err(reason) => keyring.trouble = Some(reason),
         }
         keyring
     }
 
-    /// Why no token counts, where that is so.
+    /// The error that makes all tokens invalid, if any.
     pub(crate) fn trouble(&self) -> Option<&str> {
         self.trouble.as_deref()
     }
 
-    /// Makes a token; the first one makes the key, and the first one of a month a new one.
-    pub(crate) fn issue(&mut self, order: Order, now_ms: u64) -> Result<(String, Claims), KeyringError> {
+    /// Issues a token, first generating a key if none exists or the current one is a month old.
+    pub(crate) fn issue(&mut self, request: Order, now_ms: u64) -> Result<(String, Claims), KeyringError> {
         if let Some(reason) = &self.trouble {
             return Err(KeyringError::Unusable { file: self.name(), reason: reason.clone() });
         }
@@ -108,19 +108,19 @@ impl Keyring {
         let mut number = [0; NUMBER_BYTES];
         SystemRandom::new().fill(&mut number).map_err(|_| KeyringError::NoRandom)?;
         let claims = Claims {
-            iss: order.issuer,
+            iss: request.issuer,
             aud: jws::AUDIENCE.into(),
-            sub: order.subject,
-            role: order.role,
+            sub: request.subject,
+            role: request.role,
             iat: now_s,
-            exp: now_s + order.lifetime_s,
+            exp: now_s + request.lifetime_s,
             jti: hex(&number),
         };
         let signer = self.current.as_ref().ok_or(KeyringError::NoRandom)?;
         Ok((jws::sign(&claims, &signer.id, &signer.pair), claims))
     }
 
-    /// Replaces the key, and forgets the former ones: no token that was ever made counts any more.
+    /// Replaces all keys with a new one, which invalidates every existing token.
     pub(crate) fn rotate(&mut self, now_ms: u64) -> Result<(), KeyringError> {
         let new = Signer::generate(now_ms)?;
         self.keep(Some(&new), None)?;
@@ -128,7 +128,7 @@ impl Keyring {
         Ok(())
     }
 
-    /// What a token says, while it counts.
+    /// Verifies a token and returns its claims.
     pub(crate) fn verify(&self, text: &str, issuer: &str, now_ms: u64) -> Result<Claims, TokenError> {
         let keys = || self.current.iter().chain(&self.former);
         jws::verify(text, issuer, now_ms / 1000, |id| {
@@ -137,7 +137,7 @@ impl Keyring {
         })
     }
 
-    /// The keys that tokens may be signed with.
+    /// The keys that valid tokens may be signed with.
     pub(crate) fn keys(&self) -> Vec<KeyInfo> {
         let info =
             |signer: &Signer, signs| KeyInfo { id: signer.id.clone(), created_ms: signer.created_ms, signs };
@@ -175,12 +175,12 @@ impl Signer {
     }
 }
 
-/// The file.
+/// The format of the key file.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Stored {
     schema: String,
-    /// The one that signs, then the former one.
+    /// The current key, then the previous one.
     keys: Vec<StoredKey>,
 }
 
@@ -212,11 +212,11 @@ fn read(file: &Path) -> Result<Option<Stored>, String> {
     };
     let mut bytes = Vec::new();
     opened.take(FILE_BYTES_MAX).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
-    // What the parser quotes could be a piece of a key.
+    // The parser's error could quote key material.
     serde_json::from_slice(&bytes).map(Some).map_err(|_| "it is damaged".into())
 }
 
-/// Replaces a file of secrets so that a crash leaves either the old or the new one.
+/// Atomically and durably replaces a file, with mode 0600.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let temporary = path.with_extension("new");
     match std::fs::remove_file(&temporary) {
@@ -234,14 +234,14 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// In the state directory.
+/// The key file in the state directory.
 const FILE_NAME: &str = "token-keys.json";
 const SCHEMA: &str = "dwcp.token-keys/1";
 const FILE_BYTES_MAX: u64 = 64 << 10;
 const ID_BYTES: usize = 8;
 const NUMBER_BYTES: usize = 8;
 const KEY_AGE_MS_MAX: u64 = 30 * 24 * 3600 * 1000;
-/// A former key may be needed for as long as the tokens live that it signed last.
+/// The previous key must be retained until the last token that it signed has expired.
 const _: () = assert!(KEY_AGE_MS_MAX > (jws::LIFETIME_S_MAX + jws::SKEW_S) * 1000);
 
 #[cfg(test)]
@@ -252,18 +252,18 @@ mod tests {
 
     use super::*;
 
-    fn order() -> Order {
+    fn request() -> Order {
         Order { issuer: "node-1".into(), subject: "ci".into(), role: Role::Read, lifetime_s: 3600 }
     }
 
     const NOW: u64 = 1_800_000_000_000;
 
     #[test]
-    fn tokens_outlive_a_restart_and_no_rotation() {
+    fn tokens_survive_a_restart_but_not_a_rotation() {
         let directory = tempfile::tempdir().unwrap();
         let mut keyring = Keyring::open(directory.path());
         assert_eq!(keyring.keys(), []);
-        let (token, claims) = keyring.issue(order(), NOW).unwrap();
+        let (token, claims) = keyring.issue(request(), NOW).unwrap();
         let mode = std::fs::metadata(directory.path().join(FILE_NAME)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
         let mut keyring = Keyring::open(directory.path());
@@ -272,32 +272,32 @@ mod tests {
         keyring.rotate(NOW).unwrap();
         assert_eq!(keyring.verify(&token, "node-1", NOW), Err(TokenError::Key));
         assert_eq!(Keyring::open(directory.path()).verify(&token, "node-1", NOW), Err(TokenError::Key));
-        let (next, _) = keyring.issue(order(), NOW).unwrap();
+        let (next, _) = keyring.issue(request(), NOW).unwrap();
         assert!(keyring.verify(&next, "node-1", NOW).is_ok());
     }
 
     #[test]
-    fn a_key_is_replaced_after_a_month_and_its_last_tokens_live_on() {
+    fn monthly_rotation_keeps_existing_tokens_valid() {
         let directory = tempfile::tempdir().unwrap();
         let mut keyring = Keyring::open(directory.path());
-        let (_, _) = keyring.issue(order(), NOW).unwrap();
+        let (_, _) = keyring.issue(request(), NOW).unwrap();
         let almost = NOW + KEY_AGE_MS_MAX - 1000;
-        let (last, _) = keyring.issue(order(), almost).unwrap();
-        let (first, _) = keyring.issue(order(), NOW + KEY_AGE_MS_MAX).unwrap();
+        let (last, _) = keyring.issue(request(), almost).unwrap();
+        let (first, _) = keyring.issue(request(), NOW + KEY_AGE_MS_MAX).unwrap();
         let signs: Vec<bool> = keyring.keys().iter().map(|key| key.signs).collect();
         assert_eq!(signs, [true, false]);
         let keyring = Keyring::open(directory.path());
         let later = NOW + KEY_AGE_MS_MAX + 1000;
         assert!(keyring.verify(&last, "node-1", later).is_ok());
         assert!(keyring.verify(&first, "node-1", later).is_ok());
-        // A clock that jumps back makes no new keys.
+        // A backward clock jump does not trigger a rotation.
         let mut keyring = keyring;
-        keyring.issue(order(), 5).unwrap();
+        keyring.issue(request(), 5).unwrap();
         assert_eq!(keyring.keys().len(), 2);
     }
 
     #[test]
-    fn damaged_keys_are_said_and_made_anew_only_when_asked() {
+    fn corrupt_key_file_is_reported_and_replaced_only_on_request() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join(FILE_NAME);
         let many = format!(
@@ -308,20 +308,20 @@ mod tests {
             std::fs::write(&file, text).unwrap();
             let mut keyring = Keyring::open(directory.path());
             assert!(keyring.trouble().is_some(), "{text}");
-            let error = keyring.issue(order(), NOW).unwrap_err().to_string();
+            let error = keyring.issue(request(), NOW).unwrap_err().to_string();
             assert!(error.contains("token-keys.json") && error.contains("dwcp auth rotate"), "{error}");
             assert_eq!(std::fs::read_to_string(&file).unwrap(), text, "it was overwritten");
             keyring.rotate(NOW).unwrap();
             assert!(
-                keyring.issue(order(), NOW).is_ok() && Keyring::open(directory.path()).trouble().is_none()
+                keyring.issue(request(), NOW).is_ok() && Keyring::open(directory.path()).trouble().is_none()
             );
         }
     }
 
     #[test]
-    fn nothing_counts_that_could_not_be_kept() {
+    fn key_that_cannot_be_stored_is_not_used() {
         let mut keyring = Keyring::open(Path::new("/proc/none"));
-        assert!(matches!(keyring.issue(order(), NOW), Err(KeyringError::Unwritable { .. })));
+        assert!(matches!(keyring.issue(request(), NOW), Err(KeyringError::Unwritable { .. })));
         assert!(matches!(keyring.rotate(NOW), Err(KeyringError::Unwritable { .. })));
         assert_eq!(keyring.keys(), []);
     }
