@@ -7,7 +7,7 @@ use dwcp_config::Config;
 use dwcp_sys::directory::{self, RUNTIME_MODE, STATE_MODE};
 use dwcp_sys::identity::STATE_DIRECTORY;
 
-use crate::stopped::CopyOrder;
+use crate::stopped::BackupCommand;
 
 /// The DWCP control daemon: serves the HTTP API, manages transfers and monitors health
 #[derive(Debug, Parser)]
@@ -39,11 +39,11 @@ pub(crate) struct Arguments {
     pub(crate) validate: bool,
     /// Verify or restore a backup from standard input and exit; used by `dwcp`
     #[arg(long, value_enum, hide = true)]
-    pub(crate) copy: Option<CopyOrder>,
+    pub(crate) copy: Option<BackupCommand>,
 }
 
 /// Every path and address that this process uses.
-pub(crate) struct Places {
+pub(crate) struct Locations {
     pub(crate) store: PathBuf,
     /// Marker file that exists while the node is draining.
     pub(crate) drain_mark: PathBuf,
@@ -55,7 +55,7 @@ pub(crate) struct Places {
     pub(crate) tls_listen: std::net::SocketAddr,
 }
 
-impl Places {
+impl Locations {
     /// Resolves the paths and creates their directories.
     pub(crate) fn new(arguments: &Arguments, config: &Config) -> anyhow::Result<Self> {
         make_directory(&arguments.state_dir, STATE_MODE)?;

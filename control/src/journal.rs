@@ -26,7 +26,7 @@ struct Inner {
 
 /// Selects one of the two buffers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Shelf {
+pub(crate) enum Buffer {
     /// All log records.
     Lines,
     /// Records of level info and above.
@@ -45,15 +45,15 @@ impl Journal {
     /// records above that number, so that a client can page through all of them; without it, the newest.
     pub(crate) fn read(
         &self,
-        buffer: Shelf,
+        buffer: Buffer,
         after: Option<u64>,
         component: Option<&str>,
         limit: usize,
     ) -> Vec<NodeEvent> {
         let inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         let buffer = match buffer {
-            Shelf::Lines => &inner.lines,
-            Shelf::Events => &inner.events,
+            Buffer::Lines => &inner.lines,
+            Buffer::Events => &inner.events,
         };
         let is_wanted = |event: &&NodeEvent| component.is_none_or(|component| event.component == component);
         if let Some(after) = after {
@@ -138,12 +138,12 @@ mod tests {
             log(&journal, Level::DEBUG, "link", "noise");
         }
         log(&journal, Level::INFO, "jobs", "last");
-        assert_eq!(journal.read(Shelf::Lines, None, None, 5000).len(), LINES_MAX);
-        let events = journal.read(Shelf::Events, None, None, 10);
+        assert_eq!(journal.read(Buffer::Lines, None, None, 5000).len(), LINES_MAX);
+        let events = journal.read(Buffer::Events, None, None, 10);
         assert_eq!(messages(&events), ["first", "last"]);
-        assert_eq!(journal.read(Shelf::Events, Some(events[0].number), None, 10).len(), 1);
-        assert_eq!(journal.read(Shelf::Events, None, Some("health"), 10).len(), 1);
-        assert_eq!(journal.read(Shelf::Events, None, None, 1)[0].message, "last");
+        assert_eq!(journal.read(Buffer::Events, Some(events[0].number), None, 10).len(), 1);
+        assert_eq!(journal.read(Buffer::Events, None, Some("health"), 10).len(), 1);
+        assert_eq!(journal.read(Buffer::Events, None, None, 1)[0].message, "last");
     }
 
     #[test]
@@ -152,15 +152,15 @@ mod tests {
         for message in ["first", "second", "third"] {
             log(&journal, Level::INFO, "jobs", message);
         }
-        let page = journal.read(Shelf::Events, Some(0), None, 2);
+        let page = journal.read(Buffer::Events, Some(0), None, 2);
         assert_eq!(messages(&page), ["first", "second"]);
-        let rest = journal.read(Shelf::Events, Some(page[1].number), None, 2);
+        let rest = journal.read(Buffer::Events, Some(page[1].number), None, 2);
         assert_eq!(messages(&rest), ["third"]);
 
         let next = Journal::new(Timestamp::from_unix_ms(6000));
         log(&next, Level::INFO, "jobs", "fourth");
         for cursor in [rest[0].number, 9000] {
-            assert_eq!(messages(&next.read(Shelf::Events, Some(cursor), None, 2)), ["fourth"], "{cursor}");
+            assert_eq!(messages(&next.read(Buffer::Events, Some(cursor), None, 2)), ["fourth"], "{cursor}");
         }
     }
 

@@ -42,7 +42,7 @@ use nix::sys::signal::{SigSet, Signal};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::app::App;
-use crate::arguments::{Arguments, Places};
+use crate::arguments::{Arguments, Locations};
 use crate::draining::DrainMark;
 use crate::journal::Journal;
 use crate::settings::{Settings, Sources};
@@ -90,7 +90,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn run_backup_command(command: stopped::CopyOrder, arguments: &Arguments) -> ExitCode {
+fn run_backup_command(command: stopped::BackupCommand, arguments: &Arguments) -> ExitCode {
     let output = stopped::take(command, &arguments.state_dir)
         .and_then(|verdict| serde_json::to_string(&verdict).map_err(anyhow::Error::from));
     match output {
@@ -125,7 +125,7 @@ impl Start {
 }
 
 fn run(arguments: &Arguments, start: Start) -> anyhow::Result<()> {
-    let places = Places::new(arguments, &start.settings.config)?;
+    let places = Locations::new(arguments, &start.settings.config)?;
     let (store, found) = store::Store::open(store_place(&start.settings.config.state, &places)?)?;
     match &found {
         Ok(found) => {
@@ -137,7 +137,7 @@ fn run(arguments: &Arguments, start: Start) -> anyhow::Result<()> {
         }
     }
     let mut app = App::new(start, store, found, dwcp_sys::doorbell::Doorbell::create()?);
-    let config_trouble = app.lock().config_trouble.clone();
+    let config_trouble = app.lock().config_error.clone();
     if let Some(trouble) = config_trouble {
         tracing::error!(component = "control", "configuration is invalid: {trouble}");
         app.note_error("control", "configuration", &trouble);
@@ -187,7 +187,7 @@ fn run(arguments: &Arguments, start: Start) -> anyhow::Result<()> {
 }
 
 /// The store backend that the configuration selects.
-fn store_place(state: &dwcp_config::State, places: &Places) -> anyhow::Result<store::Place> {
+fn store_place(state: &dwcp_config::State, places: &Locations) -> anyhow::Result<store::Place> {
     let file = places.store.clone();
     Ok(match state.backend {
         dwcp_config::StateBackend::Embedded => store::Place::File(file),
@@ -198,7 +198,7 @@ fn store_place(state: &dwcp_config::State, places: &Places) -> anyhow::Result<st
     })
 }
 
-async fn serve(app: &Arc<App>, places: &Places) -> anyhow::Result<()> {
+async fn serve(app: &Arc<App>, places: &Locations) -> anyhow::Result<()> {
     // Install the handlers before announcing readiness, because an unhandled signal would kill the process.
     let mut hangup = signal(SignalKind::hangup())?;
     SigSet::from(Signal::SIGHUP).thread_unblock()?;
@@ -206,7 +206,7 @@ async fn serve(app: &Arc<App>, places: &Places) -> anyhow::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let notifier = Arc::new(Notifier::from_environment());
     let _listeners = http::start(app, places).await?;
-    app.keep_configuration();
+    app.save_last_good();
     cluster::resuming::start(app).await;
     tokio::spawn(cluster::adapt::run(Arc::clone(app)));
     tokio::spawn(cluster::common::run(Arc::clone(app)));

@@ -8,22 +8,22 @@ use dwcp_sys::service::Notifier;
 use crate::app::App;
 use crate::cores::Cores;
 use crate::figures::Figures;
-use crate::history::Aging;
+use crate::history::Retention;
 
 /// Runs until the process ends.
 pub(crate) async fn run(app: Arc<App>, notifier: Arc<Notifier>) {
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut glance = tokio::time::interval(GLANCE);
+    let mut glance = tokio::time::interval(HEARTBEAT_POLL_INTERVAL);
     glance.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut links = tokio::time::interval(LINKS_INTERVAL);
-    let mut aging = Aging::default();
+    let mut aging = Retention::default();
     let mut cores = Cores::new();
     loop {
         tokio::select! {
             _ = tick.tick() => {
                 turn(&app);
-                remember(&app);
+                store_history(&app);
                 let workers = app.lock().figures.cores();
                 cores.handle_workers(workers);
                 if let Some(horizon) = aging.poll(app.now(), &app.settings().config.state) {
@@ -31,7 +31,7 @@ pub(crate) async fn run(app: Arc<App>, notifier: Arc<Notifier>) {
                 }
             }
             _ = glance.tick() => {
-                crate::health::glance(&app);
+                crate::health::check_heartbeats(&app);
                 continue;
             }
             _ = links.tick() => {
@@ -80,7 +80,7 @@ pub(crate) fn turn(app: &Arc<App>) {
 }
 
 /// Writes pending history to the store. Failed writes are retried later.
-pub(crate) fn remember(app: &Arc<App>) {
+pub(crate) fn store_history(app: &Arc<App>) {
     let now = app.now();
     let mut shared = app.lock();
     let (sample, given) = (shared.sampler.poll(now), shared.given.take());
@@ -106,6 +106,6 @@ pub(crate) fn remember(app: &Arc<App>) {
 const LINKS_INTERVAL: Duration = Duration::from_secs(60);
 const TICK: Duration = Duration::from_secs(1);
 /// Interval between checks of the workers' heartbeats.
-pub(crate) const GLANCE: Duration = Duration::from_millis(300);
+pub(crate) const HEARTBEAT_POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// The IPC thread loops at least once a second, except while it waits for the dataplane to respond.
 const LINK_IDLE_MAX: Duration = Duration::from_secs(15);

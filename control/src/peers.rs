@@ -14,10 +14,10 @@ use crate::paths::Decided;
 /// All configured peers.
 #[derive(Default)]
 pub(crate) struct Peers {
-    known: BTreeMap<String, Known>,
+    known: BTreeMap<String, PeerStatus>,
 }
 
-struct Known {
+struct PeerStatus {
     address: String,
     fingerprint: String,
     /// Lanes for transfers, by worker.
@@ -41,8 +41,8 @@ impl Peers {
         for peer in &config.peers {
             let (address, fingerprint) = (peer.address.clone(), peer.identity.to_string());
             let known = match before.remove(&peer.name) {
-                Some(known) if known.fingerprint == fingerprint => Known { address, ..known },
-                _ => Known::new(address, fingerprint),
+                Some(known) if known.fingerprint == fingerprint => PeerStatus { address, ..known },
+                _ => PeerStatus::new(address, fingerprint),
             };
             self.known.insert(peer.name.clone(), known);
         }
@@ -173,13 +173,14 @@ impl Peers {
         let state = |name: &String| {
             breakers.get(name).map_or(dwcp_policy::BreakerState::Closed, |breaker| breaker.state)
         };
-        let one =
-            |(name, known): (&String, &Known)| known.figures(name, BreakerState::from_policy(state(name)));
+        let one = |(name, known): (&String, &PeerStatus)| {
+            known.figures(name, BreakerState::from_policy(state(name)))
+        };
         self.known.iter().map(one).collect()
     }
 }
 
-impl Known {
+impl PeerStatus {
     fn new(address: String, fingerprint: String) -> Self {
         Self {
             address,

@@ -25,7 +25,7 @@ impl Part {
 
 /// A recovery action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Try {
+pub(crate) enum RecoveryAction {
     /// Reconnect to the dataplane, or kill an unresponsive one so that its service manager restarts it.
     Dataplane,
     /// Probe the store with a write.
@@ -54,7 +54,7 @@ impl Recoveries {
     }
 
     /// Records the result of a health check.
-    pub(crate) fn handle_look(&mut self, part: Part, works: bool, now: Now) {
+    pub(crate) fn handle_check_result(&mut self, part: Part, works: bool, now: Now) {
         let recovery = self.part(part);
         let before = recovery.state();
         if works {
@@ -77,7 +77,7 @@ impl Recoveries {
 
     /// Returns the actions that are due. The store is also probed at every health check interval, so that an idle node
     /// detects a full disk.
-    pub(crate) fn poll(&mut self, now: Now) -> Vec<Try> {
+    pub(crate) fn poll(&mut self, now: Now) -> Vec<RecoveryAction> {
         let mut tries = Vec::new();
         let is_check = now.uptime.saturating_sub(self.checked) >= self.interval;
         if is_check {
@@ -86,10 +86,10 @@ impl Recoveries {
             self.store.handle_check();
         }
         if self.dataplane.poll_try(now.uptime) {
-            tries.push(Try::Dataplane);
+            tries.push(RecoveryAction::Dataplane);
         }
         if self.store.poll_try(now.uptime) || is_check {
-            tries.push(Try::Store);
+            tries.push(RecoveryAction::Store);
         }
         tries
     }
@@ -146,7 +146,7 @@ mod tests {
     }
 
     /// Polls every 100 ms and returns the actions with their times.
-    fn tries(recoveries: &mut Recoveries, from_ms: u64, to_ms: u64) -> Vec<(u64, Try)> {
+    fn tries(recoveries: &mut Recoveries, from_ms: u64, to_ms: u64) -> Vec<(u64, RecoveryAction)> {
         let polls = (from_ms..to_ms).step_by(100);
         polls.flat_map(|ms| recoveries.poll(at(ms)).into_iter().map(move |tried| (ms, tried))).collect()
     }
@@ -154,18 +154,18 @@ mod tests {
     #[test]
     fn components_recover_independently_with_the_configured_backoff() {
         let mut recoveries = Recoveries::new(&Config::default());
-        recoveries.handle_look(Part::Dataplane, false, at(0));
-        let dataplane = |ms| (ms, Try::Dataplane);
+        recoveries.handle_check_result(Part::Dataplane, false, at(0));
+        let dataplane = |ms| (ms, RecoveryAction::Dataplane);
         assert_eq!(tries(&mut recoveries, 0, 9_000), [dataplane(1000), dataplane(3000), dataplane(7000)]);
         assert_eq!(recoveries.state(Part::Dataplane), RecoveryState::Recovering);
         // The check at 10 s comes before recovery gives up; the one at 20 s retries the abandoned component.
         assert_eq!(
             tries(&mut recoveries, 9_000, 20_100),
-            [(10_000, Try::Store), dataplane(20_000), (20_000, Try::Store)]
+            [(10_000, RecoveryAction::Store), dataplane(20_000), (20_000, RecoveryAction::Store)]
         );
         assert_eq!(recoveries.state(Part::Store), RecoveryState::Working);
-        recoveries.handle_look(Part::Dataplane, true, at(20_500));
-        assert_eq!(tries(&mut recoveries, 20_100, 30_100), [(30_000, Try::Store)]);
+        recoveries.handle_check_result(Part::Dataplane, true, at(20_500));
+        assert_eq!(tries(&mut recoveries, 20_100, 30_100), [(30_000, RecoveryAction::Store)]);
         assert_eq!(recoveries.totals(), (4, 1));
     }
 
@@ -177,8 +177,8 @@ mod tests {
         config.recovery.backoff = vec![Duration::from_millis(200)];
         config.monitoring.health_check_interval = Duration::from_secs(1);
         recoveries.handle_config(&config);
-        recoveries.handle_look(Part::Store, false, at(0));
-        let store = |ms| (ms, Try::Store);
+        recoveries.handle_check_result(Part::Store, false, at(0));
+        let store = |ms| (ms, RecoveryAction::Store);
         assert_eq!(tries(&mut recoveries, 0, 2_100), [store(200), store(1000), store(2000)]);
         assert_eq!(recoveries.state(Part::Store), RecoveryState::GivenUp);
         recoveries.reset(at(2_100));

@@ -62,7 +62,7 @@ pub(crate) struct Settings {
 pub(crate) enum SetError {
     /// The resulting configuration would be invalid.
     #[error("{0}")]
-    Wrong(Findings),
+    Invalid(Findings),
     /// The overrides file cannot be written.
     #[error("{file} cannot be written: {error}")]
     Unwritable {
@@ -76,7 +76,7 @@ pub(crate) enum SetError {
     Stale,
     /// Control has no state directory for overrides.
     #[error("cannot store the change: dwcp-control was started without a state directory")]
-    NoPlace,
+    NoStateDirectory,
 }
 
 /// Reads files, overrides and environment.
@@ -175,9 +175,9 @@ pub(crate) fn load_last_good(sources: &Sources, trouble: Findings) -> Option<Set
 }
 
 /// Describes the errors for an operator. The fix comes first, because the health response truncates the text.
-pub(crate) fn explain(trouble: &Findings) -> String {
-    let first = trouble.0.first().map(ToString::to_string).unwrap_or_default();
-    let count = match trouble.0.len() {
+pub(crate) fn explain(findings: &Findings) -> String {
+    let first = findings.0.first().map(ToString::to_string).unwrap_or_default();
+    let count = match findings.0.len() {
         0 | 1 => String::new(),
         count => format!(" ({count} errors)"),
     };
@@ -185,7 +185,7 @@ pub(crate) fn explain(trouble: &Findings) -> String {
 }
 
 /// Saves the active configuration, so that a later error in the files cannot prevent the next start.
-pub(crate) fn keep_last_good(sources: &Sources, config: &Config) {
+pub(crate) fn save_last_good(sources: &Sources, config: &Config) {
     let Some(path) = &sources.last_good else { return };
     let text = dwcp_config::text(config);
     if std::fs::read_to_string(path).is_ok_and(|stored| stored == text) {
@@ -201,11 +201,11 @@ pub(crate) fn keep_last_good(sources: &Sources, config: &Config) {
 ///
 /// # Errors
 /// They are invalid, or cannot be stored.
-pub(crate) fn set(sources: &Sources, changes: &Changes, keep: Keep) -> Result<Settings, SetError> {
-    let before = read_overrides(sources.overrides.as_deref()).map_err(SetError::Wrong)?;
+pub(crate) fn set(sources: &Sources, changes: &Changes, keep: Persist) -> Result<Settings, SetError> {
+    let before = read_overrides(sources.overrides.as_deref()).map_err(SetError::Invalid)?;
     let common = read_overrides(sources.common.as_deref()).unwrap_or_default();
-    before.expect_known(changes).map_err(SetError::Wrong)?;
-    check_postgres_url(changes).map_err(SetError::Wrong)?;
+    before.expect_known(changes).map_err(SetError::Invalid)?;
+    check_postgres_url(changes).map_err(SetError::Invalid)?;
     let overrides = before.with(changes);
     let shadowed = changes.keys().filter(|key| common.iter().any(|(common, _)| common == key.as_str()));
     let warnings: Vec<String> = shadowed
@@ -218,7 +218,7 @@ pub(crate) fn set(sources: &Sources, changes: &Changes, keep: Keep) -> Result<Se
         Ok(_) => load_layers(sources, &overrides, &common),
         Err(_) => candidate(sources, overrides, common),
     };
-    let mut settings = settings.map_err(SetError::Wrong)?;
+    let mut settings = settings.map_err(SetError::Invalid)?;
     settings.warnings.extend(warnings);
     for key in changes.keys().map(|key| canonical(key)) {
         if settings.origins.get(&key).is_some_and(|origin| origin == "environment") {
@@ -227,8 +227,8 @@ pub(crate) fn set(sources: &Sources, changes: &Changes, keep: Keep) -> Result<Se
                 .push(format!("{key}: has no effect because a variable in control's environment sets it"));
         }
     }
-    if keep == Keep::Yes {
-        let path = sources.overrides.as_deref().ok_or(SetError::NoPlace)?;
+    if keep == Persist::Yes {
+        let path = sources.overrides.as_deref().ok_or(SetError::NoStateDirectory)?;
         let text = settings.overrides.text();
         // The loader would reject a larger file.
         let fits = text.len() as u64 <= dwcp_config::FILE_BYTES_MAX;
@@ -255,7 +255,7 @@ fn canonical(key: &str) -> String {
 ///
 /// # Errors
 /// The file cannot be written.
-pub(crate) fn keep_common(sources: &Sources, common: &Overrides) -> std::io::Result<()> {
+pub(crate) fn save_common(sources: &Sources, common: &Overrides) -> std::io::Result<()> {
     sources.common.as_deref().map_or(Ok(()), |path| replace(path, common.text().as_bytes()))
 }
 
@@ -264,7 +264,7 @@ pub(crate) fn keep_common(sources: &Sources, common: &Overrides) -> std::io::Res
 ///
 /// # Errors
 /// All validation errors.
-pub(crate) fn judge_common(
+pub(crate) fn validate_common(
     sources: &Sources,
     current: &Settings,
     name: &str,
@@ -282,7 +282,7 @@ pub(crate) fn judge_common(
 
 /// Whether to store changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Keep {
+pub(crate) enum Persist {
     /// Dry run.
     No,
     /// Store them.
@@ -323,7 +323,7 @@ impl Settings {
     pub(crate) fn change_from(
         &self,
         before: &Self,
-        keep: Keep,
+        keep: Persist,
         restart_required: Vec<String>,
     ) -> ConfigChange {
         let changed: Vec<_> = dwcp_config::changed(&before.config, &self.config).collect();
@@ -338,7 +338,7 @@ impl Settings {
         let entries = changes[changed.len()..].iter().map(|change| change.key.clone());
         ConfigChange {
             schema: ConfigChange::SCHEMA,
-            dry_run: keep == Keep::No,
+            dry_run: keep == Persist::No,
             hash: self.hash.clone(),
             applied: immediate.map(|key| key.name.to_owned()).chain(entries).collect(),
             restart_required,

@@ -12,7 +12,7 @@ use crate::store::{Aside, COPY_BYTES_MAX, await_restart, inspect, is_in_use};
 
 /// What to do with a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum CopyOrder {
+pub(crate) enum BackupCommand {
     /// Verify the backup and describe its contents
     Judge,
     /// Verify the backup and restore it at the next start
@@ -23,14 +23,14 @@ pub(crate) enum CopyOrder {
 ///
 /// # Errors
 /// The backup is invalid, or control is running and must do the restore.
-pub(crate) fn take(command: CopyOrder, state_dir: &Path) -> anyhow::Result<BackupVerdict> {
+pub(crate) fn take(command: BackupCommand, state_dir: &Path) -> anyhow::Result<BackupVerdict> {
     let store = state_dir.join(STORE_NAME);
     let temp = match command {
         // A user who only verifies may not have write access to the state directory.
-        CopyOrder::Judge => Aside::beside(&std::env::temp_dir().join(STORE_NAME)),
-        CopyOrder::Restore => Aside::beside(&store),
+        BackupCommand::Judge => Aside::beside(&std::env::temp_dir().join(STORE_NAME)),
+        BackupCommand::Restore => Aside::beside(&store),
     };
-    if command == CopyOrder::Restore && is_in_use(&store) {
+    if command == BackupCommand::Restore && is_in_use(&store) {
         bail!(
             "a running dwcp-control uses {}: connect to it with --socket, or stop it first",
             store.display()
@@ -38,10 +38,10 @@ pub(crate) fn take(command: CopyOrder, state_dir: &Path) -> anyhow::Result<Backu
     }
     receive(temp.path()).with_context(|| format!("{} cannot be written", temp.path().display()))?;
     let facts = inspect(temp.path())?;
-    if command == CopyOrder::Restore {
+    if command == BackupCommand::Restore {
         await_restart(&temp, &store)?;
     }
-    Ok(facts.verdict(command == CopyOrder::Restore))
+    Ok(facts.verdict(command == BackupCommand::Restore))
 }
 
 fn receive(target: &Path) -> std::io::Result<()> {

@@ -14,11 +14,11 @@ use crate::jobs::Now;
 pub(crate) struct Tunnels {
     added: BTreeMap<SocketAddr, Tunnel>,
     /// The status reported by the dataplane, by listen address.
-    known: BTreeMap<String, Known>,
+    known: BTreeMap<String, TunnelStatus>,
     peers: BTreeMap<String, TunnelPeer>,
 }
 
-struct Known {
+struct TunnelStatus {
     peer: String,
     target: String,
     state: TunnelState,
@@ -97,7 +97,7 @@ impl Tunnels {
             // The time is unknown: the error may predate this control process, or the tunnel has recovered.
             _ => None,
         };
-        let known = Known {
+        let known = TunnelStatus {
             peer,
             target,
             state: match figures.state {

@@ -11,7 +11,7 @@ use super::App;
 
 /// Incomplete responses, by request token.
 #[derive(Debug, Default)]
-pub(super) struct Awaited {
+pub(super) struct PendingLists {
     lists: HashMap<u64, (oneshot::Sender<BaselineList>, Vec<BaselineObject>)>,
     next_token: u64,
 }
@@ -24,7 +24,7 @@ const OBJECTS_MAX: usize = 1 << 20;
 impl App {
     /// Asks the dataplane to prune as `ask` specifies and to list what remains. Returns `None` if no dataplane is
     /// attached or too many requests are pending.
-    pub(crate) fn ask_baselines(
+    pub(crate) fn request_baselines(
         self: &Arc<Self>,
         ask: AskBaselines<'_>,
     ) -> Option<oneshot::Receiver<BaselineList>> {

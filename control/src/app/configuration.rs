@@ -4,7 +4,7 @@ use std::sync::{Arc, PoisonError};
 use dwcp_config::{Applies, Changes, Config, Findings, Key, Overrides};
 
 use super::App;
-use crate::settings::{self, Keep, SetError, Settings};
+use crate::settings::{self, Persist, SetError, Settings};
 
 impl App {
     /// The active configuration.
@@ -14,11 +14,11 @@ impl App {
 
     /// Saves the active configuration as the last good one, so that the node can restart even if the files become
     /// invalid.
-    pub(crate) fn keep_configuration(&self) {
+    pub(crate) fn save_last_good(&self) {
         let settings = self.settings();
         // A fallback configuration is already saved, and may lack keys that a newer version wrote to that file.
         if settings.trouble.is_none() {
-            settings::keep_last_good(&self.sources, &settings.config);
+            settings::save_last_good(&self.sources, &settings.config);
         }
     }
 
@@ -37,7 +37,7 @@ impl App {
                 Ok(change)
             }
             Err(findings) => {
-                self.lock().config_trouble = Some(settings::explain(&findings));
+                self.lock().config_error = Some(settings::explain(&findings));
                 self.note_error("control", "configuration", &findings.to_string());
                 tracing::error!(component = "control", %findings, "configuration is invalid; keeping the previous one");
                 crate::health::check(self, crate::health::Round::Changed);
@@ -53,7 +53,7 @@ impl App {
     pub(crate) fn reload_dry(&self) -> Result<dwcp_api::ConfigChange, Findings> {
         let settings = settings::load(&self.sources)?;
         let restart_required = self.restart_required(&settings.config);
-        Ok(settings.change_from(&self.settings(), Keep::No, restart_required))
+        Ok(settings.change_from(&self.settings(), Persist::No, restart_required))
     }
 
     /// Sets and unsets keys permanently.
@@ -64,7 +64,7 @@ impl App {
         self: &Arc<Self>,
         changes: &Changes,
         expected_hash: Option<&str>,
-        keep: Keep,
+        keep: Persist,
     ) -> Result<dwcp_api::ConfigChange, SetError> {
         let _one_at_a_time = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
         let current = self.settings();
@@ -74,15 +74,15 @@ impl App {
         let settings = settings::set(&self.sources, changes, keep)?;
         let warnings = settings.warnings_about(changes, &current);
         let change = match keep {
-            Keep::Yes => self.use_settings(settings),
-            Keep::No => settings.change_from(&current, keep, self.restart_required(&settings.config)),
+            Persist::Yes => self.use_settings(settings),
+            Persist::No => settings.change_from(&current, keep, self.restart_required(&settings.config)),
         };
         Ok(dwcp_api::ConfigChange { warnings, ..change })
     }
 
     /// Keys whose values in `config` take effect only after control or the dataplane restarts.
     pub(crate) fn restart_required(&self, config: &Config) -> Vec<String> {
-        let made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
+        let made = self.dataplane_startup.lock().unwrap_or_else(PoisonError::into_inner);
         let waits = |key: &&Key<Config>| match key.applies {
             Applies::Reload => false,
             Applies::Restart => key.text(&self.start_config) != key.text(config),
@@ -96,7 +96,7 @@ impl App {
         if self.settings().common == common {
             return;
         }
-        if let Err(error) = settings::keep_common(&self.sources, &common) {
+        if let Err(error) = settings::save_common(&self.sources, &common) {
             tracing::error!(component = "control", %error, "cannot store the cluster settings");
             return self.note_error("control", "configuration", &error.to_string());
         }
@@ -109,13 +109,13 @@ impl App {
     /// # Errors
     /// All validation errors.
     pub(crate) fn judge_common(&self, key: &str, value: Option<&str>) -> Result<(), Findings> {
-        settings::judge_common(&self.sources, &self.settings(), key, value)
+        settings::validate_common(&self.sources, &self.settings(), key, value)
     }
 
     /// Makes `settings` the active configuration.
     fn use_settings(self: &Arc<Self>, settings: Settings) -> dwcp_api::ConfigChange {
         let restart_required = self.restart_required(&settings.config);
-        let change = settings.change_from(&self.settings(), Keep::Yes, restart_required);
+        let change = settings.change_from(&self.settings(), Persist::Yes, restart_required);
         crate::log::set_level(&self.level, settings.config.monitoring.log_level);
         self.change(|shared, now| {
             shared.peers.handle_config(&settings.config);
@@ -123,11 +123,11 @@ impl App {
             shared.jobs.handle_config(&settings.config, now);
             shared.recoveries.handle_config(&settings.config);
             shared.limiter.set_rate(settings.config.security.rate_limit);
-            shared.strangers.set_rate(settings.config.security.rate_limit);
-            shared.config_trouble = None;
+            shared.anonymous_limiter.set_rate(settings.config.security.rate_limit);
+            shared.config_error = None;
         });
         *self.settings.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(settings);
-        self.keep_configuration();
+        self.save_last_good();
         self.renew_plan();
         crate::health::check(self, crate::health::Round::Changed);
         change

@@ -8,7 +8,7 @@ use dwcp_abi::link::Event;
 use super::App;
 use crate::figures::{Figures, Rates};
 use crate::history::Allocation;
-use crate::link::{Attachment, Made};
+use crate::link::{Attachment, StartupConfig};
 
 impl App {
     pub(crate) fn is_stopping(&self) -> bool {
@@ -26,15 +26,15 @@ impl App {
     }
 
     /// Records the allocations in the runtime configuration that was just sent.
-    pub(crate) fn note_given(&self, given: Vec<Allocation>) {
+    pub(crate) fn note_allocations(&self, given: Vec<Allocation>) {
         let mut shared = self.lock();
         shared.peers.handle_given(&given);
         shared.given = Some(given);
     }
 
     /// Records the startup configuration of the attached dataplane.
-    pub(crate) fn note_made(&self, made: Made) {
-        *self.made.lock().unwrap_or_else(PoisonError::into_inner) = Some(made);
+    pub(crate) fn note_startup_config(&self, made: StartupConfig) {
+        *self.dataplane_startup.lock().unwrap_or_else(PoisonError::into_inner) = Some(made);
     }
 
     pub(crate) fn note_link_alive(&self) {
@@ -69,7 +69,7 @@ impl App {
             }
             shared.totals.dataplane_restarts += u64::from(is_replaced);
             shared.fingerprint = Some(attached.fingerprint);
-            (shared.link_trouble, shared.is_version_wrong) = (None, false);
+            (shared.ipc_error, shared.is_version_mismatch) = (None, false);
             shared.figures = Figures::read(&attachment, &Figures::default());
             shared.attached_ns = crate::figures::monotonic_ns();
             shared.dataplane = Some(Arc::new(attachment));
@@ -91,13 +91,13 @@ impl App {
         crate::health::check(self, crate::health::Round::Changed);
     }
 
-    pub(crate) fn handle_link_trouble(&self, trouble: &str, is_version: bool) {
+    pub(crate) fn handle_ipc_error(&self, trouble: &str, is_version: bool) {
         let mut shared = self.lock();
-        shared.is_version_wrong = is_version;
-        if shared.link_trouble.as_deref() == Some(trouble) {
+        shared.is_version_mismatch = is_version;
+        if shared.ipc_error.as_deref() == Some(trouble) {
             return;
         }
-        shared.link_trouble = Some(trouble.to_owned());
+        shared.ipc_error = Some(trouble.to_owned());
         shared.jobs.handle_absence(trouble);
         shared.note_error("amst", "link", trouble);
         tracing::warn!(component = "link", trouble, "dataplane not attached");
@@ -125,7 +125,7 @@ impl App {
                 }
                 // A lane that was never established has no lifetime.
                 if !change.up && change.stood_ms > 0 {
-                    shared.totals.lane_lives.observe(Duration::from_millis(change.stood_ms));
+                    shared.totals.lane_lifetimes.observe(Duration::from_millis(change.stood_ms));
                 }
                 if !change.up && !change.text.is_empty() {
                     let text = crate::jobs::clean(change.text);
@@ -153,19 +153,19 @@ impl App {
         });
         if let Err(invalid) = invalid {
             tracing::debug!(component = "link", worker, ?invalid, "unexpected event");
-            self.lock().totals.garbage += 1;
+            self.lock().totals.invalid_events += 1;
         }
     }
 
-    pub(crate) fn handle_garbage(self: &Arc<Self>, worker: usize, what: &str) {
+    pub(crate) fn handle_invalid_event(self: &Arc<Self>, worker: usize, what: &str) {
         self.change(|shared, _| {
-            shared.totals.garbage += 1;
-            if shared.totals.garbage.is_power_of_two() {
+            shared.totals.invalid_events += 1;
+            if shared.totals.invalid_events.is_power_of_two() {
                 tracing::warn!(
                     component = "link",
                     worker,
                     what,
-                    total = shared.totals.garbage,
+                    total = shared.totals.invalid_events,
                     "malformed event"
                 );
             }

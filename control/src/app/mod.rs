@@ -18,7 +18,7 @@ use dwcp_policy::RateLimiter;
 use dwcp_sys::doorbell::Doorbell;
 
 use self::pings::PingAnswer;
-pub(crate) use self::shared::{Shared, Totals, UnderWay};
+pub(crate) use self::shared::{ActiveCounts, Shared, Totals};
 use crate::access::ApiKeys;
 use crate::draining::DrainMark;
 use crate::figures::{Figures, Rates};
@@ -26,7 +26,7 @@ use crate::history::Sampler;
 use crate::jobs::{Jobs, Now, Then};
 use crate::journal::Journal;
 use crate::peers::Peers;
-use crate::recovery::{Recoveries, Try};
+use crate::recovery::{Recoveries, RecoveryAction};
 use crate::settings::{Settings, Sources};
 use crate::store::{Change, Recovered, Store, StoreError};
 use crate::tunnels::Tunnels;
@@ -44,7 +44,7 @@ pub(crate) struct App {
     /// Control's configuration at startup.
     start_config: Config,
     /// The dataplane's configuration at startup, once one has attached.
-    made: Mutex<Option<crate::link::Made>>,
+    dataplane_startup: Mutex<Option<crate::link::StartupConfig>>,
     pub(crate) journal: Arc<Journal>,
     /// This node's cluster membership, if any.
     pub(crate) cluster: crate::cluster::Cluster,
@@ -72,7 +72,7 @@ pub(crate) struct App {
     wants_reattach: AtomicBool,
     pings: Mutex<std::collections::HashMap<u64, PingAnswer>>,
     next_ping: AtomicU64,
-    baselines: Mutex<baselines::Awaited>,
+    baselines: Mutex<baselines::PendingLists>,
 }
 
 impl App {
@@ -91,7 +91,7 @@ impl App {
         let mut shared = Shared {
             keys: ApiKeys::default(),
             limiter: RateLimiter::new(config.security.rate_limit, CLIENTS_MAX),
-            strangers: RateLimiter::new(config.security.rate_limit, CLIENTS_MAX),
+            anonymous_limiter: RateLimiter::new(config.security.rate_limit, CLIENTS_MAX),
             certificates: Vec::new(),
             tunnels: Tunnels::default(),
             jobs: Jobs::new(config),
@@ -107,12 +107,12 @@ impl App {
             links: Vec::new(),
             recent_errors: VecDeque::new(),
             totals: Totals::default(),
-            link_trouble: None,
-            is_version_wrong: false,
-            store_trouble: None,
+            ipc_error: None,
+            is_version_mismatch: false,
+            store_error: None,
             agreement: None,
             news: None,
-            config_trouble: settings.trouble.as_ref().map(crate::settings::explain),
+            config_error: settings.trouble.as_ref().map(crate::settings::explain),
             backup: None,
             metrics_listener: None,
             attached_ns: 0,
@@ -122,7 +122,7 @@ impl App {
             Ok(recovered) => shared.handle_recovered(recovered),
             Err(error) => {
                 shared.note_error("store", "open", &error.to_string());
-                shared.store_trouble = Some(error.to_string());
+                shared.store_error = Some(error.to_string());
             }
         }
         Self {
@@ -133,7 +133,7 @@ impl App {
             monitor_wake: tokio::sync::Notify::new(),
             node_id: node_id(config),
             start_config: config.clone(),
-            made: Mutex::default(),
+            dataplane_startup: Mutex::default(),
             journal,
             cluster: crate::cluster::Cluster::new(std::path::Path::new("")),
             sync: crate::sync::Sync::default(),
@@ -217,8 +217,8 @@ impl App {
     pub(crate) fn recover(self: &Arc<Self>) {
         for wanted in self.change(|shared, now| shared.recoveries.poll(now)) {
             match wanted {
-                Try::Dataplane => self.recover_dataplane(),
-                Try::Store => {
+                RecoveryAction::Dataplane => self.recover_dataplane(),
+                RecoveryAction::Store => {
                     let app = Arc::clone(self);
                     self.store.probe(move |result| app.handle_probed(result));
                 }
@@ -249,7 +249,7 @@ impl App {
     }
 
     /// Returns and clears the request to reattach to the dataplane.
-    pub(crate) fn takes_reattach(&self) -> bool {
+    pub(crate) fn take_reattach_request(&self) -> bool {
         self.wants_reattach.swap(false, Ordering::AcqRel)
     }
 
@@ -264,7 +264,7 @@ impl App {
     }
 
     /// Returns and clears the request to kill the attached dataplane.
-    pub(crate) fn takes_restart(&self) -> bool {
+    pub(crate) fn take_restart_request(&self) -> bool {
         self.wants_restart.swap(false, Ordering::AcqRel)
     }
 

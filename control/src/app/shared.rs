@@ -12,7 +12,7 @@ use crate::figures::{Figures, Rates};
 use crate::history::{Allocation, Sampler};
 use crate::jobs::Jobs;
 use crate::link::Attachment;
-use crate::metrics::Times;
+use crate::metrics::Histogram;
 use crate::peers::Peers;
 use crate::recovery::Recoveries;
 use crate::store::{Recovered, StoreError};
@@ -26,7 +26,7 @@ pub(crate) struct Shared {
     pub(crate) keys: ApiKeys,
     pub(crate) limiter: RateLimiter,
     /// A separate limiter for unauthenticated clients, so that they cannot evict authenticated ones.
-    pub(crate) strangers: RateLimiter,
+    pub(crate) anonymous_limiter: RateLimiter,
     /// Certificates loaded by the HTTPS listener; empty if HTTPS is off.
     pub(crate) certificates: Vec<crate::certificates::InUse>,
     pub(crate) peers: Peers,
@@ -44,16 +44,16 @@ pub(crate) struct Shared {
     pub(crate) recent_errors: VecDeque<RecentError>,
     pub(crate) totals: Totals,
     /// Why no dataplane is attached.
-    pub(crate) link_trouble: Option<String>,
+    pub(crate) ipc_error: Option<String>,
     /// The dataplane uses another IPC version, which only an operator can fix.
-    pub(crate) is_version_wrong: bool,
-    pub(crate) store_trouble: Option<String>,
+    pub(crate) is_version_mismatch: bool,
+    pub(crate) store_error: Option<String>,
     /// Consensus health; `None` if the node is not in a cluster.
     pub(crate) agreement: Option<crate::cluster::Agreement>,
     /// Gossip health; `None` if gossip is not running.
     pub(crate) news: Option<crate::sync::News>,
     /// Why the active configuration differs from the files.
-    pub(crate) config_trouble: Option<String>,
+    pub(crate) config_error: Option<String>,
     /// Time (Unix milliseconds) and size of the last backup.
     pub(crate) backup: Option<(u64, u64)>,
     pub(crate) metrics_listener: Option<(u16, bool)>,
@@ -66,20 +66,24 @@ pub(crate) struct Shared {
 #[derive(Debug, Clone)]
 pub(crate) struct Totals {
     /// Lifetimes of closed lanes.
-    pub(crate) lane_lives: Times,
+    pub(crate) lane_lifetimes: Histogram,
     pub(crate) dataplane_restarts: u64,
-    pub(crate) garbage: u64,
+    pub(crate) invalid_events: u64,
 }
 
 impl Default for Totals {
     fn default() -> Self {
-        Self { lane_lives: Times::new(LANE_LIVES_US), dataplane_restarts: 0, garbage: 0 }
+        Self {
+            lane_lifetimes: Histogram::new(LANE_LIFETIME_BOUNDS_US),
+            dataplane_restarts: 0,
+            invalid_events: 0,
+        }
     }
 }
 
 /// Counts of work in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct UnderWay {
+pub(crate) struct ActiveCounts {
     pub(crate) transfers: u64,
     /// Transfers started by peers.
     pub(crate) peer_transfers: u64,
@@ -87,18 +91,18 @@ pub(crate) struct UnderWay {
     pub(crate) connections: u64,
 }
 
-impl UnderWay {
-    pub(crate) fn is_nothing(self) -> bool {
+impl ActiveCounts {
+    pub(crate) fn is_empty(self) -> bool {
         self.transfers + self.peer_transfers + self.connections == 0
     }
 }
 
 impl Shared {
     /// The work that stopping the node now would interrupt.
-    pub(crate) fn under_way(&self) -> UnderWay {
+    pub(crate) fn under_way(&self) -> ActiveCounts {
         // Read fresh statistics: a peer may have started a transfer since the last poll.
         let figures = self.dataplane.as_ref().map(|dataplane| Figures::read(dataplane, &self.figures));
-        UnderWay {
+        ActiveCounts {
             transfers: self.jobs.under_way() as u64,
             peer_transfers: figures.map_or(0, |figures| figures.sum(WorkerCounter::JobsOfPeers)),
             connections: self.tunnels.connections(),
@@ -116,19 +120,19 @@ impl Shared {
 
     /// Records the result of a store write. Returns whether the store's health changed.
     pub(super) fn handle_store_result(&mut self, result: Result<(), StoreError>) -> bool {
-        let before = self.store_trouble.is_some();
+        let before = self.store_error.is_some();
         match result {
-            Ok(()) if self.jobs.unstored() == 0 => self.store_trouble = None,
+            Ok(()) if self.jobs.unstored() == 0 => self.store_error = None,
             Ok(()) => {}
             Err(error) => {
                 let text = error.to_string();
                 if !before {
                     self.note_error("store", "write", &text);
                 }
-                self.store_trouble = Some(text);
+                self.store_error = Some(text);
             }
         }
-        before != self.store_trouble.is_some()
+        before != self.store_error.is_some()
     }
 
     pub(super) fn note_error(&mut self, component: &str, kind: &str, message: &str) {
@@ -147,7 +151,7 @@ impl Shared {
 }
 
 /// Histogram bounds, from 100 ms to one day.
-const LANE_LIVES_US: &[u64] = &[
+const LANE_LIFETIME_BOUNDS_US: &[u64] = &[
     100_000,
     1_000_000,
     10_000_000,

@@ -15,31 +15,31 @@ use x509_parser::extensions::GeneralName;
 use super::{Files, InUse, alternatives, chain};
 
 /// Checks every file. `in_use` lists the certificates that the listener has loaded, and is empty if HTTPS is off.
-pub(crate) fn judge(files: &Files, in_use: &[InUse], now_ms: u64) -> CertificateList {
-    let mut found = Found { certificates: Vec::new(), findings: Vec::new() };
+pub(crate) fn check_files(files: &Files, in_use: &[InUse], now_ms: u64) -> CertificateList {
+    let mut found = Report { certificates: Vec::new(), findings: Vec::new() };
     if !files.certificate.exists() && in_use.is_empty() {
         let detail = format!("{} does not exist: HTTPS is off", files.certificate.display());
         found.findings.push(finding("certificate", CertificateVerdict::Ok, detail, None));
     } else {
-        found.judge_pair(files);
-        found.judge_key_mode(&files.key);
-        found.judge_file("server", &files.certificate, 1, in_use, now_ms);
+        found.check_pair(files);
+        found.check_key_mode(&files.key);
+        found.check_file("server", &files.certificate, 1, in_use, now_ms);
         if let Some(clients) = &files.clients {
-            found.judge_file("ca", &clients.ca, AUTHORITIES_SHOWN, in_use, now_ms);
+            found.check_file("ca", &clients.ca, AUTHORITIES_SHOWN, in_use, now_ms);
         }
     }
-    let Found { certificates, findings } = found;
+    let Report { certificates, findings } = found;
     CertificateList { schema: CertificateList::SCHEMA, serving: !in_use.is_empty(), certificates, findings }
 }
 
 /// Accumulates the results.
-struct Found {
+struct Report {
     certificates: Vec<CertificateFigures>,
     findings: Vec<CertificateFinding>,
 }
 
-impl Found {
-    fn judge_pair(&mut self, files: &Files) {
+impl Report {
+    fn check_pair(&mut self, files: &Files) {
         self.findings.push(match files.read() {
             Ok(_) => {
                 let detail = format!("{} matches its key", files.certificate.display());
@@ -54,7 +54,7 @@ impl Found {
         });
     }
 
-    fn judge_key_mode(&mut self, key: &Path) {
+    fn check_key_mode(&mut self, key: &Path) {
         // The previous check has already reported an unreadable key.
         let Ok(metadata) = std::fs::metadata(key) else { return };
         let mode = metadata.permissions().mode() & 0o7777;
@@ -67,7 +67,7 @@ impl Found {
         });
     }
 
-    fn judge_file(
+    fn check_file(
         &mut self,
         kind: &'static str,
         file: &Path,
@@ -77,12 +77,12 @@ impl Found {
     ) {
         for der in chain(file).unwrap_or_default().iter().take(count_max) {
             let Some(figures) = figures(kind, file, der, in_use, now_ms) else { continue };
-            self.judge_one(&figures, !in_use.is_empty(), now_ms);
+            self.check_certificate(&figures, !in_use.is_empty(), now_ms);
             self.certificates.push(figures);
         }
     }
 
-    fn judge_one(&mut self, figures: &CertificateFigures, is_serving: bool, now_ms: u64) {
+    fn check_certificate(&mut self, figures: &CertificateFigures, is_serving: bool, now_ms: u64) {
         let kind = figures.name.as_str();
         let id = |part: &str| format!("{kind}.{part}");
         let (verdict, detail) = expiry(figures, now_ms);
@@ -207,7 +207,7 @@ mod tests {
             (100, CertificateVerdict::Fail),
         ] {
             let now_s = 1_000_000 + day * DAY_S;
-            let list = judge(&files, &[], now_s as u64 * 1000);
+            let list = check_files(&files, &[], now_s as u64 * 1000);
             assert_eq!(verdict(&list, "server.expiry"), Some(expected), "day {day}: {:?}", list.findings);
             assert_eq!(list.certificates[0].days_left, 100 - day);
             assert_eq!(list.certificates[0].names, ["node-1.example"]);
@@ -218,22 +218,25 @@ mod tests {
     fn problems_with_the_files_are_reported() {
         let (directory, files) = write_certificate(0, 100 * DAY_S);
         let loaded = files.read().unwrap().in_use;
-        let list = judge(&files, &loaded, 1000);
+        let list = check_files(&files, &loaded, 1000);
         assert!(list.serving && list.certificates[0].in_use);
         assert_eq!(verdict(&list, "server.in_use"), None);
         let (other, _) = write_certificate(0, 100 * DAY_S);
         let copy = |name: &str| std::fs::copy(other.path().join(name), directory.path().join(name)).unwrap();
         copy("server.crt");
-        let list = judge(&files, &loaded, 1000);
+        let list = check_files(&files, &loaded, 1000);
         assert_eq!(verdict(&list, "certificate"), Some(CertificateVerdict::Fail), "the key does not match");
         assert_eq!(verdict(&list, "server.in_use"), Some(CertificateVerdict::Warn));
         std::fs::set_permissions(&files.key, PermissionsExt::from_mode(0o644)).unwrap();
-        assert_eq!(verdict(&judge(&files, &loaded, 1000), "key.mode"), Some(CertificateVerdict::Fail));
+        assert_eq!(verdict(&check_files(&files, &loaded, 1000), "key.mode"), Some(CertificateVerdict::Fail));
         std::fs::write(&files.certificate, vec![b'-'; 2 << 20]).unwrap();
-        let list = judge(&files, &loaded, 1000);
+        let list = check_files(&files, &loaded, 1000);
         assert!(list.findings[0].detail.contains("longer than"), "{:?}", list.findings);
         std::fs::remove_file(&files.certificate).unwrap();
-        assert_eq!(verdict(&judge(&files, &[], 1000), "certificate"), Some(CertificateVerdict::Ok));
-        assert_eq!(verdict(&judge(&files, &loaded, 1000), "certificate"), Some(CertificateVerdict::Fail));
+        assert_eq!(verdict(&check_files(&files, &[], 1000), "certificate"), Some(CertificateVerdict::Ok));
+        assert_eq!(
+            verdict(&check_files(&files, &loaded, 1000), "certificate"),
+            Some(CertificateVerdict::Fail)
+        );
     }
 }

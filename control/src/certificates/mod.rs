@@ -14,7 +14,7 @@ use rustls::{RootCertStore, ServerConfig};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 
-pub(crate) use judge::judge;
+pub(crate) use judge::check_files;
 
 /// File paths and TLS options from the configuration.
 #[derive(Debug, Clone)]

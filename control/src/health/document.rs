@@ -4,10 +4,10 @@ use std::time::Duration;
 use dwcp_api::{ComponentHealth, ComponentState, Components, Health, HealthStatus};
 use dwcp_policy::{Component, Overall};
 
-use super::judge::Verdict;
+use super::judge::Evaluation;
 use super::words::Translate;
 
-impl Verdict {
+impl Evaluation {
     fn state(&self, wanted: Component) -> (ComponentState, Option<String>) {
         let found = self.reports.iter().find(|(component, ..)| *component == wanted);
         found.map_or((ComponentState::Disabled, None), |(_, state, detail)| {
@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn degraded_node_reports_the_reason() {
         let report = |component, state, detail: Option<&str>| (component, state, detail.map(str::to_owned));
-        let verdict = Verdict {
+        let verdict = Evaluation {
             overall: Overall::Degraded,
             breaker: dwcp_api::BreakerState::Closed,
             reports: vec![
@@ -135,7 +135,7 @@ mod tests {
         for text in ["\u{1}", "\"", "x", "\\", "ä"] {
             let detail = Some(text.repeat(5000));
             let report = |component| (component, ComponentState::Recovering, detail.clone());
-            let verdict = Verdict {
+            let verdict = Evaluation {
                 overall: Overall::Unhealthy,
                 breaker: dwcp_api::BreakerState::HalfOpen,
                 reports: Component::ALL.map(report).to_vec(),

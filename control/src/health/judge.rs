@@ -23,7 +23,7 @@ pub(crate) enum Round {
     Changed,
 }
 
-pub(super) struct Verdict {
+pub(super) struct Evaluation {
     pub(super) overall: Overall,
     pub(super) breaker: BreakerState,
     pub(super) reports: Vec<(Component, ComponentState, Option<String>)>,
@@ -55,11 +55,9 @@ fn sync(news: Option<&News>) -> (ComponentState, Option<String>) {
 
 /// Control is as healthy as its store, and degraded while the configuration files are invalid.
 fn control(shared: &Shared, store: ComponentState) -> (ComponentState, Option<String>) {
-    match &shared.config_trouble {
-        Some(trouble) if store == ComponentState::Healthy => {
-            (ComponentState::Degraded, Some(trouble.clone()))
-        }
-        _ => (store, shared.store_trouble.clone()),
+    match &shared.config_error {
+        Some(detail) if store == ComponentState::Healthy => (ComponentState::Degraded, Some(detail.clone())),
+        _ => (store, shared.store_error.clone()),
     }
 }
 
@@ -73,12 +71,16 @@ fn compression(config: &Config, dataplane: ComponentState) -> (ComponentState, O
 }
 
 /// Checks all components and reports the results to recovery and to the circuit breaker.
-pub(super) fn judge(shared: &mut Shared, config: &Config, round: Round, now: Now) -> Verdict {
+pub(super) fn evaluate(shared: &mut Shared, config: &Config, round: Round, now: Now) -> Evaluation {
     let dataplane = check_dataplane(shared, now);
     if dataplane.is_certain {
-        shared.recoveries.handle_look(Part::Dataplane, dataplane.state != ComponentState::Unhealthy, now);
+        shared.recoveries.handle_check_result(
+            Part::Dataplane,
+            dataplane.state != ComponentState::Unhealthy,
+            now,
+        );
     }
-    shared.recoveries.handle_look(Part::Store, shared.store_trouble.is_none(), now);
+    shared.recoveries.handle_check_result(Part::Store, shared.store_error.is_none(), now);
     if dataplane.state == ComponentState::Healthy && round == Round::Scheduled {
         shared.jobs.gate.node().handle_success(now.uptime);
     }
@@ -86,7 +88,7 @@ pub(super) fn judge(shared: &mut Shared, config: &Config, round: Round, now: Now
         (ComponentState::Unhealthy, RecoveryState::Recovering) => ComponentState::Recovering,
         (state, _) => state,
     };
-    let store = match &shared.store_trouble {
+    let store = match &shared.store_error {
         Some(_) => recovering(ComponentState::Unhealthy, shared.recoveries.state(Part::Store)),
         None => ComponentState::Healthy,
     };
@@ -108,10 +110,10 @@ pub(super) fn judge(shared: &mut Shared, config: &Config, round: Round, now: Now
         (Component::Transport, transport, detail),
         (Component::Compression, compression, reason),
     ];
-    let (consensus, trouble) = consensus(shared.agreement.as_ref());
-    reports.push((Component::Consensus, consensus, trouble));
-    let (sync, trouble) = sync(shared.news.as_ref());
-    reports.push((Component::Sync, sync, trouble));
+    let (consensus, detail) = consensus(shared.agreement.as_ref());
+    reports.push((Component::Consensus, consensus, detail));
+    let (sync, detail) = sync(shared.news.as_ref());
+    reports.push((Component::Sync, sync, detail));
     for component in [Component::Prediction, Component::Placement] {
         reports.push((component, ComponentState::Disabled, Some("not part of this version".into())));
     }
@@ -120,11 +122,11 @@ pub(super) fn judge(shared: &mut Shared, config: &Config, round: Round, now: Now
     let breaker = shared.jobs.gate.node().state(now.uptime);
     let overall = dwcp_policy::overall(&plain.collect::<Vec<_>>(), breaker);
     let mut parts = vec![
-        PartHealth { name: "store".into(), status: store, detail: shared.store_trouble.clone() },
+        PartHealth { name: "store".into(), status: store, detail: shared.store_error.clone() },
         PartHealth { name: "dataplane".into(), status: state, detail: dataplane.detail },
     ];
-    if let Some(trouble) = &shared.config_trouble {
-        let (name, detail) = ("configuration".into(), Some(trouble.clone()));
+    if let Some(detail) = &shared.config_error {
+        let (name, detail) = ("configuration".into(), Some(detail.clone()));
         parts.push(PartHealth { name, status: ComponentState::Degraded, detail });
     }
     if stalled.is_some() {
@@ -132,7 +134,7 @@ pub(super) fn judge(shared: &mut Shared, config: &Config, round: Round, now: Now
     }
     parts.extend(dataplane.cores);
     let is_draining = shared.jobs.is_draining();
-    Verdict { overall, breaker: BreakerState::from_policy(breaker), reports, is_draining, parts }
+    Evaluation { overall, breaker: BreakerState::from_policy(breaker), reports, is_draining, parts }
 }
 
 /// The result of checking the dataplane.
@@ -150,25 +152,25 @@ fn check_dataplane(shared: &Shared, now: Now) -> DataplaneHealth {
     if shared.dataplane.is_none() {
         let absent =
             if shared.fingerprint.is_some() { "the dataplane disconnected" } else { "no dataplane yet" };
-        let trouble = shared.link_trouble.clone().unwrap_or_else(|| absent.into());
+        let detail = shared.ipc_error.clone().unwrap_or_else(|| absent.into());
         let is_starting =
-            shared.fingerprint.is_none() && !shared.is_version_wrong && now.uptime < START_GRACE;
+            shared.fingerprint.is_none() && !shared.is_version_mismatch && now.uptime < START_GRACE;
         return DataplaneHealth {
             state: if is_starting { ComponentState::Starting } else { ComponentState::Unhealthy },
-            detail: Some(trouble),
-            is_certain: !is_starting && !shared.is_version_wrong,
+            detail: Some(detail),
+            is_certain: !is_starting && !shared.is_version_mismatch,
             cores: Vec::new(),
         };
     }
-    let heartbeat_ages = heartbeat_ages(shared);
+    let ages = heartbeat_ages(shared);
     let core = |(index, age): (usize, &Duration)| {
         let (status, seconds) = (heartbeat_health(*age), age.as_secs_f64());
         let detail = (status != ComponentState::Healthy)
             .then(|| format!("worker {index} has been unresponsive for {seconds:.1} s"));
         PartHealth { name: format!("worker {index}"), status, detail }
     };
-    let cores: Vec<PartHealth> = heartbeat_ages.iter().enumerate().map(core).collect();
-    let slowest = heartbeat_ages.iter().enumerate().max_by_key(|(_, age)| **age);
+    let cores: Vec<PartHealth> = ages.iter().enumerate().map(core).collect();
+    let slowest = ages.iter().enumerate().max_by_key(|(_, age)| **age);
     let (state, detail) = slowest.map_or((ComponentState::Healthy, None), |(index, age)| {
         (heartbeat_health(*age), cores[index].detail.clone())
     });
@@ -220,10 +222,10 @@ fn heartbeat_ages(shared: &Shared) -> Vec<Duration> {
 }
 
 /// Whether any worker's health changed since the last check. Cheap enough to call several times a second.
-pub(crate) fn has_news(shared: &Shared, parts: &[PartHealth]) -> bool {
-    let heartbeat_ages = heartbeat_ages(shared);
+pub(crate) fn worker_health_changed(shared: &Shared, parts: &[PartHealth]) -> bool {
+    let ages = heartbeat_ages(shared);
     let known = parts.iter().filter(|part| part.name.starts_with("worker "));
-    known.zip(&heartbeat_ages).any(|(part, age)| part.status != heartbeat_health(*age))
+    known.zip(&ages).any(|(part, age)| part.status != heartbeat_health(*age))
 }
 
 /// Whether a worker has been unresponsive for so long that it is considered hung.
@@ -242,7 +244,7 @@ fn open_breakers(shared: &mut Shared, now: Now) -> Option<String> {
 }
 
 /// Whether the node accepts work, with the reasons if it does not.
-pub(super) fn readiness(is_enabled: bool, verdict: &Verdict) -> Ready {
+pub(super) fn readiness(is_enabled: bool, verdict: &Evaluation) -> Ready {
     let mut reasons = Vec::new();
     if !is_enabled {
         reasons.push("disabled by the configuration (enabled: false)".to_owned());
@@ -268,7 +270,7 @@ pub(super) fn readiness(is_enabled: bool, verdict: &Verdict) -> Ready {
 const START_GRACE: Duration = Duration::from_secs(10);
 /// Heartbeat age above which a worker is degraded. Low enough to be reported within one second.
 const LATE_AGE_MIN: Duration = Duration::from_millis(700);
-const _: () = assert!(LATE_AGE_MIN.as_millis() + crate::monitor::GLANCE.as_millis() <= 1000);
+const _: () = assert!(LATE_AGE_MIN.as_millis() + crate::monitor::HEARTBEAT_POLL_INTERVAL.as_millis() <= 1000);
 /// Heartbeat age above which a worker is unhealthy. A busy host can cause shorter delays.
 const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(2);
 /// Heartbeat age above which a worker is considered hung and not just starved of CPU.
@@ -284,8 +286,8 @@ mod tests {
 
     #[test]
     fn worker_is_degraded_before_it_is_unhealthy() {
-        let heartbeat_ages = [100, 700, 750, 1000, 2000, 2001, 60_000];
-        let states = heartbeat_ages.map(|ms| heartbeat_health(Duration::from_millis(ms)).policy().name());
+        let ages = [100, 700, 750, 1000, 2000, 2001, 60_000];
+        let states = ages.map(|ms| heartbeat_health(Duration::from_millis(ms)).policy().name());
         assert_eq!(
             states,
             ["healthy", "healthy", "degraded", "degraded", "degraded", "unhealthy", "unhealthy"]

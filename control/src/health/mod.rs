@@ -13,7 +13,7 @@ use dwcp_policy::{Component, Overall};
 
 use crate::app::{App, Shared};
 use document::padded;
-use judge::Verdict;
+use judge::Evaluation;
 pub(crate) use judge::{Round, is_stuck};
 pub(crate) use words::{FromPolicy, Translate};
 
@@ -32,7 +32,7 @@ impl Rendered {
     /// The state before the first check.
     pub(crate) fn starting() -> Self {
         let reports = Component::ALL.map(|component| (component, ComponentState::Starting, None)).to_vec();
-        let verdict = Verdict {
+        let verdict = Evaluation {
             overall: Overall::Degraded,
             breaker: BreakerState::Closed,
             reports,
@@ -43,7 +43,7 @@ impl Rendered {
         Self::new(verdict.document("", true, Duration::ZERO), ready, verdict)
     }
 
-    fn new(health: Health, ready: Ready, verdict: Verdict) -> Self {
+    fn new(health: Health, ready: Ready, verdict: Evaluation) -> Self {
         let reports = verdict.reports.iter().map(|(component, state, _)| (*component, *state)).collect();
         Self { body: padded(&health).into(), health, ready, reports, parts: verdict.parts }
     }
@@ -54,7 +54,7 @@ pub(crate) fn check(app: &Arc<App>, round: Round) {
     let settings = app.settings();
     let (verdict, has_failed) = app.change(|shared, now| {
         let before = shared.recoveries.poll_timeout();
-        let verdict = judge::judge(shared, &settings.config, round, now);
+        let verdict = judge::evaluate(shared, &settings.config, round, now);
         (verdict, shared.recoveries.poll_timeout() != before)
     });
     let ready = judge::readiness(settings.config.enabled, &verdict);
@@ -73,9 +73,9 @@ pub(crate) fn check(app: &Arc<App>, round: Round) {
 }
 
 /// Runs an extra check between ticks if a worker became unresponsive or recovered.
-pub(crate) fn glance(app: &Arc<App>) {
+pub(crate) fn check_heartbeats(app: &Arc<App>) {
     let known = Arc::clone(&app.health.read().unwrap_or_else(std::sync::PoisonError::into_inner));
-    let has_news = judge::has_news(&app.lock(), &known.parts);
+    let has_news = judge::worker_health_changed(&app.lock(), &known.parts);
     if has_news {
         check(app, Round::Changed);
     }

@@ -8,8 +8,8 @@ use crate::jobs::Now;
 
 /// The time of the last retention check.
 #[derive(Debug, Default)]
-pub(crate) struct Aging {
-    looked: Option<Now>,
+pub(crate) struct Retention {
+    last_check: Option<Now>,
 }
 
 /// Cutoffs in Unix milliseconds. Older records are deleted.
@@ -34,20 +34,20 @@ impl Horizon {
     }
 }
 
-impl Aging {
+impl Retention {
     /// Returns the cutoffs if pruning is due.
     pub(crate) fn poll(&mut self, now: Now, state: &State) -> Option<Horizon> {
-        let Some(looked) = self.looked else {
+        let Some(last_check) = self.last_check else {
             // The wall clock may not be set yet at boot.
-            self.looked = Some(now);
+            self.last_check = Some(now);
             return None;
         };
-        let passed = now.uptime.saturating_sub(looked.uptime);
+        let passed = now.uptime.saturating_sub(last_check.uptime);
         if passed < INTERVAL {
             return None;
         }
-        self.looked = Some(now);
-        let expected_ms = looked.unix_ms.saturating_add(milliseconds(passed));
+        self.last_check = Some(now);
+        let expected_ms = last_check.unix_ms.saturating_add(milliseconds(passed));
         if now.unix_ms.abs_diff(expected_ms) > milliseconds(JUMP_MAX) {
             // The new time is trusted at the next check, unless the clock jumps back first.
             tracing::warn!(component = "store", "the wall clock jumped; skipping history pruning once");
@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn prunes_hourly_by_retention_period() {
-        let mut aging = Aging::default();
+        let mut aging = Retention::default();
         let mut transfers_ms =
             |now, keep_for| aging.poll(now, &keep(keep_for)).map(|horizon| horizon.transfers_ms);
         assert_eq!(transfers_ms(at(0, 0), DAY), None);
@@ -95,7 +95,7 @@ mod tests {
 
     #[test]
     fn clock_jump_skips_one_pruning() {
-        let mut aging = Aging::default();
+        let mut aging = Retention::default();
         let decade_ms = 315_576_000_000;
         let mut prunes = |now| aging.poll(now, &keep(DAY)).is_some();
         prunes(at(0, 0));

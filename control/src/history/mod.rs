@@ -3,6 +3,6 @@ mod age;
 mod allocations;
 mod performance;
 
-pub(crate) use age::{Aging, Horizon};
+pub(crate) use age::{Horizon, Retention};
 pub(crate) use allocations::{Allocation, Scope, Terms, changes, given};
 pub(crate) use performance::{Sample, Sampler, merge};

@@ -10,7 +10,7 @@ use dwcp_api::{AuditList, AuditQuery, KeyChange, Problem, Role, paths};
 
 use super::caller::{Caller, PeerKind};
 use super::documents::json;
-use super::problem::Failure;
+use super::problem::ApiError;
 use crate::access::AuditRecord;
 use crate::app::App;
 
@@ -31,7 +31,7 @@ pub(super) fn keys(changes: &[KeyChange]) -> String {
 }
 
 /// A mutating request.
-pub(super) struct Asked<'a> {
+pub(super) struct AuditedRequest<'a> {
     pub(super) kind: PeerKind,
     pub(super) caller: Option<Caller>,
     pub(super) method: &'a Method,
@@ -42,8 +42,8 @@ pub(super) struct Asked<'a> {
 }
 
 /// Records a request and its status in the log and, durably, in the store.
-pub(super) fn note(app: &Arc<App>, request: Asked<'_>, response: &mut Response) {
-    let caller = request.caller.unwrap_or_else(|| Caller::stranger(format!("{:?}", request.kind)));
+pub(super) fn note(app: &Arc<App>, request: AuditedRequest<'_>, response: &mut Response) {
+    let caller = request.caller.unwrap_or_else(|| Caller::anonymous(format!("{:?}", request.kind)));
     let attached = response.extensions_mut().remove::<Detail>();
     let detail = attached.map_or_else(|| request.query.to_owned(), |detail| detail.0);
     let record = AuditRecord {
@@ -82,16 +82,16 @@ fn sanitize(text: &str, chars_max: usize) -> String {
 pub(super) async fn audit(
     State(app): State<Arc<App>>,
     query: Result<Query<AuditQuery>, QueryRejection>,
-) -> Result<Response, Failure> {
-    let Query(query) = query.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
+) -> Result<Response, ApiError> {
+    let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
     let limit = query.limit.unwrap_or(LIMIT_DEFAULT);
     if limit == 0 || limit > LIMIT_MAX {
-        return Err(Failure::invalid(format!("limit must be from 1 to {LIMIT_MAX}")));
+        return Err(ApiError::invalid(format!("limit must be from 1 to {LIMIT_MAX}")));
     }
     let below = match query.cursor.as_deref().map(str::parse) {
         None => None,
         Some(Ok(below)) => Some(below),
-        Some(Err(_)) => return Err(Failure::invalid("cursor must be the next_cursor of another page")),
+        Some(Err(_)) => return Err(ApiError::invalid("cursor must be the next_cursor of another page")),
     };
     // Fetch one extra record to detect whether another page follows.
     let mut records = app.store.audited(below, limit + 1).await.map_err(super::auth::not_stored)?;

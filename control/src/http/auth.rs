@@ -10,7 +10,7 @@ use dwcp_api::{KeyCreated, KeyFigures, KeyList, KeyRequest, Problem, Timestamp, 
 use super::audit::changed;
 use super::body::read_json;
 use super::documents::json;
-use super::problem::Failure;
+use super::problem::ApiError;
 use crate::access::KEYS_MAX;
 use crate::access::{ApiKey, RANDOM_BYTES, new_key};
 use crate::app::App;
@@ -31,16 +31,16 @@ pub(super) async fn create(
     State(app): State<Arc<App>>,
     headers: HeaderMap,
     body: Body,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     let request: KeyRequest = read_json(&headers, body, "a request for a key").await?;
     check_name(&request.name)?;
     if request.ttl_seconds.is_some_and(|seconds| seconds == 0 || seconds > TTL_S_MAX) {
-        return Err(Failure::invalid(format!("ttl_seconds must be from 1 to {TTL_S_MAX}")));
+        return Err(ApiError::invalid(format!("ttl_seconds must be from 1 to {TTL_S_MAX}")));
     }
     if app.lock().keys.is_full() {
-        return Err(Failure::refused(format!("the limit of {KEYS_MAX} API keys is reached; revoke some")));
+        return Err(ApiError::refused(format!("the limit of {KEYS_MAX} API keys is reached; revoke some")));
     }
-    let random = random().map_err(|error| Failure::refused(format!("cannot read random bytes: {error}")))?;
+    let random = random().map_err(|error| ApiError::refused(format!("cannot read random bytes: {error}")))?;
     let now_ms = app.now().unix_ms;
     let expires_ms = request.ttl_seconds.map(|seconds| now_ms.saturating_add(seconds * 1000));
     let (key, text) = new_key(request.name, request.role, expires_ms, &random, now_ms);
@@ -54,11 +54,14 @@ pub(super) async fn create(
 /// Revokes an API key with immediate effect.
 #[utoipa::path(delete, path = paths::AUTH_KEY_PATTERN, tag = "access", params(("id" = String, Path, description = "Key ID")),
     responses((status = 200, body = KeyList), (status = 403, body = Problem), (status = 404, body = Problem), (status = 507, body = Problem)))]
-pub(super) async fn revoke(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, Failure> {
+pub(super) async fn revoke(
+    State(app): State<Arc<App>>,
+    Path(id): Path<String>,
+) -> Result<Response, ApiError> {
     let Some(key) = app.lock().keys.remove(&id) else {
         let id: String = id.chars().filter(|c| c.is_ascii_alphanumeric()).take(64).collect();
         let detail = format!("no key has the id {id} (`dwcp auth key list` lists them)");
-        return Err(Failure::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_KEY, "Unknown key", detail));
+        return Err(ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_KEY, "Unknown key", detail));
     };
     let detail = format!("key {id} '{}': {} -> none", key.name, key.role.name());
     if let Err(error) = app.store.delete_key(id).await {
@@ -79,19 +82,19 @@ fn figures(key: &ApiKey) -> KeyFigures {
     }
 }
 
-pub(super) fn not_stored(error: crate::store::StoreError) -> Failure {
+pub(super) fn not_stored(error: crate::store::StoreError) -> ApiError {
     let status = StatusCode::INSUFFICIENT_STORAGE;
-    Failure::new(status, Problem::REFUSED, "Not stored", format!("nothing was changed: {error}"))
+    ApiError::new(status, Problem::REFUSED, "Not stored", format!("nothing was changed: {error}"))
 }
 
 /// Validates the display name of a key or token.
-pub(super) fn check_name(name: &str) -> Result<(), Failure> {
+pub(super) fn check_name(name: &str) -> Result<(), ApiError> {
     let is_usable =
         (1..=NAME_CHARS_MAX).contains(&name.chars().count()) && !name.chars().any(char::is_control);
     if is_usable {
         return Ok(());
     }
-    Err(Failure::invalid(format!("name must be 1 to {NAME_CHARS_MAX} printable characters")))
+    Err(ApiError::invalid(format!("name must be 1 to {NAME_CHARS_MAX} printable characters")))
 }
 
 /// Reads random bytes from the kernel.

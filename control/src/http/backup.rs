@@ -14,10 +14,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::apart;
 use super::audit::changed;
 use super::documents::json;
-use super::problem::Failure;
+use super::problem::ApiError;
+use super::run_blocking;
 use crate::app::App;
 use crate::store::{Aside, COPY_BYTES_MAX, await_restart, forget_pending, inspect};
 
@@ -25,11 +25,12 @@ use crate::store::{Aside, COPY_BYTES_MAX, await_restart, forget_pending, inspect
 /// the node's identity.
 #[utoipa::path(post, path = paths::BACKUP, tag = "state",
     responses((status = 200, content_type = "application/vnd.sqlite3", body = Vec<u8>), (status = 507, body = Problem)))]
-pub(super) async fn backup(State(app): State<Arc<App>>) -> Result<Response, Failure> {
+pub(super) async fn backup(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
     let temp = Aside::beside(&app.store_file);
     app.store.copy(temp.path().to_owned()).await.map_err(|error| write_failed(&error.to_string()))?;
-    let copy =
-        apart(move || BackupFile::open(&temp)).await?.map_err(|error| write_failed(&error.to_string()))?;
+    let copy = run_blocking(move || BackupFile::open(&temp))
+        .await?
+        .map_err(|error| write_failed(&error.to_string()))?;
     tracing::info!(component = "store", bytes = copy.length, "state backed up");
     app.note_backup(copy.length);
     let mut response = Response::new(Body::from_stream(pieces(copy.file)));
@@ -54,12 +55,12 @@ pub(super) async fn restore(
     query: Result<Query<ConfigChangeQuery>, QueryRejection>,
     headers: HeaderMap,
     body: Body,
-) -> Result<Response, Failure> {
-    let Query(query) = query.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
+) -> Result<Response, ApiError> {
+    let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
     if headers.get(header::CONTENT_TYPE).is_none_or(|value| value != SQLITE) {
         let status = StatusCode::UNSUPPORTED_MEDIA_TYPE;
         let detail = format!("Content-Type must be {SQLITE}");
-        return Err(Failure::new(status, Problem::INVALID_REQUEST, "Unsupported type", detail));
+        return Err(ApiError::new(status, Problem::INVALID_REQUEST, "Unsupported type", detail));
     }
     // Transfers started by peers do not have to finish first.
     let is_drained = {
@@ -67,11 +68,11 @@ pub(super) async fn restore(
         shared.jobs.is_draining() && shared.jobs.under_way() == 0
     };
     if !query.dry_run && !is_drained {
-        return Err(Failure::refused("the node must be drained first: `dwcp shutdown --drain`"));
+        return Err(ApiError::refused("the node must be drained first: `dwcp shutdown --drain`"));
     }
     let temp = Aside::beside(&app.store_file);
     receive(body, temp.path()).await?;
-    let verdict = apart(move || take(&app, &temp, query.dry_run)).await??;
+    let verdict = run_blocking(move || take(&app, &temp, query.dry_run)).await??;
     if query.dry_run {
         return Ok(json(StatusCode::OK, &verdict));
     }
@@ -80,8 +81,8 @@ pub(super) async fn restore(
 }
 
 /// Verifies a backup and, unless this is a dry run, stages it. Runs to completion even if the client disconnects.
-fn take(app: &App, temp: &Aside, dry_run: bool) -> Result<BackupVerdict, Failure> {
-    let facts = inspect(temp.path()).map_err(|error| Failure::impossible(error.to_string()))?;
+fn take(app: &App, temp: &Aside, dry_run: bool) -> Result<BackupVerdict, ApiError> {
+    let facts = inspect(temp.path()).map_err(|error| ApiError::impossible(error.to_string()))?;
     if dry_run {
         return Ok(facts.verdict(false));
     }
@@ -90,7 +91,7 @@ fn take(app: &App, temp: &Aside, dry_run: bool) -> Result<BackupVerdict, Failure
     // so one of the two checks always sees the other's change.
     if !app.lock().jobs.is_draining() {
         delete_staged(&app.store_file)?;
-        return Err(Failure::refused("the drain was cancelled: nothing is restored"));
+        return Err(ApiError::refused("the drain was cancelled: nothing is restored"));
     }
     tracing::warn!(
         component = "store",
@@ -101,15 +102,15 @@ fn take(app: &App, temp: &Aside, dry_run: bool) -> Result<BackupVerdict, Failure
 }
 
 /// Deletes a staged backup. Returns whether one existed.
-pub(super) async fn give_up_restore(app: &App) -> Result<bool, Failure> {
+pub(super) async fn cancel_restore(app: &App) -> Result<bool, ApiError> {
     let store = app.store_file.clone();
-    apart(move || delete_staged(&store)).await?
+    run_blocking(move || delete_staged(&store)).await?
 }
 
-fn delete_staged(store: &Path) -> Result<bool, Failure> {
+fn delete_staged(store: &Path) -> Result<bool, ApiError> {
     let existed = forget_pending(store).map_err(|error| {
         let detail = format!("cannot delete the backup that is staged for the next start: {error}");
-        Failure::new(StatusCode::INSUFFICIENT_STORAGE, Problem::REFUSED, "Not deleted", detail)
+        ApiError::new(StatusCode::INSUFFICIENT_STORAGE, Problem::REFUSED, "Not deleted", detail)
     })?;
     if existed {
         tracing::warn!(component = "store", "staged backup deleted; the restore is cancelled");
@@ -155,17 +156,17 @@ fn pieces(file: std::fs::File) -> ReceiverStream<std::io::Result<Bytes>> {
     ReceiverStream::new(receiver)
 }
 
-async fn receive(body: Body, target: &Path) -> Result<(), Failure> {
+async fn receive(body: Body, target: &Path) -> Result<(), ApiError> {
     let write_error = |error: std::io::Error| write_failed(&error.to_string());
     let mut file = tokio::fs::File::create(target).await.map_err(write_error)?;
     let mut stream = body.into_data_stream();
     let mut total = 0;
     while let Some(piece) = stream.next().await {
-        let piece = piece.map_err(|_| Failure::invalid("the request body is truncated"))?;
+        let piece = piece.map_err(|_| ApiError::invalid("the request body is truncated"))?;
         total += piece.len() as u64;
         if total > COPY_BYTES_MAX {
             let detail = format!("the backup exceeds the limit of {COPY_BYTES_MAX} bytes");
-            return Err(Failure::new(
+            return Err(ApiError::new(
                 StatusCode::PAYLOAD_TOO_LARGE,
                 Problem::INVALID_REQUEST,
                 "Too large",
@@ -178,9 +179,9 @@ async fn receive(body: Body, target: &Path) -> Result<(), Failure> {
     file.sync_all().await.map_err(write_error)
 }
 
-fn write_failed(reason: &str) -> Failure {
+fn write_failed(reason: &str) -> ApiError {
     let detail = format!("cannot write to the state directory: {reason}");
-    Failure::new(StatusCode::INSUFFICIENT_STORAGE, Problem::REFUSED, "Not stored", detail)
+    ApiError::new(StatusCode::INSUFFICIENT_STORAGE, Problem::REFUSED, "Not stored", detail)
 }
 
 const SQLITE: &str = "application/vnd.sqlite3";

@@ -10,13 +10,13 @@ use dwcp_abi::link::AskBaselines;
 use dwcp_api::{BaselineList, BaselineQuery, PathText, Problem, paths};
 
 use super::documents::json;
-use super::problem::Failure;
+use super::problem::ApiError;
 use crate::app::App;
 
 /// Lists the baselines: stored versions of sent files, against which later versions are delta-encoded.
 #[utoipa::path(get, path = paths::HDE_BASELINES, tag = "node",
     responses((status = 200, body = BaselineList), (status = 503, body = Problem)))]
-pub(super) async fn list(State(app): State<Arc<App>>) -> Result<Response, Failure> {
+pub(super) async fn list(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
     answer(&app, AskBaselines { token: 0, keep_bytes: u64::MAX, unused_s: 0, path: b"" }).await
 }
 
@@ -28,14 +28,14 @@ pub(super) async fn list(State(app): State<Arc<App>>) -> Result<Response, Failur
 pub(super) async fn prune(
     State(app): State<Arc<App>>,
     query: Result<Query<BaselineQuery>, QueryRejection>,
-) -> Result<Response, Failure> {
-    let Query(query) = query.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
+) -> Result<Response, ApiError> {
+    let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
     if query == BaselineQuery::default() {
         let detail = "specify what to delete: keep_bytes, unused_seconds or path; keep_bytes=0 alone deletes everything";
-        return Err(Failure::invalid(detail));
+        return Err(ApiError::invalid(detail));
     }
     let path = query.path.map(PathText::new).transpose();
-    let path = path.map_err(|error| Failure::invalid(format!("path: {error}")))?;
+    let path = path.map_err(|error| ApiError::invalid(format!("path: {error}")))?;
     let ask = AskBaselines {
         token: 0,
         keep_bytes: query.keep_bytes.unwrap_or(0),
@@ -45,16 +45,16 @@ pub(super) async fn prune(
     answer(&app, ask).await
 }
 
-async fn answer(app: &Arc<App>, ask: AskBaselines<'_>) -> Result<Response, Failure> {
-    let Some(answer) = app.ask_baselines(ask) else {
-        return Err(Failure::refused(
+async fn answer(app: &Arc<App>, ask: AskBaselines<'_>) -> Result<Response, ApiError> {
+    let Some(answer) = app.request_baselines(ask) else {
+        return Err(ApiError::refused(
             "the dataplane is not attached, or the limit of 16 concurrent baseline requests is reached; retry",
         ));
     };
     match tokio::time::timeout(TIMEOUT, answer).await {
         Ok(Ok(list)) => Ok(json(StatusCode::OK, &list)),
-        Ok(Err(_)) => Err(Failure::refused("the dataplane's response was lost; retry")),
-        Err(_) => Err(Failure::refused(format!("no response within {} s; retry", TIMEOUT.as_secs()))),
+        Ok(Err(_)) => Err(ApiError::refused("the dataplane's response was lost; retry")),
+        Err(_) => Err(ApiError::refused(format!("no response within {} s; retry", TIMEOUT.as_secs()))),
     }
 }
 

@@ -11,7 +11,7 @@ use dwcp_api::{
 };
 
 use super::documents::json;
-use super::problem::Failure;
+use super::problem::ApiError;
 use crate::app::App;
 use crate::health::{FromPolicy, Round};
 
@@ -53,8 +53,8 @@ fn figures(breaker: &crate::jobs::BreakerFigures) -> BreakerFigures {
 pub(super) async fn reset(
     State(app): State<Arc<App>>,
     query: Result<Query<BreakerResetQuery>, QueryRejection>,
-) -> Result<Response, Failure> {
-    let Query(query) = query.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
+) -> Result<Response, ApiError> {
+    let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
     let peer = query.peer.as_deref();
     let previous = app.change(|shared, now| {
         let before = match peer {
@@ -72,7 +72,7 @@ pub(super) async fn reset(
         let name: String = peer.unwrap_or_default().chars().filter(|c| !c.is_control()).take(64).collect();
         let near = app.lock().peers.nearest(&name);
         let detail = format!("no peer is called '{name}'");
-        let failure = Failure::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_PEER, "Unknown peer", detail);
+        let failure = ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_PEER, "Unknown peer", detail);
         return Err(failure.with_nearest(near.as_deref()));
     };
     tracing::warn!(

@@ -39,13 +39,13 @@ pub(crate) enum PeerKind {
 
 /// The names in a verified client certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Shown {
+pub(super) struct CertificateNames {
     /// Set only if the subject has exactly one common name.
     pub(super) common_name: Option<String>,
     pub(super) dns_names: Vec<String>,
 }
 
-impl Shown {
+impl CertificateNames {
     /// Extracts the names from a verified certificate, skipping those that cannot be parsed.
     pub(super) fn of(certificate: &[u8]) -> Option<Arc<Self>> {
         let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
@@ -64,7 +64,7 @@ impl Shown {
 
 /// How the caller was authenticated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Means {
+pub(super) enum AuthMethod {
     /// As a user of this host.
     Local,
     ApiKey,
@@ -81,20 +81,20 @@ pub(super) struct Caller {
     pub(super) name: String,
     /// The rate limiter's key.
     pub(super) client: String,
-    pub(super) means: Means,
+    pub(super) auth_method: AuthMethod,
     pub(super) role: Option<Role>,
     /// Why authentication failed, if there is a more specific reason than missing credentials.
     pub(super) why: Option<String>,
 }
 
 impl Caller {
-    pub(super) fn stranger(name: impl Into<String>) -> Self {
+    pub(super) fn anonymous(name: impl Into<String>) -> Self {
         let name = name.into();
-        Self { client: name.clone(), name, means: Means::Nothing, role: None, why: None }
+        Self { client: name.clone(), name, auth_method: AuthMethod::Nothing, role: None, why: None }
     }
 
-    fn known(name: String, means: Means, role: Role) -> Self {
-        Self { client: name.clone(), name, means, role: Some(role), why: None }
+    fn known(name: String, auth_method: AuthMethod, role: Role) -> Self {
+        Self { client: name.clone(), name, auth_method, role: Some(role), why: None }
     }
 
     fn because(self, why: impl Into<String>) -> Self {
@@ -103,7 +103,12 @@ impl Caller {
 }
 
 /// Determines the caller's name and role.
-pub(super) fn identify(app: &App, kind: PeerKind, shown: Option<&Shown>, headers: &HeaderMap) -> Caller {
+pub(super) fn identify(
+    app: &App,
+    kind: PeerKind,
+    shown: Option<&CertificateNames>,
+    headers: &HeaderMap,
+) -> Caller {
     let settings = app.settings();
     let security = &settings.config.security;
     match kind {
@@ -111,7 +116,7 @@ pub(super) fn identify(app: &App, kind: PeerKind, shown: Option<&Shown>, headers
         PeerKind::Loopback { client, server } if security.trust_loopback => {
             let owner = dwcp_sys::neighbour::owner(client, server).unwrap_or_default();
             if owner.dscp == FOR_PEERS_DSCP {
-                return Caller::stranger("tunnel")
+                return Caller::anonymous("tunnel")
                     .because("requests through a peer's tunnel are not trusted as local");
             }
             // A socket without a known owner could be anything, including a tunnel connection that was reset after its
@@ -119,25 +124,25 @@ pub(super) fn identify(app: &App, kind: PeerKind, shown: Option<&Shown>, headers
             let others = owner.user.map_or(Role::Read, |_| role(security.loopback_role));
             local(owner.user, others)
         }
-        PeerKind::Loopback { .. } => Caller::stranger("loopback"),
-        PeerKind::Remote { ip } => Caller::stranger(ip.to_string()),
+        PeerKind::Loopback { .. } => Caller::anonymous("loopback"),
+        PeerKind::Remote { ip } => Caller::anonymous(ip.to_string()),
         PeerKind::Secure { ip } => {
-            let stranger = Caller::stranger(ip.to_string());
+            let anonymous = Caller::anonymous(ip.to_string());
             match headers.get(header::AUTHORIZATION) {
                 // An Authorization header takes precedence, even if it is invalid and the certificate would have
                 // sufficed.
                 Some(value) => match value.to_str().ok().and_then(bearer) {
-                    Some(text) => by_bearer(app, security, text).unwrap_or_else(|why| stranger.because(why)),
-                    None => stranger.because("Authorization must be `Bearer` and an API key or a token"),
+                    Some(text) => by_bearer(app, security, text).unwrap_or_else(|why| anonymous.because(why)),
+                    None => anonymous.because("Authorization must be `Bearer` and an API key or a token"),
                 },
                 None => match shown {
                     Some(shown) => {
-                        by_certificate(security, shown).unwrap_or_else(|why| stranger.because(why))
+                        by_certificate(security, shown).unwrap_or_else(|why| anonymous.because(why))
                     }
                     None if security.mechanisms.0 == [Mechanism::MutualTls] => {
-                        stranger.because(ONLY_CERTIFICATES)
+                        anonymous.because(ONLY_CERTIFICATES)
                     }
-                    None => stranger,
+                    None => anonymous,
                 },
             }
         }
@@ -148,7 +153,7 @@ pub(super) fn identify(app: &App, kind: PeerKind, shown: Option<&Shown>, headers
 fn local(uid: Option<u32>, others: Role) -> Caller {
     let is_ours = uid.is_some_and(|uid| uid == 0 || uid == nix::unistd::geteuid().as_raw());
     let name = uid.map_or_else(|| "loopback".to_owned(), |uid| format!("uid {uid}"));
-    Caller::known(name, Means::Local, if is_ours { Role::Admin } else { others })
+    Caller::known(name, AuthMethod::Local, if is_ours { Role::Admin } else { others })
 }
 
 fn role(configured: SubjectRole) -> Role {
@@ -174,7 +179,8 @@ fn by_bearer(app: &App, security: &Security, text: &str) -> Result<Caller, Strin
         }
         let verdict = app.tokens().verify(text, &app.node_id, now_ms);
         let claims = verdict.map_err(|error| format!("invalid token: {error}"))?;
-        let caller = Caller::known(format!("token {} {}", claims.sub, claims.jti), Means::Token, claims.role);
+        let caller =
+            Caller::known(format!("token {} {}", claims.sub, claims.jti), AuthMethod::Token, claims.role);
         return Ok(Caller { client: format!("token {}", claims.sub), ..caller });
     }
     if !is_enabled(Mechanism::ApiKey) {
@@ -182,17 +188,17 @@ fn by_bearer(app: &App, security: &Security, text: &str) -> Result<Caller, Strin
     }
     let shared = app.lock();
     let key = shared.keys.verify(text, now_ms).ok_or("invalid API key")?;
-    Ok(Caller::known(format!("key {}", key.id), Means::ApiKey, key.role))
+    Ok(Caller::known(format!("key {}", key.id), AuthMethod::ApiKey, key.role))
 }
 
-fn by_certificate(security: &Security, shown: &Shown) -> Result<Caller, String> {
+fn by_certificate(security: &Security, shown: &CertificateNames) -> Result<Caller, String> {
     if !security.mechanisms.0.contains(&Mechanism::MutualTls) {
         return Err("certificates are disabled (security.authentication.mechanism)".into());
     }
     let rules = &security.allowed_subjects;
     match dwcp_config::subject_role(rules, shown.common_name.as_deref(), &shown.dns_names) {
         Some(found) => {
-            Ok(Caller::known(format!("certificate {}", shown.name()), Means::Certificate, role(found)))
+            Ok(Caller::known(format!("certificate {}", shown.name()), AuthMethod::Certificate, role(found)))
         }
         None => Err(format!(
             "the certificate of {} is not mapped to a role (security.authentication.allowed_subjects)",
@@ -222,9 +228,9 @@ mod tests {
         let mut params = rcgen::CertificateParams::new(["node-1.example".to_owned()]).unwrap();
         params.distinguished_name.push(rcgen::DnType::CommonName, "node-1");
         let key = rcgen::KeyPair::generate().unwrap();
-        let shown = Shown::of(params.self_signed(&key).unwrap().der()).unwrap();
+        let shown = CertificateNames::of(params.self_signed(&key).unwrap().der()).unwrap();
         assert_eq!(shown.common_name.as_deref(), Some("node-1"));
         assert_eq!(shown.dns_names, ["node-1.example"]);
-        assert_eq!(Shown::of(b"nothing"), None);
+        assert_eq!(CertificateNames::of(b"nothing"), None);
     }
 }

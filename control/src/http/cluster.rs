@@ -19,7 +19,7 @@ use dwcp_consensus::{Committee, ProtocolKind, ReplicaId, Rotation};
 use super::audit::changed;
 use super::body::read_json;
 use super::documents::json;
-use super::problem::Failure;
+use super::problem::ApiError;
 use crate::app::App;
 use crate::cluster::{
     About, Answer, ClusterError, Latency, Outcome, ROLLOUT_PERCENT, Running, SETTINGS, SubmitError, Token,
@@ -34,7 +34,7 @@ pub(super) async fn init(
     State(app): State<Arc<App>>,
     headers: HeaderMap,
     body: Body,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     let node: ClusterNode = read_json(&headers, body, "a node").await?;
     let settings = app.settings();
     let peers: Vec<&str> = settings.config.peers.iter().map(|peer| peer.address.as_str()).collect();
@@ -50,7 +50,7 @@ pub(super) async fn init(
 /// Lists the members of this node's cluster.
 #[utoipa::path(get, path = paths::CLUSTER_MEMBERS, tag = "cluster",
     responses((status = 200, body = ClusterMembers), (status = 404, body = Problem), (status = 503, body = Problem)))]
-pub(super) async fn list(State(app): State<Arc<App>>) -> Result<Response, Failure> {
+pub(super) async fn list(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
     let running = app.cluster.member().map_err(failure)?;
     let (mut list, reached) = (members(&running), running.reached());
     for other in list.members.iter_mut().filter(|member| member.replica != running.me.0) {
@@ -67,9 +67,9 @@ pub(super) async fn join(
     State(app): State<Arc<App>>,
     headers: HeaderMap,
     body: Body,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     let request: ClusterJoinRequest = read_json(&headers, body, "a request to join").await?;
-    let token: Token = request.token.parse().map_err(Failure::invalid)?;
+    let token: Token = request.token.parse().map_err(ApiError::invalid)?;
     let ClusterJoinRequest { node_id, address, region, .. } = request;
     let about = about(&app, ClusterNode { node_id, address, region }, &[request.peer.as_str()]).await?;
     let listen = app.settings().config.consensus.listen;
@@ -88,8 +88,8 @@ pub(super) async fn leave(
     State(app): State<Arc<App>>,
     query: Result<Query<ClusterLeaveQuery>, QueryRejection>,
     headers: HeaderMap,
-) -> Result<Response, Failure> {
-    let Query(query) = query.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
+) -> Result<Response, ApiError> {
+    let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
     if query.force {
         return forget(&app, query.node.as_deref()).await;
     }
@@ -106,7 +106,7 @@ pub(super) async fn leave(
         let name: String = name.chars().filter(|c| !c.is_control()).take(64).collect();
         let near = dwcp_config::nearest(&name, before.members.iter().map(|member| member.name.as_str()));
         let detail = format!("no member is called '{name}'");
-        let failure = Failure::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_PEER, "Unknown member", detail);
+        let failure = ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_PEER, "Unknown member", detail);
         return Err(failure.with_nearest(near));
     };
     done(await_decision(&running, &headers, running.remove(ReplicaId(member.replica))).await?)?;
@@ -114,9 +114,9 @@ pub(super) async fn leave(
 }
 
 /// Discards this node's membership without consensus, even if the member is not running.
-async fn forget(app: &Arc<App>, other: Option<&str>) -> Result<Response, Failure> {
+async fn forget(app: &Arc<App>, other: Option<&str>) -> Result<Response, ApiError> {
     if other.is_some() {
-        return Err(Failure::invalid("force applies only to this node; remove other members without it"));
+        return Err(ApiError::invalid("force applies only to this node; remove other members without it"));
     }
     let before = app.cluster.member().ok().map(|running| members(&running));
     app.cluster.forget().await.map_err(failure)?;
@@ -127,7 +127,7 @@ async fn forget(app: &Arc<App>, other: Option<&str>) -> Result<Response, Failure
 /// Returns the gossiped state of all members. It needs no quorum and may be a few seconds old.
 #[utoipa::path(get, path = paths::CLUSTER_STATE, tag = "cluster",
     responses((status = 200, body = ClusterState), (status = 404, body = Problem), (status = 503, body = Problem)))]
-pub(super) async fn state(State(app): State<Arc<App>>) -> Result<Response, Failure> {
+pub(super) async fn state(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
     app.cluster.member().map_err(failure)?;
     let nothing = || ClusterState {
         schema: ClusterState::SCHEMA,
@@ -142,7 +142,7 @@ pub(super) async fn state(State(app): State<Arc<App>>) -> Result<Response, Failu
 /// Creates a join token, valid for one node at this member for one hour.
 #[utoipa::path(post, path = paths::CLUSTER_TOKEN, tag = "cluster",
     responses((status = 201, body = ClusterToken), (status = 404, body = Problem), (status = 503, body = Problem)))]
-pub(super) async fn token(State(app): State<Arc<App>>) -> Result<Response, Failure> {
+pub(super) async fn token(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
     let running = app.cluster.member().map_err(failure)?;
     let token = running.token(&app.cluster).map_err(failure)?.to_string();
     let peer = running.address().unwrap_or_default();
@@ -159,7 +159,7 @@ pub(super) async fn read_value(
     State(app): State<Arc<App>>,
     Path(key): Path<String>,
     headers: HeaderMap,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     let running = app.cluster.member().map_err(failure)?;
     let key = checked(key)?;
     let value = await_decision(&running, &headers, running.read(&key)).await?;
@@ -184,14 +184,14 @@ pub(super) async fn put_value(
     Path(key): Path<String>,
     headers: HeaderMap,
     body: Body,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     let put: ClusterPut = read_json(&headers, body, "a value").await?;
     let running = app.cluster.member().map_err(failure)?;
     let key = checked(key)?;
     if let Some(setting) = key.strip_prefix(SETTINGS) {
         app.judge_common(setting, Some(&put.value)).map_err(|findings| super::config::wrong(&findings))?;
     } else if key == ROLLOUT_PERCENT && !put.value.parse().is_ok_and(|percent: u8| percent <= 100) {
-        return Err(Failure::invalid(format!("{ROLLOUT_PERCENT} must be an integer from 0 to 100")));
+        return Err(ApiError::invalid(format!("{ROLLOUT_PERCENT} must be an integer from 0 to 100")));
     }
     let expected = put.expected_version.unwrap_or(u64::MAX);
     let command = ReplicatedPut { key: key.as_bytes(), value: put.value.as_bytes(), expected };
@@ -209,7 +209,7 @@ pub(super) async fn delete_value(
     State(app): State<Arc<App>>,
     Path(key): Path<String>,
     headers: HeaderMap,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     let running = app.cluster.member().map_err(failure)?;
     let key = checked(key)?;
     change(&running, &ReplicatedCommand::Delete(key.as_bytes()), &headers, &key, None).await
@@ -221,7 +221,7 @@ async fn change(
     headers: &HeaderMap,
     key: &str,
     value: Option<&str>,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     let name = name(headers)?;
     let answer = await_decision(running, headers, running.submit(command, name)).await?;
     let (version, repeated) = match answer {
@@ -238,7 +238,7 @@ async fn change(
 pub(super) async fn consensus(
     State(app): State<Arc<App>>,
     Path(group): Path<String>,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     let running = member_of(&app, &group)?;
     Ok(json(StatusCode::OK, &status(&running)))
 }
@@ -254,7 +254,7 @@ pub(super) async fn change_consensus(
     Path(group): Path<String>,
     headers: HeaderMap,
     body: Body,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     let wanted: ConsensusChange = read_json(&headers, body, "a change of consensus").await?;
     let running = member_of(&app, &group)?;
     let (protocol, rotation) = algorithm(&app, &wanted.algorithm)?;
@@ -269,22 +269,22 @@ pub(super) async fn change_consensus(
 pub(super) async fn suspects(
     State(app): State<Arc<App>>,
     Path(group): Path<String>,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     let running = member_of(&app, &group)?;
     let suspects = members(&running).members.into_iter().filter(|member| member.suspect).collect();
     Ok(json(StatusCode::OK, &ConsensusSuspects { schema: ConsensusSuspects::SCHEMA, suspects }))
 }
 
-fn member_of(app: &App, group: &str) -> Result<Arc<Running>, Failure> {
+fn member_of(app: &App, group: &str) -> Result<Arc<Running>, ApiError> {
     if group != GROUP {
         let detail = format!("the only consensus group is `{GROUP}`");
-        return Err(Failure::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_ENDPOINT, "Unknown group", detail));
+        return Err(ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_ENDPOINT, "Unknown group", detail));
     }
     app.cluster.member().map_err(failure)
 }
 
 /// This node's advertised name, address and region, from the request and the configuration.
-async fn about(app: &App, node: ClusterNode, others: &[&str]) -> Result<About, Failure> {
+async fn about(app: &App, node: ClusterNode, others: &[&str]) -> Result<About, ApiError> {
     let settings = app.settings();
     let consensus = &settings.config.consensus;
     let configured = Some(consensus.address.clone()).filter(|address| !address.is_empty());
@@ -293,7 +293,7 @@ async fn about(app: &App, node: ClusterNode, others: &[&str]) -> Result<About, F
         None => reached_at(consensus.listen, others).await.map(|address| address.to_string()),
     };
     let address = address.ok_or_else(|| {
-        Failure::impossible(
+        ApiError::impossible(
             "cannot determine the address at which other members reach this node; specify address (--address \
          HOST:PORT) or set consensus.address",
         )
@@ -302,10 +302,10 @@ async fn about(app: &App, node: ClusterNode, others: &[&str]) -> Result<About, F
     Ok(About { name, address, region: node.region.unwrap_or_default() })
 }
 
-fn algorithm(app: &App, name: &str) -> Result<(ProtocolKind, Option<Rotation>), Failure> {
+fn algorithm(app: &App, name: &str) -> Result<(ProtocolKind, Option<Rotation>), ApiError> {
     let protocol = ProtocolKind::ALL.into_iter().find(|kind| kind.name() == name);
     let protocol = protocol
-        .ok_or_else(|| Failure::invalid("algorithm must be one of raft, pbft, bullshark, tpbft, probft"))?;
+        .ok_or_else(|| ApiError::invalid("algorithm must be one of raft, pbft, bullshark, tpbft, probft"))?;
     let settings = app.settings();
     let consensus = &settings.config.consensus;
     let rotation =
@@ -319,16 +319,20 @@ fn wire(protocol: ProtocolKind, rotation: Option<Rotation>) -> ReplicatedProtoco
     ReplicatedProtocol { protocol: protocol as u8, positions: rotation.positions, seats: rotation.seats }
 }
 
-fn checked(key: String) -> Result<String, Failure> {
-    if is_key(&key) { Ok(key) } else { Err(Failure::invalid("a key is 1 to 128 letters, digits and `._-/`")) }
+fn checked(key: String) -> Result<String, ApiError> {
+    if is_key(&key) {
+        Ok(key)
+    } else {
+        Err(ApiError::invalid("a key is 1 to 128 letters, digits and `._-/`"))
+    }
 }
 
 /// Derives the command ID from `Idempotency-Key`. Identical commands with the same ID are applied once.
-fn name(headers: &HeaderMap) -> Result<Option<[u8; 16]>, Failure> {
+fn name(headers: &HeaderMap) -> Result<Option<[u8; 16]>, ApiError> {
     let Some(value) = headers.get("idempotency-key") else { return Ok(None) };
     let bytes = value.as_bytes();
     if bytes.is_empty() || bytes.len() > 128 {
-        return Err(Failure::invalid("Idempotency-Key must have 1 to 128 bytes"));
+        return Err(ApiError::invalid("Idempotency-Key must have 1 to 128 bytes"));
     }
     Ok(blake3::hash(bytes).as_bytes().first_chunk().copied())
 }
@@ -345,24 +349,24 @@ async fn await_decision<T>(
     running: &Running,
     headers: &HeaderMap,
     deciding: impl Future<Output = Result<T, SubmitError>>,
-) -> Result<T, Failure> {
+) -> Result<T, ApiError> {
     let decided = tokio::time::timeout(client_timeout(headers), deciding).await;
     decided.unwrap_or_else(|_| Err(running.late())).map_err(|error| failure(error.into()))
 }
 
 /// The log position of an applied command.
-fn done(answer: Answer) -> Result<u64, Failure> {
+fn done(answer: Answer) -> Result<u64, ApiError> {
     match answer {
         Answer::Outcome(Outcome::Done(position)) => Ok(position),
         Answer::Outcome(Outcome::Changed(version)) => {
             let detail = format!("the value has version {version}");
-            Err(Failure::new(StatusCode::CONFLICT, Problem::CONFLICT, "Version conflict", detail))
+            Err(ApiError::new(StatusCode::CONFLICT, Problem::CONFLICT, "Version conflict", detail))
         }
         Answer::Outcome(Outcome::Wanted(approvals)) => {
             let (status, detail) = (StatusCode::CONFLICT, approvals.to_string());
-            Err(Failure::new(status, Problem::CONFLICT, "More approvals required", detail))
+            Err(ApiError::new(status, Problem::CONFLICT, "More approvals required", detail))
         }
-        Answer::Outcome(Outcome::Impossible(why)) => Err(Failure::impossible(why)),
+        Answer::Outcome(Outcome::Impossible(why)) => Err(ApiError::impossible(why)),
         Answer::Outcome(Outcome::Admitted(_)) | Answer::Value(_) | Answer::Repeated => Ok(0),
     }
 }
@@ -452,18 +456,18 @@ fn status(running: &Running) -> ConsensusStatus {
     }
 }
 
-fn failure(error: ClusterError) -> Failure {
+fn failure(error: ClusterError) -> ApiError {
     let detail = error.to_string();
     match error {
         ClusterError::Alone => {
-            Failure::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_ENDPOINT, "No cluster", detail)
+            ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_ENDPOINT, "No cluster", detail)
         }
         ClusterError::Member => {
-            Failure::new(StatusCode::CONFLICT, Problem::CONFLICT, "Already a member", detail)
+            ApiError::new(StatusCode::CONFLICT, Problem::CONFLICT, "Already a member", detail)
         }
-        ClusterError::Impossible(_) | ClusterError::Refused(_) => Failure::impossible(detail),
+        ClusterError::Impossible(_) | ClusterError::Refused(_) => ApiError::impossible(detail),
         ClusterError::Submit(SubmitError::TooLarge) => {
-            Failure::new(StatusCode::PAYLOAD_TOO_LARGE, Problem::INVALID_REQUEST, "Too large", detail)
+            ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, Problem::INVALID_REQUEST, "Too large", detail)
         }
         ClusterError::Held(..)
         | ClusterError::Identity(_)
@@ -474,7 +478,7 @@ fn failure(error: ClusterError) -> Failure {
         | ClusterError::Submit(_)
         | ClusterError::Unheard(_)
         | ClusterError::Random(_)
-        | ClusterError::Tls(_) => Failure::refused(detail),
+        | ClusterError::Tls(_) => ApiError::refused(detail),
     }
 }
 

@@ -17,11 +17,11 @@ use serde_json::Value;
 
 use super::audit;
 use super::body::read_json;
-use super::caller::{Caller, Means};
+use super::caller::{AuthMethod, Caller};
 use super::documents::{json, mode_in_use};
-use super::problem::Failure;
+use super::problem::ApiError;
 use crate::app::App;
-use crate::settings::{Keep, SetError};
+use crate::settings::{Persist, SetError};
 
 type QueryResult<T> = Result<Query<T>, QueryRejection>;
 
@@ -31,8 +31,8 @@ type QueryResult<T> = Result<Query<T>, QueryRejection>;
 pub(super) async fn show(
     State(app): State<Arc<App>>,
     query: QueryResult<ConfigQuery>,
-) -> Result<Response, Failure> {
-    let Query(query) = query.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
+) -> Result<Response, ApiError> {
+    let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
     let settings = app.settings();
     let mut document = settings.document(app.restart_required(&settings.config));
     document.origins = query.origin.then(|| settings.origins.clone());
@@ -49,7 +49,7 @@ pub(super) async fn show(
 pub(super) async fn effective(
     app: State<Arc<App>>,
     query: QueryResult<ConfigQuery>,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     show(app, query).await
 }
 
@@ -59,7 +59,7 @@ pub(super) async fn effective(
 pub(super) async fn amst(
     State(app): State<Arc<App>>,
     query: QueryResult<ConfigQuery>,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     section(&app, "transport.", query)
 }
 
@@ -69,12 +69,12 @@ pub(super) async fn amst(
 pub(super) async fn hde(
     State(app): State<Arc<App>>,
     query: QueryResult<ConfigQuery>,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     section(&app, "compression.", query)
 }
 
-fn section(app: &App, prefix: &str, query: QueryResult<ConfigQuery>) -> Result<Response, Failure> {
-    let Query(query) = query.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
+fn section(app: &App, prefix: &str, query: QueryResult<ConfigQuery>) -> Result<Response, ApiError> {
+    let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
     let settings = app.settings();
     let Value::Object(all) = dwcp_config::effective(&settings.config) else {
         return Ok(json(StatusCode::OK, &()));
@@ -99,19 +99,19 @@ pub(super) async fn patch(
     query: QueryResult<ConfigChangeQuery>,
     headers: HeaderMap,
     body: Body,
-) -> Result<Response, Failure> {
-    let Query(query) = query.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
+) -> Result<Response, ApiError> {
+    let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
     let members: serde_json::Map<String, Value> = read_json(&headers, body, "an object of keys").await?;
     if members.is_empty() || members.len() > KEYS_MAX {
-        return Err(Failure::invalid(format!("the body must contain 1 to {KEYS_MAX} keys")));
+        return Err(ApiError::invalid(format!("the body must contain 1 to {KEYS_MAX} keys")));
     }
     let changes = members.into_iter().map(|(key, value)| Ok((key, text(value)?)));
-    let changes: Changes = changes.collect::<Result<_, Failure>>()?;
+    let changes: Changes = changes.collect::<Result<_, ApiError>>()?;
     let expected = headers.get(header::IF_MATCH).and_then(|tag| tag.to_str().ok());
     let expected = expected.map(|tag| tag.trim_matches('"').to_owned());
-    let keep = if query.dry_run { Keep::No } else { Keep::Yes };
+    let keep = if query.dry_run { Persist::No } else { Persist::Yes };
     let change = set(app, &caller, changes, expected, keep).await?;
-    if keep == Keep::Yes {
+    if keep == Persist::Yes {
         for KeyText { key, from, to } in change.changes.iter().map(KeyText::from) {
             tracing::info!(component = "control", key, from, to, "configuration set");
         }
@@ -126,14 +126,16 @@ pub(super) async fn set(
     caller: &Caller,
     changes: Changes,
     expected_hash: Option<String>,
-    keep: Keep,
-) -> Result<ConfigChange, Failure> {
-    if caller.means != Means::Local && changes.keys().any(|key| dwcp_config::entry_of(key).is_some()) {
+    keep: Persist,
+) -> Result<ConfigChange, ApiError> {
+    if caller.auth_method != AuthMethod::Local
+        && changes.keys().any(|key| dwcp_config::entry_of(key).is_some())
+    {
         super::guard::refuse(
             "peers and exports can be changed only on the node itself, or through its socket with `ssh -L`",
         )?;
     }
-    super::apart(move || app.set(&changes, expected_hash.as_deref(), keep)).await?.map_err(not_set)
+    super::run_blocking(move || app.set(&changes, expected_hash.as_deref(), keep)).await?.map_err(not_set)
 }
 
 /// Builds the response and attaches the changes for the audit log.
@@ -155,7 +157,7 @@ impl<'a> From<&'a dwcp_api::KeyChange> for KeyText<'a> {
 }
 
 /// Converts a JSON value to its configuration file syntax.
-fn text(value: Value) -> Result<Option<String>, Failure> {
+fn text(value: Value) -> Result<Option<String>, ApiError> {
     let text = match value {
         Value::Null => return Ok(None),
         Value::Bool(value) => value.to_string(),
@@ -164,37 +166,37 @@ fn text(value: Value) -> Result<Option<String>, Failure> {
         Value::Array(items) => {
             let items = items.into_iter().map(|item| match item {
                 Value::Array(_) | Value::Object(_) | Value::Null => {
-                    Err(Failure::invalid("a list may contain only scalar values"))
+                    Err(ApiError::invalid("a list may contain only scalar values"))
                 }
                 item => text(item).map(Option::unwrap_or_default),
             });
             items.collect::<Result<Vec<_>, _>>()?.join(",")
         }
         Value::Object(_) => {
-            return Err(Failure::invalid("use full dotted keys, such as \"transport.max_streams\": 512"));
+            return Err(ApiError::invalid("use full dotted keys, such as \"transport.max_streams\": 512"));
         }
     };
     if text.len() > VALUE_BYTES_MAX {
-        return Err(Failure::invalid(format!("a value is longer than {VALUE_BYTES_MAX} bytes")));
+        return Err(ApiError::invalid(format!("a value is longer than {VALUE_BYTES_MAX} bytes")));
     }
     Ok(Some(text))
 }
 
-fn not_set(error: SetError) -> Failure {
+fn not_set(error: SetError) -> ApiError {
     match error {
-        SetError::Wrong(findings) => wrong(&findings),
+        SetError::Invalid(findings) => wrong(&findings),
         SetError::Stale => {
             let status = StatusCode::PRECONDITION_FAILED;
-            Failure::new(status, Problem::CONFLICT, "Concurrent change", error.to_string())
+            ApiError::new(status, Problem::CONFLICT, "Concurrent change", error.to_string())
         }
-        SetError::Unwritable { .. } | SetError::NoPlace => Failure::refused(error.to_string()),
+        SetError::Unwritable { .. } | SetError::NoStateDirectory => ApiError::refused(error.to_string()),
     }
 }
 
-pub(super) fn wrong(findings: &Findings) -> Failure {
+pub(super) fn wrong(findings: &Findings) -> ApiError {
     let errors: Vec<String> = findings.0.iter().map(ToString::to_string).collect();
     let detail = format!("the configuration would be invalid, nothing was changed: {}", errors.join("; "));
-    Failure::new(StatusCode::UNPROCESSABLE_ENTITY, Problem::CONFIGURATION, "Invalid configuration", detail)
+    ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, Problem::CONFIGURATION, "Invalid configuration", detail)
         .with_errors(errors)
 }
 
@@ -202,7 +204,7 @@ pub(super) fn wrong(findings: &Findings) -> Failure {
 #[utoipa::path(post, path = paths::CONFIG_VALIDATE, tag = "configuration", request_body = ConfigText,
     responses((status = 200, body = ConfigVerdict), (status = 400, body = Problem), (status = 413, body = Problem),
         (status = 415, body = Problem)))]
-pub(super) async fn validate(headers: HeaderMap, body: Body) -> Result<Response, Failure> {
+pub(super) async fn validate(headers: HeaderMap, body: Body) -> Result<Response, ApiError> {
     let ConfigText { text } = read_json(&headers, body, "a configuration").await?;
     let lines = |findings: &[Finding]| findings.iter().map(ToString::to_string).collect::<Vec<_>>();
     let (findings, warnings) = match dwcp_config::parse_with_warnings(&text, "config.yaml") {
@@ -220,9 +222,9 @@ pub(super) async fn validate(headers: HeaderMap, body: Body) -> Result<Response,
 pub(super) async fn reload(
     State(app): State<Arc<App>>,
     query: QueryResult<ConfigChangeQuery>,
-) -> Result<Response, Failure> {
-    let Query(query) = query.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
-    let change = super::apart(move || if query.dry_run { app.reload_dry() } else { app.reload() });
+) -> Result<Response, ApiError> {
+    let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
+    let change = super::run_blocking(move || if query.dry_run { app.reload_dry() } else { app.reload() });
     Ok(respond(&change.await?.map_err(|findings| wrong(&findings))?))
 }
 
@@ -242,11 +244,11 @@ pub(super) async fn set_mode(
     Extension(caller): Extension<Caller>,
     headers: HeaderMap,
     body: Body,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     let ModeDocument { mode, .. } = read_json(&headers, body, "a mode").await?;
     let name = Mode::name(mode).to_owned();
     let changes = Changes::from([("mode".to_owned(), Some(name))]);
-    let detail = audit::keys(&set(app, &caller, changes, None, Keep::Yes).await?.changes);
+    let detail = audit::keys(&set(app, &caller, changes, None, Persist::Yes).await?.changes);
     let document = ModeDocument { schema: ModeDocument::SCHEMA, mode };
     Ok(audit::changed(json(StatusCode::OK, &document), detail))
 }

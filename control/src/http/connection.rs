@@ -9,18 +9,18 @@ use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
 
-use super::caller::{PeerKind, Shown};
-use super::hosts::{Hosts, Share};
+use super::caller::{CertificateNames, PeerKind};
+use super::hosts::{ConnectionLimits, Slot};
 use super::tls::Tls;
 use crate::app::App;
 
 /// Serves the Unix socket until the process exits.
 pub(super) async fn serve_unix(listener: UnixListener, router: Router, app: Arc<App>) {
-    let hosts = Hosts::default();
+    let limits = ConnectionLimits::default();
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
-                let Some(slot) = hosts.enter(None) else { continue };
+                let Some(slot) = limits.enter(None) else { continue };
                 // A client with unknown credentials gets an unprivileged user ID.
                 let uid = stream.peer_cred().map_or(u32::MAX, |credentials| credentials.uid());
                 start(stream, router.clone().layer(Extension(PeerKind::Unix { uid })), slot);
@@ -32,12 +32,12 @@ pub(super) async fn serve_unix(listener: UnixListener, router: Router, app: Arc<
 
 /// Serves one TCP listener until the process ends.
 pub(super) async fn serve_tcp(listener: TcpListener, router: Router, app: Arc<App>) {
-    let hosts = Hosts::default();
+    let limits = ConnectionLimits::default();
     loop {
         match listener.accept().await {
             Ok((stream, client)) => {
                 let ip = client.ip().to_canonical();
-                let Some(slot) = hosts.enter(Some(ip)) else { continue };
+                let Some(slot) = limits.enter(Some(ip)) else { continue };
                 let kind = match stream.local_addr() {
                     Ok(server) if ip.is_loopback() => PeerKind::Loopback { client, server },
                     _ => PeerKind::Remote { ip },
@@ -52,19 +52,19 @@ pub(super) async fn serve_tcp(listener: TcpListener, router: Router, app: Arc<Ap
 /// Serves the HTTPS listener until the process exits. A handshake has a timeout and counts towards the connection
 /// limit.
 pub(super) async fn serve_tls(listener: TcpListener, tls: Arc<Tls>, router: Router, app: Arc<App>) {
-    let hosts = Hosts::default();
+    let limits = ConnectionLimits::default();
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {
                 let ip = peer.ip().to_canonical();
-                let Some(slot) = hosts.enter(Some(ip)) else { continue };
+                let Some(slot) = limits.enter(Some(ip)) else { continue };
                 let (acceptor, router) = (tls.acceptor(), router.clone());
                 tokio::spawn(async move {
                     let kind = PeerKind::Secure { ip };
                     match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
                         Ok(Ok(stream)) => {
                             let certificates = stream.get_ref().1.peer_certificates();
-                            let shown = certificates.and_then(|chain| Shown::of(chain.first()?));
+                            let shown = certificates.and_then(|chain| CertificateNames::of(chain.first()?));
                             serve(stream, router.layer(Extension(kind)).layer(Extension(shown))).await;
                         }
                         Ok(Err(error)) => tracing::debug!(component = "http", %error, "TLS handshake failed"),
@@ -78,7 +78,7 @@ pub(super) async fn serve_tls(listener: TcpListener, tls: Arc<Tls>, router: Rout
     }
 }
 
-fn start(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, router: Router, slot: Share) {
+fn start(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, router: Router, slot: Slot) {
     tokio::spawn(async move {
         serve(stream, router).await;
         drop(slot);

@@ -50,7 +50,7 @@ pub(super) async fn status(State(app): State<Arc<App>>) -> Response {
         state_directory: store.parent().map(|directory| directory.to_string_lossy().into_owned()),
         uptime_seconds: uptime.as_secs(),
         rollout_percentage: rollout_percent.unwrap_or(0),
-        drained: shared.jobs.is_draining() && shared.under_way().is_nothing(),
+        drained: shared.jobs.is_draining() && shared.under_way().is_empty(),
         peers: PeersTotal {
             total: bounded(config.peers.len()),
             up: bounded(shared.peers.count(PeerState::Up)),

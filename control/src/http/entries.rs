@@ -15,9 +15,9 @@ use super::audit;
 use super::body::read_json;
 use super::caller::Caller;
 use super::documents::json;
-use super::problem::Failure;
+use super::problem::ApiError;
 use crate::app::App;
-use crate::settings::Keep;
+use crate::settings::Persist;
 
 /// Adds or replaces a peer. Persistent and idempotent. Local callers only.
 #[utoipa::path(put, path = paths::PEER_PATTERN, tag = "configuration", params(("name" = String, Path, description = "Name of the entry")),
@@ -31,7 +31,7 @@ pub(super) async fn set_peer(
     Path(name): Path<String>,
     headers: HeaderMap,
     body: Body,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     change(app, &caller, format!("peers.{name}"), Some(read(&headers, body).await?)).await
 }
 
@@ -43,7 +43,7 @@ pub(super) async fn remove_peer(
     State(app): State<Arc<App>>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     change(app, &caller, format!("peers.{name}"), None).await
 }
 
@@ -59,7 +59,7 @@ pub(super) async fn set_export(
     Path(name): Path<String>,
     headers: HeaderMap,
     body: Body,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     change(app, &caller, format!("exports.{name}"), Some(read(&headers, body).await?)).await
 }
 
@@ -71,12 +71,12 @@ pub(super) async fn remove_export(
     State(app): State<Arc<App>>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     change(app, &caller, format!("exports.{name}"), None).await
 }
 
 /// Reads an entry in the form in which it is stored. JSON is valid YAML.
-async fn read(headers: &HeaderMap, body: Body) -> Result<String, Failure> {
+async fn read(headers: &HeaderMap, body: Body) -> Result<String, ApiError> {
     let mut keys: Map<String, Value> = read_json(headers, body, "an object of keys").await?;
     // Null selects the default, as in `PATCH`.
     keys.retain(|_, value| !value.is_null());
@@ -88,15 +88,15 @@ async fn change(
     caller: &Caller,
     key: String,
     entry: Option<String>,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     let settings = app.settings();
     let is_added = settings.overrides.iter().any(|(added, _)| added == key);
     if let Some(origin) = settings.origins.get(&key).filter(|_| !is_added) {
         let detail = format!("{key} is defined in {origin}: change it there, then `dwcp config reload`");
-        return Err(Failure::new(StatusCode::CONFLICT, Problem::CONFLICT, "Configured", detail));
+        return Err(ApiError::new(StatusCode::CONFLICT, Problem::CONFLICT, "Configured", detail));
     }
     let changes = Changes::from([(key, entry.clone())]);
-    let change = super::config::set(app, caller, changes, None, Keep::Yes).await?;
+    let change = super::config::set(app, caller, changes, None, Persist::Yes).await?;
     // Audit the whole entry, to record what was made accessible and to whom.
     let detail = format!("{} {}", audit::keys(&change.changes), entry.unwrap_or_default());
     Ok(audit::changed(json(StatusCode::OK, &change), detail.trim()))

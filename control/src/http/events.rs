@@ -12,18 +12,21 @@ use dwcp_api::{EVENT_FINISHED, EVENT_PROGRESS, Problem, Transfer, paths};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::problem::Failure;
+use super::problem::ApiError;
 use super::transfers::{find, parse_id};
 use crate::app::App;
 
 /// Streams server-sent events for a transfer: `progress` whenever it changes and `finished` when it ends.
 #[utoipa::path(get, path = paths::TRANSFER_EVENTS_PATTERN, tag = "transfers", params(("id" = u64, Path, description = "Transfer ID")),
     responses((status = 200, content_type = "text/event-stream", body = String), (status = 404, body = Problem), (status = 503, body = Problem)))]
-pub(super) async fn follow(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, Failure> {
+pub(super) async fn follow(
+    State(app): State<Arc<App>>,
+    Path(id): Path<String>,
+) -> Result<Response, ApiError> {
     let id = parse_id(&id)?;
     find(&app, id).await?;
     let Some(permit) = Permit::take() else {
-        return Err(Failure::refused(format!(
+        return Err(ApiError::refused(format!(
             "{FOLLOWERS_MAX} transfers are being followed, which is the limit"
         )));
     };

@@ -13,14 +13,14 @@ use axum::response::{IntoResponse, Response};
 use dwcp_api::{Problem, Role, paths};
 
 use super::audit;
-use super::caller::{Caller, Means, PeerKind, Shown, identify};
-use super::problem::{Failure, Limited};
+use super::caller::{AuthMethod, Caller, CertificateNames, PeerKind, identify};
+use super::problem::{ApiError, Limited};
 use crate::app::App;
 
 /// The parts of a request that authorization depends on.
-struct Asked<'a> {
+struct RequestInfo<'a> {
     kind: PeerKind,
-    shown: Option<&'a Shown>,
+    shown: Option<&'a CertificateNames>,
     method: &'a Method,
     path: &'a str,
     is_public: bool,
@@ -53,10 +53,10 @@ async fn pass(app: Arc<App>, mut request: Request, next: Next) -> Response {
     let id = request_id(request.headers());
     let kind =
         request.extensions().get::<PeerKind>().copied().unwrap_or(PeerKind::Remote { ip: UNKNOWN_ADDRESS });
-    let shown = request.extensions().get::<Option<Arc<Shown>>>().cloned().flatten();
+    let shown = request.extensions().get::<Option<Arc<CertificateNames>>>().cloned().flatten();
     let mut caller = None;
     let is_public = is_public(&path) || request.extensions().get::<OnlyMetrics>().is_some();
-    let info = Asked { kind, shown: shown.as_deref(), method: &method, path: &path, is_public };
+    let info = RequestInfo { kind, shown: shown.as_deref(), method: &method, path: &path, is_public };
     let admitted = admit(&app, &info, request.headers(), &mut caller);
     if let Some(caller) = caller.clone() {
         request.extensions_mut().insert(caller);
@@ -64,7 +64,7 @@ async fn pass(app: Arc<App>, mut request: Request, next: Next) -> Response {
     let result = match admitted {
         Ok(()) => tokio::time::timeout(timeout_of(&path), next.run(request)).await.map_err(|_| {
             let status = StatusCode::SERVICE_UNAVAILABLE;
-            Failure::new(status, "about:blank", "Timed out", "the request took too long")
+            ApiError::new(status, "about:blank", "Timed out", "the request took too long")
         }),
         Err(failure) => Err(failure),
     };
@@ -75,7 +75,8 @@ async fn pass(app: Arc<App>, mut request: Request, next: Next) -> Response {
     let route = route.as_ref().map_or("other", MatchedPath::as_str);
     // A ping is a POST only because it must not be cached. It changes nothing, and `dwcp doctor` sends many.
     if is_change(&method) && route != paths::PING_PATTERN {
-        let info = audit::Asked { kind, caller, method: &method, path: &path, query: &query, id: &id };
+        let info =
+            audit::AuditedRequest { kind, caller, method: &method, path: &path, query: &query, id: &id };
         audit::note(&app, info, &mut response);
     }
     if let Some(mut problem) = response.extensions_mut().remove::<Problem>() {
@@ -108,10 +109,10 @@ fn waits_for_others(route: &str) -> bool {
 /// Authorizes the request. Sets `caller` if authentication was needed.
 fn admit(
     app: &App,
-    info: &Asked<'_>,
+    info: &RequestInfo<'_>,
     headers: &HeaderMap,
     caller: &mut Option<Caller>,
-) -> Result<(), Failure> {
+) -> Result<(), ApiError> {
     if info.is_public && info.method != Method::POST {
         return Ok(());
     }
@@ -128,13 +129,13 @@ fn admit(
         | PeerKind::Remote { .. }
         | PeerKind::Secure { .. } => {}
     }
-    let known = caller.insert(identify(app, info.kind, info.shown, headers));
-    limit(app, info.kind, known)?;
-    permit(info.kind, known, info.method, info.path)
+    let identity = caller.insert(identify(app, info.kind, info.shown, headers));
+    limit(app, info.kind, identity)?;
+    permit(info.kind, identity, info.method, info.path)
 }
 
 /// Applies the rate limit per credential, or per address if unauthenticated. The latter also slows down key guessing.
-fn limit(app: &App, kind: PeerKind, caller: &Caller) -> Result<(), Failure> {
+fn limit(app: &App, kind: PeerKind, caller: &Caller) -> Result<(), ApiError> {
     let client = match kind {
         PeerKind::Unix { .. } | PeerKind::Loopback { .. } => return Ok(()),
         PeerKind::Remote { ip } | PeerKind::Secure { ip } if caller.role.is_none() => network(ip),
@@ -143,7 +144,7 @@ fn limit(app: &App, kind: PeerKind, caller: &Caller) -> Result<(), Failure> {
     let now = app.now().uptime;
     let verdict = {
         let mut shared = app.lock();
-        let limiter = if caller.role.is_some() { &mut shared.limiter } else { &mut shared.strangers };
+        let limiter = if caller.role.is_some() { &mut shared.limiter } else { &mut shared.anonymous_limiter };
         limiter.handle_request(&client, now)
     };
     if verdict.is_served {
@@ -152,7 +153,7 @@ fn limit(app: &App, kind: PeerKind, caller: &Caller) -> Result<(), Failure> {
     app.http.count_limited();
     let seconds = (verdict.retry_after.as_secs_f64().ceil() as u64).max(1);
     let per_minute = app.settings().config.security.rate_limit;
-    Err(Failure::limited(Limited { per_minute, seconds }))
+    Err(ApiError::limited(Limited { per_minute, seconds }))
 }
 
 /// The rate-limiting key of an address. IPv6 uses the /64, because one site controls all of it.
@@ -163,14 +164,14 @@ pub(super) fn network(ip: IpAddr) -> String {
     }
 }
 
-pub(super) fn refuse(detail: &str) -> Result<(), Failure> {
-    Err(Failure::new(StatusCode::FORBIDDEN, Problem::PERMISSION, "Not permitted", detail))
+pub(super) fn refuse(detail: &str) -> Result<(), ApiError> {
+    Err(ApiError::new(StatusCode::FORBIDDEN, Problem::PERMISSION, "Not permitted", detail))
 }
 
-fn permit(kind: PeerKind, caller: &Caller, method: &Method, path: &str) -> Result<(), Failure> {
+fn permit(kind: PeerKind, caller: &Caller, method: &Method, path: &str) -> Result<(), ApiError> {
     let Some(role) = caller.role else {
         return match kind {
-            PeerKind::Secure { .. } => Err(Failure::new(
+            PeerKind::Secure { .. } => Err(ApiError::new(
                 StatusCode::UNAUTHORIZED,
                 Problem::UNAUTHENTICATED,
                 "Authentication required",
@@ -185,7 +186,7 @@ fn permit(kind: PeerKind, caller: &Caller, method: &Method, path: &str) -> Resul
     };
     let needed = match path {
         // Old runbooks have any local user do this with curl. It only triggers another attempt.
-        paths::BREAKER_RESET if caller.means == Means::Local => Role::Read,
+        paths::BREAKER_RESET if caller.auth_method == AuthMethod::Local => Role::Read,
         _ => crate::access::required(method, path),
     };
     if role >= needed {
@@ -201,14 +202,14 @@ fn permit(kind: PeerKind, caller: &Caller, method: &Method, path: &str) -> Resul
     refuse(&format!("this needs the role {}, {} has {}: {hint}", needed.name(), caller.name, role.name()))
 }
 
-fn no_foreign_host(headers: &HeaderMap) -> Result<(), Failure> {
+fn no_foreign_host(headers: &HeaderMap) -> Result<(), ApiError> {
     if host_is_local(headers) {
         return Ok(());
     }
     refuse("the Host header must be localhost, 127.0.0.1 or [::1]")
 }
 
-fn no_web_page(headers: &HeaderMap) -> Result<(), Failure> {
+fn no_web_page(headers: &HeaderMap) -> Result<(), ApiError> {
     let is_foreign =
         headers.get("sec-fetch-site").is_some_and(|site| site != "same-origin" && site != "none");
     if headers.contains_key(header::ORIGIN) || is_foreign {
@@ -309,7 +310,7 @@ mod tests {
 
     #[test]
     fn routes_require_their_role_and_reject_anonymous_callers() {
-        let caller = |role| Caller { role, ..Caller::stranger("x") };
+        let caller = |role| Caller { role, ..Caller::anonymous("x") };
         let may = |kind, role, method: &Method, path: &str| permit(kind, &caller(role), method, path).is_ok();
         let secure = PeerKind::Secure { ip: IP };
         assert!(may(secure, Some(Role::Read), &Method::GET, paths::STATUS));
@@ -322,7 +323,7 @@ mod tests {
         for kind in [secure, PeerKind::Remote { ip: IP }, loopback] {
             assert!(!may(kind, None, &Method::GET, paths::STATUS), "{kind:?}");
         }
-        let user = Caller { means: Means::Local, ..caller(Some(Role::Read)) };
+        let user = Caller { auth_method: AuthMethod::Local, ..caller(Some(Role::Read)) };
         assert!(permit(loopback, &user, &Method::POST, paths::BREAKER_RESET).is_ok());
         assert!(permit(loopback, &user, &Method::POST, paths::DRAIN).is_err());
         for path in ["/health", "/ready", "/readyz", "/live", "/metrics", "/circuit-breaker/state"] {

@@ -11,7 +11,7 @@ use dwcp_api::{
 };
 
 use super::documents::json;
-use super::problem::Failure;
+use super::problem::ApiError;
 use crate::app::App;
 use crate::history::{Allocation, Sample};
 
@@ -23,19 +23,22 @@ use crate::history::{Allocation, Sample};
 pub(super) async fn performance(
     State(app): State<Arc<App>>,
     query: Result<Query<PerformanceQuery>, QueryRejection>,
-) -> Result<Response, Failure> {
-    let Query(query) = query.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
+) -> Result<Response, ApiError> {
+    let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
     let seconds = seconds(query.seconds, PerformanceQuery::SECONDS_DEFAULT)?;
     let points = query.points.unwrap_or(PerformanceQuery::POINTS_DEFAULT);
     if !PerformanceQuery::POINTS.contains(&points) {
-        return Err(Failure::invalid(format!("points must be from 1 to {}", PerformanceQuery::POINTS.end())));
+        return Err(ApiError::invalid(format!(
+            "points must be from 1 to {}",
+            PerformanceQuery::POINTS.end()
+        )));
     }
     let now_ms = app.now().unix_ms;
     // Align the range to the interval width, so that the first interval is complete.
     let width_ms = (seconds * 1000).div_ceil(points.into()).max(MINUTE_MS);
     let from_ms = (now_ms / width_ms + 1).saturating_sub(points.into()) * width_ms;
     let samples = app.store.performance(from_ms, now_ms, width_ms).await;
-    let samples = samples.map_err(|error| Failure::refused(error.to_string()))?;
+    let samples = samples.map_err(|error| ApiError::refused(error.to_string()))?;
     let points = samples.iter().map(point).collect();
     Ok(json(StatusCode::OK, &PerformanceHistory { schema: PerformanceHistory::SCHEMA, points }))
 }
@@ -48,22 +51,22 @@ pub(super) async fn performance(
 pub(super) async fn allocations(
     State(app): State<Arc<App>>,
     query: Result<Query<AllocationQuery>, QueryRejection>,
-) -> Result<Response, Failure> {
-    let Query(query) = query.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
+) -> Result<Response, ApiError> {
+    let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
     let seconds = seconds(query.seconds, AllocationQuery::SECONDS_DEFAULT)?;
     let from_ms = app.now().unix_ms.saturating_sub(seconds * 1000);
     // Store pending allocations first, so that the response includes them.
-    crate::monitor::remember(&app);
+    crate::monitor::store_history(&app);
     let changes = app.store.allocations(from_ms, AllocationQuery::LIMIT).await;
-    let changes = changes.map_err(|error| Failure::refused(error.to_string()))?;
+    let changes = changes.map_err(|error| ApiError::refused(error.to_string()))?;
     let changes = changes.into_iter().map(|(at_ms, allocation)| change(at_ms, allocation)).collect();
     Ok(json(StatusCode::OK, &AllocationHistory { schema: AllocationHistory::SCHEMA, changes }))
 }
 
-fn seconds(requested: Option<u32>, default: u32) -> Result<u64, Failure> {
+fn seconds(requested: Option<u32>, default: u32) -> Result<u64, ApiError> {
     let seconds = requested.unwrap_or(default);
     if !PerformanceQuery::SECONDS.contains(&seconds) {
-        return Err(Failure::invalid("seconds must be from 60 (a minute) to 31622400 (a year)"));
+        return Err(ApiError::invalid("seconds must be from 60 (a minute) to 31622400 (a year)"));
     }
     Ok(seconds.into())
 }

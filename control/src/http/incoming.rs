@@ -8,7 +8,7 @@ use axum::response::Response;
 use dwcp_api::{IncomingId, IncomingList, IncomingTransfer, Problem, TransferQuery, paths};
 
 use super::documents::json;
-use super::problem::Failure;
+use super::problem::ApiError;
 use crate::app::App;
 use crate::store::{PageQuery, StoreError};
 
@@ -18,15 +18,15 @@ use crate::store::{PageQuery, StoreError};
 pub(super) async fn list(
     State(app): State<Arc<App>>,
     query: Result<Query<TransferQuery>, QueryRejection>,
-) -> Result<Response, Failure> {
-    let Query(query) = query.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
+) -> Result<Response, ApiError> {
+    let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
     let TransferQuery { state, peer, limit, cursor } = query;
     let limit = limit.unwrap_or(TransferQuery::LIMIT_DEFAULT);
     if limit == 0 || limit > TransferQuery::LIMIT_MAX {
-        return Err(Failure::invalid(format!("limit must be from 1 to {}", TransferQuery::LIMIT_MAX)));
+        return Err(ApiError::invalid(format!("limit must be from 1 to {}", TransferQuery::LIMIT_MAX)));
     }
     let below = cursor.map(|cursor| cursor.parse::<IncomingId>()).transpose();
-    let below = below.map_err(|_| Failure::invalid("cursor must be the next_cursor of another page"))?;
+    let below = below.map_err(|_| ApiError::invalid("cursor must be the next_cursor of another page"))?;
     // The table is read before the store, so an attempt that ends in between is seen twice rather than not at all.
     let mut transfers = if below.is_none() { app.lock().incoming.list() } else { Vec::new() };
     let query = PageQuery { state, peer: peer.clone(), below: below.map(|id| id.0), limit: limit + 1 };
@@ -47,10 +47,10 @@ pub(super) async fn list(
 #[utoipa::path(get, path = paths::INCOMING_PATTERN, tag = "transfers",
     params(("id" = String, Path, description = "Transfer ID, such as `in-7`")),
     responses((status = 200, body = IncomingTransfer), (status = 404, body = Problem), (status = 503, body = Problem)))]
-pub(super) async fn show(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, Failure> {
+pub(super) async fn show(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, ApiError> {
     let unknown = || {
         let detail = "no incoming transfer has this id (`dwcp transfers --incoming` lists them)";
-        Failure::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_TRANSFER, "Unknown transfer", detail)
+        ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_TRANSFER, "Unknown transfer", detail)
     };
     let id: IncomingId = id.parse().map_err(|_| unknown())?;
     let running = app.lock().incoming.list().into_iter().find(|transfer| transfer.id == id);
@@ -61,6 +61,6 @@ pub(super) async fn show(State(app): State<Arc<App>>, Path(id): Path<String>) ->
     Ok(json(StatusCode::OK, &transfer))
 }
 
-fn unreadable(error: StoreError) -> Failure {
-    Failure::refused(error.to_string())
+fn unreadable(error: StoreError) -> ApiError {
+    ApiError::refused(error.to_string())
 }

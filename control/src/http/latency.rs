@@ -11,7 +11,7 @@ use dwcp_abi::wire::checksum;
 use dwcp_api::{ChunkTimes, LatencyBreakdown, LatencyQuery, LatencyReport, Problem, StageTimes, paths};
 
 use super::documents::json;
-use super::problem::Failure;
+use super::problem::ApiError;
 use crate::app::App;
 use crate::figures::monotonic_ns;
 
@@ -23,14 +23,14 @@ use crate::figures::monotonic_ns;
 pub(super) async fn latency(
     State(app): State<Arc<App>>,
     query: Result<Query<LatencyQuery>, QueryRejection>,
-) -> Result<Response, Failure> {
-    let Query(query) = query.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
+) -> Result<Response, ApiError> {
+    let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
     let settings = app.settings();
     let names = settings.config.peers.iter().map(|peer| (checksum(peer.name.as_bytes()), peer.name.clone()));
     let names: BTreeMap<u32, String> = names.collect();
     let peer = query.peer.map(|peer| checksum(peer.as_bytes()));
     if peer.is_some_and(|peer| !names.contains_key(&peer)) {
-        return Err(Failure::new(
+        return Err(ApiError::new(
             StatusCode::NOT_FOUND,
             Problem::UNKNOWN_PEER,
             "Unknown peer",

@@ -9,7 +9,7 @@ use crate::app::App;
 
 /// A listener's address and the names used in its log messages.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct Endpoint {
     pub(super) address: SocketAddr,
     /// Such as `HTTPS`.
     pub(super) what: &'static str,
@@ -17,7 +17,7 @@ pub(super) struct Place {
     pub(super) key: &'static str,
 }
 
-impl Place {
+impl Endpoint {
     /// Tries to bind once, and logs a failure.
     pub(super) async fn bind(self, app: &App) -> Option<TcpListener> {
         match bind_tcp(self.address) {

@@ -46,18 +46,18 @@ use tokio::net::UnixListener;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use self::listeners::Place;
+use self::listeners::Endpoint;
 use crate::app::App;
-use crate::arguments::Places;
+use crate::arguments::Locations;
 
 /// Binds all listeners and starts serving. Dropping the result removes the Unix socket.
 ///
 /// # Errors
 /// The Unix socket cannot be bound. Ports in use and missing certificates are retried in the background.
-pub(crate) async fn start(app: &Arc<App>, places: &Places) -> anyhow::Result<SocketFile> {
+pub(crate) async fn start(app: &Arc<App>, places: &Locations) -> anyhow::Result<SocketFile> {
     let router = router(app);
     let (unix, file) = bind_socket(app, places)?;
-    let endpoint = Place { address: places.listen, what: "HTTP", key: "api.listen" };
+    let endpoint = Endpoint { address: places.listen, what: "HTTP", key: "api.listen" };
     let tcp = endpoint.bind(app).await;
     let (address, socket) = (listeners::address_of(tcp.as_ref()), file.0.display().to_string());
     start_metrics(app, places);
@@ -70,11 +70,11 @@ pub(crate) async fn start(app: &Arc<App>, places: &Places) -> anyhow::Result<Soc
 }
 
 /// Starts the HTTPS listener as soon as a usable certificate exists.
-async fn start_tls(app: &Arc<App>, places: &Places, router: &Router) {
-    let mut files = tls::Awaited::new(crate::certificates::Files::of(&app.settings().config.security));
-    let endpoint = Place { address: places.tls_listen, what: "HTTPS", key: "api.tls_listen" };
+async fn start_tls(app: &Arc<App>, places: &Locations, router: &Router) {
+    let mut files = tls::PendingTls::new(crate::certificates::Files::of(&app.settings().config.security));
+    let endpoint = Endpoint { address: places.tls_listen, what: "HTTPS", key: "api.tls_listen" };
     let (app, router) = (Arc::clone(app), router.clone());
-    if let Some(tls) = files.look(&app) {
+    if let Some(tls) = files.poll(&app) {
         return serve_tls(app, endpoint, tls, router).await;
     }
     tokio::spawn(async move {
@@ -83,7 +83,7 @@ async fn start_tls(app: &Arc<App>, places: &Places, router: &Router) {
     });
 }
 
-async fn serve_tls(app: Arc<App>, endpoint: Place, tls: tls::Tls, router: Router) {
+async fn serve_tls(app: Arc<App>, endpoint: Endpoint, tls: tls::Tls, router: Router) {
     app.lock().certificates = tls.in_use();
     let listener = endpoint.bind(&app).await;
     let address = listeners::address_of(listener.as_ref());
@@ -94,7 +94,7 @@ async fn serve_tls(app: Arc<App>, endpoint: Place, tls: tls::Tls, router: Router
 }
 
 /// Starts the dedicated metrics listener. Failure is not fatal, because Prometheus itself often uses this port.
-fn start_metrics(app: &Arc<App>, places: &Places) {
+fn start_metrics(app: &Arc<App>, places: &Locations) {
     let settings = app.settings();
     let monitoring = &settings.config.monitoring;
     let port = monitoring.metrics_port;
@@ -207,9 +207,11 @@ fn with_fallbacks(router: Router, app: &Arc<App>) -> Router {
 }
 
 /// Runs blocking work, such as an fsync, off the thread that serves requests.
-async fn apart<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, problem::Failure> {
+async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, problem::ApiError> {
     let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|_| problem::Failure::refused("the operation was aborted; see the log"))
+    done.map_err(|_| problem::ApiError::refused("the operation was aborted; see the log"))
 }
 
 /// Removes the socket on a clean shutdown.
@@ -223,7 +225,7 @@ impl Drop for SocketFile {
 }
 
 /// Falls back to the default socket if `api.socket` cannot be created, so that the operator can still correct the key.
-fn bind_socket(app: &App, places: &Places) -> anyhow::Result<(UnixListener, SocketFile)> {
+fn bind_socket(app: &App, places: &Locations) -> anyhow::Result<(UnixListener, SocketFile)> {
     let is_served = || std::os::unix::net::UnixStream::connect(&places.socket).is_ok();
     match (bind_unix(&places.socket), &places.fallback_socket) {
         (Err(error), Some(fallback)) if !is_served() => {

@@ -15,11 +15,11 @@ use dwcp_api::{
 use dwcp_policy::Component;
 
 use super::documents::json;
-use super::problem::Failure;
-use crate::app::{App, UnderWay};
+use super::problem::ApiError;
+use crate::app::{ActiveCounts, App};
 use crate::figures::Figures;
 use crate::health::Round;
-use crate::journal::Shelf;
+use crate::journal::Buffer;
 
 /// Lists the six components and their health.
 #[utoipa::path(get, path = paths::COMPONENTS, tag = "node", responses((status = 200, body = ComponentList)))]
@@ -102,7 +102,7 @@ fn algorithms(figures: &Figures) -> BTreeMap<String, AlgorithmFigures> {
 pub(super) async fn stats_of(
     app: State<Arc<App>>,
     Path(component): Path<String>,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     match component.as_str() {
         "transport" => Ok(super::documents::stats(app).await),
         "compression" => Ok(compression(app).await),
@@ -110,7 +110,7 @@ pub(super) async fn stats_of(
         "consensus" => super::cluster::consensus(app, Path(super::cluster::GROUP.into())).await,
         _ => {
             let detail = "statistics exist only for transport, compression, sync and consensus";
-            Err(Failure::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_ENDPOINT, "Unknown component", detail))
+            Err(ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_ENDPOINT, "Unknown component", detail))
         }
     }
 }
@@ -132,9 +132,9 @@ pub(super) async fn drain(State(app): State<Arc<App>>) -> Response {
 /// Cancels the drain. Also deletes a staged backup, because restoring it would lose the new transfers.
 #[utoipa::path(delete, path = paths::DRAIN, tag = "node",
     responses((status = 200, body = DrainStatus), (status = 507, body = Problem)))]
-pub(super) async fn undrain(State(app): State<Arc<App>>) -> Result<Response, Failure> {
+pub(super) async fn undrain(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
     set_draining(&app, false);
-    let restore_given_up = super::backup::give_up_restore(&app).await?;
+    let restore_given_up = super::backup::cancel_restore(&app).await?;
     Ok(json(StatusCode::OK, &DrainStatus { restore_given_up, ..drain_document(&app) }))
 }
 
@@ -150,13 +150,13 @@ fn set_draining(app: &Arc<App>, is_draining: bool) {
 fn drain_document(app: &App) -> DrainStatus {
     let shared = app.lock();
     let (draining, under_way) = (shared.jobs.is_draining(), shared.under_way());
-    let UnderWay { transfers, peer_transfers, connections } = under_way;
+    let ActiveCounts { transfers, peer_transfers, connections } = under_way;
     let named = |(id, peer): (u64, &str)| TransferUnderWay { id: TransferId(id), peer: peer.to_owned() };
     let is_with_peers = peer_transfers + connections > 0;
     DrainStatus {
         schema: DrainStatus::SCHEMA,
         draining,
-        drained: draining && under_way.is_nothing(),
+        drained: draining && under_way.is_empty(),
         under_way: transfers,
         peer_transfers,
         connections,
@@ -173,8 +173,8 @@ fn drain_document(app: &App) -> DrainStatus {
 pub(super) async fn events(
     State(app): State<Arc<App>>,
     query: Result<Query<EventQuery>, QueryRejection>,
-) -> Result<Response, Failure> {
-    let events = read(&app, Shelf::Events, query).await?;
+) -> Result<Response, ApiError> {
+    let events = read(&app, Buffer::Events, query).await?;
     Ok(json(StatusCode::OK, &EventList { schema: EventList::SCHEMA, events }))
 }
 
@@ -184,23 +184,23 @@ pub(super) async fn events(
 pub(super) async fn logs(
     State(app): State<Arc<App>>,
     query: Result<Query<EventQuery>, QueryRejection>,
-) -> Result<Response, Failure> {
-    let lines = read(&app, Shelf::Lines, query).await?;
+) -> Result<Response, ApiError> {
+    let lines = read(&app, Buffer::Lines, query).await?;
     Ok(json(StatusCode::OK, &LogLines { schema: LogLines::SCHEMA, lines }))
 }
 
 async fn read(
     app: &App,
-    buffer: Shelf,
+    buffer: Buffer,
     query: Result<Query<EventQuery>, QueryRejection>,
-) -> Result<Vec<NodeEvent>, Failure> {
-    let Query(query) = query.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
+) -> Result<Vec<NodeEvent>, ApiError> {
+    let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
     let limit = query.limit.unwrap_or(EventQuery::LIMIT_DEFAULT);
     if limit == 0 || limit > EventQuery::LIMIT_MAX {
-        return Err(Failure::invalid(format!("limit must be from 1 to {}", EventQuery::LIMIT_MAX)));
+        return Err(ApiError::invalid(format!("limit must be from 1 to {}", EventQuery::LIMIT_MAX)));
     }
     if query.wait.is_some_and(|wait| wait == 0 || wait > EventQuery::WAIT_MAX) {
-        return Err(Failure::invalid(format!("wait must be from 1 to {} seconds", EventQuery::WAIT_MAX)));
+        return Err(ApiError::invalid(format!("wait must be from 1 to {} seconds", EventQuery::WAIT_MAX)));
     }
     let poll = || app.journal.read(buffer, query.after, query.component.as_deref(), usize::from(limit));
     let Some(wait) = query.wait else { return Ok(poll()) };

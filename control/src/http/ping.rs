@@ -8,22 +8,25 @@ use axum::response::Response;
 use dwcp_api::{PingAnswer, Problem, paths};
 
 use super::documents::json;
-use super::problem::Failure;
+use super::problem::ApiError;
 use crate::app::App;
 
 /// Measures the RTT to a peer over an authenticated connection, connecting first if necessary.
 #[utoipa::path(post, path = paths::PING_PATTERN, tag = "node", params(("name" = String, Path, description = "Name of the peer")),
     responses((status = 200, body = PingAnswer), (status = 403, body = Problem), (status = 404, body = Problem), (status = 503, body = Problem)))]
-pub(super) async fn ping(State(app): State<Arc<App>>, Path(name): Path<String>) -> Result<Response, Failure> {
+pub(super) async fn ping(
+    State(app): State<Arc<App>>,
+    Path(name): Path<String>,
+) -> Result<Response, ApiError> {
     if !app.settings().config.peers.iter().any(|peer| peer.name == name) {
         let name: String = name.chars().filter(|c| !c.is_control()).take(64).collect();
         let near = app.lock().peers.nearest(&name);
         let detail = format!("no peer is called '{name}'");
-        let failure = Failure::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_PEER, "Unknown peer", detail);
+        let failure = ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_PEER, "Unknown peer", detail);
         return Err(failure.with_nearest(near.as_deref()));
     }
     let Some(response) = app.ping(&name) else {
-        return Err(Failure::refused(
+        return Err(ApiError::refused(
             "the dataplane is not attached, or the limit of 64 concurrent pings is reached; retry",
         ));
     };

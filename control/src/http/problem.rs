@@ -9,7 +9,7 @@ use super::guard::OnlyMetrics;
 
 /// An error response.
 #[derive(Debug)]
-pub(super) struct Failure(Box<Problem>, Option<Limited>);
+pub(super) struct ApiError(Box<Problem>, Option<Limited>);
 
 /// Details of a rate-limit rejection.
 #[derive(Debug, Clone, Copy)]
@@ -20,7 +20,7 @@ pub(super) struct Limited {
     pub(super) seconds: u64,
 }
 
-impl Failure {
+impl ApiError {
     pub(super) fn new(status: StatusCode, kind: &str, title: &str, detail: impl Into<String>) -> Self {
         Self(Box::new(Problem::new(kind, title, status.as_u16(), detail)), None)
     }
@@ -65,7 +65,7 @@ impl Failure {
     }
 }
 
-impl IntoResponse for Failure {
+impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let mut response = Response::new(Body::empty());
         *response.status_mut() =
@@ -97,9 +97,9 @@ pub(super) fn render(response: Response, problem: &Problem) -> Response {
 }
 
 /// 404: no route matches.
-pub(super) async fn unknown_endpoint(only: Option<Extension<OnlyMetrics>>, uri: Uri) -> Failure {
+pub(super) async fn unknown_endpoint(only: Option<Extension<OnlyMetrics>>, uri: Uri) -> ApiError {
     let unknown = |detail: String| {
-        Failure::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_ENDPOINT, "Unknown endpoint", detail)
+        ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_ENDPOINT, "Unknown endpoint", detail)
     };
     match only {
         Some(Extension(OnlyMetrics(path))) => unknown(format!("this port serves only {path}")),
@@ -109,9 +109,9 @@ pub(super) async fn unknown_endpoint(only: Option<Extension<OnlyMetrics>>, uri: 
 }
 
 /// 405: the route does not support the method.
-pub(super) async fn unknown_method(method: Method) -> Failure {
+pub(super) async fn unknown_method(method: Method) -> ApiError {
     let detail = format!("this endpoint does not support {method}");
-    Failure::new(StatusCode::METHOD_NOT_ALLOWED, Problem::UNKNOWN_ENDPOINT, "Method not allowed", detail)
+    ApiError::new(StatusCode::METHOD_NOT_ALLOWED, Problem::UNKNOWN_ENDPOINT, "Method not allowed", detail)
 }
 
 #[cfg(test)]
@@ -125,7 +125,7 @@ mod tests {
             (None, "no such endpoint; `/openapi.json` lists all", Some("/health")),
             (only, "this port serves only /figures", None),
         ] {
-            let Failure(problem, _) = unknown_endpoint(only, Uri::from_static("/helth")).await;
+            let ApiError(problem, _) = unknown_endpoint(only, Uri::from_static("/helth")).await;
             assert_eq!((problem.detail.as_deref(), problem.nearest.as_deref()), (Some(detail), nearest));
         }
     }

@@ -19,24 +19,24 @@ pub(super) struct Tls {
 type Stamp = Option<(SystemTime, u64)>;
 
 /// Certificate files that have not been usable yet.
-pub(super) struct Awaited {
+pub(super) struct PendingTls {
     files: Files,
     /// The stamps at the last poll.
-    looked: Option<Vec<Stamp>>,
+    last_stamps: Option<Vec<Stamp>>,
 }
 
-impl Awaited {
+impl PendingTls {
     pub(super) fn new(files: Files) -> Self {
-        Self { files, looked: None }
+        Self { files, last_stamps: None }
     }
 
     /// Loads the files if they are now usable. Logs an error once per change of the files.
-    pub(super) fn look(&mut self, app: &App) -> Option<Tls> {
+    pub(super) fn poll(&mut self, app: &App) -> Option<Tls> {
         let stamps = stamps(&self.files);
-        if self.looked.as_ref() == Some(&stamps) {
+        if self.last_stamps.as_ref() == Some(&stamps) {
             return None;
         }
-        self.looked = Some(stamps.clone());
+        self.last_stamps = Some(stamps.clone());
         if !self.files.certificate.exists() {
             let file = self.files.certificate.display().to_string();
             tracing::info!(component = "http", file, "HTTPS is off: there is no certificate");
@@ -56,7 +56,7 @@ impl Awaited {
     pub(super) async fn wait(mut self, app: &App) -> Tls {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            if let Some(tls) = self.look(app) {
+            if let Some(tls) = self.poll(app) {
                 return tls;
             }
         }

@@ -10,11 +10,11 @@ use dwcp_api::{Problem, Timestamp, TokenIssued, TokenKey, TokenKeyList, TokenReq
 
 use super::audit::changed;
 use super::body::read_json;
-use super::caller::{Caller, Means};
+use super::caller::{AuthMethod, Caller};
 use super::documents::json;
-use super::problem::Failure;
+use super::problem::ApiError;
 use crate::app::App;
-use crate::tokens::{KeyInfo, KeyringError, Order};
+use crate::tokens::{KeyInfo, KeyringError, TokenParams};
 
 /// Issues a token (a JWT signed with EdDSA) for `Authorization: Bearer` over HTTPS. The token has at most the caller's
 /// role and cannot be used to issue further tokens.
@@ -26,19 +26,19 @@ pub(super) async fn issue(
     Extension(caller): Extension<Caller>,
     headers: HeaderMap,
     body: Body,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     let request: TokenRequest = read_json(&headers, body, "a request for a token").await?;
     super::auth::check_name(&request.name)?;
     let longest_s = app.settings().config.security.jwt_ttl.as_secs();
     let lifetime_s = request.ttl_seconds.unwrap_or(longest_s);
     if lifetime_s == 0 || lifetime_s > longest_s {
-        return Err(Failure::invalid(format!(
+        return Err(ApiError::invalid(format!(
             "ttl_seconds must be from 1 to {longest_s} (security.jwt_ttl)"
         )));
     }
     authorize(&caller, &request)?;
     let (name, role) = (request.name, request.role);
-    let request = Order { issuer: app.node_id.clone(), subject: name.clone(), role, lifetime_s };
+    let request = TokenParams { issuer: app.node_id.clone(), subject: name.clone(), role, lifetime_s };
     let (token, claims) =
         on_disk(&app, move |app, now_ms| app.tokens().issue(request, now_ms)).await?.map_err(failure)?;
     let expires_at = Timestamp::from_unix_ms(claims.exp.saturating_mul(1000));
@@ -66,18 +66,18 @@ pub(super) async fn keys(State(app): State<Arc<App>>) -> Response {
 #[utoipa::path(post, path = paths::AUTH_TOKEN_KEYS, tag = "access",
     responses((status = 200, body = TokenKeyList), (status = 403, body = Problem), (status = 503, body = Problem),
         (status = 507, body = Problem)))]
-pub(super) async fn rotate(State(app): State<Arc<App>>) -> Result<Response, Failure> {
+pub(super) async fn rotate(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
     on_disk(&app, |app, now_ms| app.tokens().rotate(now_ms)).await?.map_err(failure)?;
     tracing::warn!(component = "http", "token signing key rotated; all earlier tokens are invalid");
     Ok(keys(State(app)).await)
 }
 
 /// Prevents indefinite renewal of a stolen token, and privilege escalation.
-fn authorize(caller: &Caller, request: &TokenRequest) -> Result<(), Failure> {
+fn authorize(caller: &Caller, request: &TokenRequest) -> Result<(), ApiError> {
     let refuse = |detail: String| {
-        Err(Failure::new(StatusCode::FORBIDDEN, Problem::PERMISSION, "Not permitted", detail))
+        Err(ApiError::new(StatusCode::FORBIDDEN, Problem::PERMISSION, "Not permitted", detail))
     };
-    if caller.means == Means::Token {
+    if caller.auth_method == AuthMethod::Token {
         return refuse(
             "a token cannot issue tokens: use an API key, a certificate or the node itself".into(),
         );
@@ -96,17 +96,17 @@ fn authorize(caller: &Caller, request: &TokenRequest) -> Result<(), Failure> {
 async fn on_disk<T: Send + 'static>(
     app: &Arc<App>,
     work: impl FnOnce(&App, u64) -> T + Send + 'static,
-) -> Result<T, Failure> {
+) -> Result<T, ApiError> {
     let (app, now_ms) = (Arc::clone(app), app.now().unix_ms);
-    super::apart(move || work(&app, now_ms)).await
+    super::run_blocking(move || work(&app, now_ms)).await
 }
 
-fn failure(error: KeyringError) -> Failure {
+fn failure(error: KeyringError) -> ApiError {
     match error {
         KeyringError::Unwritable { .. } => {
             let detail = format!("nothing was changed: {error}");
-            Failure::new(StatusCode::INSUFFICIENT_STORAGE, Problem::REFUSED, "Not stored", detail)
+            ApiError::new(StatusCode::INSUFFICIENT_STORAGE, Problem::REFUSED, "Not stored", detail)
         }
-        KeyringError::Unusable { .. } | KeyringError::NoRandom => Failure::refused(error.to_string()),
+        KeyringError::Unusable { .. } | KeyringError::NoRandom => ApiError::refused(error.to_string()),
     }
 }

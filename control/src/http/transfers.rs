@@ -18,7 +18,7 @@ use dwcp_policy::{Admission, Refusal};
 use super::audit::changed;
 use super::body::read_json;
 use super::documents::json;
-use super::problem::Failure;
+use super::problem::ApiError;
 use crate::app::{App, Shared};
 use crate::jobs::{JobRequest, Order, Pace, fits_the_ring, join_filters};
 use crate::store::PageQuery;
@@ -34,7 +34,7 @@ pub(super) async fn create(
     State(app): State<Arc<App>>,
     headers: HeaderMap,
     body: Body,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     let key = idempotency_key(&headers)?;
     let request: SafeguardedRequest = read_json(&headers, body, "a transfer request").await?;
     let (request, safeguards) = request.into_parts();
@@ -48,7 +48,7 @@ pub(super) async fn create(
     check_peer(&app, &request.peer)?;
     let request = Arc::new(JobRequest::from(request.with_safeguards(safeguards)));
     if !fits_the_ring(&request) {
-        return Err(Failure::impossible(
+        return Err(ApiError::impossible(
             "the sources and filters are too long for one transfer (16 KiB together): split it into several transfers",
         ));
     }
@@ -83,17 +83,17 @@ pub(super) async fn create(
     created(&app, id).await
 }
 
-fn not_stored(shared: &Shared) -> Failure {
-    let detail = format!("nothing was started: {}", store_trouble(shared));
-    Failure::new(StatusCode::INSUFFICIENT_STORAGE, Problem::REFUSED, "Not stored", detail)
+fn not_stored(shared: &Shared) -> ApiError {
+    let detail = format!("nothing was started: {}", store_error_text(shared));
+    ApiError::new(StatusCode::INSUFFICIENT_STORAGE, Problem::REFUSED, "Not stored", detail)
 }
 
 /// The store's error message, which includes the fix. The store may have recovered since.
-fn store_trouble(shared: &Shared) -> &str {
-    shared.store_trouble.as_deref().unwrap_or("the job store rejected the write; see /health?verbose=true")
+fn store_error_text(shared: &Shared) -> &str {
+    shared.store_error.as_deref().unwrap_or("the job store rejected the write; see /health?verbose=true")
 }
 
-async fn created(app: &App, id: u64) -> Result<Response, Failure> {
+async fn created(app: &App, id: u64) -> Result<Response, ApiError> {
     let transfer = find(app, id).await?;
     let mut response = json(StatusCode::CREATED, &transfer);
     if let Ok(location) = HeaderValue::from_str(&paths::transfer(TransferId(id))) {
@@ -117,19 +117,19 @@ fn summary(transfer: &Transfer) -> String {
 }
 
 /// Parses the `Idempotency-Key` header.
-fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Failure> {
+fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, ApiError> {
     let Some(value) = headers.get("idempotency-key") else { return Ok(None) };
     let usable = |key: &&str| {
         (1..=64).contains(&key.len()) && key.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
     };
     match value.to_str().ok().filter(usable) {
         Some(key) => Ok(Some(key.to_owned())),
-        None => Err(Failure::invalid("Idempotency-Key must be 1 to 64 letters, digits, `-`, `_` or `.`")),
+        None => Err(ApiError::invalid("Idempotency-Key must be 1 to 64 letters, digits, `-`, `_` or `.`")),
     }
 }
 
 /// Replays the response to an earlier request with the same key.
-async fn replay(app: &App, key: &str, request: &JobRequest) -> Result<Option<Response>, Failure> {
+async fn replay(app: &App, key: &str, request: &JobRequest) -> Result<Option<Response>, ApiError> {
     let live = app.lock().jobs.find_key(key);
     let found = match live {
         Some(found) => Some(found),
@@ -151,54 +151,54 @@ async fn replay(app: &App, key: &str, request: &JobRequest) -> Result<Option<Res
     Ok(Some(response))
 }
 
-fn conflict(detail: &str) -> Failure {
-    Failure::new(StatusCode::CONFLICT, Problem::CONFLICT, "Conflict", detail)
+fn conflict(detail: &str) -> ApiError {
+    ApiError::new(StatusCode::CONFLICT, Problem::CONFLICT, "Conflict", detail)
 }
 
-fn check_options(request: &TransferRequest) -> Result<(), Failure> {
+fn check_options(request: &TransferRequest) -> Result<(), ApiError> {
     if request.options.streams > STREAMS_MAX {
-        return Err(Failure::impossible(format!(
+        return Err(ApiError::impossible(format!(
             "options.streams must be at most {STREAMS_MAX}; 0 = as configured"
         )));
     }
     if request.sources.is_empty() || request.sources.len() > SOURCES_MAX {
-        return Err(Failure::impossible(format!("sources must be 1 to {SOURCES_MAX} paths")));
+        return Err(ApiError::impossible(format!("sources must be 1 to {SOURCES_MAX} paths")));
     }
     check_limit(&request.options.bandwidth_limit)?;
     check_patterns(&request.options.filters)?;
     check_filters(&join_filters(&request.options.filters))
 }
 
-fn check_safeguards(request: &TransferRequest, safeguards: &Safeguards) -> Result<(), Failure> {
+fn check_safeguards(request: &TransferRequest, safeguards: &Safeguards) -> Result<(), ApiError> {
     if request.is_stream() && !safeguards.is_empty() {
-        return Err(Failure::impossible("safeguards do not apply to a stream (`-`): omit them"));
+        return Err(ApiError::impossible("safeguards do not apply to a stream (`-`): omit them"));
     }
     match safeguards.max_delete {
         Some(_) if !request.options.delete => {
-            Err(Failure::impossible("safeguards.max_delete needs options.delete"))
+            Err(ApiError::impossible("safeguards.max_delete needs options.delete"))
         }
         Some(u64::MAX) => {
-            Err(Failure::impossible(format!("safeguards.max_delete must be below {}", u64::MAX)))
+            Err(ApiError::impossible(format!("safeguards.max_delete must be below {}", u64::MAX)))
         }
         Some(_) | None => Ok(()),
     }
 }
 
-fn check_limit(text: &str) -> Result<(), Failure> {
+fn check_limit(text: &str) -> Result<(), ApiError> {
     let parsed: Result<Timetable, String> = text.parse();
-    parsed.map(drop).map_err(|error| Failure::impossible(format!("bandwidth_limit: {error}")))
+    parsed.map(drop).map_err(|error| ApiError::impossible(format!("bandwidth_limit: {error}")))
 }
 
-fn check_patterns(filters: &[Filter]) -> Result<(), Failure> {
+fn check_patterns(filters: &[Filter]) -> Result<(), ApiError> {
     match filters.iter().find_map(|filter| filter.check().err()) {
-        Some(error) => Err(Failure::invalid(format!("options.filters: {error}"))),
+        Some(error) => Err(ApiError::invalid(format!("options.filters: {error}"))),
         None => Ok(()),
     }
 }
 
-fn check_filters(list: &[u8]) -> Result<(), Failure> {
+fn check_filters(list: &[u8]) -> Result<(), ApiError> {
     match filter_rules(list).find_map(Result::err) {
-        Some(_) => Err(Failure::impossible(format!(
+        Some(_) => Err(ApiError::impossible(format!(
             "options.filters must be at most {FILTERS_MAX} patterns of at most {FILTER_PATTERN_BYTES_MAX} bytes, and \
              {FILTER_LIST_BYTES_MAX} bytes together; use fewer, more general patterns"
         ))),
@@ -207,31 +207,31 @@ fn check_filters(list: &[u8]) -> Result<(), Failure> {
 }
 
 /// A stream is a single file with no metadata, so tree options do not apply.
-fn check_stream(request: &TransferRequest) -> Result<(), Failure> {
+fn check_stream(request: &TransferRequest) -> Result<(), ApiError> {
     if request.sources.len() > 1 {
-        return Err(Failure::impossible("a stream (`-`) must be the only source of a transfer"));
+        return Err(ApiError::impossible("a stream (`-`) must be the only source of a transfer"));
     }
     let TransferOptions { streams, priority, bandwidth_limit, .. } = request.options.clone();
     let allowed = TransferOptions { streams, priority, bandwidth_limit, ..TransferOptions::default() };
     if request.options != allowed {
-        return Err(Failure::impossible("tree options do not apply to a stream (`-`): omit them"));
+        return Err(ApiError::impossible("tree options do not apply to a stream (`-`): omit them"));
     }
     Ok(())
 }
 
-fn check_paths(request: &TransferRequest) -> Result<(), Failure> {
+fn check_paths(request: &TransferRequest) -> Result<(), ApiError> {
     let is_absolute = |path: &&PathText| path.as_bytes().starts_with(b"/");
     let local: &[PathText] = match request.direction {
         Direction::Send => &request.sources,
         Direction::Fetch => std::slice::from_ref(&request.destination),
     };
     match local.iter().find(|path| !is_absolute(path)) {
-        Some(path) => Err(Failure::impossible(format!("local paths must be absolute: {path}"))),
+        Some(path) => Err(ApiError::impossible(format!("local paths must be absolute: {path}"))),
         None => Ok(()),
     }
 }
 
-fn check_peer(app: &App, peer: &str) -> Result<(), Failure> {
+fn check_peer(app: &App, peer: &str) -> Result<(), ApiError> {
     let shared = app.lock();
     if shared.peers.names().any(|name| name == peer) {
         return Ok(());
@@ -243,18 +243,18 @@ fn check_peer(app: &App, peer: &str) -> Result<(), Failure> {
         None => "there are no peers yet: `dwcp peers add` adds one".to_owned(),
     };
     let failure =
-        Failure::new(StatusCode::UNPROCESSABLE_ENTITY, Problem::UNKNOWN_PEER, "Unknown peer", detail);
+        ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, Problem::UNKNOWN_PEER, "Unknown peer", detail);
     Err(failure.with_nearest(nearest))
 }
 
-fn refused(refusal: Refusal) -> Failure {
+fn refused(refusal: Refusal) -> ApiError {
     match refusal {
-        Refusal::Disabled => Failure::refused("the node is disabled (enabled: false in the configuration)"),
+        Refusal::Disabled => ApiError::refused("the node is disabled (enabled: false in the configuration)"),
         Refusal::Draining => {
-            Failure::refused("the node is draining: `dwcp undrain` makes it accept transfers again")
+            ApiError::refused("the node is draining: `dwcp undrain` makes it accept transfers again")
         }
         Refusal::Full { active_max } => {
-            Failure::refused(format!("{active_max} transfers are unfinished, which is the limit"))
+            ApiError::refused(format!("{active_max} transfers are unfinished, which is the limit"))
         }
     }
 }
@@ -265,16 +265,16 @@ fn refused(refusal: Refusal) -> Failure {
 pub(super) async fn list(
     State(app): State<Arc<App>>,
     query: Result<Query<TransferQuery>, QueryRejection>,
-) -> Result<Response, Failure> {
-    let Query(query) = query.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
+) -> Result<Response, ApiError> {
+    let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
     let limit = query.limit.unwrap_or(TransferQuery::LIMIT_DEFAULT);
     if limit == 0 || limit > TransferQuery::LIMIT_MAX {
-        return Err(Failure::invalid(format!("limit must be from 1 to {}", TransferQuery::LIMIT_MAX)));
+        return Err(ApiError::invalid(format!("limit must be from 1 to {}", TransferQuery::LIMIT_MAX)));
     }
     let below = match query.cursor.as_deref().map(str::parse) {
         None => None,
         Some(Ok(below)) => Some(below),
-        Some(Err(_)) => return Err(Failure::invalid("cursor must be the next_cursor of another page")),
+        Some(Err(_)) => return Err(ApiError::invalid("cursor must be the next_cursor of another page")),
     };
     let wanted = |transfer: &Transfer| {
         query.state.is_none_or(|state| transfer.state == state)
@@ -303,7 +303,7 @@ async fn stored(
     query: &TransferQuery,
     below: Option<u64>,
     limit: u16,
-) -> Result<Vec<Transfer>, Failure> {
+) -> Result<Vec<Transfer>, ApiError> {
     if query.state.is_some_and(|state| !state.is_final()) {
         return Ok(Vec::new());
     }
@@ -315,7 +315,7 @@ async fn stored(
 /// Returns one transfer.
 #[utoipa::path(get, path = paths::TRANSFER_PATTERN, tag = "transfers", params(("id" = u64, Path, description = "Transfer ID")),
     responses((status = 200, body = Transfer), (status = 404, body = Problem), (status = 503, body = Problem)))]
-pub(super) async fn show(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, Failure> {
+pub(super) async fn show(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, ApiError> {
     let document = find(&app, parse_id(&id)?).await?;
     Ok(json(StatusCode::OK, &document))
 }
@@ -323,7 +323,10 @@ pub(super) async fn show(State(app): State<Arc<App>>, Path(id): Path<String>) ->
 /// Cancels a transfer. Its state changes once the dataplane confirms.
 #[utoipa::path(delete, path = paths::TRANSFER_PATTERN, tag = "transfers", params(("id" = u64, Path, description = "Transfer ID")),
     responses((status = 202, body = Transfer), (status = 404, body = Problem), (status = 409, body = Problem), (status = 503, body = Problem)))]
-pub(super) async fn cancel(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, Failure> {
+pub(super) async fn cancel(
+    State(app): State<Arc<App>>,
+    Path(id): Path<String>,
+) -> Result<Response, ApiError> {
     let id = parse_id(&id)?;
     let outcome = app.change(|shared, now| shared.jobs.cancel(id, now));
     respond_when_durable(&app, id, outcome).await
@@ -340,7 +343,7 @@ pub(super) async fn change(
     Path(id): Path<String>,
     headers: HeaderMap,
     body: Body,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     let change: TransferChange = read_json(&headers, body, "a change of a transfer").await?;
     let id = parse_id(&id)?;
     check_limit(change.bandwidth_limit.as_deref().unwrap_or_default())?;
@@ -354,7 +357,7 @@ pub(super) async fn change(
 /// Pauses a transfer. Its state changes once the dataplane has ended the attempt.
 #[utoipa::path(post, path = paths::TRANSFER_PAUSE_PATTERN, tag = "transfers", params(("id" = u64, Path, description = "Transfer ID")),
     responses((status = 202, body = Transfer), (status = 404, body = Problem), (status = 409, body = Problem), (status = 503, body = Problem)))]
-pub(super) async fn pause(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, Failure> {
+pub(super) async fn pause(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, ApiError> {
     let id = parse_id(&id)?;
     let outcome = app.change(|shared, _| shared.jobs.pause(id));
     respond_when_durable(&app, id, outcome).await
@@ -363,24 +366,27 @@ pub(super) async fn pause(State(app): State<Arc<App>>, Path(id): Path<String>) -
 /// Resumes a paused transfer, reusing the data already transferred.
 #[utoipa::path(post, path = paths::TRANSFER_RESUME_PATTERN, tag = "transfers", params(("id" = u64, Path, description = "Transfer ID")),
     responses((status = 202, body = Transfer), (status = 404, body = Problem), (status = 409, body = Problem), (status = 503, body = Problem)))]
-pub(super) async fn resume(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, Failure> {
+pub(super) async fn resume(
+    State(app): State<Arc<App>>,
+    Path(id): Path<String>,
+) -> Result<Response, ApiError> {
     let id = parse_id(&id)?;
     let outcome = app.change(|shared, _| shared.jobs.resume(id));
     respond_when_durable(&app, id, outcome).await
 }
 
 /// Waits until a command is durable, then builds the response.
-async fn respond_when_durable(app: &App, id: u64, outcome: Order) -> Result<Response, Failure> {
+async fn respond_when_durable(app: &App, id: u64, outcome: Order) -> Result<Response, ApiError> {
     match outcome {
         Order::Accepted(durable) => {
             if durable.await != Ok(true) {
-                return Err(Failure::refused(store_trouble(&app.lock())));
+                return Err(ApiError::refused(store_error_text(&app.lock())));
             }
         }
         Order::Already => {}
         Order::Late => {
             let detail = format!("transfer {id} is ending");
-            return Err(Failure::new(StatusCode::CONFLICT, Problem::FINISHED, "Finished", detail));
+            return Err(ApiError::new(StatusCode::CONFLICT, Problem::FINISHED, "Finished", detail));
         }
         Order::Stream => {
             let detail =
@@ -390,26 +396,26 @@ async fn respond_when_durable(app: &App, id: u64, outcome: Order) -> Result<Resp
         Order::Unknown => {
             let document = find(app, id).await?;
             let detail = format!("transfer {id} has ended already: {}", document.state.name());
-            return Err(Failure::new(StatusCode::CONFLICT, Problem::FINISHED, "Finished", detail));
+            return Err(ApiError::new(StatusCode::CONFLICT, Problem::FINISHED, "Finished", detail));
         }
     }
     Ok(json(StatusCode::ACCEPTED, &find(app, id).await?))
 }
 
 /// An ID that is not a number is reported as an unknown transfer.
-pub(super) fn parse_id(text: &str) -> Result<u64, Failure> {
+pub(super) fn parse_id(text: &str) -> Result<u64, ApiError> {
     text.parse().map_err(|_| {
-        Failure::unknown_transfer(&text.chars().filter(|c| !c.is_control()).take(32).collect::<String>())
+        ApiError::unknown_transfer(&text.chars().filter(|c| !c.is_control()).take(32).collect::<String>())
     })
 }
 
 /// One transfer, from memory or from the store.
-pub(super) async fn find(app: &App, id: u64) -> Result<Transfer, Failure> {
+pub(super) async fn find(app: &App, id: u64) -> Result<Transfer, ApiError> {
     if let Some((record, pace)) = live(app, id) {
         return Ok(record.document(pace, app.now().unix_ms));
     }
     let stored = app.store.one(id).await.map_err(unreadable)?;
-    let record = stored.ok_or_else(|| Failure::unknown_transfer(&id.to_string()))?;
+    let record = stored.ok_or_else(|| ApiError::unknown_transfer(&id.to_string()))?;
     Ok(record.document(Pace::default(), app.now().unix_ms))
 }
 
@@ -417,8 +423,8 @@ fn live(app: &App, id: u64) -> Option<(crate::jobs::JobRecord, Pace)> {
     app.lock().jobs.show(id)
 }
 
-fn unreadable(error: crate::store::StoreError) -> Failure {
-    Failure::refused(error.to_string())
+fn unreadable(error: crate::store::StoreError) -> ApiError {
+    ApiError::refused(error.to_string())
 }
 
 const JOBS_ACTIVE_MAX: usize = 1000;

@@ -14,7 +14,7 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::documents::json;
-use super::problem::Failure;
+use super::problem::ApiError;
 use crate::app::App;
 
 /// Selects the transport to diagnose.
@@ -33,9 +33,9 @@ pub(super) struct Wanted {
 pub(super) async fn transport(
     State(app): State<Arc<App>>,
     query: Result<Query<Wanted>, QueryRejection>,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     let Query(Wanted { mode: TransportMode::Rdma }) =
-        query.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
+        query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
     let shared = app.lock();
     let figures = shared.figures.clone();
     let pid = shared.dataplane.as_ref().map(|dataplane| dataplane.attached.pid);
@@ -45,7 +45,7 @@ pub(super) async fn transport(
     let rdma = figures.features.iter().find(|feature| feature.name == "rdma").filter(|_| pid.is_some());
     let mut entries = vec![
         entry("configuration", "transport.enable_rdma", transport.enable_rdma.to_string()),
-        entry("configuration", "transport.rdma_device", named(&transport.rdma_device)),
+        entry("configuration", "transport.rdma_device", device_text(&transport.rdma_device)),
         entry("configuration", "transport.rdma_port", port(transport.rdma_port)),
     ];
     if pid.is_some() {
@@ -138,7 +138,7 @@ fn entry(kind: &str, name: &str, detail: String) -> KernelEntry {
     KernelEntry { kind: kind.into(), name: name.into(), detail }
 }
 
-fn named(device: &str) -> String {
+fn device_text(device: &str) -> String {
     if device.is_empty() { "any with an active port".into() } else { device.into() }
 }
 

@@ -19,7 +19,7 @@ use super::audit::changed;
 use super::auth::not_stored;
 use super::body::read_json;
 use super::documents::json;
-use super::problem::Failure;
+use super::problem::ApiError;
 use crate::app::App;
 use crate::tunnels::ADDED_MAX;
 
@@ -44,10 +44,10 @@ pub(super) async fn add(
     State(app): State<Arc<App>>,
     headers: HeaderMap,
     body: Body,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     let request: TunnelRequest = read_json(&headers, body, "a request for a tunnel").await?;
     let destination = format!("{}:{}", request.peer, request.target);
-    let tunnel = Tunnel::new(&request.listen, &destination).map_err(Failure::impossible)?;
+    let tunnel = Tunnel::new(&request.listen, &destination).map_err(ApiError::impossible)?;
     let is_new = validate(&app, &tunnel)?;
     if is_new {
         app.store.insert_tunnel(tunnel.clone()).await.map_err(not_stored)?;
@@ -77,10 +77,10 @@ pub(super) async fn add(
 pub(super) async fn remove(
     State(app): State<Arc<App>>,
     query: Result<Query<TunnelQuery>, QueryRejection>,
-) -> Result<Response, Failure> {
-    let Query(query) = query.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
+) -> Result<Response, ApiError> {
+    let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
     // The peer and target are placeholders; only the listen address is needed.
-    let listen = Tunnel::new(&query.listen, "x:x:1").map_err(Failure::invalid)?.listen;
+    let listen = Tunnel::new(&query.listen, "x:x:1").map_err(ApiError::invalid)?.listen;
     let settings = app.settings();
     let is_configured = settings.config.tunnels.listen.iter().any(|tunnel| tunnel.listen == listen);
     if app.lock().tunnels.added(listen).is_none() {
@@ -88,10 +88,10 @@ pub(super) async fn remove(
             let detail = format!(
                 "the tunnel at {listen} is in the configuration: remove it from tunnels.listen there"
             );
-            Failure::new(StatusCode::CONFLICT, Problem::CONFLICT, "Configured", detail)
+            ApiError::new(StatusCode::CONFLICT, Problem::CONFLICT, "Configured", detail)
         } else {
             let detail = format!("no tunnel listens at {listen} (`dwcp tunnel list` lists them)");
-            Failure::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_TUNNEL, "Unknown tunnel", detail)
+            ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_TUNNEL, "Unknown tunnel", detail)
         });
     }
     delete(&app, listen).await?;
@@ -100,7 +100,7 @@ pub(super) async fn remove(
 }
 
 /// Validates a tunnel and returns whether it is new.
-fn validate(app: &App, tunnel: &Tunnel) -> Result<bool, Failure> {
+fn validate(app: &App, tunnel: &Tunnel) -> Result<bool, ApiError> {
     let settings = app.settings();
     let config = &settings.config;
     let shared = app.lock();
@@ -108,7 +108,7 @@ fn validate(app: &App, tunnel: &Tunnel) -> Result<bool, Failure> {
         let name: String = tunnel.peer.chars().filter(|c| !c.is_control()).take(64).collect();
         let near = shared.peers.nearest(&name);
         let status = StatusCode::UNPROCESSABLE_ENTITY;
-        let failure = Failure::new(
+        let failure = ApiError::new(
             status,
             Problem::UNKNOWN_PEER,
             "Unknown peer",
@@ -117,7 +117,7 @@ fn validate(app: &App, tunnel: &Tunnel) -> Result<bool, Failure> {
         return Err(failure.with_nearest(near.as_deref()));
     }
     if !tunnel.listen.ip().is_loopback() && !config.tunnels.listen_beyond_loopback {
-        return Err(Failure::impossible(format!(
+        return Err(ApiError::impossible(format!(
             "{} is reachable from other hosts: set tunnels.listen_beyond_loopback to true to allow this",
             tunnel.listen
         )));
@@ -137,7 +137,7 @@ fn validate(app: &App, tunnel: &Tunnel) -> Result<bool, Failure> {
         )));
     }
     if shared.tunnels.is_full() {
-        return Err(Failure::refused(format!("the limit of {ADDED_MAX} tunnels is reached; remove some")));
+        return Err(ApiError::refused(format!("the limit of {ADDED_MAX} tunnels is reached; remove some")));
     }
     Ok(true)
 }
@@ -174,7 +174,7 @@ fn poll_status(app: &App, listen: &str) -> (bool, Option<TunnelFigures>) {
     (shared.dataplane.is_some(), tunnels.into_iter().find(|figures| figures.listen == listen))
 }
 
-async fn delete(app: &Arc<App>, listen: SocketAddr) -> Result<(), Failure> {
+async fn delete(app: &Arc<App>, listen: SocketAddr) -> Result<(), ApiError> {
     app.store.delete_tunnel(listen.to_string()).await.map_err(not_stored)?;
     app.change_tunnels(|tunnels| drop(tunnels.remove(listen)));
     Ok(())
@@ -198,8 +198,8 @@ fn own_address(config: &Config, listen: SocketAddr) -> Option<String> {
     Some(format!("{listen} is used by this node's `{key}`: choose another address"))
 }
 
-fn cannot_listen(detail: String) -> Failure {
-    Failure::new(StatusCode::CONFLICT, Problem::CONFLICT, "Cannot listen", detail)
+fn cannot_listen(detail: String) -> ApiError {
+    ApiError::new(StatusCode::CONFLICT, Problem::CONFLICT, "Cannot listen", detail)
 }
 
 const TRY_INTERVAL: Duration = Duration::from_millis(20);

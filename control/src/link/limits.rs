@@ -21,28 +21,28 @@ pub(super) struct Limits {
 pub(super) struct Schedule {
     /// The configuration that they were computed from.
     config: Config,
-    told: Limits,
-    looked: Duration,
+    sent: Limits,
+    last_poll: Duration,
 }
 
 impl Schedule {
     /// Computes and records the limits for a new runtime configuration.
     pub(super) fn begin(&mut self, config: &Config, now: Now) -> &Limits {
-        self.looked = now.uptime;
+        self.last_poll = now.uptime;
         self.config.clone_from(config);
-        self.told = Limits::at(config, now.unix_ms / 1000);
-        &self.told
+        self.sent = Limits::at(config, now.unix_ms / 1000);
+        &self.sent
     }
 
     /// Whether the limits have changed since they were sent. Checks at most once a second, which also catches clock
     /// changes.
     pub(super) fn is_over(&mut self, config: &Config, now: Now) -> bool {
-        if now.uptime.saturating_sub(self.looked) < POLL_INTERVAL {
+        if now.uptime.saturating_sub(self.last_poll) < POLL_INTERVAL {
             return false;
         }
-        self.looked = now.uptime;
+        self.last_poll = now.uptime;
         // A configuration change triggers its own update.
-        let is_over = *config == self.config && Limits::at(config, now.unix_ms / 1000) != self.told;
+        let is_over = *config == self.config && Limits::at(config, now.unix_ms / 1000) != self.sent;
         if is_over {
             tracing::info!(component = "link", "scheduled bandwidth limits changed");
         }

@@ -11,12 +11,12 @@ use serde::{Deserialize, Serialize};
 
 /// Values of the keys that the dataplane reads only at startup.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Made {
+pub(crate) struct StartupConfig {
     instance: u64,
     values: BTreeMap<String, String>,
 }
 
-impl Made {
+impl StartupConfig {
     /// Returns the stored record for `instance`. If there is none, this process started the dataplane with `config`,
     /// which is then stored.
     pub(super) fn of(instance: u64, config: &Config, file: &Path) -> Self {
@@ -59,7 +59,8 @@ mod tests {
         let config =
             |port: u16| dwcp_config::parse(&format!("peer: {{listen: '127.0.0.1:{port}'}}"), "").unwrap();
         let key = dwcp_config::KEYS.iter().find(|key| key.name == "peer.listen").unwrap();
-        let differs = |instance, port| Made::of(instance, &config(port), &file).differs(key, &config(port));
+        let differs =
+            |instance, port| StartupConfig::of(instance, &config(port), &file).differs(key, &config(port));
         assert!(!differs(1, 1000) && differs(1, 2000) && !differs(1, 1000));
         assert!(!differs(2, 2000), "a new dataplane gets a new record");
         std::fs::write(&file, "{").unwrap();

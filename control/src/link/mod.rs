@@ -26,7 +26,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use crate::app::App;
 use limits::Schedule;
 pub(crate) use limits::week_time;
-pub(crate) use made::Made;
+pub(crate) use made::StartupConfig;
 
 /// The statistics regions of an attached dataplane, shared with other threads.
 pub(crate) struct Attachment {
@@ -94,18 +94,18 @@ fn run(app: &Arc<App>, path: &PathBuf) {
                 app.handle_detached();
                 ended
             }
-            Err(trouble) => Err(trouble),
+            Err(error) => Err(error),
         };
-        let trouble = match ended {
+        let error = match ended {
             Ok(()) => return,
             Err(IpcError::Reattach) => continue,
-            Err(trouble) => trouble,
+            Err(error) => error,
         };
-        let is_version = matches!(&trouble, IpcError::Link(LinkError::Version { .. }));
-        if is_version || matches!(&trouble, IpcError::Link(LinkError::Unable(_))) {
-            reported = Some(trouble.to_string());
+        let is_version = matches!(&error, IpcError::Link(LinkError::Version { .. }));
+        if is_version || matches!(&error, IpcError::Link(LinkError::Unable(_))) {
+            reported = Some(error.to_string());
         }
-        app.handle_link_trouble(&reported.clone().unwrap_or_else(|| trouble.to_string()), is_version);
+        app.handle_ipc_error(&reported.clone().unwrap_or_else(|| error.to_string()), is_version);
         wait(app, backoff.next_pause());
     }
 }
@@ -120,7 +120,11 @@ fn attach(app: &App, path: &PathBuf) -> Result<(UnixStream, Attached, Link), Ipc
     let cores = plan::cores(config);
     let listen = config.peer_listen.to_string();
     let (attached, link) = Link::request(&socket, plan::attach(config, &cores, &listen))?;
-    app.note_made(Made::of(attached.instance, config, &path.with_file_name(STARTUP_CONFIG_NAME)));
+    app.note_startup_config(StartupConfig::of(
+        attached.instance,
+        config,
+        &path.with_file_name(STARTUP_CONFIG_NAME),
+    ));
     Ok((socket, attached, link))
 }
 
@@ -138,11 +142,11 @@ fn serve(app: &Arc<App>, socket: UnixStream, attached: Attached, link: Link) -> 
         if app.is_stopping() {
             return Ok(());
         }
-        if app.takes_restart() {
+        if app.take_restart_request() {
             kill_dataplane(&socket, attached.pid)?;
             return Err(IpcError::Stuck);
         }
-        if app.takes_reattach() {
+        if app.take_reattach_request() {
             return Err(IpcError::Reattach);
         }
         if schedule.is_over(&app.settings().config, app.now()) {
@@ -160,10 +164,10 @@ fn serve(app: &Arc<App>, socket: UnixStream, attached: Attached, link: Link) -> 
             worker.give_commands(app, index)?;
         }
         sleep(app, &socket, &workers, is_busy)?;
-        if let Err(trouble) = expect_silence(&socket) {
+        if let Err(error) = expect_silence(&socket) {
             // Drain the rings: they still hold the last events, including job completions.
-            let is_over = matches!(trouble, IpcError::Closed);
-            for (index, worker) in workers.iter_mut().enumerate().filter(|_| is_over) {
+            let is_closed = matches!(error, IpcError::Closed);
+            for (index, worker) in workers.iter_mut().enumerate().filter(|_| is_closed) {
                 // The bound is many times a ring's capacity, and stops a writer that never ends.
                 for _ in 0..FINAL_BATCHES_MAX {
                     if !worker.take_events(app, index)? {
@@ -171,7 +175,7 @@ fn serve(app: &Arc<App>, socket: UnixStream, attached: Attached, link: Link) -> 
                     }
                 }
             }
-            return Err(trouble);
+            return Err(error);
         }
     }
 }
@@ -186,7 +190,7 @@ fn send_plan(
     let limits = schedule.begin(&settings.config, app.now());
     let admission = Admission { open: settings.config.enabled && !app.lock().jobs.is_draining() };
     plan::send(socket, &settings.config, &app.tunnels_in_force(), limits, admission, generation)?;
-    app.note_given(crate::history::given(&settings.config, limits.total, &limits.peers));
+    app.note_allocations(crate::history::given(&settings.config, limits.total, &limits.peers));
     Ok(())
 }
 
@@ -287,11 +291,11 @@ impl Worker {
                 Ok(None) => return Ok(false),
                 Ok(Some(length)) => match Event::decode(&self.buffer[..length]) {
                     Ok(event) => app.handle_event(index, &event),
-                    Err(error) => app.handle_garbage(index, &error.to_string()),
+                    Err(error) => app.handle_invalid_event(index, &error.to_string()),
                 },
                 Err(error @ (RingError::Corrupt { .. } | RingError::NoRoom { .. })) => {
                     self.events.reset();
-                    app.handle_garbage(index, &error.to_string());
+                    app.handle_invalid_event(index, &error.to_string());
                 }
                 Err(error @ RingError::Shape { .. }) => return Err(error.into()),
             }
@@ -351,8 +355,8 @@ mod tests {
         let (ours, _theirs) = UnixStream::pair().unwrap();
         ours.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
         let attach = plan::attach(&dwcp_config::Config::default(), &[], "");
-        let trouble = IpcError::from(Link::request(&ours, attach).unwrap_err());
+        let error = IpcError::from(Link::request(&ours, attach).unwrap_err());
         let reported = "the dataplane did not answer within 5 s; it may still be starting";
-        assert_eq!(trouble.to_string(), reported);
+        assert_eq!(error.to_string(), reported);
     }
 }

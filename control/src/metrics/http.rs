@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::http::{Method, StatusCode};
 use dwcp_abi::shm::LATENCY_BOUNDS_US;
 
-use super::times::{RecentTimes, Times};
+use super::times::{Histogram, RecentHistogram};
 
 /// Request counters since startup.
 #[derive(Default)]
@@ -19,9 +19,9 @@ pub(crate) struct HttpCounters {
 #[derive(Clone)]
 pub(super) struct Inner {
     pub(super) requests: BTreeMap<(String, &'static str, u16), u64>,
-    pub(super) routes: BTreeMap<String, Times>,
-    pub(super) all: Times,
-    recent: RecentTimes,
+    pub(super) routes: BTreeMap<String, Histogram>,
+    pub(super) all: Histogram,
+    recent: RecentHistogram,
 }
 
 impl Default for Inner {
@@ -29,15 +29,15 @@ impl Default for Inner {
         Self {
             requests: BTreeMap::new(),
             routes: BTreeMap::new(),
-            all: Times::new(&LATENCY_BOUNDS_US),
-            recent: RecentTimes::default(),
+            all: Histogram::new(&LATENCY_BOUNDS_US),
+            recent: RecentHistogram::default(),
         }
     }
 }
 
 impl Inner {
     /// Latencies of the last five minutes.
-    pub(super) fn recent(&self, now: Duration) -> Option<Times> {
+    pub(super) fn recent(&self, now: Duration) -> Option<Histogram> {
         self.recent.all(now)
     }
 }
@@ -51,7 +51,7 @@ impl HttpCounters {
         if let Some(times) = inner.routes.get_mut(route) {
             times.observe(took);
         } else {
-            let mut times = Times::new(&LATENCY_BOUNDS_US);
+            let mut times = Histogram::new(&LATENCY_BOUNDS_US);
             times.observe(took);
             inner.routes.insert(route.to_owned(), times);
         }

@@ -13,4 +13,4 @@ mod times;
 pub(crate) use http::HttpCounters;
 pub(crate) use process::{cpu_ns, resident_bytes};
 pub(crate) use render::render;
-pub(crate) use times::Times;
+pub(crate) use times::Histogram;

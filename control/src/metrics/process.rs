@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 /// A snapshot of `/proc/self`.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct ProcessFigures {
+pub(super) struct ProcessStats {
     pub(super) cpu_s: f64,
     pub(super) threads: u64,
     pub(super) resident_bytes: u64,
@@ -12,7 +12,7 @@ pub(super) struct ProcessFigures {
     pub(super) open_fds: u64,
 }
 
-impl ProcessFigures {
+impl ProcessStats {
     pub(super) fn read() -> Self {
         let open_fds = std::fs::read_dir("/proc/self/fd").map_or(0, |entries| entries.count() as u64);
         Self { open_fds, ..Self::of("self") }
@@ -36,13 +36,13 @@ impl ProcessFigures {
 
 /// Resident memory of this process.
 pub(crate) fn resident_bytes() -> u64 {
-    ProcessFigures::read().resident_bytes
+    ProcessStats::read().resident_bytes
 }
 
 /// Total CPU time of this process and, optionally, another one.
 pub(crate) fn cpu_ns(other: Option<u32>) -> u64 {
-    let ours = ProcessFigures::of("self").cpu_s;
-    let others = other.map_or(0.0, |pid| ProcessFigures::of(&pid.to_string()).cpu_s);
+    let ours = ProcessStats::of("self").cpu_s;
+    let others = other.map_or(0.0, |pid| ProcessStats::of(&pid.to_string()).cpu_s);
     ((ours + others) * 1e9) as u64
 }
 

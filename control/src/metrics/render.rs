@@ -9,7 +9,7 @@ use dwcp_abi::shm::{
 use dwcp_api::{ComponentState, FeatureState, PeerState, TunnelFigures, TunnelPeer, TunnelState};
 use dwcp_policy::Component;
 
-use super::process::{ProcessFigures, started_s};
+use super::process::{ProcessStats, started_s};
 use super::text::Page;
 use crate::app::{App, Shared};
 use crate::figures::{Figures, monotonic_ns, pinned};
@@ -32,11 +32,11 @@ pub(crate) fn render(app: &Arc<App>) -> String {
     for mode in ["datacenter", "internet", "hybrid"] {
         page.sample(&[("mode", mode)], settings.config.mode.as_str() == mode);
     }
-    page.one("dwcp_config_last_reload_successful", shared.config_trouble.is_none());
+    page.one("dwcp_config_last_reload_successful", shared.config_error.is_none());
     page.one("dwcp_config_reload_success_timestamp_seconds", settings.loaded_at.unix_ms() as f64 / 1000.0);
     page.one("dwcp_draining", shared.jobs.is_draining());
     page.one("dwcp_enabled", settings.config.enabled);
-    page.one("dwcp_config_loaded", shared.config_trouble.is_none());
+    page.one("dwcp_config_loaded", shared.config_error.is_none());
     page.one("dwcp_config_last_load_timestamp_seconds", settings.loaded_at.unix_ms() as f64 / 1000.0);
     page.one("dwcp_manager_uptime_seconds", uptime.as_secs_f64());
     page.one("dwcp_manager_circuit_breaker_state", u64::from(breaker.state.code()));
@@ -147,7 +147,7 @@ fn transport(page: &mut Page, shared: &Shared, is_enabled: bool) {
             page.one(name, figures.sum(counter));
         }
     }
-    page.family("dwcp_amst_connection_duration_seconds").times(&[], &shared.totals.lane_lives);
+    page.family("dwcp_amst_connection_duration_seconds").times(&[], &shared.totals.lane_lifetimes);
     page.one("dwcp_amst_mode_transitions_total", shared.peers.mode_transitions());
     let mut buckets = [0_u64; LATENCY_BUCKETS];
     let (mut count, mut sum_ns) = (0_u64, 0_u64);
@@ -235,7 +235,7 @@ fn dataplane(page: &mut Page, shared: &Shared) {
     page.one("dwcp_dataplane_restarts_total", shared.totals.dataplane_restarts);
     let age = figures.heartbeat_age(monotonic_ns()).filter(|_| is_connected);
     page.one("dwcp_dataplane_heartbeat_age_seconds", age.map(|age| age.as_secs_f64()));
-    page.one("dwcp_dataplane_events_garbage_total", shared.totals.garbage);
+    page.one("dwcp_dataplane_events_garbage_total", shared.totals.invalid_events);
     page.one("dwcp_dataplane_resident_memory_bytes", node.value(NodeCounter::ResidentBytes));
     page.family("dwcp_dataplane_handshakes_total");
     for (result, counter) in [
@@ -383,7 +383,7 @@ fn process(page: &mut Page, uptime: std::time::Duration, dialect: &str) {
     let version = env!("CARGO_PKG_VERSION");
     let labels = [("version", version), ("revision", revision), ("rustc", rustc), ("dialect", dialect)];
     page.family("dwcp_build_info").sample(&labels, true);
-    let process = ProcessFigures::read();
+    let process = ProcessStats::read();
     page.one("dwcp_memory_allocated_bytes", dwcp_sys::process::allocated_bytes());
     page.one("dwcp_memory_resident_bytes", process.resident_bytes);
     page.one("dwcp_memory_mapped_bytes", process.mapped_bytes);

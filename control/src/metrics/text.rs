@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use super::table::{FAMILIES, Family};
-use super::times::Times;
+use super::times::Histogram;
 
 /// The response being built.
 pub(super) struct Page {
@@ -72,7 +72,7 @@ impl Page {
     }
 
     /// Writes one series of the current histogram family.
-    pub(super) fn times(&mut self, labels: &[(&str, &str)], times: &Times) {
+    pub(super) fn times(&mut self, labels: &[(&str, &str)], times: &Histogram) {
         let (buckets, count, sum_s) = times.figures();
         let mut cumulative = 0;
         for (bound, bucket) in times.bounds_s().zip(buckets) {

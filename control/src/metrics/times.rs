@@ -4,14 +4,14 @@ use std::time::Duration;
 
 /// A histogram of durations.
 #[derive(Debug, Clone)]
-pub(crate) struct Times {
+pub(crate) struct Histogram {
     bounds_us: &'static [u64],
     buckets: Vec<u64>,
     count: u64,
     sum_s: f64,
 }
 
-impl Times {
+impl Histogram {
     /// `bounds_us` are the upper bounds of the buckets in microseconds, each inclusive, ascending.
     pub(crate) fn new(bounds_us: &'static [u64]) -> Self {
         Self { bounds_us, buckets: vec![0; bounds_us.len()], count: 0, sum_s: 0.0 }
@@ -61,17 +61,17 @@ impl Times {
 
 /// A histogram over a sliding five-minute window.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct RecentTimes {
+pub(crate) struct RecentHistogram {
     /// One histogram per minute, newest last.
-    minutes: VecDeque<(u64, Times)>,
+    minutes: VecDeque<(u64, Histogram)>,
 }
 
-impl RecentTimes {
+impl RecentHistogram {
     /// Records a duration; `now` is the time since control started.
     pub(crate) fn observe(&mut self, now: Duration, took: Duration, bounds_us: &'static [u64]) {
         let minute = now.as_secs() / 60;
         if self.minutes.back().is_none_or(|(newest, _)| *newest != minute) {
-            self.minutes.push_back((minute, Times::new(bounds_us)));
+            self.minutes.push_back((minute, Histogram::new(bounds_us)));
         }
         if let Some((_, times)) = self.minutes.back_mut() {
             times.observe(took);
@@ -80,7 +80,7 @@ impl RecentTimes {
     }
 
     /// The merged histogram; `None` if the window is empty.
-    pub(crate) fn all(&self, now: Duration) -> Option<Times> {
+    pub(crate) fn all(&self, now: Duration) -> Option<Histogram> {
         let minute = now.as_secs() / 60;
         let mut recent = self.minutes.iter().filter(|(begun, _)| begun + MINUTES > minute);
         let mut sum = recent.next()?.1.clone();
@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn quantile_is_the_bucket_upper_bound() {
-        let mut times = Times::new(BOUNDS_US);
+        let mut times = Histogram::new(BOUNDS_US);
         assert_eq!(times.quantile_ms(0.99), None);
         for _ in 0..98 {
             times.observe(Duration::from_micros(1_000));
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn samples_expire_after_five_minutes() {
-        let mut recent = RecentTimes::default();
+        let mut recent = RecentHistogram::default();
         let minute = |minute: u64| Duration::from_secs(60 * minute);
         recent.observe(minute(1), Duration::from_millis(50), BOUNDS_US);
         recent.observe(minute(4), Duration::from_millis(5), BOUNDS_US);

@@ -18,21 +18,21 @@ fn valid_changes_persist_and_invalid_ones_change_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let sources = sources(&directory);
     let first = load(&sources).unwrap();
-    let second = set(&sources, &change("transport.max_streams", Some("400")), Keep::Yes).unwrap();
+    let second = set(&sources, &change("transport.max_streams", Some("400")), Persist::Yes).unwrap();
     assert_eq!(load(&sources).unwrap().config.transport.max_streams, 400);
     assert_ne!(first.hash, second.hash);
     let overrides = sources.overrides.as_ref().unwrap();
     assert_eq!(std::fs::metadata(overrides).unwrap().permissions().mode() & 0o777, 0o600);
     let text = std::fs::read_to_string(overrides).unwrap();
     for (key, value) in [("transport.max_streams", "2"), ("transport.max_strems", "500"), ("mode", "x")] {
-        let wrong = set(&sources, &change(key, Some(value)), Keep::Yes);
-        assert!(matches!(wrong, Err(SetError::Wrong(_))), "{key}");
+        let wrong = set(&sources, &change(key, Some(value)), Persist::Yes);
+        assert!(matches!(wrong, Err(SetError::Invalid(_))), "{key}");
     }
-    let unknown = set(&sources, &change("transport.max_strems", None), Keep::Yes).unwrap_err().to_string();
+    let unknown = set(&sources, &change("transport.max_strems", None), Persist::Yes).unwrap_err().to_string();
     assert!(unknown.contains("did you mean `transport.max_streams`?"), "{unknown}");
-    set(&sources, &change("mode", Some("internet")), Keep::No).unwrap();
+    set(&sources, &change("mode", Some("internet")), Persist::No).unwrap();
     assert_eq!(std::fs::read_to_string(sources.overrides.as_ref().unwrap()).unwrap(), text);
-    let third = set(&sources, &change("transport.max_streams", None), Keep::Yes).unwrap();
+    let third = set(&sources, &change("transport.max_streams", None), Persist::Yes).unwrap();
     assert_eq!((third.config.transport.max_streams, third.hash), (300, first.hash));
 }
 
@@ -45,18 +45,18 @@ fn list_entries_persist_and_are_unset_as_a_whole() {
         ("peers.rome".to_owned(), Some(format!("{{identity: '{identity}'}}"))),
         ("exports.in".to_owned(), Some(export.to_owned())),
     ]);
-    set(&sources, &changes, Keep::Yes).unwrap();
+    set(&sources, &changes, Persist::Yes).unwrap();
     let config = load(&sources).unwrap().config;
     assert_eq!((config.peers.len(), config.exports.len()), (1, 1));
-    let refused = set(&sources, &change("peers.rome", None), Keep::Yes).unwrap_err().to_string();
+    let refused = set(&sources, &change("peers.rome", None), Persist::Yes).unwrap_err().to_string();
     assert!(refused.contains("exports.in.peers: `rome` is not in `peers:`"), "{refused}");
     let long = change("exports.out", Some(&format!("{{path: /srv/out}}{}", " ".repeat(1 << 20))));
-    assert!(matches!(set(&sources, &long, Keep::Yes), Err(SetError::Unwritable { .. })));
+    assert!(matches!(set(&sources, &long, Persist::Yes), Err(SetError::Unwritable { .. })));
 
     std::fs::write(sources.overrides.as_ref().unwrap(), format!("exports.in: '{export}'\n")).unwrap();
     let explanation = load(&sources).unwrap_err().to_string();
     assert!(explanation.ends_with("or `dwcp config unset exports.in`"), "{explanation}");
-    set(&sources, &change("exports.in", None), Keep::Yes).unwrap();
+    set(&sources, &change("exports.in", None), Persist::Yes).unwrap();
     assert!(load(&sources).unwrap().config.exports.is_empty());
 }
 
@@ -70,7 +70,7 @@ fn last_good_configuration_replaces_invalid_files() {
     };
     let first = load(&sources).unwrap();
     assert!(load_last_good(&sources, wrong(&sources)).is_none(), "nothing was used yet");
-    keep_last_good(&sources, &first.config);
+    save_last_good(&sources, &first.config);
     let instead = load_last_good(&sources, wrong(&sources)).unwrap();
     assert_eq!(instead.config, first.config);
     assert_eq!((&instead.source, instead.origins["mode"].as_str()), (&sources.file, LAST_GOOD));
@@ -100,7 +100,7 @@ fn keys_from_a_newer_version_do_not_prevent_startup() {
         ..dwcp_config::Export::default()
     };
     let config = Config { exports: vec![export("in"), export("out")], ..Config::default() };
-    keep_last_good(&sources, &config);
+    save_last_good(&sources, &config);
     let last_good = sources.last_good.as_ref().unwrap();
     let text = std::fs::read_to_string(last_good).unwrap();
     std::fs::write(last_good, format!("{text}    only_on: sundays\nwarp:\n  factor: 9\n")).unwrap();
@@ -123,10 +123,10 @@ fn keys_from_a_newer_version_do_not_prevent_startup() {
 fn write_error_names_the_file() {
     let directory = tempfile::tempdir().unwrap();
     let sources = Sources::new(None, &directory.path().join("gone"));
-    let error = set(&sources, &change("mode", Some("internet")), Keep::Yes).unwrap_err();
+    let error = set(&sources, &change("mode", Some("internet")), Persist::Yes).unwrap_err();
     assert!(error.to_string().contains("gone/overrides.yaml cannot be written"), "{error}");
-    let nowhere = set(&Sources::default(), &change("mode", Some("internet")), Keep::Yes);
-    assert!(matches!(nowhere, Err(SetError::NoPlace)));
+    let nowhere = set(&Sources::default(), &change("mode", Some("internet")), Persist::Yes);
+    assert!(matches!(nowhere, Err(SetError::NoStateDirectory)));
 }
 
 #[test]
@@ -135,11 +135,11 @@ fn cluster_settings_take_precedence_and_never_prevent_startup() {
     let sources = sources(&directory);
     let first = load(&sources).unwrap();
     let common = Overrides::default().with(&change("transport.max_streams", Some("500")));
-    keep_common(&sources, &common).unwrap();
+    save_common(&sources, &common).unwrap();
     let second = load(&sources).unwrap();
     assert_eq!((second.config.transport.max_streams, &second.common), (500, &common));
     assert_eq!(second.origins["transport.max_streams"], "cluster");
-    let own = set(&sources, &change("transport.max_streams", Some("400")), Keep::No).unwrap();
+    let own = set(&sources, &change("transport.max_streams", Some("400")), Persist::No).unwrap();
     assert_eq!(own.config.transport.max_streams, 500);
     assert!(own.warnings.iter().any(|warning| warning.contains("--cluster")), "{:?}", own.warnings);
 
@@ -150,11 +150,11 @@ fn cluster_settings_take_precedence_and_never_prevent_startup() {
         ("tls.ca_file", "/ca.crt"),
         ("exports.all", "{path: /}"),
     ] {
-        assert!(judge_common(&sources, &first, key, Some(value)).is_err(), "{key}");
-        keep_common(&sources, &Overrides::default().with(&change(key, Some(value)))).unwrap();
+        assert!(validate_common(&sources, &first, key, Some(value)).is_err(), "{key}");
+        save_common(&sources, &Overrides::default().with(&change(key, Some(value)))).unwrap();
     }
     // A setting that was valid on the node that set it may be invalid with another version or other files.
-    keep_common(&sources, &Overrides::default().with(&change("transport.max_streams", Some("2")))).unwrap();
+    save_common(&sources, &Overrides::default().with(&change("transport.max_streams", Some("2")))).unwrap();
     let third = load(&sources).unwrap();
     assert_eq!(third.config.transport.max_streams, 300);
     assert!(third.warnings[0].contains("are ignored"), "{:?}", third.warnings);
@@ -171,8 +171,8 @@ fn change_report_lists_keys_that_apply_immediately() {
         ("mode".to_owned(), Some("internet".to_owned())),
         ("api.listen".to_owned(), Some(":1".to_owned())),
     ]);
-    let after = set(&sources, &changes, Keep::No).unwrap();
-    let change = after.change_from(&before, Keep::No, Vec::new());
+    let after = set(&sources, &changes, Persist::No).unwrap();
+    let change = after.change_from(&before, Persist::No, Vec::new());
     assert_eq!(change.applied, ["mode"]);
     let mode = change.changes.iter().find(|change| change.key == "mode").unwrap();
     assert_eq!((mode.from.as_str(), mode.to.as_str()), ("hybrid", "internet"));

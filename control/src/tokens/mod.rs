@@ -21,7 +21,7 @@ pub(crate) struct Keyring {
     file: PathBuf,
     current: Option<Signer>,
     /// The previous key, used only for verification.
-    former: Option<Signer>,
+    previous: Option<Signer>,
     /// Why the key file cannot be used.
     trouble: Option<String>,
 }
@@ -53,7 +53,7 @@ pub(crate) struct KeyInfo {
 
 /// The parameters of a token to issue.
 #[derive(Debug, Clone)]
-pub(crate) struct Order {
+pub(crate) struct TokenParams {
     pub(crate) issuer: String,
     pub(crate) subject: String,
     pub(crate) role: dwcp_api::Role,
@@ -76,11 +76,11 @@ impl Keyring {
     /// tokens.
     pub(crate) fn open(state_directory: &Path) -> Self {
         let file = state_directory.join(FILE_NAME);
-        let mut keyring = Self { file, current: None, former: None, trouble: None };
+        let mut keyring = Self { file, current: None, previous: None, trouble: None };
         match read(&keyring.file) {
             Ok(None) => {}
             Ok(Some(stored)) => match stored.signers() {
-                Some((current, former)) => (keyring.current, keyring.former) = (Some(current), former),
+                Some((current, previous)) => (keyring.current, keyring.previous) = (Some(current), previous),
                 None => keyring.trouble = Some("it contains no usable keys".into()),
             },
             Err(reason) => keyring.trouble = Some(reason),
@@ -94,7 +94,11 @@ impl Keyring {
     }
 
     /// Issues a token, first generating a key if none exists or the current one is a month old.
-    pub(crate) fn issue(&mut self, request: Order, now_ms: u64) -> Result<(String, Claims), KeyringError> {
+    pub(crate) fn issue(
+        &mut self,
+        request: TokenParams,
+        now_ms: u64,
+    ) -> Result<(String, Claims), KeyringError> {
         if let Some(reason) = &self.trouble {
             return Err(KeyringError::Unusable { file: self.name(), reason: reason.clone() });
         }
@@ -102,7 +106,7 @@ impl Keyring {
         if self.current.as_ref().is_none_or(is_old) {
             let new = Signer::generate(now_ms)?;
             self.keep(Some(&new), self.current.as_ref())?;
-            self.former = self.current.replace(new);
+            self.previous = self.current.replace(new);
         }
         let now_s = now_ms / 1000;
         let mut number = [0; NUMBER_BYTES];
@@ -124,13 +128,13 @@ impl Keyring {
     pub(crate) fn rotate(&mut self, now_ms: u64) -> Result<(), KeyringError> {
         let new = Signer::generate(now_ms)?;
         self.keep(Some(&new), None)?;
-        (self.current, self.former, self.trouble) = (Some(new), None, None);
+        (self.current, self.previous, self.trouble) = (Some(new), None, None);
         Ok(())
     }
 
     /// Verifies a token and returns its claims.
     pub(crate) fn verify(&self, text: &str, issuer: &str, now_ms: u64) -> Result<Claims, TokenError> {
-        let keys = || self.current.iter().chain(&self.former);
+        let keys = || self.current.iter().chain(&self.previous);
         jws::verify(text, issuer, now_ms / 1000, |id| {
             let signer = keys().find(|signer| signer.id == id)?;
             Some(signer.pair.public_key().as_ref())
@@ -142,11 +146,11 @@ impl Keyring {
         let info =
             |signer: &Signer, signs| KeyInfo { id: signer.id.clone(), created_ms: signer.created_ms, signs };
         let current = self.current.iter().map(|signer| info(signer, true));
-        current.chain(self.former.iter().map(|signer| info(signer, false))).collect()
+        current.chain(self.previous.iter().map(|signer| info(signer, false))).collect()
     }
 
-    fn keep(&self, current: Option<&Signer>, former: Option<&Signer>) -> Result<(), KeyringError> {
-        let keys = current.into_iter().chain(former).map(Signer::stored).collect();
+    fn keep(&self, current: Option<&Signer>, previous: Option<&Signer>) -> Result<(), KeyringError> {
+        let keys = current.into_iter().chain(previous).map(Signer::stored).collect();
         let stored = Stored { schema: SCHEMA.into(), keys };
         replace(&self.file, &serde_json::to_vec(&stored).unwrap_or_default())
             .map_err(|error| KeyringError::Unwritable { file: self.name(), error })
@@ -252,8 +256,8 @@ mod tests {
 
     use super::*;
 
-    fn request() -> Order {
-        Order { issuer: "node-1".into(), subject: "ci".into(), role: Role::Read, lifetime_s: 3600 }
+    fn request() -> TokenParams {
+        TokenParams { issuer: "node-1".into(), subject: "ci".into(), role: Role::Read, lifetime_s: 3600 }
     }
 
     const NOW: u64 = 1_800_000_000_000;
