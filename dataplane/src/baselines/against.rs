@@ -1,5 +1,5 @@
-//! A baseline that is ready to be searched. Small ones are searched whole, in memory; of large ones an index says where
-//! to look, and each worker reads and indexes the part that it needs.
+//! A baseline prepared for delta encoding. A small baseline is searched in memory as a whole. For a large one, a coarse
+//! index locates the matching region, and each worker reads and indexes only that region.
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -14,7 +14,7 @@ use super::archive::Unpacked;
 use super::notes::name;
 use super::{FileBaseline, Shared, shelf};
 
-/// What the chunks of one file are sent as differences to. Shared by the workers.
+/// The baseline that one file's chunks are delta-encoded against. Shared by all workers.
 pub struct Against {
     kind: Kind,
     given_up: AtomicBool,
@@ -24,35 +24,35 @@ pub struct Against {
 enum Kind {
     Whole {
         baseline: FileBaseline,
-        /// As long as anybody else keeps it.
+        /// Valid while the index cache or the memory cache holds it.
         index: Weak<Index>,
-        /// Where to look in it part by part; made when there was no room for the whole.
+        /// Built on demand if the memory cache has no space for the whole baseline.
         coarse: OnceLock<Option<CoarseIndex>>,
     },
     Large {
         baseline: FileBaseline,
         coarse: Arc<CoarseIndex>,
-        /// As long as anybody else keeps it.
+        /// Valid while the index cache holds it.
         index: Weak<Index>,
     },
-    /// Only the receiver has it.
+    /// Only the receiver has the baseline; its signature gave these matching ranges.
     There(Shared),
 }
 
-/// Where things are in a baseline; made once, whoever searches it.
+/// The match index of a baseline. It is built once and shared by all searches.
 #[derive(Clone)]
 pub enum Map {
-    /// Of one that is searched whole.
+    /// The full index of a baseline that is searched in memory.
     Whole(Arc<Index>),
-    /// Of one that is not, and its index where that is not too large itself.
+    /// The coarse index of a large baseline, and its full index if that is small enough.
     Large(Arc<CoarseIndex>, Option<Arc<Index>>),
 }
 
 impl Map {
-    /// Reads a baseline; none where its content is not that of its name.
+    /// Reads and indexes a baseline. Returns `None` if its content does not match its content ID.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// Fails if the baseline cannot be read.
     pub fn draw(baseline: &FileBaseline) -> io::Result<Option<Self>> {
         if baseline.length() <= WHOLE_BYTES_MAX {
             let bytes = baseline.load()?;
@@ -67,7 +67,7 @@ impl Map {
         Ok(Some(Self::Large(Arc::new(coarse), index.map(Arc::new))))
     }
 
-    /// Bytes of memory that it takes.
+    /// Memory used, in bytes.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         match self {
@@ -79,23 +79,23 @@ impl Map {
     }
 }
 
-/// Where in the baseline a worker is with one file.
+/// One worker's position in the baseline while it encodes one file.
 pub struct Ground {
     window: Window,
-    /// The last chunk was looked for where its samples stand: it is nowhere else.
+    /// Samples confirmed the last chunk's position, so no other region needs to be searched.
     is_sampled: bool,
-    /// From the place of a chunk in the object to that of its like in the baseline.
+    /// Offset of the matching data in the baseline, minus the chunk's offset in the object.
     shift: i64,
-    /// What the last chunk had in common with it.
+    /// How much of the last chunk matched.
     common: Common,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Common {
-    /// Most: the next one most likely follows it there, too.
+    /// Most of it, so the next chunk probably matches the bytes that follow.
     Much,
     Some,
-    /// Next to nothing.
+    /// Almost nothing.
     Nothing,
 }
 
@@ -110,25 +110,25 @@ impl Common {
 }
 
 impl Ground {
-    /// The start, with so much of a large baseline in memory at a time.
+    /// Creates a cursor that holds up to `window_bytes` of a large baseline in memory.
     #[must_use]
     pub const fn new(window_bytes: u64) -> Self {
         Self { window: Window::of(window_bytes), is_sampled: false, shift: 0, common: Common::Some }
     }
 
-    /// Bytes of memory held.
+    /// Memory used, in bytes.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         self.window.memory_bytes()
     }
 
-    /// Lets go of the memory, not of the place.
+    /// Frees the window but keeps the position.
     pub fn rest(&mut self, window_bytes: u64) {
         self.window = Window::of(window_bytes);
     }
 }
 
-/// A chunk is told by an eighth of it.
+/// Returns evenly spaced samples that cover an eighth of the chunk.
 fn samples(plain: &[u8]) -> impl Iterator<Item = &[u8]> {
     let step = (plain.len() / SAMPLES).max(1);
     plain.chunks(step).map(move |part| &part[..part.len().min(step.div_ceil(8))])
@@ -136,8 +136,8 @@ fn samples(plain: &[u8]) -> impl Iterator<Item = &[u8]> {
 
 const SAMPLES: usize = 4;
 
-/// How many of a chunk's samples stand where they are expected. In disk images and databases most do, and what is there
-/// often, such as zeros, says little about any other place.
+/// Counts the chunk's samples that match the baseline at the expected offset. In disk images and databases most data
+/// stays in place, and frequent data such as zeros is poor evidence for any other offset.
 fn samples_at(baseline: &FileBaseline, place: u64, plain: &[u8]) -> usize {
     let step = (plain.len() / SAMPLES).max(1);
     let mut there = [0; SAMPLE_BYTES];
@@ -152,7 +152,7 @@ fn samples_at(baseline: &FileBaseline, place: u64, plain: &[u8]) -> usize {
 
 const SAMPLE_BYTES: usize = 256;
 
-/// Whether all of a chunk stands there.
+/// Whether the whole chunk equals the baseline at this offset.
 fn stands_at(baseline: &FileBaseline, place: u64, plain: &[u8]) -> bool {
     let mut there = [0; PART_BYTES];
     (0_u64..).step_by(PART_BYTES).zip(plain.chunks(PART_BYTES)).all(|(offset, here)| {
@@ -163,14 +163,14 @@ fn stands_at(baseline: &FileBaseline, place: u64, plain: &[u8]) -> bool {
 
 const PART_BYTES: usize = 32 * 1024;
 
-/// Longest baseline that is held in memory while an object is sent. Its index takes an eighth more.
+/// Largest baseline that is held in memory while an object is sent. Its index adds an eighth.
 pub const WHOLE_BYTES_MAX: u64 = 30 << 20;
 
-/// Longest baseline that is indexed as a whole, though it is read in parts. An index takes an eighth of it.
+/// Largest baseline that gets a full index although it is read in regions. The index is an eighth of its size.
 const INDEXED_BYTES_MAX: u64 = 96 << 20;
 
 impl Against {
-    /// A baseline with its map.
+    /// Combines a baseline with its index.
     #[must_use]
     pub fn new(baseline: FileBaseline, map: Map) -> Self {
         let kind = match map {
@@ -185,19 +185,19 @@ impl Against {
         Self { kind, given_up: AtomicBool::new(false), unpacked: Unpacked::default() }
     }
 
-    /// What only the receiver has, as far as the file is like it.
+    /// Creates a baseline that only the receiver has, from the ranges that it shares with the file.
     #[must_use]
     pub fn there(shared: Shared) -> Self {
         Self { kind: Kind::There(shared), given_up: AtomicBool::new(false), unpacked: Unpacked::default() }
     }
 
-    /// The version that is here; none where only the receiver has it.
+    /// The content ID of the local baseline, or `None` if only the receiver has it.
     #[must_use]
     pub fn content(&self) -> Option<ContentId> {
         self.baseline().map(Baseline::id)
     }
 
-    /// What its blocks name.
+    /// The content ID that delta blocks reference.
     pub(super) fn names(&self) -> ContentId {
         match &self.kind {
             Kind::Whole { baseline, .. } | Kind::Large { baseline, .. } => baseline.id(),
@@ -212,41 +212,42 @@ impl Against {
         }
     }
 
-    /// The receiver cannot use it.
+    /// Disables this baseline, for example because the receiver cannot use it.
     pub fn give_up(&self) {
         self.given_up.store(true, Ordering::Relaxed);
     }
 
-    /// Whether differences to it are still to be sent.
+    /// Whether deltas against this baseline may still be sent.
     #[must_use]
     pub fn is_of_use(&self) -> bool {
         !self.given_up.load(Ordering::Relaxed)
     }
 
-    /// Writes a block that stands for the bytes of a file at `offset`; none where it is better sent without this.
+    /// Encodes the chunk at `offset` as a delta block. Returns `None` if it is better sent without the baseline.
     pub fn encode(
         &self,
         encoder: &mut Encoder,
-        ground: &mut Ground,
+        cursor: &mut Ground,
         chunk: (u64, &[u8]),
         level: u8,
         out: &mut [u8],
     ) -> Option<EncodedDelta> {
-        self.encode_in(encoder, ground, chunk, None, level, out)
+        self.encode_in(encoder, cursor, chunk, None, level, out)
     }
 
-    /// The same for a chunk that may repeat others of its `own` file.
+    /// Like [`Self::encode`], but the block may also copy from earlier chunks of its `own` file.
     pub(super) fn encode_in(
         &self,
         encoder: &mut Encoder,
-        ground: &mut Ground,
+        cursor: &mut Ground,
         (offset, plain): (u64, &[u8]),
         mut own: Option<&mut Own<'_>>,
         level: u8,
         out: &mut [u8],
     ) -> Option<EncodedDelta> {
         if ZERO_CHUNK.get(..plain.len()) == Some(plain) {
-            // They stand in many places: to look for the best one takes long, and would lead what follows astray.
+            // Zeros match in many places. Finding the best match is slow and would mislead the search for the next
+            // chunk.
             let encoded = encoder.encode(plain, Choice::ZSTD_3, out).ok()?;
             return Some(EncodedDelta { encoded, hint_next: 0, literals: 0 });
         }
@@ -254,31 +255,31 @@ impl Against {
             let encoded = encoder.encode_copies((offset, plain), own, (*content, copied), level, out).ok()?;
             return Some(EncodedDelta { encoded, hint_next: 0, literals: 0 });
         }
-        if ground.common == Common::Nothing && !self.has_any_of(&ground.window, plain) {
+        if cursor.common == Common::Nothing && !self.has_any_of(&cursor.window, plain) {
             return None;
         }
-        let hint = offset.saturating_add_signed(ground.shift);
-        let mut encoded = self.encode_at(encoder, ground, (hint, plain, own.as_deref_mut()), level, out);
+        let hint = offset.saturating_add_signed(cursor.shift);
+        let mut encoded = self.encode_at(encoder, cursor, (hint, plain, own.as_deref_mut()), level, out);
         let common = |encoded: &Option<EncodedDelta>| {
             Common::of(plain.len(), encoded.as_ref().map_or(plain.len(), |encoded| encoded.literals))
         };
-        if std::mem::replace(&mut ground.common, common(&encoded)) == Common::Much
-            && ground.common != Common::Much
-            && !ground.is_sampled
-            && self.is_elsewhere(&ground.window, (hint, plain))
+        if std::mem::replace(&mut cursor.common, common(&encoded)) == Common::Much
+            && cursor.common != Common::Much
+            && !cursor.is_sampled
+            && self.is_elsewhere(&cursor.window, (hint, plain))
         {
-            // It does not follow the last one.
-            encoded = self.encode_at(encoder, ground, (hint, plain, own), level, out);
-            ground.common = common(&encoded);
+            // The chunk does not continue the previous match, so search another region.
+            encoded = self.encode_at(encoder, cursor, (hint, plain, own), level, out);
+            cursor.common = common(&encoded);
         }
         let encoded = encoded?;
         let end = offset + plain.len() as u64;
-        ground.shift = (encoded.hint_next as i64).wrapping_sub(end as i64);
+        cursor.shift = (encoded.hint_next as i64).wrapping_sub(end as i64);
         Some(encoded)
     }
 
-    /// Whether anything of these bytes stands in the baseline, as far as is quickly seen. Where a file is like a former
-    /// one in a part only, the rest is not to be searched in vain.
+    /// A quick test for whether any of these bytes occur in the baseline. It avoids full searches in the new parts of a
+    /// partly similar file.
     fn has_any_of(&self, window: &Window, plain: &[u8]) -> bool {
         let by_parts = |coarse: &CoarseIndex, index: &Weak<Index>| {
             let index = index.upgrade();
@@ -302,7 +303,7 @@ impl Against {
         }
     }
 
-    /// Whether a chunk most likely belongs to another part of a large baseline than the one at hand.
+    /// Whether the chunk probably matches a region of the baseline outside the current window.
     fn is_elsewhere(&self, window: &Window, (hint, plain): (u64, &[u8])) -> bool {
         let (baseline, coarse) = match &self.kind {
             Kind::Whole { baseline, coarse, .. } => (baseline, coarse.get().and_then(Option::as_ref)),
@@ -317,7 +318,7 @@ impl Against {
     fn encode_at(
         &self,
         encoder: &mut Encoder,
-        ground: &mut Ground,
+        cursor: &mut Ground,
         (hint, plain, own): (u64, &[u8], Option<&mut Own<'_>>),
         level: u8,
         out: &mut [u8],
@@ -333,11 +334,11 @@ impl Against {
                 }
                 let draw = || CoarseIndex::new(baseline).inspect_err(|error| self.lost(baseline, error)).ok();
                 let part = (baseline, coarse.get_or_init(draw).as_ref()?, index);
-                self.encode_by_parts(encoder, ground, part, (hint, plain, own), level, out)
+                self.encode_by_parts(encoder, cursor, part, (hint, plain, own), level, out)
             }
             Kind::Large { baseline, coarse, index } => self.encode_by_parts(
                 encoder,
-                ground,
+                cursor,
                 (baseline, coarse, index),
                 (hint, plain, own),
                 level,
@@ -350,7 +351,7 @@ impl Against {
     fn encode_by_parts(
         &self,
         encoder: &mut Encoder,
-        ground: &mut Ground,
+        cursor: &mut Ground,
         (baseline, coarse, index): (&FileBaseline, &CoarseIndex, &Weak<Index>),
         (hint, plain, own): (u64, &[u8], Option<&mut Own<'_>>),
         level: u8,
@@ -358,20 +359,20 @@ impl Against {
     ) -> Option<EncodedDelta> {
         let samples = samples_at(baseline, hint, plain);
         if samples == SAMPLES && stands_at(baseline, hint, plain) {
-            // Nothing is indexed for that.
+            // An identical chunk needs no index.
             return encoder.encode_same(plain, (baseline.id(), hint), out).ok();
         }
-        ground.is_sampled = samples * 2 >= SAMPLES;
-        let is_there = ground.common == Common::Much || ground.is_sampled;
-        let place = if is_there { hint } else { coarse.locate(plain, hint) };
+        cursor.is_sampled = samples * 2 >= SAMPLES;
+        let is_at_hint = cursor.common == Common::Much || cursor.is_sampled;
+        let place = if is_at_hint { hint } else { coarse.locate(plain, hint) };
         let index = index.upgrade();
         let found: Result<_, BaselineError> =
-            ground.window.against(baseline, index.as_deref(), (place, plain.len() as u64));
+            cursor.window.against(baseline, index.as_deref(), (place, plain.len() as u64));
         let against = found.inspect_err(|error| self.lost(baseline, error)).ok()?;
         encoder.encode_delta_in((plain, own), &against, hint, level, out).ok()
     }
 
-    /// Whether a worker needs memory of its own to search it.
+    /// Whether a worker needs its own window in memory to search this baseline.
     #[must_use]
     pub fn needs_window(&self) -> bool {
         match &self.kind {
@@ -383,7 +384,7 @@ impl Against {
 
     pub(super) fn lost(&self, baseline: &FileBaseline, error: &BaselineError) {
         let content = name(baseline.id());
-        tracing::warn!(%content, %error, "a kept version cannot be searched: no more differences to it are sent");
+        tracing::warn!(%content, %error, "cannot search a stored baseline; no more deltas are sent against it");
         self.give_up();
     }
 }
@@ -404,7 +405,7 @@ mod tests {
 
     const CHUNK: usize = 512 << 10;
 
-    /// A baseline, and its map, which is of use as long as somebody has it.
+    /// Returns a baseline and its index, which the caller must keep alive.
     fn against(bytes: &[u8]) -> (Against, Map) {
         let file = tempfile::tempfile().unwrap();
         std::os::unix::fs::FileExt::write_all_at(&file, bytes, 0).unwrap();
@@ -413,15 +414,15 @@ mod tests {
         (Against::new(baseline, map.clone()), map)
     }
 
-    fn encode(against: &Against, ground: &mut Ground, offset: usize, plain: &[u8]) -> EncodedDelta {
+    fn encode(against: &Against, cursor: &mut Ground, offset: usize, plain: &[u8]) -> EncodedDelta {
         let mut encoder = Encoder::new(dwcp_hde::Limits::new(CHUNK as u32, 1000).unwrap());
         let mut out = vec![0; dwcp_hde::encoded_length_max(CHUNK)];
-        against.encode(&mut encoder, ground, (offset as u64, plain), 3, &mut out).unwrap()
+        against.encode(&mut encoder, cursor, (offset as u64, plain), 3, &mut out).unwrap()
     }
 
-    /// A chunk of a disk image has little but zeros, and what else it has stands in many places.
+    /// A chunk of a disk image is mostly zeros, and its other data occurs in many places.
     #[test]
-    fn what_is_where_it_was_is_looked_for_nowhere_else() {
+    fn chunk_at_its_old_offset_needs_no_search() {
         let mark = crate::node::noise(20_000, 5);
         let mut bytes = vec![0; 40 << 20];
         for start in (0..bytes.len()).step_by(1 << 20).chain((30 << 20..31 << 20).step_by(64 << 10)) {
@@ -433,22 +434,22 @@ mod tests {
     }
 
     #[test]
-    fn zeros_are_looked_for_nowhere_and_new_content_once() {
+    fn zeros_are_not_searched_and_new_content_is_searched_once() {
         let bytes = crate::node::noise(40 << 20, 5);
         let (against, _map) = against(&bytes);
-        let mut ground = Ground::new(4 << 20);
-        let zeros = encode(&against, &mut ground, 0, &[0; CHUNK]).encoded;
+        let mut cursor = Ground::new(4 << 20);
+        let zeros = encode(&against, &mut cursor, 0, &[0; CHUNK]).encoded;
         assert!(zeros.codec == BlockCodec::Zstd && zeros.length < 200, "{zeros:?}");
-        assert_eq!((ground.shift, ground.memory_bytes()), (0, 0));
+        assert_eq!((cursor.shift, cursor.memory_bytes()), (0, 0));
         let changed = [&b"changed"[..], &bytes[..CHUNK - 7]].concat();
-        encode(&against, &mut ground, 0, &changed);
-        let is_elsewhere = |plain: &[u8]| against.is_elsewhere(&ground.window, (CHUNK as u64, plain));
-        assert!(!is_elsewhere(&crate::node::noise(CHUNK, 6)), "no other part has more of it");
+        encode(&against, &mut cursor, 0, &changed);
+        let is_elsewhere = |plain: &[u8]| against.is_elsewhere(&cursor.window, (CHUNK as u64, plain));
+        assert!(!is_elsewhere(&crate::node::noise(CHUNK, 6)), "no other region matches better");
         assert!(!is_elsewhere(&bytes[CHUNK..2 * CHUNK]) && is_elsewhere(&bytes[30 << 20..][..CHUNK]));
     }
 
     #[test]
-    fn a_chunk_is_told_by_samples_from_all_over_it() {
+    fn samples_are_spread_over_the_chunk() {
         let plain: Vec<u8> = (0..=255).collect();
         let starts: Vec<u8> = samples(&plain).map(|sample| sample[0]).collect();
         assert_eq!(starts, [0, 64, 128, 192]);

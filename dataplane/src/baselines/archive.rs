@@ -1,4 +1,5 @@
-//! The map of a baseline that is an archive. It is drawn when a path is first slow enough for that, and never otherwise.
+//! The index of a baseline that is a compressed archive. It is built only when a network path is first slow enough to
+//! make decompression worthwhile.
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread;
@@ -7,7 +8,7 @@ use dwcp_hde::{ArchiveMap, Baseline};
 
 use super::Against;
 
-/// Where the map is, once there is one.
+/// The lazily built archive index.
 #[derive(Default)]
 pub(super) struct Unpacked {
     is_begun: AtomicBool,
@@ -15,13 +16,14 @@ pub(super) struct Unpacked {
 }
 
 impl Against {
-    /// Whether the baseline is here and an archive, in which what is not unpacked says little.
+    /// Whether the baseline is a local archive, whose compressed bytes say little about similarity.
     #[must_use]
     pub fn is_archive(&self) -> bool {
         self.baseline().is_some_and(|baseline| ArchiveMap::is_for(baseline))
     }
 
-    /// Such a baseline with its map. None for others, and while that of a large one is drawn beside the workers.
+    /// Returns the archive with its index. Returns `None` for other baselines, and while a background thread is still
+    /// indexing a large archive.
     pub(super) fn archive(self: &Arc<Self>) -> Option<(&dyn Baseline, &ArchiveMap)> {
         let baseline = self.baseline()?;
         if !self.unpacked.is_begun.swap(true, Ordering::Relaxed) && self.is_archive() {
@@ -32,7 +34,7 @@ impl Against {
                 if let Err(error) =
                     thread::Builder::new().name("archive-map".into()).spawn(move || against.draw())
                 {
-                    tracing::warn!(%error, "an archive is compared without being unpacked");
+                    tracing::warn!(%error, "cannot start the indexing thread; comparing an archive without decompressing it");
                 }
             }
         }
@@ -48,5 +50,6 @@ impl Against {
     }
 }
 
-/// A worker needs as long for these as for the largest baseline that it reads and indexes whole.
+/// Largest archive that a worker indexes itself. This takes as long as loading and indexing the largest in-memory
+/// baseline.
 const AT_ONCE_BYTES_MAX: u64 = 8 << 20;

@@ -1,4 +1,4 @@
-//! What control asks about kept versions: some are to go, and the rest is listed. [`super::kept`] has a thread for it.
+//! Serves control's requests to prune and list stored baselines, on a thread that [`super::kept`] starts.
 use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::Receiver;
@@ -7,36 +7,37 @@ use dwcp_hde::{Discard, ObjectFigures};
 use super::notes::since_epoch;
 use super::store::Store;
 
-/// Versions that are to go before the rest is listed: those that fit all three, longest unused first.
+/// Selects versions to delete before the rest are listed. A version must meet all three conditions; the least recently
+/// used goes first.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Wish {
-    /// Bytes that may stay, of all versions.
+    /// Stop deleting once all versions together take at most this many bytes.
     pub keep_bytes: u64,
-    /// Only what was not of use for so long.
+    /// Delete only versions that have been unused for this long.
     pub unused: Duration,
-    /// Only what was sent from here or from below; empty = from anywhere.
+    /// Delete only versions sent from this path or below it. Empty matches all.
     pub path: Vec<u8>,
 }
 
-/// What was asked for.
+/// The result of a prune request.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Answer {
-    /// Versions that went.
+    /// Number of deleted versions.
     pub deleted: u32,
-    /// Bytes of them.
+    /// Their total size in bytes.
     pub deleted_bytes: u64,
-    /// What is left, what was of use last first.
+    /// The remaining objects, most recently used first.
     pub objects: Vec<ObjectFigures>,
 }
 
-/// A wish, and who hears what came of it.
+/// A request and the callback for its result.
 pub(super) type Question = (Wish, Box<dyn FnOnce(Answer) + Send>);
 
-/// Answers until nobody can ask any more.
-pub(super) fn answer(store: &Store, questions: &Receiver<Question>) {
-    while let Ok((wish, answer)) = questions.recv() {
-        let unused_since = since_epoch(SystemTime::now()).saturating_sub(wish.unused);
-        let Wish { keep_bytes, path, .. } = wish;
+/// Serves requests until the channel closes.
+pub(super) fn answer(store: &Store, requests: &Receiver<Question>) {
+    while let Ok((request, answer)) = requests.recv() {
+        let unused_since = since_epoch(SystemTime::now()).saturating_sub(request.unused);
+        let Wish { keep_bytes, path, .. } = request;
         store.forget_lost();
         let (deleted, deleted_bytes) = store.discard(Discard { object: &path, unused_since, keep_bytes });
         let objects = store.lock().figures();

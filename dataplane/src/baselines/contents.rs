@@ -1,5 +1,5 @@
-//! Names of the contents of files that the receiver put in place or looked at: what was hashed once is not hashed again
-//! while nobody has touched the file. Hashing a long one takes a while, so that it can be done a part at a time.
+//! Caches the content IDs of files that the receiver has committed or hashed, so that an unmodified file is hashed only
+//! once. Large files are hashed incrementally.
 use std::collections::{HashMap, VecDeque};
 use std::fs::File;
 use std::io;
@@ -14,59 +14,61 @@ use super::FileBaseline;
 use super::file::Walk;
 use crate::tree::Fingerprint;
 
-/// What is known of files. Forgotten when there are many.
+/// Content IDs by file stamp. The cache is cleared when it is full.
 #[derive(Debug, Default)]
 pub struct Contents {
     names: Mutex<HashMap<Fingerprint, ContentId>>,
 }
 
-/// Files whose content is remembered, about 100 bytes each.
+/// Maximum number of entries, at about 100 bytes each.
 const FILES_MAX: usize = 65_536;
 
-/// Longest file that is hashed to find out what it is: its sender waits so long, which is minutes.
+/// Largest file that is hashed for its content ID. The sender waits for the result, which takes minutes at this size.
 const HASHED_BYTES_MAX: u64 = 128 << 30;
 
-/// A file whose content is to be named.
+/// A file that is being hashed for its content ID.
 #[derive(Debug)]
 pub struct Naming {
     file: File,
     seen: Fingerprint,
     walk: Walk,
     hasher: Box<blake3::Hasher>,
-    /// Who asks may hear of nothing else.
+    /// If set, the only content ID that may be revealed to the peer.
     only: Option<ContentId>,
 }
 
 impl Naming {
-    /// Begins with a file.
+    /// Starts hashing a file.
     ///
     /// # Errors
-    /// Nothing can be told of it.
+    /// Fails if `fstat` fails.
     pub fn new(file: OwnedFd) -> io::Result<Self> {
         let seen = Fingerprint::of_file(&file)?;
         let walk = Walk { at: 0, length: seen.size.unsigned_abs() };
         Ok(Self { file: File::from(file), seen, walk, hasher: Box::new(blake3::Hasher::new()), only: None })
     }
 
-    /// The same for a peer that knows this content and may not read the file: it hears of nothing else, now or later.
+    /// Restricts the result for a peer that knows this content but may not read the file. No other content is revealed
+    /// to it, now or later.
     #[must_use]
     pub fn only(self, content: ContentId) -> Self {
         Self { only: Some(content), ..self }
     }
 
-    /// The same for a peer that may read the file after all: it may be of use also when its name is gone.
+    /// Lifts that restriction for a peer that may read the file. The baseline then stays usable even after the file is
+    /// unlinked.
     #[must_use]
     pub fn for_reader(self) -> Self {
         Self { only: None, ..self }
     }
 
-    /// Bytes that are still to be read.
+    /// Bytes still to be read.
     #[must_use]
     pub const fn left(&self) -> u64 {
         self.walk.length.saturating_sub(self.walk.at)
     }
 
-    /// The file under the name that it got; none where it got none, or is not what may be told of.
+    /// Returns the file as a baseline, or `None` if it got no content ID or its content may not be revealed.
     #[must_use]
     pub fn into_baseline(self, held: Held) -> Option<FileBaseline> {
         let baseline = FileBaseline::new(self.file.into(), held.content, held.length);
@@ -78,7 +80,7 @@ impl Naming {
     }
 }
 
-/// Files that are named one after the other, to be one baseline.
+/// Files that are hashed in sequence and then concatenated into one baseline.
 #[derive(Debug)]
 pub struct Formers {
     unnamed: VecDeque<Naming>,
@@ -86,18 +88,18 @@ pub struct Formers {
 }
 
 impl Formers {
-    /// None of them has its name yet.
+    /// Starts with all files unhashed.
     pub fn new(files: impl IntoIterator<Item = Naming>) -> Self {
         Self { unnamed: files.into_iter().collect(), named: Vec::new() }
     }
 
-    /// Bytes that are still to be read.
+    /// Bytes still to be read.
     #[must_use]
     pub fn left(&self) -> u64 {
         self.unnamed.iter().map(Naming::left).fold(0, u64::saturating_add)
     }
 
-    /// Those that got a name; none where there is none.
+    /// Concatenates the files that got a content ID. Returns `None` if none did.
     #[must_use]
     pub fn into_baseline(self) -> Option<FileBaseline> {
         FileBaseline::compound(self.named)
@@ -105,41 +107,41 @@ impl Formers {
 }
 
 impl Contents {
-    /// Leaves out what there is no time for: of files whose content is not known only so many bytes are read, the first
-    /// ones first.
-    pub fn leave_out(&self, formers: &mut Formers, mut bytes: u64) {
-        formers.unnamed.retain(|naming| {
-            let unread = if self.lock().contains_key(&naming.seen) { 0 } else { naming.left() };
+    /// Drops the files that exceed a read budget of `bytes`. Cached files cost nothing, and earlier files take
+    /// precedence.
+    pub fn leave_out(&self, parts: &mut Formers, mut bytes: u64) {
+        parts.unnamed.retain(|pending| {
+            let unread = if self.lock().contains_key(&pending.seen) { 0 } else { pending.left() };
             let rest = bytes.checked_sub(unread);
             bytes = rest.unwrap_or(bytes);
             rest.is_some()
         });
     }
 
-    /// Reads files on for some milliseconds each, until one needs more of them; whether all have their names. One that
-    /// cannot be read gets none.
-    pub fn name_all(&self, formers: &mut Formers) -> bool {
-        while let Some(mut naming) = formers.unnamed.pop_front() {
-            let held = self.name(&mut naming).unwrap_or_else(|error| {
-                tracing::debug!(%error, "what an object may be made of cannot be read");
+    /// Hashes each file for a few milliseconds, and stops at the first that needs longer. Returns whether all files are
+    /// done. Unreadable files are skipped.
+    pub fn name_all(&self, parts: &mut Formers) -> bool {
+        while let Some(mut pending) = parts.unnamed.pop_front() {
+            let held = self.name(&mut pending).unwrap_or_else(|error| {
+                tracing::debug!(%error, "cannot read a baseline candidate");
                 Some(Held::NOTHING)
             });
             let Some(held) = held else {
-                formers.unnamed.push_front(naming);
+                parts.unnamed.push_front(pending);
                 return false;
             };
-            formers.named.extend(naming.into_baseline(held));
+            parts.named.extend(pending.into_baseline(held));
         }
         true
     }
 
-    /// Reads a file on for some milliseconds where its content is not known. What it is, once that can be said:
-    /// [`Held::NOTHING`] where it is too long for that, or changes meanwhile.
+    /// Hashes a file for a few milliseconds, unless its content ID is cached. Returns `None` until the ID is known, and
+    /// [`Held::NOTHING`] if the file is too large or changes while it is read.
     ///
     /// # Errors
-    /// It cannot be read.
-    pub fn name(&self, naming: &mut Naming) -> io::Result<Option<Held>> {
-        let Naming { file, seen, walk, hasher, .. } = naming;
+    /// Fails if the file cannot be read.
+    pub fn name(&self, pending: &mut Naming) -> io::Result<Option<Held>> {
+        let Naming { file, seen, walk, hasher, .. } = pending;
         let (seen, length) = (*seen, walk.length);
         if let Some(&content) = self.lock().get(&seen) {
             return Ok(Some(Held { content, length }));
@@ -162,7 +164,7 @@ impl Contents {
         Ok(Some(Held { content, length }))
     }
 
-    /// A file has been put in place whose digest was checked.
+    /// Records the content ID of a file that was verified and committed.
     pub fn note(&self, file: &OwnedFd, content: ContentId) {
         if let Ok(fingerprint) = Fingerprint::of_file(file) {
             self.remember(fingerprint, content);
@@ -191,7 +193,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn a_file_is_what_it_was_until_it_is_touched() {
+    fn content_id_is_cached_until_the_file_changes() {
         let space = tempfile::tempdir().unwrap();
         let path = space.path().join("f");
         let open = || OwnedFd::from(File::open(&path).unwrap());
@@ -209,15 +211,15 @@ mod tests {
     }
 
     #[test]
-    fn who_may_not_read_a_file_hears_of_what_it_knows_alone() {
+    fn write_only_peer_gets_only_content_it_already_knows() {
         let space = tempfile::tempdir().unwrap();
         let path = space.path().join("f");
         std::fs::write(&path, b"content").unwrap();
         let known = dwcp_hde::content_id(b"content");
         let baseline = |content| {
-            let mut naming = Naming::new(File::open(&path).unwrap().into()).unwrap().only(content);
-            let held = Contents::default().name(&mut naming).unwrap().unwrap();
-            naming.into_baseline(held)
+            let mut pending = Naming::new(File::open(&path).unwrap().into()).unwrap().only(content);
+            let held = Contents::default().name(&mut pending).unwrap().unwrap();
+            pending.into_baseline(held)
         };
         assert!(baseline(ContentId([1; 16])).is_none());
         let [read, signed, changed] = [(); 3].map(|()| baseline(known).unwrap());
@@ -234,28 +236,28 @@ mod tests {
     }
 
     #[test]
-    fn several_files_are_one_baseline_in_their_order() {
+    fn files_are_concatenated_in_order() {
         let space = tempfile::tempdir().unwrap();
         let open = |(name, bytes): (&str, &[u8])| {
             std::fs::write(space.path().join(name), bytes).unwrap();
             Naming::new(File::open(space.path().join(name)).unwrap().into()).unwrap()
         };
         let files: [(&str, &[u8]); 3] = [("a", b"first "), ("empty", b""), ("b", b"second")];
-        let mut formers = Formers::new(files.map(open));
-        assert!(formers.left() == 12 && Contents::default().name_all(&mut formers));
-        let baseline = formers.into_baseline().unwrap();
+        let mut parts = Formers::new(files.map(open));
+        assert!(parts.left() == 12 && Contents::default().name_all(&mut parts));
+        let baseline = parts.into_baseline().unwrap();
         let held = |bytes: &[u8]| Held { content: dwcp_hde::content_id(bytes), length: bytes.len() as u64 };
         assert_eq!(baseline.held(), dwcp_hde::compound(&[held(b"first "), held(b"second")]));
         assert!(baseline.verify().unwrap() && baseline.load_verified().unwrap() == b"first second");
         assert!(!baseline.is(b"first second and more"));
         let mut bytes = [0; 8];
         assert!(baseline.read(3, &mut bytes).is_ok() && bytes == *b"st secon");
-        assert!(baseline.read(5, &mut bytes).is_err(), "there are no more");
+        assert!(baseline.read(5, &mut bytes).is_err(), "read past the end");
         assert!(Formers::new(None).into_baseline().is_none());
     }
 
     #[test]
-    fn files_that_take_too_long_to_read_keep_none_of_the_others_away() {
+    fn baseline_parts_over_read_budget_are_skipped() {
         let space = tempfile::tempdir().unwrap();
         let files = ["much too long", "known, and longer", "short", "short, too"];
         for text in files {
@@ -267,33 +269,33 @@ mod tests {
         for (bytes, expected) in [(12, &files[1..3]), (4, &files[1..2]), (100, &files[..])] {
             let contents = Contents::default();
             assert_eq!(contents.name(&mut open(files[1])).unwrap(), Some(held(&files[1])));
-            let mut formers = Formers::new(files.map(open));
-            contents.leave_out(&mut formers, bytes);
-            assert!(contents.name_all(&mut formers));
+            let mut parts = Formers::new(files.map(open));
+            contents.leave_out(&mut parts, bytes);
+            assert!(contents.name_all(&mut parts));
             let expected: Vec<Held> = expected.iter().map(held).collect();
-            assert_eq!(formers.into_baseline().unwrap().held(), dwcp_hde::compound(&expected), "{bytes}");
+            assert_eq!(parts.into_baseline().unwrap().held(), dwcp_hde::compound(&expected), "{bytes}");
         }
     }
 
     #[test]
-    fn a_long_file_is_read_in_parts_and_has_no_name_when_it_changes() {
+    fn large_file_is_hashed_incrementally_and_gets_no_id_if_it_changes() {
         let space = tempfile::tempdir().unwrap();
         let path = space.path().join("f");
         let bytes: Vec<u8> = (0..2 * Walk::PART_BYTES + 5).map(|at| (at / 999) as u8).collect();
         std::fs::write(&path, &bytes).unwrap();
         for changes in [false, true] {
             let contents = Contents::default();
-            let mut naming = Naming::new(File::open(&path).unwrap().into()).unwrap();
-            assert_eq!(contents.name(&mut naming).unwrap(), None);
-            assert_eq!(naming.left(), Walk::PART_BYTES + 5);
-            assert_eq!(contents.name(&mut naming).unwrap(), None);
+            let mut pending = Naming::new(File::open(&path).unwrap().into()).unwrap();
+            assert_eq!(contents.name(&mut pending).unwrap(), None);
+            assert_eq!(pending.left(), Walk::PART_BYTES + 5);
+            assert_eq!(contents.name(&mut pending).unwrap(), None);
             if changes {
                 File::options().append(true).open(&path).unwrap().write_all(b"more").unwrap();
             }
             let named = dwcp_hde::content_id(&bytes);
             let held = Held { content: named, length: bytes.len() as u64 };
             let expected = if changes { Held::NOTHING } else { held };
-            assert_eq!(contents.name(&mut naming).unwrap(), Some(expected));
+            assert_eq!(contents.name(&mut pending).unwrap(), Some(expected));
         }
     }
 }

@@ -1,6 +1,6 @@
-//! Bytes that are a little wrong, for the tests of what reads the state directory.
+//! Generates corrupted inputs for tests of the parsers that read the state directory.
 
-/// Hands out every beginning of a sample, and copies with bytes that are others, too many, or there twice.
+/// Passes every proper prefix of `sample` to `take`, then copies with changed, inserted or duplicated bytes.
 pub(super) fn each_damaged(sample: &[u8], mut take: impl FnMut(&[u8])) {
     (0..sample.len()).for_each(|end| take(&sample[..end]));
     let mut state = 1_u64;

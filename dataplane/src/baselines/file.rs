@@ -1,4 +1,4 @@
-//! A baseline that lies in a file, or in several.
+//! A baseline backed by one or more files.
 use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -10,8 +10,8 @@ use nix::sys::uio::pread;
 
 use crate::tree::Fingerprint;
 
-/// A file with the name of its content, or several, one behind the other. Nobody keeps others from writing to them:
-/// whoever uses them checks what comes of it.
+/// A file with its content ID, or a concatenation of such files. Other processes may write to them at any time, so
+/// callers must verify whatever they decode.
 #[derive(Debug)]
 pub struct FileBaseline {
     parts: Vec<Part>,
@@ -22,29 +22,29 @@ pub struct FileBaseline {
 struct Part {
     file: File,
     held: Held,
-    /// It is of use only while it is this.
+    /// If set, the file is usable only while it has this stamp.
     seen: Option<Fingerprint>,
 }
 
 impl FileBaseline {
-    /// A file whose content was named before.
+    /// Wraps a file whose content ID is known.
     #[must_use]
     pub fn new(file: OwnedFd, id: ContentId, length: u64) -> Self {
         let held = Held { content: id, length };
         Self { parts: vec![Part { file: File::from(file), held, seen: None }], held }
     }
 
-    /// A file that only its signature tells of: nobody reads it for a name.
+    /// Wraps a file that is only used for a signature, without hashing it.
     ///
     /// # Errors
-    /// Nothing can be told of it.
+    /// Fails if `fstat` fails.
     pub fn unnamed(file: OwnedFd) -> io::Result<Self> {
         let file = File::from(file);
         let length = file.metadata()?.len();
         Ok(Self::new(file.into(), ContentId([0; 16]), length))
     }
 
-    /// What these are together; none where there is none.
+    /// Concatenates baselines. Returns `None` if the list is empty.
     #[must_use]
     pub fn compound(baselines: Vec<Self>) -> Option<Self> {
         let held: Vec<Held> = baselines.iter().map(Self::held).collect();
@@ -52,29 +52,29 @@ impl FileBaseline {
         (!parts.is_empty()).then(|| Self { parts, held: compound(&held) })
     }
 
-    /// Nobody gets anything of it once somebody has touched it. A peer that may not read it knows what was in it and no
-    /// more: differences to the rest would come out right where the peer has guessed that.
+    /// Makes reads fail once the file is modified. A write-only peer knows only the old content; otherwise it could
+    /// confirm guesses about the new content by checking whether its deltas decode.
     #[must_use]
     pub fn while_it_is(mut self, seen: Fingerprint) -> Self {
         self.parts.iter_mut().for_each(|part| part.seen = Some(seen));
         self
     }
 
-    /// Whether what was read of it until now may be used.
+    /// Whether the data read so far may be used.
     pub(super) fn is_usable(&self) -> bool {
         self.parts.iter().all(Part::is_usable)
     }
 
-    /// What a sender is told of it.
+    /// The content ID and length that are reported to the sender.
     #[must_use]
     pub const fn held(&self) -> Held {
         self.held
     }
 
-    /// Whether its content is that of its name.
+    /// Whether the content matches the content ID.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// Fails if a file cannot be read.
     pub fn verify(&self) -> io::Result<bool> {
         for Part { file, held, .. } in &self.parts {
             if name_content(file, held.length)? != Some(held.content) {
@@ -84,18 +84,18 @@ impl FileBaseline {
         Ok(true)
     }
 
-    /// What its files are now.
+    /// The current stamps of the files.
     pub(super) fn fingerprints(&self) -> io::Result<Vec<Fingerprint>> {
         self.parts.iter().map(|part| Fingerprint::of_file(&part.file)).collect()
     }
 
-    /// Reads some bytes from `offset` on, whatever they are by now; 0 where there are none.
+    /// Reads bytes at `offset` without verifying them. Returns 0 at the end.
     pub(super) fn read_some(&self, out: &mut [u8], offset: u64) -> io::Result<usize> {
         let Some((part, at, count)) = self.place(offset, out.len()) else { return Ok(0) };
         part.file.read_at(&mut out[..count], at)
     }
 
-    /// The part that a byte lies in, where in it, and how many of the wanted ones it has from there on.
+    /// Returns the part that contains `offset`, the offset within it, and how many of the wanted bytes it has.
     fn place(&self, mut offset: u64, wanted: usize) -> Option<(&Part, u64, usize)> {
         for part in &self.parts {
             if offset < part.held.length {
@@ -107,10 +107,10 @@ impl FileBaseline {
         None
     }
 
-    /// All of it in memory, whatever it is by now.
+    /// Reads the whole baseline into memory without verifying it.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// Fails if a file cannot be read.
     pub fn load(&self) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; self.held.length as usize];
         let mut rest = &mut bytes[..];
@@ -122,13 +122,13 @@ impl FileBaseline {
         Ok(bytes)
     }
 
-    /// The same where it is what its name says; none where it is not, or cannot be read.
+    /// Reads the whole baseline. Returns `None` if it cannot be read or does not match its content ID.
     #[must_use]
     pub fn load_verified(&self) -> Option<Vec<u8>> {
         self.load().ok().filter(|bytes| self.is(bytes))
     }
 
-    /// Whether this is the content of its name.
+    /// Whether `bytes` matches the content ID.
     #[must_use]
     pub fn is(&self, bytes: &[u8]) -> bool {
         let mut rest = bytes;
@@ -171,11 +171,11 @@ impl Baseline for FileBaseline {
     }
 }
 
-/// What lies before a chunk in its own file, which has no name yet.
+/// The part of a file that precedes a chunk. It has no content ID.
 pub struct Front<'a> {
     /// The file.
     pub file: &'a OwnedFd,
-    /// Where the chunk begins.
+    /// The offset of the chunk.
     pub length: u64,
 }
 
@@ -195,7 +195,7 @@ impl Baseline for Front<'_> {
     }
 }
 
-/// The one baseline that a block may name, and what lies before it.
+/// The only baseline that a block may reference, and the file prefix before the block.
 pub struct Only<'a>(pub Option<&'a FileBaseline>, pub Option<Front<'a>>);
 
 impl Known for Only<'_> {
@@ -212,7 +212,7 @@ impl Known for Only<'_> {
     }
 }
 
-/// The name of a file's content; none where the file is not `length` bytes long.
+/// Hashes a file. Returns `None` if it is not `length` bytes long.
 fn name_content(file: &File, length: u64) -> io::Result<Option<ContentId>> {
     let mut hasher = blake3::Hasher::new();
     let read = each_part(file, length, |bytes| {
@@ -221,15 +221,14 @@ fn name_content(file: &File, length: u64) -> io::Result<Option<ContentId>> {
     Ok((read == length).then(|| id_of_digest(hasher.finalize().as_bytes())))
 }
 
-/// Reads a file from its beginning to its end, or a little beyond `length` where it is longer; how many bytes that
-/// were.
+/// Reads a file to its end, or slightly past `length` if it is longer. Returns the number of bytes read.
 pub(super) fn each_part(file: &File, length: u64, take: impl FnMut(&[u8])) -> io::Result<u64> {
     let mut walk = Walk { at: 0, length };
     walk.go_on(|out, at| file.read_at(out, at), u64::MAX, take)?;
     Ok(walk.at)
 }
 
-/// How far a file is read that is read like that, but not at once.
+/// The progress of an incremental [`each_part`].
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Walk {
     pub(super) at: u64,
@@ -237,10 +236,10 @@ pub(super) struct Walk {
 }
 
 impl Walk {
-    /// What is read at a time between other work: some milliseconds of it.
+    /// Bytes read per step between other work, which takes a few milliseconds.
     pub(super) const PART_BYTES: u64 = 4 << 20;
 
-    /// Reads on for about so many bytes; whether there are more.
+    /// Reads about `bytes` more. Returns whether data may remain.
     pub(super) fn go_on(
         &mut self,
         read_at: impl Fn(&mut [u8], u64) -> io::Result<usize>,
@@ -261,5 +260,5 @@ impl Walk {
     }
 }
 
-/// Bytes that are read and hashed at once: they stay in the cache between the two.
+/// Size of one read: small enough to stay in the CPU cache until it is hashed.
 const READ_BYTES: usize = 256 * 1024;

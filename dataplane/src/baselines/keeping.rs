@@ -1,5 +1,5 @@
-//! The thread that keeps what was sent, so that no job waits for that: it copies files, makes room, and writes the list
-//! of what peers have got. Used by [`super::kept`].
+//! The background thread that stores sent files as baselines, so that no job waits for it. It copies files, evicts old
+//! versions and saves the catalog of sent files. Used by [`super::kept`].
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,12 +14,12 @@ use super::sent::{Sent, Tag};
 use super::store::Store;
 use crate::tree::Fingerprint;
 
-/// The thread, as those see it who have something for it.
+/// A handle to the writer thread.
 pub(super) struct Keeping {
     sent: Arc<Sent>,
-    /// None once the process ends.
+    /// `None` once shutdown has begun.
     orders: Mutex<Option<Sender<Order>>>,
-    /// Nothing comes there: it is closed when the thread has ended.
+    /// Carries no messages; it closes when the thread exits.
     ended: Receiver<()>,
 }
 
@@ -28,26 +28,26 @@ pub(super) enum Order {
     MakeRoom,
 }
 
-/// A file that a peer has got.
+/// A file that a peer has received in full.
 pub(super) struct Arrived {
     pub(super) peer: Tag,
     pub(super) file: Arc<OwnedFd>,
-    /// Where it lay when it had arrived: it may be gone before its turn comes. Empty where nobody knows.
+    /// The file's path at delivery, since it may be gone by the time it is copied. Empty if unknown.
     pub(super) path: Arc<[u8]>,
     pub(super) seen: Fingerprint,
     pub(super) content: ContentId,
 }
 
-/// Files that wait to be copied. More are not kept.
+/// Queue capacity. Files that do not fit are not stored.
 const ORDERS_MAX: usize = 1024;
-/// A version takes at most this part of the store.
+/// A version may take at most 1/N of the store.
 const SHARE_MAX: u64 = 2;
-/// The list of what peers have got is written when so long nothing has come: power may be cut once a backup is through.
+/// The catalog is saved after this much idle time, because the machine may be powered off right after a backup.
 const QUIET: Duration = Duration::from_secs(2);
-/// Between two writes of it while file follows file: it may have megabytes, and each of them changes it.
+/// Interval between saves while files keep arriving. Each file changes the catalog, which may be megabytes long.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
-/// How long the end of the process waits for what is to be kept. `dwcp server` kills it after ten seconds, of which the
-/// kernel may take five to let go of the workers' buffers.
+/// How long shutdown waits for the queue. `dwcp server` kills the process after ten seconds, and the kernel may need
+/// five of them to release the workers' buffers.
 const STOP_MAX: Duration = Duration::from_secs(3);
 
 impl Keeping {
@@ -66,16 +66,15 @@ impl Keeping {
         let orders = self.lock();
         let Some(orders) = &*orders else { return };
         if let Err(TrySendError::Full(Order::Keep(_))) = orders.try_send(order) {
-            tracing::debug!("too many files wait to be kept: the next version of one costs more");
+            tracing::debug!("baseline queue is full; a sent file is not stored as a baseline");
         }
     }
 
-    /// Takes no more orders, and waits for those that were given, as long as there is time. The list is written in any
-    /// case.
+    /// Closes the queue and waits up to [`STOP_MAX`] for it to drain. The catalog is saved in either case.
     pub(super) fn stop(&self) {
         drop(self.lock().take());
         if self.ended.recv_timeout(STOP_MAX) == Err(RecvTimeoutError::Timeout) {
-            tracing::info!("not all is kept of what was sent last: the next version of the rest costs more");
+            tracing::info!("stopping before all sent files were stored as baselines; their next transfer may send more data");
             self.sent.save();
         }
     }
@@ -109,6 +108,6 @@ fn keep(store: &Store, sent: &Sent, Arrived { peer, file, path, seen, content }:
     }
     let noted = sent.note(*peer, (file, path, size), *content);
     if let Err(error) = noted.and_then(|()| store.keep((file, path), seen, *content)) {
-        tracing::warn!(%error, "no version is kept of what was sent: its next version costs more");
+        tracing::warn!(%error, "cannot store a sent file as a baseline; its next transfer may send more data");
     }
 }

@@ -1,5 +1,5 @@
-//! What this node has sent, kept so that the next version needs to be sent only as its differences. One thread copies
-//! what was sent ([`super::keeping`]), another one answers control. The files are [`super::store`]'s.
+//! The sender's cache of sent files, which lets it send their next versions as deltas. One thread copies sent files
+//! ([`super::keeping`]) and another serves control's requests. [`super::store`] manages the files.
 use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -21,11 +21,11 @@ use super::{Against, FileBaseline, Map};
 use crate::identity;
 use crate::tree::Fingerprint;
 
-/// Versions of what was sent. Without a directory nothing is kept.
+/// Stored versions of sent files. The default value has no directory and stores nothing.
 #[derive(Default)]
 pub struct Kept {
     store: Option<Arc<Store>>,
-    /// Where whole versions lie.
+    /// The directory of versions that are stored in full.
     directory: PathBuf,
     sent: Arc<Sent>,
     keeping: Option<Keeping>,
@@ -34,29 +34,29 @@ pub struct Kept {
     found: AtomicU64,
 }
 
-/// What there is, and what it was good for.
+/// The size and hit rate of the cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeptFigures {
-    /// Versions.
+    /// Number of stored versions.
     pub kept: u64,
-    /// Bytes of them.
+    /// Their total size in bytes.
     pub kept_bytes: u64,
-    /// Times that a receiver named what it has.
+    /// Lookups of a baseline that a receiver reported.
     pub named: u64,
-    /// Times that this was here, too.
+    /// Lookups that found the baseline.
     pub found: u64,
 }
 
-/// Questions that wait to be answered.
+/// Capacity of the queue of prune requests.
 const QUESTIONS_MAX: usize = 16;
-/// Shorter files gain nothing worth a file of their own.
+/// Smallest file that is stored. Smaller ones save too little to justify a copy.
 pub(super) const KEPT_BYTES_MIN: u64 = CHUNK_BYTES as u64 / 2;
 
 impl Kept {
-    /// Keeps versions below the state directory. What lies there already is known again.
+    /// Opens the cache in the state directory and loads the existing versions.
     ///
     /// # Errors
-    /// The directories cannot be made or read, or there is no thread.
+    /// Fails if the directories cannot be created or read, or a thread cannot be spawned.
     pub fn open(state: &Path) -> io::Result<Self> {
         let store = Arc::new(Store::open(state)?);
         let sent = Arc::new(Sent::open(state));
@@ -68,14 +68,14 @@ impl Kept {
         Ok(Self { store: Some(store), directory, sent, keeping, questions, ..Self::default() })
     }
 
-    /// What may be kept, as configured.
+    /// Applies the configured retention rules.
     pub fn limit(&self, rules: VersionRules) {
         let Some(store) = &self.store else { return };
         store.lock().set_rules(rules);
         self.order(Order::MakeRoom);
     }
 
-    /// Keeps a file that a peer has got, once somebody has time, if it still is what it was.
+    /// Queues a delivered file to be stored, provided that it still has the content that was sent.
     pub fn keep(
         &self,
         peer: identity::Fingerprint,
@@ -87,14 +87,14 @@ impl Kept {
         self.order(Order::Keep(Arrived { peer, file, path, seen, content }));
     }
 
-    /// The process ends: waits a moment for what is to be kept, so that the next one knows what peers have got.
+    /// Waits briefly at shutdown for queued files, so that the next process knows which files peers have.
     pub fn stop(&self) {
         if let Some(keeping) = &self.keeping {
             keeping.stop();
         }
     }
 
-    /// What a peer has got, for files that are like that; none where it is nothing.
+    /// The files sent to a peer, for similarity search, or `None` if there are none.
     #[must_use]
     pub fn sent_to(&self, peer: identity::Fingerprint) -> Option<SentTo> {
         self.sent.to(Tag::of(&peer.0))
@@ -106,21 +106,21 @@ impl Kept {
         }
     }
 
-    /// Has versions deleted and the rest listed; whoever asks too much at once hears nothing.
-    pub fn ask(&self, wish: Wish, answer: Box<dyn FnOnce(Answer) + Send>) {
+    /// Deletes the selected versions and lists the rest. If the queue is full, `answer` is never called.
+    pub fn ask(&self, request: Wish, answer: Box<dyn FnOnce(Answer) + Send>) {
         match &self.questions {
-            Some(questions) => drop(questions.try_send((wish, answer))),
+            Some(questions) => drop(questions.try_send((request, answer))),
             None => answer(Answer::default()),
         }
     }
 
-    /// Makes a version ready to be searched; none where it is not here.
+    /// Prepares a stored version for delta encoding. Returns `None` if it is not stored.
     #[must_use]
     pub fn find(&self, held: Held) -> Option<Against> {
         self.find_all(&[held])
     }
 
-    /// The same for several that the receiver has made one baseline of.
+    /// Like [`Self::find`], for versions that the receiver has concatenated into one baseline.
     #[must_use]
     pub fn find_all(&self, parts: &[Held]) -> Option<Against> {
         self.named.fetch_add(1, Ordering::Relaxed);
@@ -132,8 +132,8 @@ impl Kept {
         Some(against)
     }
 
-    /// The same for what a receiver has most likely. Where that is not here nothing is counted: the receiver will name
-    /// what it has.
+    /// Like [`Self::find`], for a version that the receiver probably has. A miss is not counted, because the receiver
+    /// will report its baseline later.
     #[must_use]
     pub fn find_expected(&self, held: Held) -> Option<Against> {
         let against = self.look(held)?;
@@ -151,11 +151,11 @@ impl Kept {
         let compound = FileBaseline::compound(versions.collect::<Option<Vec<_>>>()?)?;
         let maps = &self.store.as_ref()?.maps;
         let map = maps.of_all(&compound).unwrap_or_else(|error| {
-            tracing::debug!(%error, "kept versions cannot be read together");
+            tracing::debug!(%error, "cannot read the parts of a concatenated baseline");
             None
         });
         if map.is_none() {
-            // Each is compared with its name now: whichever has another content is deleted.
+            // Verify each part separately, which deletes the corrupt ones.
             for part in parts {
                 maps.forget(part.content);
                 drop(self.open_version(*part));
@@ -164,8 +164,8 @@ impl Kept {
         Some(Against::new(compound, map?))
     }
 
-    /// One of several that are searched together. Their map is drawn of all of them, and compares each with its name: one
-    /// of its own would have it read twice.
+    /// Opens one part of a concatenated baseline without indexing it. Indexing the concatenation verifies every part,
+    /// so a separate index would read the file twice.
     fn open_part(&self, held: Held) -> Option<FileBaseline> {
         let file = File::open(self.directory.join(name(held.content))).ok();
         match file.filter(|file| file.metadata().is_ok_and(|found| found.len() == held.length)) {
@@ -173,19 +173,20 @@ impl Kept {
                 self.store.as_ref()?.used(held.content);
                 Some(FileBaseline::new(file.into(), held.content, held.length))
             }
-            // It has to become whole first, or is not here.
+            // The version is stored as a delta and must be expanded, or is missing.
             None => self.open_version(held).map(|(part, _)| part),
         }
     }
 
-    /// A receiver cannot use differences to this: the bits on our disk may have changed, which no time of a file tells.
+    /// Forces verification before the next use, because a receiver could not decode a delta. Bit rot does not change a
+    /// file's timestamps.
     pub fn distrust(&self, against: &Against) {
         if let (Some(store), Some(content)) = (&self.store, against.content()) {
             store.maps.forget(content);
         }
     }
 
-    /// All of a version that is searched whole, and where things are in it; none where it is not here, or too long.
+    /// Loads a version and its index into memory. Returns `None` if it is not stored or is too large.
     #[must_use]
     pub fn load(&self, held: Held) -> Option<(Vec<u8>, Arc<Index>)> {
         match self.open_version(held)? {
@@ -200,25 +201,25 @@ impl Kept {
             Ok(Some(version)) => {
                 store.used(held.content);
                 if store.is_too_large() {
-                    // The version has become whole for this.
+                    // Expanding the version may have pushed the store over its limit.
                     self.order(Order::MakeRoom);
                 }
                 Some(version)
             }
             Ok(None) => {
-                tracing::warn!(content = %name(held.content), "a kept version is not what its name says: it is deleted");
+                tracing::warn!(content = %name(held.content), "stored baseline does not match its content ID; deleting it");
                 store.remove(held.content);
                 None
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => {
-                tracing::warn!(content = %name(held.content), %error, "a kept version cannot be read");
+                tracing::warn!(content = %name(held.content), %error, "cannot read a stored baseline");
                 None
             }
         }
     }
 
-    /// What there is.
+    /// Returns the current statistics.
     #[must_use]
     pub fn figures(&self) -> KeptFigures {
         let (named, found) = (self.named.load(Ordering::Relaxed), self.found.load(Ordering::Relaxed));
@@ -272,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_sent_is_found_again_and_what_is_damaged_is_not() {
+    fn sent_versions_are_found_unless_corrupt() {
         let space = tempfile::tempdir().unwrap();
         let path = space.path().join("source");
         let first = {
@@ -281,12 +282,12 @@ mod tests {
             wait_for(&kept, 1);
             assert!(kept.find(first).is_some());
             assert_eq!(kept.load(first).unwrap().0, [7; 300_000]);
-            assert_eq!(kept.store.as_ref().unwrap().maps.count(), 1, "its map was drawn once");
-            assert!(kept.find(Held { length: 5, ..first }).is_none(), "its length is another one");
+            assert_eq!(kept.store.as_ref().unwrap().maps.count(), 1, "it was indexed once");
+            assert!(kept.find(Held { length: 5, ..first }).is_none(), "the length differs");
             first
         };
         let kept = Kept::open(space.path()).unwrap();
-        let against = kept.find(first).expect("it outlives the process");
+        let against = kept.find(first).expect("it survives a restart");
         kept.distrust(&against);
         assert_eq!(kept.store.as_ref().unwrap().maps.count(), 0, "it is hashed again before it is used");
         let second = send(&kept, &path, &[8; 300_000]);
@@ -297,11 +298,11 @@ mod tests {
         assert_eq!((figures.kept, figures.kept_bytes), (1, 300_000));
         assert_eq!((figures.named, figures.found), (2, 1));
         assert!(kept.find_expected(second).is_none());
-        assert_eq!(kept.figures().named, 2, "no receiver has named it");
+        assert_eq!(kept.figures().named, 2, "no receiver reported it");
     }
 
     #[test]
-    fn what_a_peer_has_got_is_known_to_the_next_process() {
+    fn sent_catalog_survives_a_restart() {
         let space = tempfile::tempdir().unwrap();
         let kept = Kept::open(space.path()).unwrap();
         send(&kept, &space.path().join("source"), &[7; 300_000]);
@@ -309,9 +310,9 @@ mod tests {
         assert!(Kept::open(space.path()).unwrap().sent_to(PEER).is_some());
     }
 
-    /// Power may be cut when a backup is through.
+    /// The machine may be powered off right after a backup.
     #[test]
-    fn the_list_of_what_peers_have_got_is_written_once_nothing_follows() {
+    fn sent_catalog_is_saved_when_idle() {
         let space = tempfile::tempdir().unwrap();
         let kept = Kept::open(space.path()).unwrap();
         send(&kept, &space.path().join("source"), &[7; 300_000]);
@@ -323,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn several_versions_are_one_baseline_as_long_as_all_are_here() {
+    fn concatenated_baseline_needs_all_its_parts() {
         let space = tempfile::tempdir().unwrap();
         let kept = Kept::open(space.path()).unwrap();
         let parts = [7_u8, 8].map(|byte| send(&kept, &space.path().join(byte.to_string()), &[byte; 300_000]));
@@ -333,16 +334,16 @@ mod tests {
         let against = kept.find_all(&parts).unwrap();
         assert_eq!(against.content(), Some(dwcp_hde::compound(&parts).content));
         assert_eq!((kept.figures().named, kept.figures().found), (1, 1));
-        assert_eq!(kept.store.as_ref().unwrap().maps.count(), 1, "they need no maps of their own");
+        assert_eq!(kept.store.as_ref().unwrap().maps.count(), 1, "the parts need no separate indexes");
         let last = space.path().join("baselines").join(name(parts[1].content));
         fs::write(&last, [9; 300_000]).unwrap();
         File::open(&last).unwrap().set_modified(std::time::SystemTime::UNIX_EPOCH).unwrap();
-        assert!(kept.find_all(&parts).is_none() && !last.exists(), "it has another content now");
+        assert!(kept.find_all(&parts).is_none() && !last.exists(), "its content has changed");
         assert!(kept.find_all(&parts).is_none() && kept.find(parts[0]).is_some());
     }
 
     #[test]
-    fn the_store_keeps_its_bound_and_what_changed_is_not_kept() {
+    fn store_enforces_its_limit_and_skips_changed_files() {
         let space = tempfile::tempdir().unwrap();
         let kept = Kept::open(space.path()).unwrap();
         kept.limit(rules(0, 1_000_000));
@@ -351,7 +352,7 @@ mod tests {
             let sent = send(&kept, &space.path().join(format!("{number}")), &bytes);
             wait_to_find(&kept, sent);
         }
-        // Times are kept in milliseconds: of two that were of use in the same one, either may go.
+        // Timestamps have millisecond resolution, and ties are evicted in any order.
         thread::sleep(Duration::from_millis(2));
         let last = send(&kept, &space.path().join("last"), &[77; 400_000]);
         wait_to_find(&kept, last);
@@ -370,15 +371,15 @@ mod tests {
         assert!(kept.find(Held { content: ContentId([4; 16]), length: 300_000 }).is_none());
     }
 
-    fn ask(kept: &Kept, wish: &Wish) -> Answer {
+    fn ask(kept: &Kept, request: &Wish) -> Answer {
         let (sender, answer) = std::sync::mpsc::channel();
-        kept.ask(wish.clone(), Box::new(move |answer| sender.send(answer).unwrap()));
+        kept.ask(request.clone(), Box::new(move |answer| sender.send(answer).unwrap()));
         answer.recv_timeout(Duration::from_secs(20)).unwrap()
     }
 
     const LIST: Wish = Wish { keep_bytes: u64::MAX, unused: Duration::ZERO, path: Vec::new() };
 
-    /// Sends versions of a file that differ a little, where the store has room for three of them.
+    /// Sends slightly different versions of a file to a store that has space for three full ones.
     fn send_versions(kept: &Kept, path: &Path, count: usize) -> Vec<Held> {
         let mut bytes = crate::node::noise(1_200_000, 1);
         kept.limit(rules(2, 3_900_000));
@@ -394,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn former_versions_are_kept_as_differences_and_come_back_whole() {
+    fn old_versions_are_stored_as_deltas_and_expanded_on_use() {
         let space = tempfile::tempdir().unwrap();
         let path = space.path().canonicalize().unwrap().join("source");
         let kept = Kept::open(space.path()).unwrap();
@@ -405,7 +406,7 @@ mod tests {
         assert_eq!(&listed[0].object[..], path.as_os_str().as_encoded_bytes());
         drop(kept);
         let kept = Kept::open(space.path()).unwrap();
-        assert_eq!(ask(&kept, &LIST).objects, listed, "it outlives the process");
+        assert_eq!(ask(&kept, &LIST).objects, listed, "it survives a restart");
         for held in &versions {
             assert!(kept.find(*held).is_some(), "{held:?}");
             let whole = fs::read(space.path().join("baselines").join(name(held.content))).unwrap();
@@ -416,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn differences_that_are_damaged_are_not_used() {
+    fn corrupt_deltas_are_not_used() {
         let space = tempfile::tempdir().unwrap();
         let kept = Kept::open(space.path()).unwrap();
         let versions = send_versions(&kept, &space.path().join("source"), 6);
@@ -434,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_that_build_on_more_than_may_be_go_when_they_are_named() {
+    fn version_over_the_chain_limit_is_deleted_on_lookup() {
         let space = tempfile::tempdir().unwrap();
         let kept = Kept::open(space.path()).unwrap();
         let versions = send_versions(&kept, &space.path().join("source"), 6);
@@ -448,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_go_when_somebody_wants_it() {
+    fn prune_deletes_the_selected_versions() {
         let space = tempfile::tempdir().unwrap();
         let kept = Kept::open(space.path()).unwrap();
         let directory = space.path().canonicalize().unwrap();

@@ -1,5 +1,6 @@
-//! Maps of kept versions, drawn when they are kept: the next version can be searched for differences at once. A map is good
-//! as long as nobody has touched the file; then its content need not be hashed again either.
+//! Caches the indexes of stored versions. An index is built when its version is stored, so that the next transfer can
+//! start encoding immediately. While the file is unmodified, the index stays valid and the file need not be hashed
+//! again.
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::AsFd;
@@ -10,23 +11,23 @@ use dwcp_abi::wire::ContentId;
 use super::{FileBaseline, Map};
 use crate::tree::Fingerprint;
 
-/// The latest maps.
+/// The most recently built indexes.
 #[derive(Default)]
 pub(super) struct Maps {
     drawn: Mutex<VecDeque<Drawn>>,
 }
 
-/// What was drawn, of which files.
+/// A content ID, the stamps of its files, and their index.
 type Drawn = (ContentId, Vec<Fingerprint>, Map);
 
-/// Memory of all maps together: those of 200 MB that are searched whole, or of 12 GB that are not.
+/// Memory limit for all indexes: enough for 200 MB of in-memory baselines or 12 GB of large ones.
 const MAPS_BYTES_MAX: usize = 24 << 20;
 
 impl Maps {
-    /// The map of a version, drawn now where it is not known; none where the file is not what its name says.
+    /// Returns a version's index, building it on a miss. Returns `None` if the file does not match its content ID.
     ///
     /// # Errors
-    /// The file cannot be read.
+    /// Fails if the file cannot be read.
     pub(super) fn of(
         &self,
         content: ContentId,
@@ -36,7 +37,7 @@ impl Maps {
         self.of_files(content, vec![Fingerprint::of_file(file)?], baseline)
     }
 
-    /// The same for several versions that are searched together.
+    /// Like [`Self::of`], for a concatenated baseline.
     pub(super) fn of_all(&self, compound: &FileBaseline) -> io::Result<Option<Map>> {
         self.of_files(compound.held().content, compound.fingerprints()?, compound)
     }
@@ -53,7 +54,7 @@ impl Maps {
         }
         let Some(map) = Map::draw(baseline)? else { return Ok(None) };
         let mut drawn = self.lock();
-        // Of a file that was touched, or that somebody else has read meanwhile, one is enough.
+        // Replace any entry that is stale or that another thread added meanwhile.
         drawn.retain(|(other, ..)| *other != content);
         drawn.push_front((content, seen, map.clone()));
         let mut bytes = 0;
@@ -66,7 +67,7 @@ impl Maps {
         Ok(Some(map))
     }
 
-    /// The version's content is compared with its name before the next use, though nobody has touched the file.
+    /// Evicts an index, so that the version is verified before its next use even if its file looks unmodified.
     pub(super) fn forget(&self, content: ContentId) {
         self.lock().retain(|(other, ..)| *other != content);
     }
@@ -89,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_version_has_one_map_however_often_it_is_drawn() {
+    fn reindexing_a_version_replaces_its_entry() {
         let space = tempfile::tempdir().unwrap();
         let (path, bytes) = (space.path().join("version"), [7_u8; 10_000]);
         fs::write(&path, bytes).unwrap();

@@ -1,9 +1,12 @@
-//! What both ends of a transfer have, so that only differences to it need to be sent. A receiver has the file that an
-//! object replaces ([`contents`] knows its name by content), or one that is like it under another name ([`stock`]); a
-//! sender has what it sent before ([`kept`]), and knows which of that a new file is like ([`sent`]). Where both have
-//! the same content, [`against`] makes it ready for the search; where only the receiver has it, its signature says
-//! which parts of the new file are there ([`signing`]). What was received is of use the other way, too ([`received`]).
-//! [`search`] is what a worker does with all that for each chunk.
+//! Baselines: data that the receiver already has, so that only a delta needs to be sent.
+//!
+//! The receiver has the file that an object replaces ([`contents`] caches its content ID), or a similar file under
+//! another name ([`stock`]). The sender stores the files that it has sent ([`kept`]) and finds those that resemble a
+//! new file ([`sent`]).
+//!
+//! If both sides have the same content, [`against`] prepares it for searching. If only the receiver has it, its
+//! signature shows which ranges of the new file match ([`signing`]). Received files also serve as baselines in the
+//! reverse direction ([`received`]). [`search`] chooses the encoding of each chunk.
 mod against;
 mod archive;
 mod asked;
@@ -43,7 +46,7 @@ pub use signing::{Heard, Hearing, Question, Shared, Signed, Signing};
 pub use stock::{Candidate, Coming, Likeness, Stock};
 pub(crate) use store::has_room;
 
-/// Puts a list in the place of its former one. It tells what is moved from where to where: other users may not read it.
+/// Replaces a catalog file atomically. It reveals what was transferred and where, so only the owner may read it.
 fn replace(list: &Path, bytes: &[u8]) -> io::Result<()> {
     let new = list.with_extension("new");
     let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?;

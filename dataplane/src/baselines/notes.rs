@@ -1,5 +1,6 @@
-//! Notes of kept versions ([`VersionNote`]): one file each, named by content, whose own time is when the version was last of
-//! use. Behind the note of a version that is not kept whole stand its differences. Used by [`super::store`] alone.
+//! Metadata files of stored versions ([`VersionNote`]), one per version and named by its content ID. The file's mtime
+//! is the version's last use. If the version is stored as a delta, the delta follows the note in the same file. Used
+//! only by [`super::store`].
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -10,20 +11,20 @@ use std::time::{Duration, SystemTime};
 use dwcp_abi::disk::{VERSION_NOTE_BYTES_MAX, VersionNote};
 use dwcp_abi::wire::ContentId;
 
-/// The directory of the notes.
+/// The directory of metadata files.
 #[derive(Debug)]
 pub(super) struct Notes(PathBuf);
 
-/// What a note says.
+/// The metadata of one version.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Note {
-    /// Bytes of the version.
+    /// Size of the version in bytes.
     pub(super) length: u64,
-    /// What it was sent from; empty where nobody knows.
+    /// The source path, or empty if unknown.
     pub(super) object: Arc<[u8]>,
-    /// What the differences behind the note are to; none where the version is whole.
+    /// The baseline of the delta that follows the note, or `None` if the version is stored in full.
     pub(super) parent: Option<ContentId>,
-    /// Since 1970.
+    /// Time since the Unix epoch.
     pub(super) kept_at: Duration,
 }
 
@@ -33,7 +34,7 @@ impl Notes {
         Ok(Self(directory))
     }
 
-    /// Every note, with the bytes of its file and when its version was last of use. What is none is deleted.
+    /// Returns every note with its file size and its version's last use. Deletes invalid files.
     pub(super) fn all(&self) -> io::Result<Vec<(ContentId, Note, u64, Duration)>> {
         let mut all = Vec::new();
         for entry in fs::read_dir(&self.0)?.filter_map(Result::ok) {
@@ -50,7 +51,7 @@ impl Notes {
         Ok(all)
     }
 
-    /// A note, and what stands behind it.
+    /// Returns a note and a reader positioned after it.
     pub(super) fn read(&self, content: ContentId) -> io::Result<(Note, BufReader<File>)> {
         let mut file = File::open(self.path(content))?;
         let mut bytes = Vec::new();
@@ -66,7 +67,7 @@ impl Notes {
         Ok((note, BufReader::new(file)))
     }
 
-    /// Begins a note under a name that is none. Differences may follow before it is [finished](Self::finish).
+    /// Writes a note to a temporary file. The caller may append a delta before it calls [`Self::finish`].
     pub(super) fn begin(&self, note: &Note) -> io::Result<File> {
         let sealed = VersionNote {
             length: note.length,
@@ -74,7 +75,7 @@ impl Notes {
             parent: note.parent.map_or([0; 16], |parent| parent.0),
             path: &note.object,
         };
-        // Somebody may have removed it since the start.
+        // The directory may have been removed since startup.
         fs::create_dir_all(&self.0)?;
         let mut bytes = vec![0; VERSION_NOTE_BYTES_MAX];
         let length = sealed.seal(&mut bytes).map_err(io::Error::other)?;
@@ -84,28 +85,28 @@ impl Notes {
         Ok(file)
     }
 
-    /// Puts the note that was begun in place of a version's former one.
+    /// Renames the temporary file over the version's previous note.
     pub(super) fn finish(&self, file: &File, content: ContentId, used_at: Duration) -> io::Result<()> {
         file.set_modified(SystemTime::UNIX_EPOCH + used_at)?;
         fs::rename(self.new_path(), self.path(content))
     }
 
-    /// The version was of use.
+    /// Records a use of the version.
     pub(super) fn touch(&self, content: ContentId, now: SystemTime) -> io::Result<()> {
         File::open(self.path(content))?.set_modified(now)
     }
 
     pub(super) fn remove(&self, content: ContentId) {
-        // It may never have had one.
+        // The version may never have had a note.
         drop(fs::remove_file(self.path(content)));
     }
 
-    /// Gives the room of a file back that was begun and comes to nothing.
+    /// Removes an abandoned temporary file.
     pub(super) fn forget_new(&self) {
         drop(fs::remove_file(self.new_path()));
     }
 
-    /// Notes are begun under the store's lock of changes: one at a time.
+    /// One temporary name suffices, because notes are written under the store's write lock.
     fn new_path(&self) -> PathBuf {
         self.0.join("new")
     }
@@ -115,24 +116,24 @@ impl Notes {
     }
 }
 
-/// The name of a version's file.
+/// The file name for a content ID.
 pub(super) fn name(content: ContentId) -> String {
     format!("{:032x}", u128::from_be_bytes(content.0))
 }
 
-/// The version whose file has this name.
+/// Parses a file name as a content ID.
 pub(super) fn content_of(name: &std::ffi::OsStr) -> Option<ContentId> {
     let name = name.to_str().filter(|name| name.len() == 32)?;
     u128::from_str_radix(name, 16).ok().map(|number| ContentId(number.to_be_bytes()))
 }
 
-/// To the millisecond, as notes have it.
+/// Time since the Unix epoch, truncated to the milliseconds that notes store.
 pub(super) fn since_epoch(time: SystemTime) -> Duration {
     let elapsed = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     Duration::from_millis(elapsed.as_millis() as u64)
 }
 
-/// Where an open file lies now; empty where it has no name, or one that belongs to another file.
+/// The current path of an open file, or empty if it was unlinked or the path leads to another file.
 pub(super) fn path_of(file: &std::os::fd::OwnedFd) -> Arc<[u8]> {
     use std::os::fd::AsRawFd as _;
     use std::os::unix::ffi::OsStrExt as _;

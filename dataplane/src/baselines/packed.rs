@@ -1,4 +1,4 @@
-//! A kept version as its differences to another one: blocks of [`dwcp_hde`], each behind its length.
+//! The on-disk format of a version stored as a delta: a sequence of length-prefixed [`dwcp_hde`] blocks.
 use std::io::{self, Read, Write};
 
 use dwcp_abi::wire::CHUNK_BYTES;
@@ -6,23 +6,23 @@ use dwcp_hde::{Baseline, Choice, Decoder, Encoder, Limits, WINDOW_BYTES, encoded
 
 use super::{Against, FileBaseline, Ground, Only};
 
-/// A version that would take more than this part of its bytes is not worth the time.
+/// A delta larger than 1/N of its version is not worthwhile.
 const PART_MAX: u64 = 2;
-/// Zstandard's level for what is left.
+/// Zstandard level for literals.
 const LEVEL: u8 = 3;
 const BLOCK_BYTES_MAX: usize = encoded_length_max(CHUNK_BYTES as usize);
 
-/// Writes a version's differences; whether that was worth it.
+/// Writes `version` as a delta against `newest`. Returns whether the delta is small enough to keep.
 ///
 /// # Errors
-/// The version cannot be read, or the differences cannot be written.
+/// Fails if the version cannot be read or the delta cannot be written.
 pub(super) fn pack(version: &FileBaseline, newest: &Against, out: &mut impl Write) -> io::Result<bool> {
-    let (mut encoder, mut ground) = (Encoder::new(limits()), Ground::new(WINDOW_BYTES));
+    let (mut encoder, mut cursor) = (Encoder::new(limits()), Ground::new(WINDOW_BYTES));
     let mut block = vec![0; BLOCK_BYTES_MAX];
     let mut written = 0;
     each_chunk(version.length(), |offset, plain| {
         version.read(offset, plain).map_err(io::Error::other)?;
-        let found = newest.encode(&mut encoder, &mut ground, (offset, plain), LEVEL, &mut block);
+        let found = newest.encode(&mut encoder, &mut cursor, (offset, plain), LEVEL, &mut block);
         let length = match found {
             Some(found) => found.encoded.length,
             None => encoder.encode(plain, Choice::ZSTD_3, &mut block).map_err(io::Error::other)?.length,
@@ -37,12 +37,12 @@ pub(super) fn pack(version: &FileBaseline, newest: &Against, out: &mut impl Writ
     })
 }
 
-/// Writes a version of `length` bytes as it was. Whether it is what its name says is for the caller to see.
+/// Reconstructs a version of `length` bytes. The caller must verify its content ID.
 ///
 /// # Errors
-/// The differences are damaged, or to something else; or something cannot be read or written.
+/// Fails on an I/O error, or if the delta is corrupt or references another baseline.
 pub(super) fn unpack(
-    differences: &mut impl Read,
+    delta: &mut impl Read,
     length: u64,
     parent: &FileBaseline,
     out: &mut impl Write,
@@ -51,10 +51,10 @@ pub(super) fn unpack(
     let mut block = vec![0; BLOCK_BYTES_MAX];
     each_chunk(length, |_, plain| {
         let mut bytes = [0; 4];
-        differences.read_exact(&mut bytes)?;
+        delta.read_exact(&mut bytes)?;
         let length = u32::from_le_bytes(bytes) as usize;
         let block = block.get_mut(..length).ok_or(io::ErrorKind::InvalidData)?;
-        differences.read_exact(block)?;
+        delta.read_exact(block)?;
         let expected = plain.len() as u32;
         decoder.decode_with(block, expected, &Only(Some(parent), None), plain).map_err(io::Error::other)?;
         out.write_all(plain)?;
@@ -63,7 +63,7 @@ pub(super) fn unpack(
     Ok(())
 }
 
-/// Has room for each chunk of so many bytes filled, until one says that it is enough; whether none did.
+/// Calls `fill` with a buffer for each chunk of `length` bytes. Stops and returns false as soon as `fill` does.
 fn each_chunk(length: u64, mut fill: impl FnMut(u64, &mut [u8]) -> io::Result<bool>) -> io::Result<bool> {
     let mut plain = vec![0; CHUNK_BYTES as usize];
     let mut offset = 0;
@@ -97,24 +97,24 @@ mod tests {
     }
 
     #[test]
-    fn damaged_differences_are_an_error_or_do_no_harm() {
+    fn corrupt_delta_fails_or_decodes_correctly() {
         let newest = crate::node::noise(20_000, 1);
         let mut version = newest.clone();
         version.splice(5000..5100, *b"what it was before");
         let (parent, length) = (baseline(&newest), version.len() as u64);
         let map = Map::draw(&parent).unwrap().unwrap();
         let against = Against::new(baseline(&newest), map);
-        let mut differences = Vec::new();
-        assert!(pack(&baseline(&version), &against, &mut differences).unwrap());
-        let unpacked = |mut differences: &[u8], length: u64| {
+        let mut delta = Vec::new();
+        assert!(pack(&baseline(&version), &against, &mut delta).unwrap());
+        let unpacked = |mut delta: &[u8], length: u64| {
             let mut out = Vec::new();
-            unpack(&mut differences, length, &parent, &mut out).map(|()| out)
+            unpack(&mut delta, length, &parent, &mut out).map(|()| out)
         };
-        assert_eq!(unpacked(&differences, length).unwrap(), version);
-        assert!(unpacked(&differences, u64::MAX).is_err(), "the length is a lie");
-        each_damaged(&differences, |bytes| {
+        assert_eq!(unpacked(&delta, length).unwrap(), version);
+        assert!(unpacked(&delta, u64::MAX).is_err(), "the length is wrong");
+        each_damaged(&delta, |bytes| {
             if let Ok(found) = unpacked(bytes, length) {
-                assert!(found == version, "something else has come out");
+                assert!(found == version, "a corrupt delta decoded to other data");
             }
         });
     }

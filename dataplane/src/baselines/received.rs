@@ -1,5 +1,5 @@
-//! Files that peers have sent here, by what is in them. Whoever sent one may have kept it, so that what a tunnel says
-//! to that peer can be coded after it. Nothing is read before somebody asks: [`super::stock`] has names alone.
+//! A similarity index of files received from peers. The peer may have stored a file that it sent, so tunnel data to
+//! that peer can be encoded against it. Files are read on demand, because [`super::stock`] records only their metadata.
 use dwcp_abi::wire::Held;
 
 use super::kept::KEPT_BYTES_MIN;
@@ -8,36 +8,36 @@ use super::sent::{Features, Sent, Tag};
 use super::{Stock, WHOLE_BYTES_MAX};
 use crate::identity;
 
-/// Those that were looked at, of all peers.
+/// Sketches of the received files that have been read so far, for all peers.
 #[derive(Default)]
 pub struct Received {
-    /// The list is the same as for what was sent, but that a peer is who a file came from.
+    /// Reuses the sent catalog's structure; here a file's peer is its sender.
     seen: Sent,
 }
 
-/// Bytes that are read for one question: the others are read for the next ones, and nobody waits for long.
+/// Read budget of one query, which bounds its latency. Later queries read the remaining files.
 const READ_BYTES_MAX: u64 = 128 << 20;
 
 impl Received {
-    /// What a peer has sent that bytes are like and nobody has touched since, the best first, with how many are in
+    /// Returns the peer's unmodified files that resemble `features`, best first, each with the estimated bytes in
     /// common.
     #[must_use]
     pub fn like(&self, stock: &Stock, peer: identity::Fingerprint, features: &Features) -> Vec<(u64, Held)> {
-        let (tag, mut read_bytes, mut there) = (Tag::of(&peer.0), 0, Vec::new());
-        // Its sender has kept no others, and longer ones are not read as a whole.
-        let is_meant = |held: Held| (KEPT_BYTES_MIN..=WHOLE_BYTES_MAX).contains(&held.length);
-        for (held, file) in stock.from_peer(peer, is_meant) {
+        let (tag, mut read_bytes, mut present) = (Tag::of(&peer.0), 0, Vec::new());
+        // The sender does not store smaller files, and larger ones are not loaded into memory.
+        let is_eligible = |held: Held| (KEPT_BYTES_MIN..=WHOLE_BYTES_MAX).contains(&held.length);
+        for (held, file) in stock.from_peer(peer, is_eligible) {
             if read_bytes < READ_BYTES_MAX && !self.seen.knows(tag, held.content) {
                 read_bytes += held.length;
                 let noted = self.seen.note(tag, (&file, &path_of(&file), held.length), held.content);
                 if let Err(error) = noted {
-                    tracing::debug!(%error, "a file that was received cannot be read");
+                    tracing::debug!(%error, "cannot read a received file");
                 }
             }
-            there.push(held);
+            present.push(held);
         }
         let mut like = self.seen.like(tag, features);
-        like.retain(|(_, held)| there.contains(held));
+        like.retain(|(_, held)| present.contains(held));
         like
     }
 }
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_like_what_their_peer_has_sent_as_long_as_it_is_there() {
+    fn only_existing_files_from_the_same_peer_match() {
         let space = tempfile::tempdir().unwrap();
         let directory = space.path().canonicalize().unwrap();
         let path = directory.join("file");
@@ -77,11 +77,11 @@ mod tests {
             like.into_iter().map(|(_, held)| held).collect::<Vec<_>>()
         };
         assert_eq!(like(PEER, &first[200_000..]), [one]);
-        assert_eq!(like(PEER, &second), [], "another one has sent that");
+        assert_eq!(like(PEER, &second), [], "another peer sent that");
         assert_eq!(like(OTHER, &second), [other]);
         let next = [&first[..500_000], &noise(300_000, 3)].concat();
         let next = receive(&stock, PEER, &path, &next);
-        assert_eq!(like(PEER, &first), [next], "the former one was replaced");
+        assert_eq!(like(PEER, &first), [next], "the old file was replaced");
         fs::remove_file(&path).unwrap();
         assert_eq!(like(PEER, &first), []);
     }

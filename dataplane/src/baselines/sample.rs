@@ -1,4 +1,4 @@
-//! What a baseline is worth to a file, before its chunks are sent: told by a few samples.
+//! Estimates from a few samples how much a baseline will save, before the file's chunks are sent.
 use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt as _;
@@ -8,58 +8,58 @@ use dwcp_hde::{Encoder, Limits};
 
 use super::{Against, Ground};
 
-/// How much shorter a file gets as differences.
+/// How much of a file delta encoding is expected to save.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Worth {
-    /// Hardly anything is left of it.
+    /// Nearly all of it.
     Most,
-    /// It pays to look, and what is left keeps several lanes busy.
+    /// Enough to be worthwhile, but the rest will keep several lanes busy.
     Some,
-    /// As good as nothing is found: the search would only cost time.
+    /// Almost nothing, so searching would only cost time.
     Nothing,
 }
 
-/// So many, because what is in common may be one part of the file, as in an archive.
+/// Several samples are needed because only one part of the file may match, as in an archive.
 const SAMPLES: u64 = 6;
 const SAMPLE_BYTES: u32 = 64 << 10;
 const SAMPLED_BYTES: u64 = SAMPLES * SAMPLE_BYTES as u64;
-/// Of a large baseline so much is looked at around each sample: where it begins is known to within 1 MiB.
+/// Size of the region of a large baseline that is searched for each sample. The coarse index is accurate to 1 MiB.
 const WINDOW_BYTES: u64 = 2 << 20;
-/// Files below this are sent as fast as they could be looked at.
+/// Smaller files can be sent as quickly as they can be sampled.
 const LENGTH_MIN: u64 = 2 * SAMPLED_BYTES;
 
-/// Codes samples of a file of `length` bytes against the baseline.
+/// Encodes samples of a file of `length` bytes against the baseline and estimates the saving.
 pub fn weigh(file: &OwnedFd, length: u64, against: &Against) -> Worth {
     let (file, limits) = (file.try_clone(), Limits::new(SAMPLE_BYTES, 1000));
     let (Ok(file), Ok(limits), true) = (file.map(File::from), limits, length >= LENGTH_MIN) else {
         return Worth::Most;
     };
-    let (mut encoder, mut ground) = (Encoder::new(limits), Ground::new(WINDOW_BYTES));
+    let (mut encoder, mut cursor) = (Encoder::new(limits), Ground::new(WINDOW_BYTES));
     let mut plain = vec![0; SAMPLE_BYTES as usize];
     let mut out = vec![0; 2 * SAMPLE_BYTES as usize];
     let mut coded = 0;
     for sample in 0..SAMPLES {
         let offset = length / (2 * SAMPLES) * (2 * sample + 1);
         if file.read_exact_at(&mut plain, offset).is_err() {
-            // Whoever reads its chunks says so.
+            // The worker that reads the chunks will report the error.
             return Worth::Most;
         }
-        let found = against.encode(&mut encoder, &mut ground, (offset, &plain), 1, &mut out);
+        let found = against.encode(&mut encoder, &mut cursor, (offset, &plain), 1, &mut out);
         let gain = found.map(|found| found.encoded).filter(|encoded| encoded.codec != BlockCodec::Raw);
         coded += gain.map_or(plain.len(), |encoded| encoded.length);
         if is_some(coded as u64, (sample + 1) * u64::from(SAMPLE_BYTES)) {
-            // The first chunk waits for this.
+            // Stop early, because the first chunk is waiting for the estimate.
             return Worth::Some;
         }
     }
     match worth(coded as u64, SAMPLED_BYTES) {
-        // Its chunks show it, where the path is slow enough to unpack them.
+        // An archive matches only after decompression, which workers try on slow paths.
         Worth::Nothing if against.is_archive() => Worth::Some,
         worth => worth,
     }
 }
 
-/// Whether that is so after the samples of so many bytes, whatever becomes of the others.
+/// Whether the first `plain` sampled bytes already imply a partial saving, whatever the other samples show.
 const fn is_some(coded: u64, plain: u64) -> bool {
     coded * 16 > SAMPLED_BYTES && plain.saturating_sub(coded) * 50 > SAMPLED_BYTES
 }
@@ -83,7 +83,7 @@ mod tests {
     use crate::node::noise;
 
     #[test]
-    fn the_first_samples_decide_what_the_others_cannot_change() {
+    fn early_exit_agrees_with_the_full_estimate() {
         let sample = u64::from(SAMPLE_BYTES);
         let mut decided = 0;
         for coded in (0..=2 * sample).step_by(64) {
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn samples_tell_a_next_version_from_another_file() {
+    fn samples_distinguish_a_new_version_from_an_unrelated_file() {
         let space = tempfile::tempdir().unwrap();
         let open = |name: &str, bytes: &[u8]| {
             let path = space.path().join(name);

@@ -1,6 +1,6 @@
-//! One worker's search for the differences of one file: which of `hde`'s ways each chunk takes. Parts of the baseline come
-//! first ([`Against`]); what they leave is looked for in the file itself; archives are unpacked where the path has time
-//! for that.
+//! One worker's delta search in one file, which chooses an `hde` encoding for each chunk. It matches against the
+//! baseline first ([`Against`]), then against earlier parts of the file itself. Archives are decompressed if the
+//! network path is slow enough.
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
@@ -10,78 +10,79 @@ use dwcp_hde::{Encoded, Encoder, Own, Repeats};
 
 use super::{Against, Front, Ground};
 
-/// What is known from the chunks so far.
+/// Search state carried from chunk to chunk.
 pub struct Search {
-    /// Where in the baseline it is.
+    /// The position in the baseline.
     pub ground: Ground,
-    /// The file that is sent; none for a stream.
+    /// The file being sent, or `None` for a stream.
     source: Option<Arc<OwnedFd>>,
-    /// With the bytes that were coded; none where chunks are not to depend on each other.
+    /// The self-match index and the ranges encoded so far, or `None` if chunks must not depend on each other.
     repeats: Option<(Repeats, RangeSet)>,
-    /// Chunks in a row that gained nothing by unpacking, and how many are not tried for that.
+    /// Consecutive chunks that gained nothing from decompression. The next field counts the chunks to skip as a result.
     in_vain: u32,
     resting: u32,
 }
 
-/// What a path and its peer allow for a chunk.
+/// The encodings that the network path and the peer allow for a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ways {
-    /// Zstandard's level for what is found nowhere.
+    /// Zstandard level for literals.
     pub level: u8,
-    /// It may repeat chunks that left before it.
+    /// The chunk may copy from chunks that were sent before it.
     pub repeats: bool,
-    /// It may be unpacked, if it is a part of an archive.
+    /// The chunk may be decompressed if it is part of an archive.
     pub archives: bool,
 }
 
 impl Search {
-    /// The start, with so much of a large baseline in memory at a time.
+    /// Starts a search that holds up to `window_bytes` of a large baseline in memory.
     #[must_use]
     pub fn new(window_bytes: u64, source: Option<Arc<OwnedFd>>) -> Self {
         let repeats = source.as_ref().map(|_| (Repeats::default(), RangeSet::new()));
         Self { ground: Ground::new(window_bytes), source, repeats, in_vain: 0, resting: 0 }
     }
 
-    /// Whether it holds [`Repeats::BYTES`] of memory for what chunks repeat.
+    /// Whether the self-match index ([`Repeats::BYTES`]) is allocated.
     #[must_use]
     pub fn has_repeats(&self) -> bool {
         self.repeats.as_ref().is_some_and(|(repeats, _)| repeats.memory_bytes() > 0)
     }
 
-    /// Writes a block that stands for the bytes of the file at `offset`; none where they are better sent without one.
+    /// Encodes the chunk at `offset` as a delta block. Returns `None` if it is better sent without one.
     pub fn encode(
         &mut self,
         (against, encoder): (&Arc<Against>, &mut Encoder),
         (offset, plain): (u64, &[u8]),
-        ways: Ways,
+        options: Ways,
         out: &mut [u8],
     ) -> Option<Encoded> {
         self.note(offset, plain.len() as u64);
         let source = self.source.clone();
         let front = source.as_deref().map(|file| Front { file, length: offset });
         let is_alone = offset == 0 && plain.len() < CHUNK_BYTES as usize;
-        let repeats = self.repeats.as_mut().filter(|_| ways.repeats && !is_alone);
+        let repeats = self.repeats.as_mut().filter(|_| options.repeats && !is_alone);
         let mut own = front.as_ref().zip(repeats).map(|(before, (repeats, _))| Own { before, repeats });
         let found =
-            against.encode_in(encoder, &mut self.ground, (offset, plain), own.as_mut(), ways.level, out);
+            against.encode_in(encoder, &mut self.ground, (offset, plain), own.as_mut(), options.level, out);
         let found = found.map(|found| found.encoded).or_else(|| {
-            encoder.encode_repeats((plain, own.as_mut()?), against.names(), ways.level, out).ok()?
+            encoder.encode_repeats((plain, own.as_mut()?), against.names(), options.level, out).ok()?
         });
         let length = found.map_or(plain.len(), |found| found.length);
-        if !ways.archives || length < plain.len() / 8 || !self.is_due() {
+        if !options.archives || length < plain.len() / 8 || !self.is_due() {
             return found;
         }
         let Some(archive) = against.archive() else { return found };
         let before = front.as_ref().map(|front| front as _);
         let unpacked =
-            encoder.encode_archive((plain, before), archive, (ways.level, length), out).ok().flatten();
+            encoder.encode_archive((plain, before), archive, (options.level, length), out).ok().flatten();
         let has_gained = unpacked.is_some_and(|unpacked| length - unpacked.length > plain.len() / 16);
         self.in_vain = if has_gained { 0 } else { (self.in_vain + 1).min(IN_VAIN_MAX) };
         self.resting = (1 << self.in_vain) / 4;
         unpacked.or(found)
     }
 
-    /// A chunk that comes again got lost, or could not wait for those that it repeats. Others would wait for it now.
+    /// Records a chunk, and disables self-matching if it was encoded before. Such a chunk was lost or could not wait
+    /// for its dependencies, and later chunks would have to wait for it.
     fn note(&mut self, offset: u64, length: u64) {
         if let Some((_, coded)) = &mut self.repeats
             && (coded.insert(offset, offset + length) < length || coded.fragments() > FRAGMENTS_MAX)
@@ -97,6 +98,6 @@ impl Search {
     }
 }
 
-/// Of an archive whose content is new, one chunk in 17 is unpacked.
+/// Caps the backoff: in an archive with new content, one chunk in 17 is decompressed.
 const IN_VAIN_MAX: u32 = 6;
 const FRAGMENTS_MAX: usize = 4096;

@@ -1,10 +1,10 @@
-//! Files that peers have got from this node, by what is in them: a new one may be a changed copy of such a file, part
-//! of it, or an archive around it, whatever any of them is called. Its announcement names what it is like; whether that
-//! is still there, and may be told, is the receiver's to say. A wrong guess costs a question, and a peer hears of
-//! nothing that went to others. [`super::received`] has the same list of what came from them.
+//! The catalog of files sent to each peer, indexed by content. A new file may be an edited copy of a sent file, a part
+//! of it, or an archive that contains it, under any name. The file's announcement lists the similar files, and the
+//! receiver decides whether they still exist and may be revealed. A wrong guess costs one request. A peer never learns
+//! what was sent to other peers. [`super::received`] uses the same structure for received files.
 //!
-//! A list in the state directory, written when nothing was sent for a moment, and once a minute otherwise. Of a damaged
-//! one nothing is believed.
+//! The catalog is saved in the state directory after a short idle time, or once a minute under load. A corrupt catalog
+//! is discarded.
 mod index;
 mod noted;
 
@@ -26,15 +26,15 @@ use super::replace;
 use index::State;
 use noted::{SentFile, read, write};
 
-/// The latest files of all peers.
+/// The most recently sent files, for all peers.
 #[derive(Debug, Default)]
 pub(super) struct Sent {
-    /// Taken while it is written.
+    /// The catalog's path. The lock is held while it is written.
     list: Mutex<Option<PathBuf>>,
     state: Mutex<State>,
 }
 
-/// A peer's fingerprint or a path, in short.
+/// A 64-bit hash of a peer's fingerprint, a path or an inode's identity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Tag(pub(super) u64);
 
@@ -44,59 +44,60 @@ impl Tag {
     }
 }
 
-/// What one peer has got.
+/// The catalog's entries for one peer.
 #[derive(Debug, Clone)]
 pub struct SentTo {
     sent: Arc<Sent>,
     peer: Tag,
 }
 
-/// What a peer has got that is of use to a file.
+/// Files sent to a peer that may serve as baselines for a new file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Before {
-    /// What it most likely has under the file's name; none where only the peer can tell what it will use.
+    /// The version that the peer probably has under this name, or `None` if only the peer knows which baseline it will
+    /// use.
     pub former: Option<Held>,
-    /// What to name in the file's announcement, the best first.
+    /// Content IDs to list in the announcement, best first.
     pub like: Vec<ContentId>,
-    /// Files that have parts of it, the one with most first, where they are more than what is named there.
+    /// Files that each contain part of the new one, largest share first. Empty if they add nothing to `like`.
     pub parts: Vec<Held>,
 }
 
 impl Before {
-    /// Nothing is.
+    /// No similar file is known.
     pub const NOTHING: Self = Self { former: Some(Held::NOTHING), like: Vec::new(), parts: Vec::new() };
 }
 
-/// What bytes are like, gathered as they pass.
+/// A similarity sketch, computed incrementally.
 #[derive(Debug, Default)]
 pub struct Features {
     found: BTreeSet<u32>,
     bytes: u64,
 }
 
-/// Most names that an announcement tells.
+/// Maximum number of similar files in an announcement.
 pub const LIKE_MAX: usize = 3;
 
-/// Files that are remembered, with at most 16 KiB of memory each.
+/// Maximum number of entries, at up to 16 KiB of memory each.
 const FILES_MAX: usize = 2048;
-/// Former versions of each that are known by name: a month of nights.
+/// Previous content IDs recorded per file: a month of nightly transfers.
 const FORMER_MAX: usize = 31;
-/// Bytes between two features of a file, on the average: it takes so many to tell a short one.
+/// Minimum average distance between features, dense enough to recognise a small file.
 const SPACING_MIN: u64 = 16 << 10;
-/// Features of a long file.
+/// Target number of features for a large file.
 const FEATURES: u64 = 512;
-/// No file has more, whatever is in it.
+/// Hard limit on features per file, whatever its content.
 const FEATURES_MAX: usize = 1024;
 
-/// Of a new file so many pieces are read, spread over all of it.
+/// A new file is sketched from this many evenly spaced pieces.
 const PIECES: u64 = 8;
-/// They are this part of it, within two bounds: nothing of it is sent before they are read.
+/// The pieces cover 1/N of the file, within the bounds below. The bounds matter because sending waits for the sketch.
 const PIECES_SHARE: u64 = 128;
 const PIECES_BYTES_MIN: u64 = 2 << 20;
 const PIECES_BYTES_MAX: u64 = 64 << 20;
 
 impl Sent {
-    /// Reads the list below the state directory.
+    /// Loads the catalog from the state directory.
     pub(super) fn open(directory: &Path) -> Self {
         let list = directory.join("sent");
         let files = fs::read(&list).ok().and_then(|bytes| read(&bytes).ok()).unwrap_or_default();
@@ -106,10 +107,11 @@ impl Sent {
         Self { list: Mutex::new(Some(list)), state: Mutex::new(state) }
     }
 
-    /// A peer has got all of a file that lay there. It is read for that, unless this is known.
+    /// Records that a peer has received the file at `path`. The file is read and sketched unless its content is already
+    /// known.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// Fails if the file cannot be read.
     pub(super) fn note(
         &self,
         peer: Tag,
@@ -131,23 +133,23 @@ impl Sent {
         Ok(())
     }
 
-    /// Whether a file was noted, and nothing that came from the same place since.
+    /// Whether this content is recorded and no later file from the same path has replaced it.
     pub(super) fn knows(&self, peer: Tag, content: ContentId) -> bool {
         self.lock().files.values().any(|sent| (sent.peer, sent.content) == (peer, content))
     }
 
-    /// What a peer got that has enough of these features, the best first, with the bytes that are in common.
+    /// Returns the peer's files that share enough features, best first, each with the estimated bytes in common.
     pub(super) fn like(&self, peer: Tag, features: &Features) -> Vec<(u64, Held)> {
         self.lock().like(peer, features)
     }
 
-    /// What a peer has got; none where that is nothing.
+    /// Returns the entries for a peer, or `None` if there are none.
     pub(super) fn to(self: &Arc<Self>, peer: Tag) -> Option<SentTo> {
         let is_any = self.lock().files.values().any(|sent| sent.peer == peer);
         is_any.then(|| SentTo { sent: Arc::clone(self), peer })
     }
 
-    /// Writes the list where it has changed.
+    /// Saves the catalog if it has changed.
     pub(super) fn save(&self) {
         let list = self.list.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(list) = &*list else { return };
@@ -157,10 +159,10 @@ impl Sent {
         }
         let bytes = write(state.files.values());
         drop(state);
-        // A loss of power soon after must not take the former list and this one.
+        // Sync, so that a power failure cannot lose both the old catalog and the new one.
         let written = replace(list, &bytes).and_then(|()| File::open(list)?.sync_data());
         if let Err(error) = written {
-            tracing::debug!(%error, "what was sent is found under its own name alone after a restart");
+            tracing::debug!(%error, "cannot save the catalog of sent files; similar files will not be found after a restart");
         }
     }
 
@@ -170,7 +172,7 @@ impl Sent {
 }
 
 impl Features {
-    /// Takes further bytes in.
+    /// Adds bytes to the sketch.
     pub fn add(&mut self, bytes: &[u8]) {
         features(bytes, SPACING_MIN, |feature| {
             self.found.insert(feature);
@@ -178,7 +180,7 @@ impl Features {
         self.bytes += bytes.len() as u64;
     }
 
-    /// How many bytes that were.
+    /// The number of bytes added.
     #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.bytes
@@ -186,9 +188,11 @@ impl Features {
 }
 
 impl SentTo {
-    /// Where a file's place has had something before, that is named, the latest first, for the peer may have done away
-    /// with it. Where the place is new, or the file was moved there, as logs are, it is looked for what the file is
-    /// like, whatever that was called: that costs reading a part of it.
+    /// Finds baseline candidates for a file.
+    ///
+    /// If versions were sent from the same path, they are listed newest first, since the peer may have deleted the
+    /// newest. If the path is new, or the file was moved there as in log rotation, the catalog is searched by content,
+    /// which reads part of the file.
     #[must_use]
     pub fn before(&self, file: &OwnedFd, length: u64) -> Before {
         let (versions, is_moved) = self.versions_of(file);
@@ -197,7 +201,7 @@ impl SentTo {
         if latest.is_some() && !is_moved {
             return Before { former: latest, like, parts: Vec::new() };
         }
-        // Whoever reads the file's chunks says what is wrong with it.
+        // The worker that reads the chunks will report the error.
         let features = read_pieces(file, length).unwrap_or_default();
         if latest.is_none() {
             like = self.like_bytes(&features).into_iter().map(|(_, held)| held.content).collect();
@@ -206,7 +210,7 @@ impl SentTo {
         if let [only] = parts[..]
             && latest.is_none_or(|latest| latest == only)
         {
-            // It is named anyway.
+            // `like` already lists it.
             parts.clear();
         }
         let former = match latest {
@@ -217,7 +221,7 @@ impl SentTo {
         Before { former, like, parts }
     }
 
-    /// What came from a file's place, the latest first; and whether that very file came from another place.
+    /// Returns the versions sent from the file's path, newest first, and whether this inode was sent from another path.
     fn versions_of(&self, file: &OwnedFd) -> (Vec<Held>, bool) {
         let path = path_of(file);
         if path.is_empty() {
@@ -236,13 +240,13 @@ impl SentTo {
         (latest.map(versions).unwrap_or_default(), is_moved)
     }
 
-    /// What the peer got that bytes are like, the best first, with how many are in common.
+    /// Returns the files that resemble `features`, best first, each with the estimated bytes in common.
     #[must_use]
     pub fn like_bytes(&self, features: &Features) -> Vec<(u64, Held)> {
         self.sent.like(self.peer, features)
     }
 
-    /// Whether the peer has got this, be it that something else has taken its place since.
+    /// Whether this content was sent to the peer, even if a later version has replaced it.
     #[must_use]
     pub fn includes(&self, held: Held) -> bool {
         let is_it = |sent: &SentFile| sent.held() == held || sent.former.contains(&held);
@@ -254,8 +258,8 @@ fn spacing(length: u64) -> u64 {
     (length / FEATURES).max(SPACING_MIN)
 }
 
-/// What tells a file from all others: one of them may get its inode later, but not its birth. Where nothing can be told
-/// of a file, whoever reads it says so.
+/// Identifies a file by inode number and birth time, because inode numbers are reused. Errors are left for the file's
+/// reader to report.
 fn node_of(file: &OwnedFd) -> Tag {
     let found = file.try_clone().and_then(|file| File::from(file).metadata());
     let Ok(found) = found else { return Tag(0) };
@@ -264,7 +268,7 @@ fn node_of(file: &OwnedFd) -> Tag {
     Tag::of([found.ino(), born].map(u64::to_le_bytes).as_flattened())
 }
 
-/// Reads pieces from all over a file, and all of a short one.
+/// Sketches evenly spaced pieces of a file, or all of a small one.
 fn read_pieces(file: &OwnedFd, length: u64) -> io::Result<Features> {
     let file = File::from(file.try_clone()?);
     let bytes = (length / PIECES_SHARE).clamp(PIECES_BYTES_MIN, PIECES_BYTES_MAX).min(length);
@@ -314,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_parts_and_archives_are_known_and_strangers_are_not() {
+    fn copies_parts_and_archives_match_and_unrelated_files_do_not() {
         let space = Space::new();
         let (small, large) = (noise(300_000, 1), noise(12_000_000, 2));
         let (one, other) = (space.note(b"a", "one", &small), space.note(b"a", "other", &large));
@@ -328,7 +332,7 @@ mod tests {
         );
         assert_eq!(space.like(b"a", &noise(3_000_000, 5)), []);
         assert_eq!(space.like(b"a", &vec![0; 3_000_000]), []);
-        assert_eq!(space.like(b"b", &changed), [], "another peer hears nothing of it");
+        assert_eq!(space.like(b"b", &changed), [], "another peer must not learn of it");
         let mut passing = Features::default();
         large[7_000_000..7_600_000].chunks(16_000).for_each(|frame| passing.add(frame));
         let held = Held { content: other, length: large.len() as u64 };
@@ -338,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_version_counts_and_outlives_the_process() {
+    fn latest_version_wins_and_survives_a_restart() {
         let mut space = Space::new();
         let mut bytes = noise(1_000_000, 1);
         let versions = [1, 2, 3].map(|number| {
@@ -365,12 +369,12 @@ mod tests {
         let saved = fs::read(list).unwrap();
         each_damaged(&saved, |bytes| {
             let files = read(bytes).unwrap_or_default();
-            assert!(files.is_empty() || bytes.starts_with(&write(files.iter())), "that is not in the list");
+            assert!(files.is_empty() || bytes.starts_with(&write(files.iter())), "parsed an entry that is not in the catalog");
         });
     }
 
     #[test]
-    fn former_versions_are_named_or_what_the_file_is_like() {
+    fn previous_versions_take_precedence_over_similar_files() {
         let space = Space::new();
         let (bytes, mut versions) = (noise(600_000, 1), Vec::new());
         let before = |name: &str, bytes: &[u8]| {
@@ -389,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn files_that_have_parts_of_another_are_named_and_so_is_what_a_moved_one_was() {
+    fn archive_members_and_moved_files_are_listed_as_parts() {
         let space = Space::new();
         let contents = [1, 2, 3].map(|seed| noise(1_000_000, seed));
         let [first, second, third] = &contents;
@@ -409,12 +413,12 @@ mod tests {
         assert_eq!(before(&file, 1_000_000), BTreeSet::from([noted[0]]));
     }
 
-    /// Each night every log gets the next name, and nothing but the first is new.
+    /// Each night every log is renamed to the next number, and only the first is new.
     #[test]
     fn rotated_logs_are_known_by_their_new_names_night_after_night() {
         let (space, length) = (Space::new(), 600_000);
         let path = |number: usize| space.directory.path().join(format!("log.{number}"));
-        // What is in the logs by now, the first one's content first.
+        // The logs' current contents, in order of their numbers.
         let mut contents: Vec<ContentId> = Vec::new();
         for night in 0..5 {
             (0..night).rev().for_each(|number| fs::rename(path(number), path(number + 1)).unwrap());
@@ -424,7 +428,7 @@ mod tests {
                 .collect();
             for (file, content) in &rotated {
                 let Before { like, parts, .. } = space.sent.to(Tag::of(b"a")).unwrap().before(file, length);
-                // The peer looks for parts first.
+                // The receiver looks for parts first.
                 let named = parts.first().map(|part| part.content).or(like.first().copied());
                 assert_eq!(named, Some(*content), "night {night}");
             }
@@ -439,9 +443,9 @@ mod tests {
         }
     }
 
-    /// Of the shorter one more features are known.
+    /// The shorter version has denser features.
     #[test]
-    fn a_former_version_is_no_part_beside_the_latest() {
+    fn older_version_is_not_listed_as_a_part_with_the_latest() {
         let (space, bytes) = (Space::new(), noise(16_000_000, 1));
         space.note(b"a", "dump-1", &bytes[..10_000_000]);
         let latest = space.note(b"a", "dump-2", &bytes);

@@ -1,6 +1,6 @@
-//! Baselines that are searched as a whole, in memory. Jobs have many files open at once, and each could have one: so
-//! there is one shelf for all of them, with room for a few. What was not used for longest is taken off, and read again
-//! when it is wanted. Where all are in use at the moment, a further one is searched part by part.
+//! A process-wide LRU cache of baselines that are searched in memory. Jobs have many files open, each possibly with a
+//! baseline, so they share one memory limit. An evicted baseline is read again on demand. If all entries are in use, a
+//! further baseline is searched region by region.
 use std::io;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
@@ -10,13 +10,13 @@ use dwcp_hde::{Baseline as _, Index};
 use super::FileBaseline;
 use super::notes::name;
 
-/// Bytes of all that is on the shelf, indexes included.
+/// Memory limit of the cache, including indexes.
 const SHELF_BYTES_MAX: u64 = 36 << 20;
 
-/// One per process, as the memory that it bounds.
+/// There is one cache per process, because it bounds the process's memory.
 static SHELF: Shelf = Shelf { books: Mutex::new(Vec::new()) };
 
-/// A baseline in memory, once somebody has read it.
+/// A cache entry, loaded by its first user.
 pub(super) struct Book {
     content: ContentId,
     room: u64,
@@ -24,24 +24,24 @@ pub(super) struct Book {
 }
 
 struct Shelf {
-    /// The one that was used last is at the end.
+    /// The most recently used entry is last.
     books: Mutex<Vec<Arc<Book>>>,
 }
 
-/// The baseline's bytes and index; none where there is no room.
+/// Returns the baseline's bytes and index, or `None` if the cache has no space.
 pub(super) fn take(baseline: &FileBaseline, index: impl FnOnce(&[u8]) -> Arc<Index>) -> Option<Arc<Book>> {
-    let book = SHELF.find(baseline.id(), baseline.length())?;
-    book.read_by(|| {
+    let entry = SHELF.find(baseline.id(), baseline.length())?;
+    entry.read_by(|| {
         let bytes = baseline.load()?;
         let index = index(&bytes);
         Ok((bytes, index))
     });
-    Some(book)
+    Some(entry)
 }
 
-/// Nobody sends differences to it any more.
+/// Evicts a baseline that is no longer needed, unless it is in use.
 pub(super) fn put_away(content: ContentId) {
-    SHELF.lock().retain(|book| book.content != content || Arc::strong_count(book) > 1);
+    SHELF.lock().retain(|entry| entry.content != content || Arc::strong_count(entry) > 1);
 }
 
 impl Book {
@@ -50,11 +50,11 @@ impl Book {
         Some((bytes, index))
     }
 
-    /// Who comes second waits until the first has read it.
+    /// Loads the entry once. Concurrent callers wait for the first.
     fn read_by(&self, read: impl FnOnce() -> io::Result<(Vec<u8>, Arc<Index>)>) {
         self.read.get_or_init(|| {
             let content = name(self.content);
-            read().inspect_err(|error| tracing::warn!(%content, %error, "a kept version cannot be read")).ok()
+            read().inspect_err(|error| tracing::warn!(%content, %error, "cannot read a stored baseline")).ok()
         });
     }
 }
@@ -62,20 +62,20 @@ impl Book {
 impl Shelf {
     fn find(&self, content: ContentId, length: u64) -> Option<Arc<Book>> {
         let mut books = self.lock();
-        if let Some(place) = books.iter().position(|book| book.content == content) {
-            let book = books.remove(place);
-            books.push(Arc::clone(&book));
-            return Some(book);
+        if let Some(place) = books.iter().position(|entry| entry.content == content) {
+            let entry = books.remove(place);
+            books.push(Arc::clone(&entry));
+            return Some(entry);
         }
         let room = length + length / 8;
-        while books.iter().map(|book| book.room).sum::<u64>() + room > SHELF_BYTES_MAX {
-            // Only under this lock does anybody take a book: one that nobody has stays so.
-            let idle = books.iter().position(|book| Arc::strong_count(book) == 1)?;
+        while books.iter().map(|entry| entry.room).sum::<u64>() + room > SHELF_BYTES_MAX {
+            // Entries are only handed out under this lock, so an unused entry stays unused.
+            let idle = books.iter().position(|entry| Arc::strong_count(entry) == 1)?;
             books.remove(idle);
         }
-        let book = Arc::new(Book { content, room, read: OnceLock::new() });
-        books.push(Arc::clone(&book));
-        Some(book)
+        let entry = Arc::new(Book { content, room, read: OnceLock::new() });
+        books.push(Arc::clone(&entry));
+        Some(entry)
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Vec<Arc<Book>>> {
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_is_room_for_a_few_and_those_in_use_stay() {
+    fn only_unused_entries_are_evicted() {
         let shelf = Shelf { books: Mutex::new(Vec::new()) };
         let third = SHELF_BYTES_MAX / 4;
         let [first, second, third_one, fourth] =
@@ -96,9 +96,9 @@ mod tests {
         let used = first(&shelf).unwrap();
         drop((second(&shelf).unwrap(), third_one(&shelf).unwrap()));
         let also_used = fourth(&shelf).unwrap();
-        let contents = |shelf: &Shelf| shelf.lock().iter().map(|book| book.content.0[0]).collect::<Vec<_>>();
-        assert_eq!(contents(&shelf), [1, 3, 4], "the one that rested longest made room");
-        assert!(Arc::ptr_eq(&used, &first(&shelf).unwrap()), "one that is there is not read again");
+        let contents = |shelf: &Shelf| shelf.lock().iter().map(|entry| entry.content.0[0]).collect::<Vec<_>>();
+        assert_eq!(contents(&shelf), [1, 3, 4], "the least recently used entry was evicted");
+        assert!(Arc::ptr_eq(&used, &first(&shelf).unwrap()), "a cached entry is not read again");
         let last = third_one(&shelf).unwrap();
         assert!(second(&shelf).is_none(), "all are in use");
         drop((used, also_used, last));

@@ -1,5 +1,5 @@
-//! Signatures of files: made by the receiver's tree of what an object will replace, asked for and understood by the
-//! sender's.
+//! File signatures. The receiver computes one for the file that an object will replace; the sender requests it,
+//! reassembles it and matches its own file against it.
 use std::collections::hash_map::RandomState;
 use std::fs::File;
 use std::hash::{BuildHasher as _, Hasher as _};
@@ -13,16 +13,16 @@ use dwcp_hde::{Baseline as _, Copied, Copies, Cutter, SIGNATURE_BYTES_MAX, Signe
 use super::FileBaseline;
 use super::file::{Walk, each_part};
 
-/// What of a file is in one that only the receiver has.
+/// The ranges of a file that also occur in a baseline that only the receiver has.
 #[derive(Debug)]
 pub struct Shared {
-    /// What the receiver has.
+    /// The content ID of the receiver's baseline.
     pub content: ContentId,
-    /// The parts, in the order of the file that is sent.
+    /// The matching ranges, ordered by their offset in the file being sent.
     pub copied: Vec<Copied>,
 }
 
-/// A signature of a file that is being made. It may be cut off where the file changes.
+/// A signature being computed. It may be truncated if the file changes.
 #[derive(Debug)]
 pub struct Signing {
     baseline: Arc<FileBaseline>,
@@ -32,7 +32,7 @@ pub struct Signing {
 }
 
 impl Signing {
-    /// Begins one. The asking end has chosen the seed.
+    /// Starts a signature with the seed that the sender chose.
     #[must_use]
     pub fn new(baseline: Arc<FileBaseline>, seed: u64) -> Self {
         let length = baseline.length();
@@ -40,16 +40,16 @@ impl Signing {
         Self { baseline, walk, cutter, signature: Vec::new() }
     }
 
-    /// Bytes that are still to be read.
+    /// Bytes still to be read.
     #[must_use]
     pub const fn left(&self) -> u64 {
         self.walk.length.saturating_sub(self.walk.at)
     }
 
-    /// Reads the file on for some milliseconds; whether there is more of it.
+    /// Reads the file for a few milliseconds. Returns whether data remains.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// Fails if the file cannot be read.
     pub fn go_on(&mut self) -> io::Result<bool> {
         let Self { baseline, walk, cutter, signature } = self;
         let mut add = |chunk: SignedChunk| signature.extend_from_slice(&chunk.entry.to_le_bytes());
@@ -57,7 +57,7 @@ impl Signing {
         walk.go_on(read_at, Walk::PART_BYTES, |bytes| cutter.push(bytes, &mut add))
     }
 
-    /// The signature, once there is no more; empty where the file may not be told of any more.
+    /// Returns the finished signature. It is empty if the file's content may no longer be revealed.
     #[must_use]
     pub fn finish(mut self) -> Vec<u8> {
         if !self.baseline.is_usable() {
@@ -69,27 +69,27 @@ impl Signing {
     }
 }
 
-/// A question for the signature of what a receiver has. Parts of the answer come in any order, or more than once.
+/// Reassembles a requested signature. Its parts may arrive in any order and more than once.
 #[derive(Debug)]
 pub struct Hearing {
     held: Held,
     seed: u64,
     signature: Vec<u8>,
-    /// Parts that have come.
+    /// Which parts have arrived.
     came: Vec<bool>,
 }
 
-/// The same about a file of ours.
+/// A signature request for a local file's baseline.
 #[derive(Debug)]
 pub struct Question {
     file: Arc<OwnedFd>,
     size: u64,
-    /// The file's own chunks, where they are not too many: they are cut while the question is under way.
+    /// The file's own chunks, computed while the request is in flight unless there are too many.
     own: Option<Vec<SignedChunk>>,
     hearing: Hearing,
 }
 
-/// What a receiver has, as far as its signature tells.
+/// A complete signature of the receiver's baseline.
 #[derive(Debug)]
 pub struct Signed {
     held: Held,
@@ -97,39 +97,39 @@ pub struct Signed {
     copies: Copies,
 }
 
-/// What a part of an answer has brought.
+/// The state of a signature after one of its parts has arrived.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Heard {
     /// Parts are missing.
     More,
-    /// All is there.
+    /// The signature is complete.
     All,
-    /// The receiver has no signature for us, or one that no file has.
+    /// The receiver has no signature, or sent an invalid one.
     Nothing,
 }
 
-/// Chunks of a file that are kept until the answer comes, 16 bytes each.
+/// Maximum number of chunks held until the signature arrives, at 16 bytes each.
 const OWN_CHUNKS_MAX: u64 = 128 * 1024;
 
-/// A file that has less than this part in common with another is sent without it.
+/// A baseline that matches less than 1/N of a file is not used.
 const SHARED_PART_MIN: u64 = 50;
 
 impl Hearing {
-    /// For what a receiver has.
+    /// Expects a signature of the baseline `held`.
     #[must_use]
     pub fn new(held: Held) -> Self {
-        // Keys that the system gave at random, and a number that grows.
+        // `RandomState` combines random keys from the OS with a counter.
         let seed = RandomState::new().build_hasher().finish();
         Self { held, seed, signature: Vec::new(), came: Vec::new() }
     }
 
-    /// To be sent with the question.
+    /// The seed to send with the request.
     #[must_use]
     pub const fn seed(&self) -> u64 {
         self.seed
     }
 
-    /// Takes a part of the answer.
+    /// Adds a part of the signature.
     pub fn hear(&mut self, part: &Signature<'_>) -> Heard {
         let total = part.total as usize;
         if total == 0 || total > SIGNATURE_BYTES_MAX || part.baseline != self.held {
@@ -150,7 +150,7 @@ impl Hearing {
         if self.came.iter().all(|came| *came) { Heard::All } else { Heard::More }
     }
 
-    /// What the answer says, once all of it is there.
+    /// Converts the complete signature into a lookup table.
     #[must_use]
     pub fn into_signed(self) -> Signed {
         Signed { held: self.held, seed: self.seed, copies: Copies::new(&self.signature) }
@@ -158,22 +158,22 @@ impl Hearing {
 }
 
 impl Question {
-    /// For a file of `size` bytes whose receiver has `held`.
+    /// Creates a request for a file of `size` bytes whose receiver has `held`.
     #[must_use]
     pub fn new(file: Arc<OwnedFd>, size: u64, held: Held) -> Self {
         Self { file, size, own: None, hearing: Hearing::new(held) }
     }
 
-    /// To be sent with it.
+    /// The seed to send with the request.
     #[must_use]
     pub const fn seed(&self) -> u64 {
         self.hearing.seed
     }
 
-    /// Uses the time until the answer comes.
+    /// Chunks the local file while the request is in flight.
     ///
     /// # Errors
-    /// The file cannot be read.
+    /// Fails if the file cannot be read.
     pub fn read_ahead(&mut self) -> io::Result<()> {
         if self.size / Cutter::mean_bytes(self.hearing.held.length) <= OWN_CHUNKS_MAX {
             let mut own = Vec::new();
@@ -183,15 +183,15 @@ impl Question {
         Ok(())
     }
 
-    /// Takes a part of the answer.
+    /// Adds a part of the signature.
     pub fn hear(&mut self, part: &Signature<'_>) -> Heard {
         self.hearing.hear(part)
     }
 
-    /// What of the file the receiver has; none where that is not worth speaking of.
+    /// Returns the ranges that the receiver has, or `None` if they are too small to be worthwhile.
     ///
     /// # Errors
-    /// The file cannot be read.
+    /// Fails if the file cannot be read.
     pub fn shared(mut self) -> io::Result<Option<Shared>> {
         let mut copies = Copies::new(&self.hearing.signature);
         match self.own.take() {
@@ -211,7 +211,7 @@ impl Question {
 }
 
 impl Signed {
-    /// What of a part of a stream the receiver has; none where that is not worth speaking of.
+    /// Returns the ranges of a stream part that the receiver has, or `None` if they are too small to be worthwhile.
     pub fn shared(&mut self, part: &[u8]) -> Option<Shared> {
         let mut cutter = Cutter::new(self.held.length, self.seed);
         cutter.push(part, |chunk| self.copies.look_up(chunk));
@@ -221,11 +221,11 @@ impl Signed {
 }
 
 impl Shared {
-    /// What was found of `size` bytes.
+    /// Returns the matches if they cover enough of `size` bytes.
     fn worth(held: Held, copied: Vec<Copied>, size: u64) -> Option<Self> {
         let shared = Self { content: held.content, copied };
         let bytes = shared.bytes();
-        tracing::debug!(bytes, size, parts = shared.copied.len(), "the receiver has parts of a file");
+        tracing::debug!(bytes, size, parts = shared.copied.len(), "matched a file against the receiver's signature");
         (bytes * SHARED_PART_MIN >= size).then_some(shared)
     }
 
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_in_any_order_says_what_is_shared() {
+    fn signature_parts_may_arrive_in_any_order() {
         let space = tempfile::tempdir().unwrap();
         let there = noise(6_000_000, 1);
         let path = space.path().join("there");
@@ -263,7 +263,7 @@ mod tests {
                 question.read_ahead().unwrap();
             }
             let mut signing = Signing::new(Arc::clone(&baseline), question.seed());
-            assert!(signing.go_on().unwrap(), "it is longer than what is read at a time");
+            assert!(signing.go_on().unwrap(), "the file takes more than one step");
             assert!(!signing.go_on().unwrap());
             let signature = signing.finish();
             assert!(signature.len() > 2 * SIGNATURE_PART_BYTES && signature.len() * 100 < there.len());
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_cannot_be_are_none() {
+    fn invalid_signature_parts_are_rejected() {
         let space = tempfile::tempdir().unwrap();
         let held = Held { content: ContentId([7; 16]), length: 5_000_000 };
         let total = (SIGNATURE_PART_BYTES + 8) as u32;

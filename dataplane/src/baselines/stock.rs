@@ -1,13 +1,12 @@
-//! Files that this node has received, whatever their names: what is new under its own name may be there under another.
-//! The sender may say which content it is like ([`super::sent`]); it may have been renamed or copied (same size and
-//! time), or be the next of a series whose names differ in their numbers. Whether it is like what was found is the
-//! sender's to see, by content: a wrong guess costs a question.
+//! The catalog of received files, used to find a baseline for a file whose name is new. A candidate has a content ID
+//! that the sender listed ([`super::sent`]), the same size and mtime (a rename or copy), or a name that differs only in
+//! its digits. The sender checks the actual similarity, so a wrong guess costs one request.
 //!
-//! A list in the state directory, written when a job ends. Nothing in it is believed: files are opened anew, below
-//! exports that the peer may read, or because the peer itself has sent them, and hashed unless nobody has touched them.
+//! The catalog is saved in the state directory when a job ends, and is only a hint. A file is reopened only if it is in
+//! an export that the peer may read or the peer itself sent it, and it is hashed again unless it is unmodified.
 //!
-//! A peer that may not read must learn nothing of what others have put there, were it the same bytes under the same
-//! name. So what it has sent is told by more than its path: by its inode, which it keeps when it is moved.
+//! A write-only peer must learn nothing about files that others wrote, even identical bytes under the same name. Its
+//! own files are therefore identified by inode, which also survives a rename.
 mod stored;
 
 use std::collections::{HashSet, VecDeque};
@@ -26,7 +25,7 @@ use crate::identity;
 use crate::tree::Fingerprint;
 use stored::{Mark, Stored, read, write};
 
-/// The latest files, newest last.
+/// The most recently received files, newest last.
 #[derive(Debug, Default)]
 pub struct Stock {
     file: Option<PathBuf>,
@@ -39,53 +38,53 @@ struct State {
     is_saved: bool,
 }
 
-/// What is known of a file that is about to come.
+/// The metadata of an announced file.
 #[derive(Debug, Clone, Copy)]
 pub struct Coming<'a> {
     /// Its name, with or without directories.
     pub name: &'a [u8],
-    /// Its bytes.
+    /// Its size in bytes.
     pub size: u64,
-    /// Seconds and nanoseconds since 1970.
+    /// Its mtime, in seconds and nanoseconds since the Unix epoch.
     pub modified: (i64, i64),
-    /// What its sender tells beside, as in [`extras`].
+    /// The entry's extension records; see [`extras`].
     pub extra: &'a [u8],
 }
 
-/// A file that one to come may be like.
+/// A received file that may resemble an incoming one.
 #[derive(Debug)]
 pub struct Candidate {
     /// How it was found.
     pub likeness: Likeness,
-    /// The peer that asks has sent it.
+    /// The requesting peer sent this file.
     pub is_own: bool,
     stored: Stored,
 }
 
-/// How a file was found, the surest way first.
+/// How a candidate was found, most reliable first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Likeness {
-    /// The sender says so.
+    /// The sender listed its content ID.
     Told,
-    /// Size and time are the same.
+    /// It has the same size and mtime.
     Same,
-    /// The names are, but for their numbers.
+    /// Its name differs only in its digits.
     Series,
 }
 
-/// Files that are remembered, with paths of about 100 bytes each.
+/// Maximum number of entries. Paths take about 100 bytes each.
 const FILES_MAX: usize = 4096;
-/// Longest path that is remembered, in bytes.
+/// Longest path that is recorded, in bytes.
 const PATH_BYTES_MAX: usize = 1024;
-/// Of a series a file is a candidate whose size differs by less than this factor.
+/// A candidate found by name must differ in size by less than this factor.
 const SERIES_SIZE_FACTOR: u64 = 2;
-/// Candidates of one file: the others may not be read, or are gone.
+/// Candidates per file. Several are needed because some may be unreadable or deleted.
 const CANDIDATES_MAX: usize = 4;
-/// Of one peer so many files are opened at a time.
+/// Maximum number of one peer's files that a query opens.
 const FROM_PEER_MAX: usize = 256;
 
 impl Stock {
-    /// Reads the list below the state directory. One that is damaged is forgotten.
+    /// Loads the catalog from the state directory. A corrupt catalog is discarded.
     #[must_use]
     pub fn open(state: &Path) -> Self {
         let file = state.join("received");
@@ -93,7 +92,7 @@ impl Stock {
         Self { file: Some(file), state: Mutex::new(State { files, is_saved: true }) }
     }
 
-    /// A file that a peer has sent has got its name. The one that had it before is forgotten when the list is written.
+    /// Records a committed file. Duplicate entries are dropped when the catalog is saved.
     pub fn note(&self, peer: identity::Fingerprint, file: &OwnedFd, content: Option<ContentId>) {
         self.add(peer, file, Mark::of(file), content);
     }
@@ -119,36 +118,36 @@ impl Stock {
         state.is_saved = false;
     }
 
-    /// The same of a stream's file, which others may have seen for a while: only if it is still of the size and time that
-    /// came, in seconds and nanoseconds.
-    pub fn note_unhashed(&self, peer: identity::Fingerprint, file: &OwnedFd, came: (u64, (i64, i64))) {
-        let found = Mark::of(file).filter(|(mark, _)| (mark.size, mark.modified) == came);
+    /// Records a stream's file, which other processes may have had time to modify. It is recorded only if it still has
+    /// the received size and mtime (seconds and nanoseconds).
+    pub fn note_unhashed(&self, peer: identity::Fingerprint, file: &OwnedFd, received: (u64, (i64, i64))) {
+        let found = Mark::of(file).filter(|(mark, _)| (mark.size, mark.modified) == received);
         self.add(peer, file, found, None);
     }
 
-    /// Files that one to come from a peer may be like, best first. What others have sent takes no place from the peer's
-    /// own: it would show that it is there.
+    /// Returns baseline candidates for an incoming file, best first. Other peers' files never displace the peer's own,
+    /// because that would reveal their existence.
     #[must_use]
-    pub fn like(&self, peer: identity::Fingerprint, coming: Coming<'_>) -> Vec<Candidate> {
+    pub fn like(&self, peer: identity::Fingerprint, incoming: Coming<'_>) -> Vec<Candidate> {
         let (peer, state) = (Tag::of(&peer.0), self.lock());
-        let series: Vec<u8> = series(coming.name).collect();
-        let (like, _) = coming.named();
+        let series: Vec<u8> = series(incoming.name).collect();
+        let (like, _) = incoming.named();
         let is_near = |size: u64| {
-            size < coming.size.saturating_mul(SERIES_SIZE_FACTOR)
-                && coming.size < size.saturating_mul(SERIES_SIZE_FACTOR)
+            size < incoming.size.saturating_mul(SERIES_SIZE_FACTOR)
+                && incoming.size < size.saturating_mul(SERIES_SIZE_FACTOR)
         };
         let is_next = |stored: &Stored| {
             is_near(stored.mark.size) && self::series(&stored.path).eq(series.iter().copied())
         };
-        let is_same = |Mark { size, modified, .. }| (size, modified) == (coming.size, coming.modified);
+        let is_same = |Mark { size, modified, .. }| (size, modified) == (incoming.size, incoming.modified);
         let mut candidates = Vec::new();
         for is_own in [true, false] {
             let latest = || state.latest().filter(move |stored| (stored.peer == peer) == is_own);
             let with = |content: &ContentId| latest().find(|stored| stored.content == Some(*content));
-            let told = like.iter().filter_map(with).map(|stored| (Likeness::Told, stored));
+            let listed = like.iter().filter_map(with).map(|stored| (Likeness::Told, stored));
             let same = latest().filter(|stored| is_same(stored.mark)).map(|stored| (Likeness::Same, stored));
             let next = latest().filter(|stored| is_next(stored)).map(|stored| (Likeness::Series, stored));
-            let found = told.chain(same).chain(next).take(CANDIDATES_MAX);
+            let found = listed.chain(same).chain(next).take(CANDIDATES_MAX);
             candidates.extend(found.map(|(likeness, stored)| {
                 let stored = stored.clone();
                 Candidate { likeness, is_own, stored }
@@ -158,10 +157,10 @@ impl Stock {
         candidates
     }
 
-    /// Files that one to come has parts of, as its sender says: for each part those that may be it, the peer's own first.
+    /// Returns the candidates for each part that the sender listed, the peer's own file first.
     #[must_use]
-    pub fn parts(&self, peer: identity::Fingerprint, coming: Coming<'_>) -> Vec<Vec<Candidate>> {
-        let (peer, state, (_, parts)) = (Tag::of(&peer.0), self.lock(), coming.named());
+    pub fn parts(&self, peer: identity::Fingerprint, incoming: Coming<'_>) -> Vec<Vec<Candidate>> {
+        let (peer, state, (_, parts)) = (Tag::of(&peer.0), self.lock(), incoming.named());
         let find = |content: ContentId, is_own: bool| {
             let stored = state.with(content).find(|stored| (stored.peer == peer) == is_own)?.clone();
             Some(Candidate { likeness: Likeness::Told, is_own, stored })
@@ -170,15 +169,14 @@ impl Stock {
         parts.into_iter().map(|content| both(content).collect()).collect()
     }
 
-    /// The content of a file that this peer has sent, if nobody seems to have written to it since. Whether that is so
-    /// shows when it is read.
+    /// Returns the content ID of a file that this peer sent, if it appears unmodified. Hashing it later confirms that.
     #[must_use]
     pub fn content_from(&self, peer: identity::Fingerprint, file: &OwnedFd) -> Option<ContentId> {
         let (peer, (mark, _)) = (Tag::of(&peer.0), Mark::of(file)?);
         self.lock().latest().find(|stored| (stored.peer, stored.mark) == (peer, mark))?.content
     }
 
-    /// The state of a file that this peer has sent, where that alone shows that nobody has touched it since.
+    /// Returns the stamp of a file that this peer sent, if its metadata alone proves that it is unmodified.
     #[must_use]
     pub fn untouched_from(&self, peer: identity::Fingerprint, file: &OwnedFd) -> Option<Fingerprint> {
         let seen = Fingerprint::of_file(file).ok()?;
@@ -187,26 +185,26 @@ impl Stock {
         self.lock().latest().any(is_it).then_some(seen)
     }
 
-    /// Paths of files that had this content when they came, the latest first.
+    /// Returns the paths of files that were received with this content, newest first.
     #[must_use]
     pub fn find(&self, content: ContentId) -> Vec<Vec<u8>> {
         self.lock().with(content).map(|stored| stored.path.clone()).collect()
     }
 
-    /// Files that a peer has sent and nobody has touched since, the latest first, as far as their content is meant.
+    /// Opens the peer's unmodified files that pass the filter, newest first.
     pub fn from_peer(
         &self,
         peer: identity::Fingerprint,
-        is_meant: impl Fn(Held) -> bool,
+        is_eligible: impl Fn(Held) -> bool,
     ) -> impl Iterator<Item = (Held, OwnedFd)> {
         let (peer, state) = (Tag::of(&peer.0), self.lock());
-        let meant = |stored: &&Stored| stored.peer == peer && stored.held().is_some_and(&is_meant);
-        let files: Vec<Stored> = state.latest().filter(meant).take(FROM_PEER_MAX).cloned().collect();
+        let eligible = |stored: &&Stored| stored.peer == peer && stored.held().is_some_and(&is_eligible);
+        let files: Vec<Stored> = state.latest().filter(eligible).take(FROM_PEER_MAX).cloned().collect();
         drop(state);
         files.into_iter().filter_map(|stored| Some((stored.held()?, stored.open()?)))
     }
 
-    /// Writes the list where it has changed.
+    /// Saves the catalog if it has changed.
     pub fn save(&self) {
         let Some(file) = &self.file else { return };
         let mut state = self.lock();
@@ -225,7 +223,7 @@ impl Stock {
         state.is_saved = true;
         drop(state);
         if let Err(error) = written {
-            tracing::debug!(%error, "what was received is forgotten with this process");
+            tracing::debug!(%error, "cannot save the catalog of received files");
         }
     }
 
@@ -235,7 +233,7 @@ impl Stock {
 }
 
 impl Coming<'_> {
-    /// Contents that its sender names: those that it is like, and those that it has parts of.
+    /// Returns the content IDs that the sender listed: similar files, and files that contain parts.
     fn named(&self) -> (Vec<ContentId>, Vec<ContentId>) {
         let (mut like, mut parts) = (Vec::new(), Vec::new());
         for extra in extras(self.extra).map_while(Result::ok) {
@@ -257,20 +255,20 @@ impl Coming<'_> {
 }
 
 impl Candidate {
-    /// Where it was put.
+    /// The path at which the file was committed.
     #[must_use]
     pub fn path(&self) -> &[u8] {
         &self.stored.path
     }
 
-    /// Whether an open file is the one that came, and nobody seems to have written to it since.
+    /// Whether `file` is the received file and appears unmodified.
     #[must_use]
     pub fn is(&self, file: &OwnedFd) -> bool {
         self.stored.is(file)
     }
 
-    /// The file that the peer itself has sent, if nobody seems to have written to it since. Where it is not at its
-    /// place, it may be looked for.
+    /// Opens the file if the requesting peer sent it and it appears unmodified. With `is_searched`, a moved file is
+    /// searched for by inode.
     #[must_use]
     pub fn open_own(&self, is_searched: bool) -> Option<Naming> {
         let content = self.stored.content.filter(|_| self.is_own)?;
@@ -290,7 +288,7 @@ impl State {
     }
 }
 
-/// The last part of a path, each number in it as one `0`.
+/// The last path component, with each run of digits replaced by one `0`.
 fn series(path: &[u8]) -> impl Iterator<Item = u8> {
     let start = path.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1);
     let mut in_number = false;
@@ -349,24 +347,24 @@ mod tests {
         assert!(found(&stock, "renamed", 1000, modified).contains(&(Likeness::Same, series[1].1.clone())));
         stock.save();
         let again = Stock::open(&directory);
-        assert_eq!(found(&again, "db-2024-2-2.dump", 1050, other), series, "it outlives the process");
-        let mut told = [0; 34];
-        for (record, like) in told.chunks_exact_mut(17).zip([&[9][..], &[1; 1100]]) {
+        assert_eq!(found(&again, "db-2024-2-2.dump", 1050, other), series, "it survives a restart");
+        let mut listed = [0; 34];
+        for (record, like) in listed.chunks_exact_mut(17).zip([&[9][..], &[1; 1100]]) {
             Extra::Like(dwcp_hde::content_id(like)).encode(record).unwrap();
         }
-        let told = found_with(&again, "renamed", 7, other, &told);
-        assert_eq!(told, [(Likeness::Told, series[0].1.clone())]);
+        let listed = found_with(&again, "renamed", 7, other, &listed);
+        assert_eq!(listed, [(Likeness::Told, series[0].1.clone())]);
         let mode = std::os::unix::fs::MetadataExt::mode(&fs::metadata(path("received")).unwrap());
         assert_eq!(mode & 0o777, 0o600, "others may not read where files are");
         let saved = fs::read(path("received")).unwrap();
         each_damaged(&saved, |bytes| {
             let files = read(bytes).unwrap_or_default();
-            assert!(files.is_empty() || bytes.starts_with(&write(&files)), "that is not in the list");
+            assert!(files.is_empty() || bytes.starts_with(&write(&files)), "parsed an entry that is not in the catalog");
         });
     }
 
     #[test]
-    fn what_a_peer_has_sent_is_its_own_until_somebody_touches_it() {
+    fn peer_owns_its_files_until_they_are_modified() {
         let space = tempfile::tempdir().unwrap();
         let directory = space.path().canonicalize().unwrap();
         let stock = Stock::open(&directory);
@@ -388,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_of_what_a_peer_has_sent_is_not_its_own_and_a_moved_file_is() {
+    fn ownership_follows_a_rename_but_not_a_copy() {
         let space = tempfile::tempdir().unwrap();
         let directory = space.path().canonicalize().unwrap();
         let (path, moved) = (directory.join("file"), directory.join("file.1"));
@@ -400,16 +398,16 @@ mod tests {
         assert!(stock.content_from(other, &open(&path)).is_none());
         assert!(stock.untouched_from(PEER, &open(&path)).is_some());
         assert!(stock.untouched_from(other, &open(&path)).is_none());
-        let mut told = [0; 17];
-        Extra::Like(content).encode(&mut told).unwrap();
+        let mut listed = [0; 17];
+        Extra::Like(content).encode(&mut listed).unwrap();
         let own = |peer, is_searched| {
-            let coming = Coming { name: b"new", size: 9, modified: (7, 7), extra: &told };
-            let found = stock.like(peer, coming);
+            let incoming = Coming { name: b"new", size: 9, modified: (7, 7), extra: &listed };
+            let found = stock.like(peer, incoming);
             assert_eq!(found.len(), 1);
             found[0].open_own(is_searched).is_some()
         };
         assert!(own(PEER, false) && !own(other, true));
-        // Somebody else has the same, of the same size and time, and puts it where the peer's was.
+        // Another user replaces the peer's file with a copy of the same content, size and mtime.
         fs::rename(&path, &moved).unwrap();
         fs::write(&path, b"content").unwrap();
         let time = std::time::Duration::new(modified.0 as u64, modified.1 as u32);
@@ -422,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_are_forgotten() {
+    fn oldest_entries_are_evicted() {
         let space = tempfile::tempdir().unwrap();
         let stock = Stock::default();
         for number in 0..FILES_MAX + 3 {
@@ -432,7 +430,7 @@ mod tests {
             stock.lock().files.push_back(stored);
         }
         note(&stock, &space.path().join("last"), b"1");
-        assert_eq!(stock.lock().files.len(), FILES_MAX + 3, "one comes, one goes");
+        assert_eq!(stock.lock().files.len(), FILES_MAX + 3, "adding an entry evicts one");
         stock.save();
     }
 }

@@ -1,6 +1,6 @@
-//! The files of kept versions, in the state directory: whole ones below `baselines`, each named by its content, and a note of
-//! every one below `versions`. What stays, and in which form, is decided by [`Versions`]. Whatever a name says, content is
-//! compared with it before it is used.
+//! The files of stored versions in the state directory. Full copies are in `baselines`, named by content ID, and every
+//! version has a metadata file in `versions`. [`Versions`] decides which versions stay and in which form. Content is
+//! always verified against its ID before use.
 mod packing;
 
 use std::fs::{self, File};
@@ -24,25 +24,25 @@ pub(super) struct Store {
     directory: PathBuf,
     notes: Notes,
     versions: Mutex<Versions>,
-    /// One version at a time is written: copied, packed or unpacked. Taken before `versions`.
+    /// Serialises copying, delta-encoding and expanding versions. Lock it before `versions`.
     writing: Mutex<()>,
     pub(super) maps: Maps,
 }
 
-/// Bytes that stay free on the state directory's file system.
+/// Free space that is left on the state directory's file system.
 const FREE_BYTES_MIN: u64 = 1 << 30;
 
-/// Whether that file system has room for so many bytes more.
+/// Whether the file system has space for `bytes` in addition to that reserve.
 pub(crate) fn has_room(disk: &Statvfs, bytes: u64) -> bool {
     disk.blocks_available().saturating_mul(disk.fragment_size()) >= bytes.saturating_add(FREE_BYTES_MIN)
 }
 
-/// Until the first plan everything stays.
+/// The rules until the first configuration arrives: nothing is evicted.
 const EVERYTHING: VersionRules =
     VersionRules { chain_max: u32::MAX, interval: Duration::ZERO, bytes_max: u64::MAX };
 
 impl Store {
-    /// Finds what lies there already, and deletes what is of no use.
+    /// Loads the existing versions and deletes unusable files.
     pub(super) fn open(state: &Path) -> io::Result<Self> {
         let directory = state.join("baselines");
         fs::create_dir_all(&directory)?;
@@ -62,7 +62,7 @@ impl Store {
                     };
                     versions.insert(record);
                 }
-                // A copy that was not finished, or nothing of ours.
+                // An unfinished copy or a foreign file.
                 _ => drop(fs::remove_file(entry.path())),
             }
         }
@@ -71,7 +71,8 @@ impl Store {
             let (parent, stored_bytes) = match (whole, note.parent) {
                 (Some(stored_bytes), None) => (None, stored_bytes),
                 (Some(stored_bytes), Some(_)) => {
-                    // Its differences were written, and the whole was not deleted any more: it stays.
+                    // The process stopped after writing the delta but before deleting the full copy. Keep the full
+                    // copy.
                     let note = Note { parent: None, ..note.clone() };
                     notes.finish(&notes.begin(&note)?, content, used_at)?;
                     (None, stored_bytes)
@@ -96,7 +97,7 @@ impl Store {
         Ok(store)
     }
 
-    /// Differences to what is gone, or to each other.
+    /// Removes versions whose delta chain has a missing parent or a cycle.
     fn remove_broken(&self) {
         let versions = self.lock();
         let chains = versions.contents().map(|content| (content, versions.chain(content)));
@@ -106,7 +107,7 @@ impl Store {
     }
 
     fn remove_unusable(&self, content: ContentId, error: &ChainError) {
-        tracing::warn!(content = %name(content), %error, "a kept version cannot be put together: it is deleted");
+        tracing::warn!(content = %name(content), %error, "stored baseline has an unusable delta chain; deleting it");
         self.remove(content);
     }
 
@@ -118,7 +119,7 @@ impl Store {
         self.writing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes note of a file that was sent from this path, and copies it where its content is not here yet.
+    /// Records a file that was sent from this path, and copies it unless its content is already stored.
     pub(super) fn keep(
         &self,
         (file, object): (&OwnedFd, &Arc<[u8]>),
@@ -133,19 +134,19 @@ impl Store {
         let is_copied = self.copy(file, seen, content, Arc::clone(object))?;
         self.relieve();
         let (is_here, length) = (self.lock().record(content).is_some(), seen.size.unsigned_abs());
-        // Its map is drawn now, and not when the next version waits for it.
+        // Index the version now, so that the next transfer need not wait for that.
         let is_other = is_here && self.open_version(Held { content, length })?.is_none();
         if is_other {
             self.remove(content);
         }
         if is_other || !is_copied {
             let path = String::from_utf8_lossy(object);
-            tracing::debug!(?path, "written to since it was sent: that version is not kept");
+            tracing::debug!(?path, "file changed after it was sent; not storing it as a baseline");
         }
         Ok(())
     }
 
-    /// Copies what was sent of a file, unless that is surely gone.
+    /// Copies the sent bytes of a file. Returns false if they have certainly been overwritten.
     fn copy(
         &self,
         file: &OwnedFd,
@@ -159,7 +160,7 @@ impl Store {
         from.rewind()?;
         let copied = self.create().and_then(|mut to| io::copy(&mut from.take(size), &mut to));
         if !matches!(copied, Ok(count) if count == size) || !may_begin_as(file, seen) {
-            // What a full disk has cut off would keep it full.
+            // A copy truncated by a full disk would keep the disk full.
             drop(fs::remove_file(self.new_path()));
             return copied.map(|_| false);
         }
@@ -167,20 +168,20 @@ impl Store {
         Ok(true)
     }
 
-    /// The file that was written becomes a whole version.
+    /// Commits the temporary file as a full version.
     fn put(&self, content: ContentId, length: u64, object: Arc<[u8]>, kept_at: Duration) -> io::Result<()> {
         let used_at = since_epoch(SystemTime::now());
         fs::rename(self.new_path(), self.path(content))?;
         let note = Note { length, object: Arc::clone(&object), parent: None, kept_at };
         let noted = self.notes.begin(&note).and_then(|file| self.notes.finish(&file, content, used_at));
-        // Before the next start nobody would count a file without a record, or delete it.
+        // A file without a record would be neither counted nor deleted until the next start.
         noted.inspect_err(|_| drop(fs::remove_file(self.path(content))))?;
         let stored_bytes = length;
         self.lock().insert(VersionRecord { content, object, parent: None, stored_bytes, kept_at, used_at });
         Ok(())
     }
 
-    /// The content was sent as another file than before.
+    /// Updates the source path of content that was sent again from another file.
     fn rename(&self, content: ContentId, object: Arc<[u8]>) -> io::Result<()> {
         let _writing = self.begin_writing();
         let record = self.lock().record(content).cloned();
@@ -194,15 +195,15 @@ impl Store {
         Ok(())
     }
 
-    /// A version and its map; none where the file is not what its name says.
+    /// Opens a version with its index. Returns `None` if the file does not match its content ID.
     pub(super) fn open_version(&self, held: Held) -> io::Result<Option<(FileBaseline, Map)>> {
         let was_whole = self.is_whole(held.content);
         if was_whole == Some(false) && !self.unpack(held)? {
             return Ok(None);
         }
         let file = File::open(self.path(held.content)).inspect_err(|error| {
-            // One that is just being kept, or packed, has no file for a moment. Where there was none all the time, somebody else
-            // has deleted it: it is kept anew when it is sent again.
+            // A version briefly has no file while it is being stored or converted to a delta. If it was recorded as
+            // full throughout, another process deleted it; it is stored again the next time it is sent.
             let is_gone = error.kind() == io::ErrorKind::NotFound && was_whole == Some(true);
             if is_gone && self.is_whole(held.content) == Some(true) {
                 self.remove(held.content);
@@ -215,30 +216,30 @@ impl Store {
         Ok(self.maps.of(held.content, &file, &baseline)?.map(|map| (baseline, map)))
     }
 
-    /// Whether a version lies here as it was sent; none where there is no such version.
+    /// Whether a version is stored in full, or `None` if it is unknown.
     fn is_whole(&self, content: ContentId) -> Option<bool> {
         self.lock().record(content).map(|record| record.parent.is_none())
     }
 
-    /// Whether a version's file is there. Where somebody else has deleted or cut it, its record goes, too.
+    /// Whether a version's file exists. If another process deleted or truncated it, the record is removed.
     fn has_file(&self, content: ContentId) -> bool {
         let versions = self.lock();
         let Some(record) = versions.record(content) else { return false };
         let is_whole = record.parent.is_none();
         let path = if is_whole { self.path(content) } else { self.notes.path(content) };
-        // Under the lock, where a version that is packed changes from one file to the other.
-        let is_there = match fs::metadata(path) {
+        // Check under the lock, because conversion to a delta switches files under it.
+        let is_present = match fs::metadata(path) {
             Ok(found) => !is_whole || found.len() == record.stored_bytes,
             Err(error) => error.kind() != io::ErrorKind::NotFound,
         };
         drop(versions);
-        if !is_there {
+        if !is_present {
             self.remove(content);
         }
-        is_there
+        is_present
     }
 
-    /// Drops the records of versions whose files somebody else has deleted.
+    /// Removes the records of versions whose files another process has deleted.
     pub(super) fn forget_lost(&self) {
         let contents: Vec<_> = self.lock().contents().collect();
         for content in contents {
@@ -250,7 +251,7 @@ impl Store {
         self.lock().is_too_large()
     }
 
-    /// Keeps the store's bounds.
+    /// Deletes versions or converts them to deltas until the store is within its limits.
     pub(super) fn relieve(&self) {
         loop {
             let step = self.lock().relief();
@@ -259,7 +260,7 @@ impl Store {
                 Some(Relief::Delete(gone)) => gone.into_iter().for_each(|content| self.delete(content)),
                 Some(Relief::Pack { version, newest }) => {
                     let packed = self.pack(version, newest).unwrap_or_else(|error| {
-                        tracing::debug!(%error, "a former version cannot be kept as differences: it is deleted");
+                        tracing::debug!(%error, "cannot convert an old baseline to a delta; deleting it");
                         false
                     });
                     if !packed {
@@ -270,27 +271,27 @@ impl Store {
         }
     }
 
-    /// Deletes what somebody wants to be rid of: how many versions, and their bytes.
-    pub(super) fn discard(&self, wish: Discard<'_>) -> (u32, u64) {
+    /// Deletes the selected versions. Returns their number and total size.
+    pub(super) fn discard(&self, selection: Discard<'_>) -> (u32, u64) {
         let mut versions = self.lock();
         let before = versions.stored_bytes();
-        let gone = versions.discard(wish);
+        let gone = versions.discard(selection);
         let bytes = before - versions.stored_bytes();
         drop(versions);
         gone.iter().for_each(|content| self.delete(*content));
         (gone.len() as u32, bytes)
     }
 
-    /// The version was of use now.
+    /// Records a use of the version.
     pub(super) fn used(&self, content: ContentId) {
         let now = SystemTime::now();
         self.lock().touch(content, since_epoch(now));
         if let Err(error) = self.notes.touch(content, now) {
-            tracing::debug!(%error, "a kept version keeps its former time");
+            tracing::debug!(%error, "cannot update the last-use time of a stored baseline");
         }
     }
 
-    /// Deletes a version that is of no use, with all that build on it.
+    /// Deletes a version and all deltas that depend on it.
     pub(super) fn remove(&self, content: ContentId) {
         let gone = self.lock().remove(content);
         gone.into_iter().for_each(|content| self.delete(content));
@@ -299,30 +300,30 @@ impl Store {
     /// Deletes the files of a version whose record is gone.
     fn delete(&self, content: ContentId) {
         if self.lock().record(content).is_some() {
-            // It was kept anew while others went.
+            // The version was stored again in the meantime.
             return;
         }
         self.notes.remove(content);
         match fs::remove_file(self.path(content)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(%error, "a kept version cannot be deleted");
+                tracing::warn!(%error, "cannot delete a stored baseline");
             }
             _ => {}
         }
     }
 
     fn demand_room(&self, bytes: u64) -> io::Result<()> {
-        // Somebody may have removed it since the start.
+        // The directory may have been removed since startup.
         fs::create_dir_all(&self.directory)?;
-        let is_there = has_room(&statvfs(&self.directory)?, bytes);
-        if is_there { Ok(()) } else { Err(io::Error::other("the state directory's disk is nearly full")) }
+        let is_present = has_room(&statvfs(&self.directory)?, bytes);
+        if is_present { Ok(()) } else { Err(io::Error::other("the state directory's disk is nearly full")) }
     }
 
     fn create(&self) -> io::Result<File> {
         File::options().read(true).write(true).create(true).truncate(true).mode(0o600).open(self.new_path())
     }
 
-    /// What is being written, before it has its name.
+    /// The temporary file for a version that is being written.
     fn new_path(&self) -> PathBuf {
         self.directory.join("copy")
     }
@@ -332,8 +333,8 @@ impl Store {
     }
 }
 
-/// Whether a file may still begin with what was sent of it. It may have another name by now, or none, and a log goes
-/// on: whoever opens the copy compares all of it with the content's name.
+/// Whether a file may still begin with the bytes that were sent. It may have been renamed, unlinked or appended to
+/// since. The copy is verified against its content ID when it is opened.
 fn may_begin_as(file: &OwnedFd, seen: &Fingerprint) -> bool {
     let is_it = |now: Fingerprint| now.size > seen.size || (now.size, now.mtime) == (seen.size, seen.mtime);
     Fingerprint::of_file(file).is_ok_and(is_it)
@@ -358,10 +359,10 @@ mod tests {
     }
 
     #[test]
-    fn a_version_that_gets_no_note_leaves_no_file() {
+    fn failed_metadata_write_leaves_no_file() {
         let space = tempfile::tempdir().unwrap();
         let store = Store::open(space.path()).unwrap();
-        // In the place of the next note.
+        // A directory at the temporary name makes writing the note fail.
         let new = space.path().join("versions/new");
         fs::create_dir(&new).unwrap();
         assert!(keep(&store, space.path()).is_err());
@@ -371,9 +372,9 @@ mod tests {
         assert_eq!((files(space.path()), store.lock().count()), (1, 1));
     }
 
-    /// As by `dwcp send dump … && rm dump`, and as logs do.
+    /// As with `dwcp send dump … && rm dump`, or with a growing log.
     #[test]
-    fn what_was_sent_is_kept_though_its_file_is_moved_or_gone_or_longer_by_now() {
+    fn version_is_stored_after_its_source_is_moved_deleted_or_appended_to() {
         let acts: [fn(&Path); 4] = [
             |path| fs::remove_file(path).unwrap(),
             |path| fs::rename(path, path.with_extension("1")).unwrap(),
@@ -395,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn what_somebody_else_deletes_is_forgotten_and_kept_anew() {
+    fn externally_deleted_version_is_stored_again() {
         let space = tempfile::tempdir().unwrap();
         let store = Store::open(space.path()).unwrap();
         let content = keep(&store, space.path()).unwrap();
@@ -409,14 +410,14 @@ mod tests {
         keep(&store, space.path()).unwrap();
         assert_eq!(fs::read(store.path(content)).unwrap(), [7; 1000]);
         store.delete(content);
-        assert!(store.has_file(content), "it has a record: it was kept anew");
+        assert!(store.has_file(content), "a version with a record is not deleted");
         fs::remove_file(store.path(content)).unwrap();
         store.forget_lost();
         assert_eq!(store.lock().count(), 0);
     }
 
     #[test]
-    fn a_version_whose_note_a_crash_has_prevented_is_counted_from_the_next_start_on_and_can_go() {
+    fn version_without_metadata_is_counted_after_restart_and_can_be_pruned() {
         let space = tempfile::tempdir().unwrap();
         let content = keep(&Store::open(space.path()).unwrap(), space.path()).unwrap();
         fs::remove_file(space.path().join("versions").join(name(content))).unwrap();

@@ -1,5 +1,5 @@
-//! Learned dictionaries on disk: a file each, whose name says for what and which it is, and whose time when nothing
-//! better was known. Used by [`super::learner`] and at the start.
+//! Trained dictionaries on disk, one file each. The name gives the peer, file class and dictionary ID; the mtime is the
+//! time of the last training. Used by [`super::learner`] and at startup.
 use std::fs::{self, DirEntry, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -11,7 +11,7 @@ use dwcp_hde::{DICTIONARY_BYTES_MAX, Dictionary};
 
 use super::kind::{Class, Kind};
 
-/// The directory.
+/// The `dictionaries` directory.
 #[derive(Debug)]
 pub(super) struct Files(PathBuf);
 
@@ -22,7 +22,7 @@ impl Files {
         Ok(Self(directory))
     }
 
-    /// All of them, the newest first. What is none is deleted.
+    /// Loads all dictionaries, newest first, and deletes invalid files.
     pub(super) fn all(&self) -> io::Result<Vec<(SystemTime, Kind, Dictionary)>> {
         let mut all = Vec::new();
         for entry in fs::read_dir(&self.0)?.filter_map(Result::ok) {
@@ -42,7 +42,7 @@ impl Files {
         fs::rename(new, self.path(kind, dictionary.id()))
     }
 
-    /// Nothing better was found.
+    /// Updates the mtime after training found no better dictionary.
     pub(super) fn renew(&self, kind: Kind, id: ContentId) -> io::Result<()> {
         File::open(self.path(kind, id))?.set_modified(SystemTime::now())
     }

@@ -1,27 +1,27 @@
-//! What small files have in common for a dictionary: whom they are sent to, and what their names end with.
+//! The key that selects a dictionary for small files: the peer and the file name extension.
 use dwcp_abi::wire::{EntryKind, Pack, open_pack};
 
 use crate::identity::Fingerprint;
 
-/// Small files of a class that are sent to one peer. Peers share no dictionary: it has parts of what it was learned
-/// from. So a peer is its certificate, not its name, which may be another's later.
+/// One class of small files sent to one peer. Peers never share a dictionary, because it contains pieces of its
+/// training data. For the same reason the peer is identified by its certificate: its name may be reassigned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Kind {
     pub(super) peer: Fingerprint,
     pub(super) class: Class,
 }
 
-/// Letters and digits of a name's extension, in lower case, with zeros behind them; only zeros where it has none.
+/// The lowercase letters and digits of an extension, padded with zeros. All zeros means no extension.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(super) struct Class([u8; CLASS_BYTES]);
 
-/// Longer extensions are cut.
+/// Longer extensions are truncated.
 const CLASS_BYTES: usize = 8;
-/// Entries of a pack before its first file: directories.
+/// How many entries are examined to find a pack's first file, which may follow directories.
 const LOOKED_AT_MAX: usize = 32;
 
 impl Class {
-    /// That of a pack's first file; none where it has none.
+    /// The class of a pack's first file, or `None` if it has no file.
     pub(super) fn of_pack(pack: &[u8]) -> Option<Self> {
         let (_, entries) = open_pack(pack).ok()?;
         let mut entries = Pack::new(entries).map_while(Result::ok).take(LOOKED_AT_MAX);
@@ -29,7 +29,7 @@ impl Class {
         Some(Self::of_path(file.name))
     }
 
-    /// `access.log.1` is a log: numbers and dates are no extension.
+    /// Numbers and dates are not extensions, so `access.log.1` has the class `log`.
     fn of_path(path: &[u8]) -> Self {
         let name = path.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
         let extensions = name.split(|byte| *byte == b'.').skip(1);
@@ -46,7 +46,7 @@ impl Class {
         Self(class)
     }
 
-    /// As it stands in a file's name.
+    /// The class as it appears in a dictionary's file name.
     pub(super) fn text(self) -> String {
         self.0.iter().take_while(|byte| **byte != 0).map(|byte| char::from(*byte)).collect()
     }
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_told_by_what_their_names_end_with() {
+    fn files_are_classified_by_extension() {
         for (path, class) in [
             ("a/report.JSON", "json"),
             ("access.log.1", "log"),

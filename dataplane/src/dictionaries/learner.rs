@@ -1,5 +1,5 @@
-//! The thread that learns: it gathers small packs of a kind until there are enough, looks for a dictionary that is
-//! better than the former one, and forgets the packs.
+//! The training thread. It collects small packs per key until it has enough, tries to train a better dictionary than
+//! the current one, and discards the samples.
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::thread;
@@ -14,7 +14,7 @@ use super::files::Files;
 use super::kind::Kind;
 use super::table::{Learned, Shared};
 
-/// A small pack that was sent.
+/// A small pack that was sent, as a training sample.
 #[derive(Debug)]
 pub(super) struct Lesson {
     pub(super) kind: Kind,
@@ -28,19 +28,19 @@ pub(super) struct Learner {
     heard: u64,
 }
 
-/// What was heard of a kind.
+/// The samples collected for one key.
 #[derive(Default)]
 struct Notebook {
     samples: Vec<Vec<u8>>,
     bytes: usize,
-    /// The latest lesson's number.
+    /// Sequence number of the latest sample.
     heard: u64,
 }
 
-/// Enough to learn from. A dictionary has a hundredth of it, so that a frame has room for it.
+/// Sample bytes needed for training. A dictionary is a hundredth of this, so that it fits in one frame.
 const BYTES_ENOUGH: usize = 512 * 1024;
 const SAMPLES_ENOUGH: usize = 64;
-/// Kinds that are learned at the same time, with at most a megabyte each. What was silent longest is forgotten first.
+/// Keys that collect samples concurrently, at up to a megabyte each. The least recently updated is evicted first.
 const NOTEBOOKS_MAX: usize = 8;
 
 impl Learner {
@@ -48,7 +48,7 @@ impl Learner {
         Self { shared, files, notebooks: HashMap::new(), heard: 0 }
     }
 
-    /// Until nobody can give a lesson any more.
+    /// Runs until the channel closes.
     pub(super) fn run(mut self, lessons: &Receiver<Lesson>) {
         while let Ok(Lesson { kind, pack }) = lessons.recv() {
             if let Some(samples) = self.note(kind, &pack) {
@@ -57,18 +57,18 @@ impl Learner {
         }
     }
 
-    /// Takes a pack down. What there is of its kind, once that is enough.
+    /// Adds a pack as a sample. Returns all samples of its key once there are enough.
     pub(super) fn note(&mut self, kind: Kind, pack: &[u8]) -> Option<Vec<Vec<u8>>> {
         self.heard += 1;
         if self.notebooks.len() >= NOTEBOOKS_MAX && !self.notebooks.contains_key(&kind) {
-            let silent = self.notebooks.iter().min_by_key(|(_, notebook)| notebook.heard);
-            if let Some(silent) = silent.map(|(kind, _)| *kind) {
-                self.notebooks.remove(&silent);
+            let stalest = self.notebooks.iter().min_by_key(|(_, notebook)| notebook.heard);
+            if let Some(stalest) = stalest.map(|(kind, _)| *kind) {
+                self.notebooks.remove(&stalest);
             }
         }
         let notebook = self.notebooks.entry(kind).or_default();
         notebook.heard = self.heard;
-        // Digests are like nothing else.
+        // Skip the digest, which is incompressible.
         let entries = pack.get(PACK_DIGEST_BYTES..).unwrap_or_default();
         let sample = &entries[..entries.len().min(SAMPLE_BYTES_MAX)];
         notebook.samples.push(sample.to_vec());
@@ -80,45 +80,46 @@ impl Learner {
     }
 
     fn learn(&self, kind: Kind, samples: &[Vec<u8>]) {
-        let former = self.shared.learned(kind);
-        let better = train_behind(samples, former.as_deref().map(Learned::dictionary));
-        self.keep(kind, better.and_then(Learned::new), former);
+        let previous = self.shared.learned(kind);
+        let better = train_behind(samples, previous.as_deref().map(Learned::dictionary));
+        self.keep(kind, better.and_then(Learned::new), previous);
     }
 
-    /// What is better takes the place of the former one. Where nothing is, that one counts as new.
-    pub(super) fn keep(&self, kind: Kind, better: Option<Learned>, former: Option<Arc<Learned>>) {
-        let kept = match (&better, &former) {
+    /// Replaces the previous dictionary with `better`. If there is no better one, resets the previous one's age.
+    pub(super) fn keep(&self, kind: Kind, better: Option<Learned>, previous: Option<Arc<Learned>>) {
+        let kept = match (&better, &previous) {
             (Some(better), _) => self.files.keep(kind, better.dictionary()),
-            (None, Some(former)) => self.files.renew(kind, former.dictionary().id()),
+            (None, Some(previous)) => self.files.renew(kind, previous.dictionary().id()),
             (None, None) => Ok(()),
         };
         if let Err(error) = kept {
-            tracing::warn!(%error, "what was learned of small files is forgotten with this process");
+            tracing::warn!(%error, "cannot save a trained dictionary; it will be lost on restart");
         }
-        if let (Some(better), Some(former)) = (&better, &former)
-            && better.dictionary().id() != former.dictionary().id()
+        if let (Some(better), Some(previous)) = (&better, &previous)
+            && better.dictionary().id() != previous.dictionary().id()
         {
-            self.files.remove(kind, former.dictionary().id());
+            self.files.remove(kind, previous.dictionary().id());
         }
-        let forgotten = self.shared.put(kind, better.map(Arc::new).or(former), SystemTime::now());
-        if let Some((kind, id)) = forgotten {
+        let evicted = self.shared.put(kind, better.map(Arc::new).or(previous), SystemTime::now());
+        if let Some((kind, id)) = evicted {
             self.files.remove(kind, id);
         }
     }
 }
 
-/// Learns on a thread of its own that leaves the cores to others: this one takes locks that workers wait for.
-fn train_behind(samples: &[Vec<u8>], former: Option<&Dictionary>) -> Option<Dictionary> {
+/// Trains on a separate low-priority thread. The calling thread must keep its priority, because it takes locks that
+/// workers wait for.
+fn train_behind(samples: &[Vec<u8>], previous: Option<&Dictionary>) -> Option<Dictionary> {
     let samples: Vec<&[u8]> = samples.iter().map(Vec::as_slice).collect();
     let learn = || {
         if let Err(error) = run_behind() {
-            tracing::debug!(%error, "a dictionary is learned beside the workers");
+            tracing::debug!(%error, "cannot lower the priority of dictionary training");
         }
-        train(&samples, former).inspect_err(|error| tracing::debug!(%error, "no better dictionary")).ok()
+        train(&samples, previous).inspect_err(|error| tracing::debug!(%error, "no better dictionary")).ok()
     };
     thread::scope(|scope| {
         let learning = thread::Builder::new().name("dictionary".into()).spawn_scoped(scope, learn);
-        // Without a thread, or after a panic that the log shows, nothing was learned.
+        // If the thread cannot be spawned or panics (which is logged), there is no new dictionary.
         learning.ok()?.join().ok()?
     })
 }

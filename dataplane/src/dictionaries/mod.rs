@@ -1,11 +1,12 @@
-//! Trained dictionaries for small packs: documents and logs that are sent one by one are too short to show a codec what
-//! they have in common.
+//! Trained compression dictionaries for small packs. Documents and logs that are sent one at a time are too short for a
+//! codec to exploit what they have in common.
 //!
-//! Workers ask for one where a small pack is compressed ([`Dictionaries::suited`]); the pack is a lesson for the thread
-//! that learns ([`learner`]) while nothing new is known of its kind ([`kind`]). What was learned lies in the state
-//! directory, too ([`files`]). A peer is given a dictionary once packs to it have cost as many bytes more without, and
-//! it is used when the peer has said that it is there. A pack that has to be sent again goes without, whatever the
-//! reason, and the peer counts as one that has none.
+//! A worker looks up a dictionary when it compresses a small pack ([`Dictionaries::suited`]). If the pack's key
+//! ([`kind`]) has no recent dictionary, the pack becomes a sample for the training thread ([`learner`]). Dictionaries
+//! are also saved in the state directory ([`files`]).
+//!
+//! A dictionary is sent to a peer once the savings missed without it equal its size, and is used after the peer
+//! acknowledges it. A pack that is resent for any reason uses no dictionary, and the peer is then assumed to have none.
 mod files;
 mod kind;
 mod learner;
@@ -29,21 +30,21 @@ use kind::{Class, Kind};
 use learner::{Learner, Lesson};
 use table::Shared;
 
-/// Dictionaries of the process: learned here for peers, and given by peers.
+/// The process's dictionaries: those trained here for peers, and those received from peers.
 pub struct Dictionaries {
     shared: Shared,
     lessons: Sender<Lesson>,
     received: Mutex<HashMap<Fingerprint, VecDeque<Arc<Dictionary>>>>,
 }
 
-/// A peer's process, which has what it was given as long as it lives.
+/// One incarnation of a peer. It holds the dictionaries that it received until it exits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Holder {
     peer: Fingerprint,
     instance: u64,
 }
 
-/// A dictionary for a pack.
+/// The dictionary selected for a pack.
 pub struct Suited {
     /// The dictionary.
     pub learned: Arc<Learned>,
@@ -52,24 +53,24 @@ pub struct Suited {
     kind: Kind,
 }
 
-/// Why a peer's dictionary is not taken.
+/// Why a peer's dictionary is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RefusedDictionary {
-    /// It is none.
+    /// The bytes are not a valid dictionary.
     #[error(transparent)]
     Invalid(#[from] DictionaryError),
-    /// Its name is that of other bytes.
-    #[error("a dictionary has another name than its content")]
+    /// The ID does not match the bytes.
+    #[error("dictionary does not match its content ID")]
     Name,
 }
 
-/// Longest pack that a dictionary is tried for. What is longer shows by itself what repeats.
+/// Largest pack for which a dictionary is tried. Larger packs contain enough repetition of their own.
 pub const PACK_BYTES_MAX: usize = 64 * 1024;
-/// Lessons that wait: each may hold a pack's room. More are not learned from.
+/// Capacity of the sample queue; each entry may pin a pack buffer. Excess samples are dropped.
 const LESSONS_MAX: usize = 8;
 
 impl Holder {
-    /// The process that a lane leads to.
+    /// Identifies the peer process at the other side of a lane.
     #[must_use]
     pub fn new(peer: Fingerprint, instance: u64) -> Self {
         Self { peer, instance }
@@ -77,17 +78,17 @@ impl Holder {
 }
 
 impl Dictionaries {
-    /// Knows again what was learned, and goes on learning.
+    /// Loads the saved dictionaries and starts the training thread.
     ///
     /// # Errors
-    /// The directory cannot be made or read, or there is no thread.
+    /// Fails if the directory cannot be created or read, or the thread cannot be spawned.
     pub fn open(state: &Path) -> io::Result<Self> {
         let (files, shared) = (Files::open(state)?, Shared::default());
         for (at, kind, dictionary) in files.all()? {
             let id = dictionary.id();
             match Learned::new(dictionary).filter(|_| shared.has_room_for(kind)) {
                 Some(learned) => {
-                    // There is room: nothing is forgotten for it.
+                    // The table has space, so nothing is evicted.
                     shared.put(kind, Some(Arc::new(learned)), at);
                 }
                 None => files.remove(kind, id),
@@ -99,40 +100,40 @@ impl Dictionaries {
         Ok(Self { shared, lessons, received: Mutex::default() })
     }
 
-    /// The dictionary for a small pack to a peer; none where nothing was learned yet. After `interval` something better
-    /// is looked for.
+    /// Returns the dictionary for a small pack to a peer, or `None` if none is trained yet. A dictionary older than
+    /// `interval` is retrained.
     #[must_use]
     pub fn suited(&self, holder: Holder, pack: &Arc<Vec<u8>>, interval: Duration) -> Option<Suited> {
         let kind = Kind { peer: holder.peer, class: Class::of_pack(pack)? };
         let (suited, is_due) = self.shared.look(kind, holder, interval);
         if is_due {
-            // There will be others like it.
+            // If the queue is full, later packs will provide similar samples.
             drop(self.lessons.try_send(Lesson { kind, pack: Arc::clone(pack) }));
         }
         suited
     }
 
-    /// A pack is so many bytes longer because the peer does not have its dictionary. Whether it is to be given that
-    /// now.
+    /// Records that a pack was `bytes` longer because the peer lacks its dictionary. Returns whether to send the
+    /// dictionary now.
     #[must_use]
     pub fn miss(&self, suited: &Suited, bytes: usize) -> bool {
         self.shared.miss(suited.kind, bytes)
     }
 
-    /// A peer says that it has a dictionary.
+    /// Records a peer's acknowledgement of a dictionary.
     pub fn confirm(&self, holder: Holder, id: ContentId) {
         self.shared.confirm(holder, id);
     }
 
-    /// A pack did not arrive: what the peer has said is not relied on any more.
+    /// Discards a peer's acknowledgements, because a pack did not arrive.
     pub fn doubt(&self, holder: Holder) {
         self.shared.doubt(holder);
     }
 
-    /// A peer gives a dictionary.
+    /// Stores a dictionary that a peer has sent.
     ///
     /// # Errors
-    /// [`RefusedDictionary`].
+    /// Returns [`RefusedDictionary`] if it is invalid or does not match its ID.
     pub fn receive(&self, holder: Holder, given: &GivenDictionary<'_>) -> Result<(), RefusedDictionary> {
         let dictionary = Dictionary::new(given.bytes)?;
         if dictionary.id() != given.id {
@@ -148,13 +149,13 @@ impl Dictionaries {
         Ok(())
     }
 
-    /// A dictionary that a peer has given.
+    /// Looks up a dictionary that a peer has sent.
     #[must_use]
     pub fn received_from(&self, holder: Holder, id: ContentId) -> Option<Arc<Dictionary>> {
         self.received().get(&holder.peer)?.iter().find(|known| known.id() == id).cloned()
     }
 
-    /// Bytes of memory that all of them take.
+    /// Memory used by all dictionaries, in bytes.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
         let received: usize = self.received().values().flatten().map(|known| known.memory_bytes()).sum();

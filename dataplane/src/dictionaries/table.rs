@@ -1,4 +1,5 @@
-//! What was learned, and who has it: shared by the workers, which look here for each small pack, and the learner.
+//! The table of trained dictionaries and of the peers that have them. It is shared by the training thread and the
+//! workers, which consult it for each small pack.
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
@@ -11,14 +12,14 @@ use super::kind::Kind;
 use super::{Holder, Suited};
 use crate::identity::Fingerprint;
 
-/// A dictionary that was learned here, ready for encoders and for the peer.
+/// A locally trained dictionary, prepared for encoding and for sending to the peer.
 pub struct Learned {
     dictionary: Dictionary,
     prepared: PreparedDictionary,
     message: Vec<u8>,
 }
 
-/// The way to the table.
+/// A shared handle to the table.
 #[derive(Clone, Default)]
 pub(super) struct Shared(Arc<Mutex<Table>>);
 
@@ -28,28 +29,28 @@ struct Table {
     given: HashMap<Fingerprint, Given>,
 }
 
-/// What came of learning.
+/// The result of the last training.
 struct Found {
-    /// None where nothing was of use.
+    /// `None` if training produced no useful dictionary.
     learned: Option<Arc<Learned>>,
     at: SystemTime,
-    /// Bytes that packs were longer because the peer did not have it.
+    /// Bytes that packs would have saved if the peer had the dictionary.
     missed: usize,
 }
 
-/// What a peer's process says that it has, the latest last.
+/// The dictionaries that a peer process has acknowledged, newest last.
 struct Given {
     instance: u64,
     latest: VecDeque<ContentId>,
 }
 
-/// Kinds that are remembered, with up to 150 KiB each. The oldest go first.
+/// Maximum number of keys, at up to 150 KiB each. The oldest is evicted first.
 const KINDS_MAX: usize = 64;
-/// Zstandard's level: a small pack of a slow path is worth a millisecond.
+/// Zstandard level. A small pack on a slow path is worth a millisecond of CPU time.
 const LEVEL: u8 = 9;
 
 impl Learned {
-    /// None where there is no memory, or no frame that takes it.
+    /// Returns `None` if allocation fails or the dictionary does not fit in a frame.
     pub(super) fn new(dictionary: Dictionary) -> Option<Self> {
         let prepared = PreparedDictionary::new(&dictionary, LEVEL)?;
         let mut message = vec![0; CONTROL_PAYLOAD_MAX];
@@ -60,13 +61,13 @@ impl Learned {
         Some(Self { dictionary, prepared, message })
     }
 
-    /// For an encoder.
+    /// The dictionary in the form that an encoder uses.
     #[must_use]
     pub fn prepared(&self) -> &PreparedDictionary {
         &self.prepared
     }
 
-    /// What the peer is told: [`GivenDictionary`].
+    /// The encoded [`GivenDictionary`] message for the peer.
     #[must_use]
     pub fn message(&self) -> &[u8] {
         &self.message
@@ -82,11 +83,11 @@ impl Learned {
 }
 
 impl Shared {
-    /// The dictionary of a kind, and whether it is time to look for a better one.
+    /// Returns the dictionary for a key, and whether retraining is due.
     pub(super) fn look(&self, kind: Kind, holder: Holder, interval: Duration) -> (Option<Suited>, bool) {
         let table = self.lock();
         let Some(found) = table.kinds.get(&kind) else { return (None, true) };
-        // Where the clock was set back nobody knows how old it is.
+        // If the clock was set back, the age is unknown and the dictionary counts as old.
         let is_new = found.at.elapsed().is_ok_and(|age| age < interval);
         let given = table.given.get(&holder.peer).filter(|given| given.instance == holder.instance);
         let suited = found.learned.as_ref().map(|learned| Suited {
@@ -101,13 +102,13 @@ impl Shared {
         self.lock().kinds.get(&kind)?.learned.clone()
     }
 
-    /// Whether it has neither this kind nor too many others.
+    /// Whether this key is absent and can be added without an eviction.
     pub(super) fn has_room_for(&self, kind: Kind) -> bool {
         let table = self.lock();
         table.kinds.len() < KINDS_MAX && !table.kinds.contains_key(&kind)
     }
 
-    /// Notes what came of learning. Says what is forgotten for that: its file is of no use any more.
+    /// Records a training result. Returns the evicted dictionary, whose file the caller should delete.
     pub(super) fn put(
         &self,
         kind: Kind,
@@ -122,8 +123,8 @@ impl Shared {
         gone.and_then(|(kind, found)| Some((kind, found.learned?.dictionary.id())))
     }
 
-    /// A pack was so much longer because the peer does not have the dictionary. True once it has cost as much as giving
-    /// it would.
+    /// Adds `bytes` to the savings missed because the peer lacks the dictionary. Returns true once they equal the cost
+    /// of sending it.
     pub(super) fn miss(&self, kind: Kind, bytes: usize) -> bool {
         let mut table = self.lock();
         let Some(found) = table.kinds.get_mut(&kind) else { return false };
@@ -136,7 +137,8 @@ impl Shared {
         is_worth_it
     }
 
-    /// A peer has a dictionary, and so the latest ones before it.
+    /// Records an acknowledgement. Only the most recently acknowledged dictionaries are assumed to be still at the
+    /// peer.
     pub(super) fn confirm(&self, holder: Holder, id: ContentId) {
         let new = || Given { instance: holder.instance, latest: VecDeque::new() };
         let mut table = self.lock();

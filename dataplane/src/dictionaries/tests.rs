@@ -1,4 +1,4 @@
-//! Documents of a kind, from the first lesson to a peer that has their dictionary.
+//! Tests of a dictionary's life cycle, from the first sample to its use by a peer.
 use std::fs;
 use std::time::SystemTime;
 
@@ -10,7 +10,7 @@ use super::*;
 
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// One of many documents that are like each other.
+/// One of many similar documents.
 fn document(number: u32) -> String {
     let line = |at: u32| {
         let value = (number * 31 + at).wrapping_mul(2_654_435_761);
@@ -36,7 +36,7 @@ fn documents_for(holder: Holder) -> Kind {
     Kind { peer: holder.peer, class: Class::of_extension(b"json") }
 }
 
-/// As the learner does, but on this thread.
+/// Trains as the training thread does, but on the calling thread.
 fn learn(space: &TempDir) -> ContentId {
     let shared = Shared::default();
     let mut learner = Learner::new(shared.clone(), Files::open(space.path()).unwrap());
@@ -47,10 +47,10 @@ fn learn(space: &TempDir) -> ContentId {
     let better = dwcp_hde::train(&samples, None).unwrap();
     let id = better.id();
     learner.keep(kind, Learned::new(better), None);
-    let former = shared.learned(kind);
-    assert_eq!(former.as_ref().map(|former| former.dictionary().id()), Some(id));
-    learner.keep(kind, None, former);
-    assert!(shared.learned(kind).is_some(), "nothing better was found: the former one stays");
+    let previous = shared.learned(kind);
+    assert_eq!(previous.as_ref().map(|previous| previous.dictionary().id()), Some(id));
+    learner.keep(kind, None, previous);
+    assert!(shared.learned(kind).is_some(), "the previous dictionary stays if none is better");
     id
 }
 
@@ -59,7 +59,7 @@ fn files(space: &TempDir) -> usize {
 }
 
 #[test]
-fn what_was_learned_outlives_the_process_and_serves_its_peer_alone() {
+fn dictionary_survives_a_restart_and_serves_only_its_peer() {
     let space = TempDir::new().unwrap();
     let id = learn(&space);
     let dictionaries = Dictionaries::open(space.path()).unwrap();
@@ -68,12 +68,12 @@ fn what_was_learned_outlives_the_process_and_serves_its_peer_alone() {
     assert_eq!((found.learned.dictionary().id(), found.is_there), (id, false));
     assert!(suited(paris(1), "b.log").is_none(), "another kind of files");
     let rome = Holder::new(Fingerprint([2; 32]), 1);
-    assert!(suited(rome, "b.json").is_none(), "it has parts of what paris was sent");
+    assert!(suited(rome, "b.json").is_none(), "it contains data that was sent to paris");
     assert!(dictionaries.memory_bytes() > 5000);
 }
 
 #[test]
-fn files_that_are_no_dictionaries_or_others_are_deleted() {
+fn invalid_and_misnamed_files_are_deleted() {
     let space = TempDir::new().unwrap();
     learn(&space);
     let directory = space.path().join("dictionaries");
@@ -92,7 +92,7 @@ fn files_that_are_no_dictionaries_or_others_are_deleted() {
 }
 
 #[test]
-fn a_peer_is_given_what_it_has_missed_and_has_it_until_it_is_started_anew() {
+fn dictionary_is_sent_when_worthwhile_and_lost_when_the_peer_restarts() {
     let space = TempDir::new().unwrap();
     let id = learn(&space);
     let dictionaries = Dictionaries::open(space.path()).unwrap();
@@ -109,7 +109,7 @@ fn a_peer_is_given_what_it_has_missed_and_has_it_until_it_is_started_anew() {
     let berlin = Holder::new(Fingerprint([3; 32]), 5);
     peer.receive(berlin, &given).unwrap();
     assert!(peer.received_from(berlin, id).is_some());
-    assert!(peer.received_from(paris(1), id).is_none(), "somebody else's");
+    assert!(peer.received_from(paris(1), id).is_none(), "it belongs to another peer");
     let misnamed = GivenDictionary { id: ContentId([7; 16]), ..given };
     assert_eq!(peer.receive(berlin, &misnamed), Err(RefusedDictionary::Name));
     let none = GivenDictionary { bytes: b"no dictionary", ..given };
@@ -129,7 +129,7 @@ fn a_peer_is_given_what_it_has_missed_and_has_it_until_it_is_started_anew() {
 }
 
 #[test]
-fn what_is_forgotten_leaves_no_file() {
+fn evicted_dictionary_leaves_no_file() {
     let space = TempDir::new().unwrap();
     learn(&space);
     let file = fs::read_dir(space.path().join("dictionaries")).unwrap().next().unwrap().unwrap().path();
@@ -148,7 +148,7 @@ fn what_is_forgotten_leaves_no_file() {
 }
 
 #[test]
-fn after_a_while_something_better_is_looked_for() {
+fn retraining_is_due_after_the_interval() {
     let shared = Shared::default();
     let kind = documents_for(paris(1));
     assert!(shared.look(kind, paris(1), DAY).1, "nothing is known yet");

@@ -1,8 +1,10 @@
-//! When this node first heard of a job that it receives: an empty file per job in the state directory, whose time says
-//! it. A later attempt keeps files that are equal in size and time and were put in place after that, because this job
-//! has put them there; one that was there before may be equal by chance, and is replaced. A second file says that
-//! differences of the job's small files did not fit once: they come whole from then on. A third file carries
-//! the change counts from one attempt to the next.
+//! Records when this node first saw each job that it receives, as the mtime of an empty file in the state directory.
+//!
+//! A later attempt skips a file of equal size and mtime only if it was committed after that time, and so by this job.
+//! An older file may be equal by chance, and is replaced.
+//!
+//! A second file records that a patch for a small file failed to apply, after which small files are sent in full. A
+//! third carries the change counts from one attempt to the next.
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -10,26 +12,26 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
-/// The records of a node. Without a directory it remembers nothing.
+/// A node's job records. The default value has no directory and records nothing.
 #[derive(Debug, Default)]
 pub struct FirstSeen {
     directory: Option<PathBuf>,
-    /// Old ones are looked for once in the life of a process.
+    /// Expired records are removed only once per process.
     has_forgotten: AtomicBool,
 }
 
 impl FirstSeen {
-    /// Keeps records below the state directory.
+    /// Opens the records in the state directory.
     ///
     /// # Errors
-    /// When the directory cannot be made.
+    /// Fails if the directory cannot be created.
     pub fn open(state: &Path) -> io::Result<Self> {
         let directory = state.join("receiving");
         fs::create_dir_all(&directory)?;
         Ok(Self { directory: Some(directory), has_forgotten: AtomicBool::new(false) })
     }
 
-    /// Forgets jobs that were first heard of before `time` and whose end never came.
+    /// Removes the records of unfinished jobs that were first seen before `time`.
     pub(super) fn forget_before(&self, time: SystemTime) {
         let Some(directory) = &self.directory else { return };
         if self.has_forgotten.swap(true, Ordering::Relaxed) {
@@ -44,7 +46,8 @@ impl FirstSeen {
         }
     }
 
-    /// Notes that an attempt starts. For a later one: the time of the first, in seconds and nanoseconds since 1970.
+    /// Records the start of an attempt. For a retry, returns the time of the first attempt, in seconds and nanoseconds
+    /// since the Unix epoch.
     pub(super) fn attempt(&self, tag: [u8; 8], attempt: u32) -> Option<(i64, i64)> {
         let path = self.path(tag)?;
         if attempt <= 1 {
@@ -53,21 +56,21 @@ impl FirstSeen {
             return Some((known.mtime(), known.mtime_nsec()));
         }
         if let Err(error) = File::create(&path) {
-            tracing::debug!(%error, "a later attempt of the job will send everything again");
+            tracing::debug!(%error, "cannot record a job's start; a retry will send everything again");
         }
         None
     }
 
-    /// Notes that differences of a small file did not make what they should have.
+    /// Records that a patch for a small file produced the wrong content.
     pub(super) fn note_mismatch(&self, tag: [u8; 8]) {
         let Some(path) = self.path(tag) else { return };
         if let Err(error) = File::create(path.with_extension(MISMATCH)) {
-            tracing::debug!(%error, "a later attempt of the job may get differences that do not fit again");
+            tracing::debug!(%error, "cannot record a patch mismatch; a retry may hit it again");
         }
     }
 
-    /// Whether an attempt may get differences of small files: after a mismatch none does. Where nothing is remembered,
-    /// only the first does, so that no job is tried for ever.
+    /// Whether an attempt may receive patches for small files. None may after a mismatch. Without a record only the
+    /// first attempt may, so that a job cannot be retried forever.
     pub(super) fn takes_patches(&self, tag: [u8; 8], attempt: u32) -> bool {
         let is_known = |path: PathBuf| path.exists() && !path.with_extension(MISMATCH).exists();
         attempt <= 1 || self.path(tag).is_some_and(is_known)
@@ -78,7 +81,7 @@ impl FirstSeen {
         Some(self.path(tag)?.with_extension(CHANGES))
     }
 
-    /// The job is over.
+    /// Removes the records of a finished job.
     pub(super) fn forget(&self, tag: [u8; 8]) {
         if let Some(path) = self.path(tag) {
             drop_file(&path.with_extension(MISMATCH));
@@ -92,16 +95,16 @@ impl FirstSeen {
     }
 }
 
-/// Ends the name of the second file.
+/// Extension of the file that records a patch mismatch.
 const MISMATCH: &str = "mismatch";
-/// Ends the name of the third file.
+/// Extension of the file with the change counts.
 const CHANGES: &str = "changes";
 
 fn drop_file(path: &Path) {
     match fs::remove_file(path) {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => tracing::debug!(%error, "a record of a job stays"),
+        Err(error) => tracing::debug!(%error, "cannot remove a job record"),
     }
 }
 
@@ -111,7 +114,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn a_later_attempt_hears_of_the_first_until_the_job_is_over() {
+    fn retries_get_the_first_attempts_time_until_the_job_ends() {
         let space = tempfile::tempdir().unwrap();
         let (tag, other) = ([1; 8], [2; 8]);
         let seen = FirstSeen::open(space.path()).unwrap();
@@ -120,8 +123,8 @@ mod tests {
         assert!(first.is_some());
         assert_eq!(seen.attempt(other, 2), None, "its first attempt never came here");
         let seen = FirstSeen::open(space.path()).unwrap();
-        assert_eq!(seen.attempt(tag, 3), first, "it outlives the process");
-        assert_eq!(seen.attempt(tag, 1), None, "another job of the same number begins anew");
+        assert_eq!(seen.attempt(tag, 3), first, "it survives a restart");
+        assert_eq!(seen.attempt(tag, 1), None, "a new job with the same ID starts afresh");
         seen.forget(tag);
         assert_eq!(seen.attempt(tag, 2), None);
         let first = seen.attempt(tag, 3);
@@ -129,18 +132,18 @@ mod tests {
         seen.forget_before(SystemTime::now() - hour);
         assert_eq!(seen.attempt(tag, 4), first, "it is young");
         let seen = FirstSeen::open(space.path()).unwrap();
-        assert_eq!(seen.attempt(tag, 4), first, "a start alone makes nobody old");
+        assert_eq!(seen.attempt(tag, 4), first, "a restart expires no record");
         seen.forget_before(SystemTime::now() + hour);
         assert_eq!(seen.attempt(tag, 5), None, "it was too long ago");
         assert_eq!(FirstSeen::default().attempt(tag, 2), None);
     }
 
     #[test]
-    fn after_a_mismatch_no_attempt_of_the_job_gets_differences() {
+    fn mismatch_disables_patches_for_the_job() {
         let space = tempfile::tempdir().unwrap();
         let (tag, other) = ([1; 8], [2; 8]);
         let seen = FirstSeen::open(space.path()).unwrap();
-        assert!(seen.takes_patches(tag, 1) && !seen.takes_patches(tag, 2), "nobody knows of a first one");
+        assert!(seen.takes_patches(tag, 1) && !seen.takes_patches(tag, 2), "no first attempt is recorded");
         for tag in [tag, other] {
             assert_eq!(seen.attempt(tag, 1), None);
         }
@@ -150,7 +153,7 @@ mod tests {
         assert!(!seen.takes_patches(tag, 3) && seen.takes_patches(other, 3));
         assert_eq!(seen.attempt(tag, 3), first, "the time stays");
         seen.attempt(tag, 1);
-        assert!(seen.takes_patches(tag, 2), "another job of the same number begins anew");
+        assert!(seen.takes_patches(tag, 2), "a new job with the same ID starts afresh");
         seen.note_mismatch(tag);
         seen.forget(tag);
         seen.forget(other);

@@ -1,6 +1,6 @@
-//! What a peer may hear of files that are here already, so that it sends others as differences to them: of those that
-//! it may read, and of those that it has sent itself and nobody has touched since. Of the rest it must not learn that
-//! they exist, not even by guessing what is in them.
+//! Access control for baselines at the receiver. A peer may use a file as a baseline if it may read the file, or if it
+//! sent the file and the file is unmodified. It must not learn that any other file exists, even by guessing its
+//! content.
 use std::os::fd::OwnedFd;
 
 use dwcp_engine::JobKey;
@@ -8,22 +8,22 @@ use dwcp_engine::JobKey;
 use crate::baselines::{Candidate, Coming, FileBaseline, Likeness, Naming};
 use crate::node::Node;
 
-/// What one job may hear, and how much was looked for in vain.
+/// One job's access to baselines, and its budgets for guesses and searches.
 #[derive(Debug)]
 pub(super) struct Here {
     job: JobKey,
-    /// The peer may read where the job writes.
+    /// The peer may read the job's destination.
     may_read: bool,
-    /// Files that were taken for like by their names alone.
+    /// Baselines chosen only by their names.
     guesses: u32,
-    /// Files that were not found because they are not where they were put.
+    /// Failed searches for files that are no longer at their recorded paths.
     searches: u32,
 }
 
-/// A series of names may have nothing in common but those, like photographs: so many questions a job are risked for
-/// them.
+/// Limit per job on baselines chosen by name. Numbered files, such as photographs, may have nothing else in common.
 const GUESSES_MAX: u32 = 16;
-/// Somebody may have deleted all that ever came: directories are not looked through for each of them.
+/// Limit per job on failed searches. If all received files were deleted, scanning directories for each would be
+/// wasteful.
 const SEARCHES_MAX: u32 = 64;
 
 impl Here {
@@ -31,7 +31,7 @@ impl Here {
         Self { job, may_read, guesses: 0, searches: 0 }
     }
 
-    /// The file that an object will replace.
+    /// Returns the file that an object will replace, if the peer may use it.
     pub(super) fn replaced(&self, node: &Node, file: &OwnedFd) -> Option<Naming> {
         let naming = Naming::new(file.try_clone().ok()?).ok()?;
         if self.may_read {
@@ -41,7 +41,8 @@ impl Here {
         Some(naming.only(content))
     }
 
-    /// The file that a stream will replace. Nobody reads it for a name: its state must show that it is what came.
+    /// Returns the file that a stream will replace, if the peer may use it. The file is not hashed, so for a write-only
+    /// peer its metadata must prove that it is unmodified.
     pub(super) fn replaced_by_stream(&self, node: &Node, file: OwnedFd) -> Option<FileBaseline> {
         if self.may_read {
             return FileBaseline::unnamed(file).ok();
@@ -50,9 +51,9 @@ impl Here {
         Some(FileBaseline::unnamed(file).ok()?.while_it_is(seen))
     }
 
-    /// A file that may be like an object that replaces none.
-    pub(super) fn alike(&mut self, node: &Node, coming: Coming<'_>) -> Option<Naming> {
-        for candidate in node.stock.like(node.identity(self.job.peer)?, coming) {
+    /// Finds a similar file for an object that replaces none.
+    pub(super) fn alike(&mut self, node: &Node, incoming: Coming<'_>) -> Option<Naming> {
+        for candidate in node.stock.like(node.identity(self.job.peer)?, incoming) {
             let is_guess = candidate.likeness == Likeness::Series;
             if is_guess && self.guesses >= GUESSES_MAX {
                 return None;
@@ -66,35 +67,35 @@ impl Here {
         None
     }
 
-    /// Files that an object has parts of, as far as its sender names them and they are here. What has taken the place of
-    /// one is of no use: the sender could not tell what they are together.
-    pub(super) fn parts(&mut self, node: &Node, coming: Coming<'_>) -> Vec<Naming> {
+    /// Opens the files that the sender listed as containing parts of an object. A different file at the same path is
+    /// not used, because the sender could not identify the resulting concatenation.
+    pub(super) fn parts(&mut self, node: &Node, incoming: Coming<'_>) -> Vec<Naming> {
         let Some(peer) = node.identity(self.job.peer) else { return Vec::new() };
         let mut parts = Vec::new();
-        for candidates in node.stock.parts(peer, coming) {
+        for candidates in node.stock.parts(peer, incoming) {
             let open = |candidate: &Candidate| self.open(node, candidate, |file| candidate.is(file));
             parts.extend(candidates.iter().find_map(open));
         }
         parts
     }
 
-    /// Opens a file, or what is in its place where that `is_meant`, too.
+    /// Opens a candidate, or the file now at its path if `accepts` allows that.
     fn open(
         &mut self,
         node: &Node,
         candidate: &Candidate,
-        is_meant: impl Fn(&OwnedFd) -> bool,
+        accepts: impl Fn(&OwnedFd) -> bool,
     ) -> Option<Naming> {
         let (plan, peer) = (node.plan(), node.peer_name(self.job.peer));
-        let is_told = candidate.is_own && candidate.likeness == Likeness::Told;
-        let is_searched = is_told && self.searches < SEARCHES_MAX;
+        let is_listed = candidate.is_own && candidate.likeness == Likeness::Told;
+        let is_searched = is_listed && self.searches < SEARCHES_MAX;
         let may_read_it = || plan.source(&peer, candidate.path()).is_ok();
         let own = candidate.open_own(is_searched);
         let own = own.map(|own| if may_read_it() { own.for_reader() } else { own });
         self.searches += u32::from(is_searched && own.is_none());
         let readable = || {
             let file = plan.source(&peer, candidate.path()).ok()?.open_if_file()?;
-            if is_meant(&file) { Naming::new(file).ok() } else { None }
+            if accepts(&file) { Naming::new(file).ok() } else { None }
         };
         own.or_else(readable)
     }

@@ -1,5 +1,5 @@
-//! Background care of the files that the node keeps for jobs ([`JobFiles`]): deferred syncs, and a bound on the files of
-//! peers' jobs.
+//! Background maintenance of per-job state files ([`JobFiles`]): deferred syncs, and a limit on the files of peers'
+//! jobs.
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;

@@ -1,6 +1,8 @@
-//! The thread of a job that receives a stream: its parts become one file, or go to a program in their order. A tree is
-//! [`super::receiving`]'s. A file outlives an attempt that is interrupted: the sender keeps what is not durable there, and
-//! what is there is read again before it counts.
+//! The thread of a job that receives a stream. It writes the parts to one file, or delivers them in order to a client
+//! process. Trees are handled by [`super::receiving`].
+//!
+//! A partial file survives an interrupted attempt. The sender keeps every part that is not yet durable, and the
+//! receiver reads back and verifies the existing data before it trusts it.
 use std::collections::BTreeSet;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -24,12 +26,12 @@ use crate::streams::Gone;
 use crate::tree::{Changes, Notes, Proof, Zeros, refusal};
 use crate::worker::part_of;
 
-/// Starts the thread of a job that receives a stream, and makes it known. A peer chose its destination; where this node
-/// fetches it, it is for a program. With `baselines`, the sender wants to know what there is already. It answers
-/// `ReceiverOpened` first.
+/// Starts and registers the thread of a job that receives a stream. A pushed stream goes to the file that the peer
+/// chose; a fetched one goes to a client process. With `baselines`, the sender wants to know about the file being
+/// replaced. The thread's first reply is `ReceiverOpened`.
 ///
 /// # Errors
-/// When the system gives no thread.
+/// Fails if the thread cannot be spawned.
 pub fn start_joiner(
     node: &Arc<Node>,
     worker: u16,
@@ -43,7 +45,7 @@ pub fn start_joiner(
     let (Destination::Exported(path) | Destination::Local(path)) = &destination;
     let path = path.clone();
     let thread = thread::Builder::new().name(format!("join-{}", job.id)).spawn(move || {
-        // It may remove a file of the same name. A panic of it is in the log.
+        // The previous attempt's thread may remove a file of the same name. If it panicked, that is already logged.
         former.map(thread::JoinHandle::join);
         let log = OwnLog::new(&shared, job, &path);
         let reply = |result| {
@@ -89,8 +91,8 @@ pub fn start_joiner(
     Ok(())
 }
 
-/// Packs may have left before their sender heard that there is no place for the stream: the buffers that they lie in
-/// are wanted again. Ends with the job.
+/// Answers packs that were sent before the sender learned of the refusal, so that their buffers are freed. Returns when
+/// the job ends.
 fn answer_what_came_ahead(node: &Node, serial: u64, orders: &Receiver<ReceiveOrder>) {
     for order in orders {
         if let ReceiveOrder::Unpack { worker, task, pack, .. } = order {
@@ -100,13 +102,13 @@ fn answer_what_came_ahead(node: &Node, serial: u64, orders: &Receiver<ReceiveOrd
     }
 }
 
-/// What the stream will replace, where its sender wants to know of that.
+/// The file that the stream will replace, if the sender asked for a baseline.
 enum Former {
     None,
     Unsigned(Arc<FileBaseline>),
-    /// It is read between orders.
+    /// The signature is computed between commands.
     Signing(Held, Signing),
-    /// Whoever did not wait for the signature asks again.
+    /// The signature is kept, because a sender that timed out will request it again.
     Signed(Held, Vec<u8>),
 }
 
@@ -120,13 +122,13 @@ impl Former {
     }
 }
 
-/// What former attempts have left of the stream.
+/// Verification of the data that earlier attempts have written.
 enum Left {
-    /// Nothing was said of it.
+    /// The sender has not sent a checkpoint.
     Untold,
-    /// It is read between orders.
+    /// The data is read back between commands.
     Checking(Checking),
-    /// It is right, or does not matter any more.
+    /// The data is correct, or no longer matters.
     Checked,
 }
 
@@ -136,20 +138,20 @@ struct Joining {
     job: JobKey,
     attempt: u32,
     serial: u64,
-    /// Where it goes, for people.
+    /// The destination, for messages.
     path: Vec<u8>,
-    /// None once it is finished.
+    /// `None` once the stream is finished.
     sink: Option<Sink>,
     file: Arc<OwnedFd>,
     id: FileId,
-    /// The peer may hear of what has the stream's name already.
+    /// The peer may learn about the existing file at the destination.
     may_know: bool,
     former: Former,
-    /// The part that the sender waits with for the signature.
+    /// The part that is waiting for the signature at the sender.
     asked: Option<u64>,
     parts: Parts,
     left: Left,
-    /// All was sent: only what is left is still being read.
+    /// The sender has finished, and only verification of the earlier data remains.
     ends: bool,
     log: OwnLog,
 }
@@ -177,7 +179,7 @@ impl Joining {
                 },
                 recv(gone) -> gone => match gone {
                     Ok(gone) => self.program_has(gone),
-                    // It has said its last word, which ended the job.
+                    // The writer has sent its final event, which ended the job.
                     Err(_) => self.sink = None,
                 },
                 recv(at_once) -> _ => match &self.former {
@@ -188,24 +190,24 @@ impl Joining {
         }
     }
 
-    /// The attempt was interrupted: the next one finds what is there.
+    /// Keeps the partial file of an interrupted attempt for the next one.
     fn leave(&mut self) {
         if let Some(Sink::File(joined, _)) = self.sink.take() {
             joined.leave();
         }
     }
 
-    /// Nothing becomes of the stream. Who sends it hears that now, and not when all the rest has come as well.
+    /// Fails the stream and notifies the sender immediately, rather than after the remaining data.
     fn give_up(&mut self, refusal: Refusal) {
         if refusal.0 == Code::NoSpace {
-            // What is there stays until there is room for the rest.
+            // Keep the partial file until there is space for the rest.
             self.leave();
         }
         (self.sink, self.left) = (None, Left::Checked);
         self.abort(refusal);
     }
 
-    /// The engine gives a job up whose tree cannot be had, at any time.
+    /// Aborts the job. The engine accepts a failed `ReceiverOpened` at any time.
     fn abort(&self, refusal: Refusal) {
         let (job, result) = (self.job, Err(refusal));
         self.reply(self.worker, TreeReply::ReceiverOpened { job, result });
@@ -226,7 +228,7 @@ impl Joining {
             ReceiveOrder::Commit { object, digest, verify } => {
                 match (self.verify(object, digest, verify), StreamPart::new(object)) {
                     (Ok(()), Some(part)) => self.complete(part),
-                    // The sender of a file has it still, for another attempt.
+                    // If the destination is a file, the sender still has the part and can retry.
                     (Err(text), _) => self.abort((Code::Again, text)),
                     (Ok(()), None) => {}
                 }
@@ -246,14 +248,14 @@ impl Joining {
         }
     }
 
-    /// Reads the former file on.
+    /// Continues the signature of the file being replaced.
     fn sign_on(&mut self) {
         self.former = match std::mem::replace(&mut self.former, Former::None) {
             Former::Signing(held, mut signing) => match signing.go_on() {
                 Ok(true) => Former::Signing(held, signing),
                 Ok(false) => Former::Signed(held, signing.finish()),
                 Err(error) => {
-                    tracing::debug!(%error, "what is replaced cannot be signed");
+                    tracing::debug!(%error, "cannot compute the signature of the file being replaced");
                     Former::Signed(held, Vec::new())
                 }
             },
@@ -271,7 +273,7 @@ impl Joining {
         }
     }
 
-    /// Reads on what former attempts have left.
+    /// Continues verifying the data of earlier attempts.
     fn check_on(&mut self) {
         let Left::Checking(checking) = &mut self.left else { return };
         match checking.go_on() {
@@ -294,20 +296,20 @@ impl Joining {
 
     fn lost(&self, code: Code, why: &str) -> Refusal {
         let path = String::from_utf8_lossy(&self.path);
-        let way_out = "a stream can be read only once: start it again from its beginning";
-        (code, format!("{path}: {why}; {way_out}"))
+        let hint = "a stream can be read only once: start it again from its beginning";
+        (code, format!("{path}: {why}; {hint}"))
     }
 
-    /// Former attempts have brought `there`, and this one brings `again` once more.
+    /// Resumes from the checkpoint `there`. This attempt resends the parts in `again`.
     fn go_on(&mut self, there: There, again: BTreeSet<StreamPart>) -> Result<(), Refusal> {
         let (Some(Sink::File(joined, _)), Left::Untold) = (&mut self.sink, &self.left) else {
-            // The pack has come twice. A program gets all from one attempt.
+            // The pack is a duplicate, or the sink is a process, which gets the whole stream from one attempt.
             return Ok(());
         };
         let file = if joined.is_left() {
             Arc::clone(&self.file)
         } else {
-            // Who was ended between its last two words has named it already.
+            // The previous attempt may have renamed the file and been killed before it reported success.
             let end = self.parts.end.filter(|_| self.may_know);
             let Some(placed) = end.and_then(|end| joined.placed(&end)) else {
                 return Err(self.lost(Code::NotFound, "nothing is there any more of its beginning"));
@@ -359,8 +361,8 @@ impl Joining {
         }
     }
 
-    /// A part is there and verified. The sender hears of it when it is durable; or when a program has it, which gets it in
-    /// its turn: so it sends no more than the program takes.
+    /// Handles a complete, verified part. It is acknowledged once it is durable, or once the client has read it in
+    /// order. A slow client thus applies backpressure to the sender.
     fn complete(&mut self, part: StreamPart) {
         let next = self.parts.complete(part);
         match &self.sink {
@@ -402,7 +404,7 @@ impl Joining {
                 *sink = None;
                 self.finished(Err(refusal));
             }
-            // It says when it has all.
+            // The writer reports when the client has everything.
             (Ok(_), Some(Sink::Program { outlet, .. })) => outlet.end(),
             (Ok(end), sink) => {
                 let result = match sink.take() {
@@ -414,7 +416,7 @@ impl Joining {
         }
     }
 
-    /// The peer may send differences to it the next time.
+    /// Records the file so that the peer can use it as a baseline next time.
     fn note(&self, end: &EntryHeader) {
         if let Some(peer) = self.node.identity(self.job.peer) {
             let came = (end.size, (end.mtime_s, i64::from(end.mtime_ns)));
@@ -446,7 +448,7 @@ impl Drop for Joining {
     }
 }
 
-/// Only a panic ends the thread that flushes without a word.
+/// The fsync thread exits without a result only if it panics.
 const LOST: &str = "a thread of the stream was lost: see the log of the peer's dataplane";
 
 /// Fills `bytes` from `offset`. It must not duplicate the descriptor: closing the duplicate would consume a late write
@@ -478,13 +480,13 @@ mod tests {
     use super::*;
     use crate::jobs::Taken;
 
-    /// It lies in a buffer of the worker until it is answered.
+    /// A pack occupies a worker's buffer until it is answered.
     #[test]
-    fn what_came_before_a_refusal_is_answered() {
+    fn packs_received_before_a_refusal_are_answered() {
         let space = tempfile::tempdir().unwrap();
         let node = Node::alone(space.path());
         let proactor = Proactor::open(&Options { large_count: 1, ..Options::default() }).unwrap();
-        let (inbox, heard) = unbounded();
+        let (inbox, replies) = unbounded();
         node.add_worker(inbox, proactor.waker());
         let job = JobKey { peer: PeerId(1), owner: Owner::Remote, id: 1 };
         let bytes = proactor.share(Span { buffer: BufferId(0), start: 0, length: 0 });
@@ -493,9 +495,9 @@ mod tests {
         assert_eq!(node.receive_trees.unpack(job, order, Some(Instant::now())), Taken::Yes);
         let nowhere = Destination::Exported(b"nowhere".to_vec());
         start_joiner(&node, 0, (job, 1), (nowhere, false)).unwrap();
-        let next = || match heard.recv_timeout(Duration::from_secs(30)) {
+        let next = || match replies.recv_timeout(Duration::from_secs(30)) {
             Ok(Inbox::Tree { reply, .. }) => reply,
-            _ => panic!("nobody answers"),
+            _ => panic!("no reply"),
         };
         assert!(matches!(next(), TreeReply::ReceiverOpened { result: Err(_), .. }));
         assert!(matches!(next(), TreeReply::Unpacked { task: TaskId(7), .. }));

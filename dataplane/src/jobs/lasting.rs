@@ -1,5 +1,5 @@
-//! Streams that programs bring outlive an attempt: nobody could read again what was taken in and has not arrived. Their
-//! threads go on with the next one, and are found here until then.
+//! Lets a stream from a client process survive a failed attempt. Data that was read but not delivered cannot be read
+//! again, so the stream's thread stays alive and receives its next attempt through this registry.
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -8,7 +8,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, SendError, Sender, unbounded
 
 use super::ScanOrder;
 
-/// What a thread needs to know of an attempt.
+/// The parameters of one attempt.
 #[derive(Debug)]
 pub(super) struct Attempt {
     pub(super) worker: u16,
@@ -16,21 +16,21 @@ pub(super) struct Attempt {
     pub(super) orders: Receiver<ScanOrder>,
 }
 
-/// The way to each thread, by the number that this node gave its job.
+/// Channels to the stream threads, by local job ID.
 #[derive(Debug, Default)]
 pub struct Streamers {
     threads: Mutex<HashMap<u64, Sender<Attempt>>>,
 }
 
 impl Streamers {
-    /// A job gets a thread, which hears of further attempts here.
+    /// Registers a job's thread and returns the channel for its later attempts.
     pub(super) fn begin(&self, job: u64) -> Receiver<Attempt> {
-        let (attempts, heard) = unbounded();
+        let (attempts, receiver) = unbounded();
         self.threads.lock().unwrap_or_else(PoisonError::into_inner).insert(job, attempts);
-        heard
+        receiver
     }
 
-    /// Gives a job's thread its next attempt; back where it has none.
+    /// Passes an attempt to the job's thread, or returns it if there is no thread.
     pub(super) fn go_on(&self, job: u64, attempt: Attempt) -> Result<(), Attempt> {
         let threads = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
         match threads.get(&job) {
@@ -39,26 +39,26 @@ impl Streamers {
         }
     }
 
-    /// The next attempt, once it comes; none where the job is over.
+    /// Waits for the next attempt. Returns `None` if the job has ended.
     pub(super) fn next(&self, job: u64, attempts: &Receiver<Attempt>) -> Option<Attempt> {
         match attempts.recv_timeout(LASTING_MAX) {
             Ok(attempt) => Some(attempt),
             Err(RecvTimeoutError::Disconnected) => None,
             Err(RecvTimeoutError::Timeout) => {
                 self.forget(job);
-                // One may have come at the last moment.
+                // An attempt may have arrived just before the removal.
                 attempts.try_recv().ok()
             }
         }
     }
 
-    /// A job is over: its thread ends with the attempt that it has, and lets its program go.
+    /// Unregisters a finished job. Its thread exits after the current attempt and disconnects the client.
     pub fn forget(&self, job: u64) {
         self.threads.lock().unwrap_or_else(PoisonError::into_inner).remove(&job);
     }
 }
 
-/// Control says when a job is over, and lets none wait for its peer for longer than a day.
+/// A fallback timeout. Control reports when a job ends, and never lets one wait for its peer for more than a day.
 const LASTING_MAX: Duration = Duration::from_secs(25 * 3600);
 
 #[cfg(test)]
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_hears_of_further_attempts_until_its_job_is_over() {
+    fn thread_receives_attempts_until_its_job_ends() {
         let streamers = Streamers::default();
         assert_eq!(streamers.go_on(1, attempt(7)).unwrap_err().serial, 7, "it has no thread yet");
         let attempts = streamers.begin(1);

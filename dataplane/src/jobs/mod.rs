@@ -1,7 +1,7 @@
-//! Trees of jobs, each on a thread of its own, because file systems block: scanning and packing at the sender
-//! ([`sending`]), unpacking and committing at the receiver ([`receiving`]). Streams have threads like theirs
-//! ([`streaming`], [`joining`]). Workers send orders by descriptor and number, and get replies in their inbox; no
-//! payload of large objects comes by here.
+//! Per-job threads for file system work, which may block. The sender scans and packs ([`sending`]); the receiver
+//! unpacks and commits ([`receiving`]). Streams have similar threads ([`streaming`], [`joining`]). Workers send
+//! commands that refer to files by descriptor or number, and get replies in their inbox. The payload of large objects
+//! does not pass through these threads.
 mod backup_dir;
 mod first_seen;
 mod here;
@@ -41,65 +41,66 @@ pub use sending::{SendTree, start_scanner};
 pub use sources::SourcePaths;
 pub use streaming::start_streamer;
 
-/// An order to the thread of a sending job.
-#[expect(missing_docs, reason = "fields have the names of what the variant's sentence speaks of")]
+/// A command to the thread of a sending job.
+#[expect(missing_docs, reason = "each variant's comment describes its fields")]
 #[derive(Debug)]
 pub enum ScanOrder {
-    /// Fill the next pack into this room. With `compare` there is time for differences: large files are compared with
-    /// what the peer got before, small ones with what it tells.
+    /// Fill the buffer `room` with the next pack. With `compare`, deltas are worthwhile: large files are compared with
+    /// those sent earlier, and small files with the receiver's checksums.
     Fill { room: Vec<u8>, compare: bool },
-    /// Fill the next pack of closing entries.
+    /// Fill the next pack of final directory metadata.
     Finals(Vec<u8>),
-    /// Look at an object's source once more, of which content with this digest was read.
+    /// Check whether an object's source has changed since content with this digest was read from it.
     Check { object: u64, digest: Hash },
-    /// See whether what the receiver has is here as well, so that the file's chunks can be sent as differences to it.
+    /// Look for the receiver's baseline locally, so that the file's chunks can be sent as deltas.
     Prepare { object: u64, file: FileId, baseline: Held },
-    /// A part of the signature that was asked for: [`dwcp_abi::wire::Signature`].
+    /// A part of a requested [`dwcp_abi::wire::Signature`] has arrived.
     HearSignature { object: u64, part: Vec<u8> },
-    /// Which of the files that were offered the receiver wants.
+    /// The receiver has replied to an offer with the files that it wants.
     HearWanted { question: u64, missing: Vec<u8> },
-    /// The object is over. With `keep`, the receiver has this content of it, and so should this node, but of a stream.
+    /// The object has ended. `keep` is the digest of the delivered content, which is stored as a baseline unless it
+    /// belongs to a stream.
     Forget { object: u64, keep: Option<Hash> },
 }
 
-/// An order to the thread of a receiving job.
-#[expect(missing_docs, reason = "fields have the names of what the variant's sentence speaks of")]
+/// A command to the thread of a receiving job.
+#[expect(missing_docs, reason = "each variant's comment describes its fields")]
 #[derive(Debug)]
 pub enum ReceiveOrder {
-    /// Unpack for this worker, if the pack is of the tree's attempt.
+    /// Unpack a pack if it belongs to the current attempt, and reply to this worker.
     Unpack { worker: u16, task: TaskId, attempt: u32, pack: ArrivedPack },
-    /// Make an object durable under its name. With `verify`, only after reading it again: it must have this digest.
+    /// Make an object durable under its final name. With `verify`, first read it back and compare it with `digest`.
     Commit { object: u64, digest: Hash, verify: bool },
-    /// Say what the parts are of what an object will replace.
+    /// Compute the signature of the file that an object will replace.
     Sign { object: u64, seed: u64 },
-    /// Nothing of the object remains, because of `text`. With `left_out` that is no failure.
+    /// Discard the object for the reason in `text`. With `left_out`, it was skipped and has not failed.
     Discard { object: u64, text: String, left_out: bool },
-    /// Close the tree.
+    /// Finalise the tree.
     Finish,
-    /// Remove what is incomplete: no attempt will come back for it.
+    /// Remove partial files, because no attempt will resume them.
     Abandon,
 }
 
-/// A pack in the buffer that it was received into. That is used again once its task is answered: by then this must be
-/// dropped.
+/// A pack in its receive buffer. The buffer is reused once the task is answered, so this must be dropped before the
+/// reply.
 #[derive(Debug)]
 pub struct ArrivedPack {
     /// The pack.
     pub bytes: SharedBytes,
-    /// Its CRC-32C, where its lane has looked at that.
+    /// Its CRC-32C, if the lane computed one.
     pub checksum: Option<u32>,
 }
 
-/// An error with what a program and what a person needs of it.
+/// An error code with a human-readable message.
 pub type Refusal = (Code, String);
 
-/// What the threads answer.
-#[expect(missing_docs, reason = "fields have the names of what the variant's sentence speaks of")]
+/// A reply from a job's thread.
+#[expect(missing_docs, reason = "each variant's comment describes its fields")]
 #[derive(Debug)]
 pub enum TreeReply {
-    /// The scanner is ready, or cannot be.
+    /// The scanner is ready or has failed.
     ScannerOpened { job: JobKey, result: Result<(), Refusal> },
-    /// A pack is filled. `failures` are lines for a person.
+    /// A pack is filled. `failures` are human-readable lines.
     Filled {
         job: JobKey,
         pack: Vec<u8>,
@@ -109,17 +110,17 @@ pub enum TreeReply {
         failures: Vec<String>,
         end: bool,
     },
-    /// What the pack offers that comes next.
+    /// The offers in the next pack.
     Offers { job: JobKey, offers: Offers },
-    /// A pack of closing entries is filled.
+    /// A pack of final directory metadata is filled.
     FinalsFilled { job: JobKey, pack: Vec<u8>, entries: u64, end: bool },
-    /// What the receiver has was looked for; see [`dwcp_engine::Input::Prepared`].
+    /// The baseline lookup has finished; see [`dwcp_engine::Input::Prepared`].
     Prepared { job: JobKey, object: u64, whole: bool },
-    /// It is not here: the receiver is to sign it.
+    /// The baseline is not stored here, so the receiver must send its signature.
     Unknown { job: JobKey, object: u64, seed: u64 },
-    /// A source was looked at.
+    /// A source was checked for changes.
     Checked { job: JobKey, object: u64, check: FinalCheck },
-    /// The receiving tree is ready, or cannot be.
+    /// The receiver is ready or has failed.
     ReceiverOpened { job: JobKey, result: Result<(), Refusal> },
     /// A pack is unpacked.
     Unpacked {
@@ -130,40 +131,41 @@ pub enum TreeReply {
         failures: u64,
         fatal: Option<Refusal>,
     },
-    /// An announced object is open, of which the answer to its pack said nothing.
+    /// An announced object is open. The reply to its pack did not include it.
     Placed { job: JobKey, placed: OpenedObject },
-    /// Which of the files that a pack offers are wanted.
+    /// The offered files that the receiver wants.
     Wanted { job: JobKey, question: u64, missing: Vec<u8>, held: Files },
-    /// An early pack has waited long enough for its job.
+    /// An early pack timed out waiting for its job.
     Unclaimed { task: TaskId },
-    /// An object is committed, or cannot be.
+    /// An object was committed, or its commit failed.
     Committed { job: JobKey, object: u64, result: Result<(), Refusal> },
-    /// What an object will replace is signed; empty where it cannot be.
+    /// The signature of the file that an object will replace; empty if there is none.
     Signed { job: JobKey, object: u64, signature: Vec<u8> },
-    /// The tree is closed. `text` has a line per failure, `changes` are [`dwcp_abi::wire::JobChanges`] or empty.
+    /// The tree is finalised. `text` has a line per failure, and `changes` is an encoded [`dwcp_abi::wire::JobChanges`]
+    /// or empty.
     Finished { job: JobKey, result: Result<(), Refusal>, failures: u64, text: String, changes: Vec<u8> },
 }
 
-/// Whether somebody will unpack a pack.
+/// Whether a pack was accepted for unpacking.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Taken {
-    /// It is in good hands.
+    /// It was passed to its job's thread, or queued until the job starts.
     Yes,
-    /// Its job is not here.
+    /// Its job is unknown.
     NoJob,
-    /// Its job may come, but too many packs wait for theirs.
+    /// Its job may still start, but the queue of early packs is full.
     NoRoom,
 }
 
-/// The receiving threads of the process: packs arrive on any worker.
+/// The receiving threads of the process. They are shared because a pack may arrive on any worker.
 #[derive(Debug, Default)]
 pub struct ReceiveTrees {
     trees: Mutex<HashMap<JobKey, Running>>,
-    /// Packs that came before their job, and when.
+    /// Packs that arrived before their job, with their arrival times.
     early: Mutex<Vec<(JobKey, Instant, ReceiveOrder)>>,
-    /// Jobs that are over: nothing of them is early.
+    /// Recently ended jobs, whose packs are not queued as early.
     over: Mutex<VecDeque<JobKey>>,
-    /// Threads of jobs that are over, and may still be removing what is incomplete.
+    /// Threads of ended jobs that may still be removing partial files.
     ending: Mutex<HashMap<JobKey, JoinHandle<()>>>,
 }
 
@@ -175,20 +177,21 @@ struct Running {
 }
 
 impl ReceiveTrees {
-    /// Makes a job's thread known to all workers.
+    /// Registers a job's thread for all workers.
     pub fn insert(&self, job: JobKey, serial: u64, orders: Sender<ReceiveOrder>, thread: JoinHandle<()>) {
-        // Both at once: a pack finds the thread, or is found here.
+        // Hold both locks, so that each pack either finds the thread or is drained here.
         let mut trees = self.trees.lock().unwrap_or_else(PoisonError::into_inner);
         let mut early = self.early.lock().unwrap_or_else(PoisonError::into_inner);
         for (_, _, order) in early.extract_if(.., |(other, _, _)| *other == job) {
-            // The thread lives: its end of the channel is in its hands.
+            // The send cannot fail while the new thread holds the receiver.
             drop(orders.send(order));
         }
         self.over.lock().unwrap_or_else(PoisonError::into_inner).retain(|other| *other != job);
         trees.insert(job, Running { serial, orders, thread });
     }
 
-    /// Has a pack unpacked. One that is early, and came at this time, waits for its job where that is not here yet.
+    /// Passes a pack to its job's thread. If the job has not started and `early` gives the arrival time, the pack is
+    /// queued.
     pub fn unpack(&self, job: JobKey, order: ReceiveOrder, early: Option<Instant>) -> Taken {
         let trees = self.trees.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(running) = trees.get(&job) {
@@ -204,7 +207,7 @@ impl ReceiveTrees {
         Taken::Yes
     }
 
-    /// Workers and tasks of early packs that have waited long enough.
+    /// Removes the early packs that have timed out, and returns their workers and tasks.
     pub fn take_late(&self, now: Instant) -> Vec<(u16, TaskId)> {
         self.take_early(|_, since| now.saturating_duration_since(since) > EARLY_WAIT)
     }
@@ -219,17 +222,17 @@ impl ReceiveTrees {
         due.filter_map(task).collect()
     }
 
-    /// The thread of a former attempt that has not ended yet. Both use the same temporary names.
+    /// Takes the previous attempt's thread, which must be joined because both attempts use the same temporary names.
     pub fn take_ending(&self, job: JobKey) -> Option<JoinHandle<()>> {
         self.ending.lock().unwrap_or_else(PoisonError::into_inner).remove(&job)
     }
 
-    /// Which of a job's threads this is, while it runs.
+    /// The serial number of the job's running thread.
     pub fn serial(&self, job: JobKey) -> Option<u64> {
         self.trees.lock().unwrap_or_else(PoisonError::into_inner).get(&job).map(|running| running.serial)
     }
 
-    /// The thread of a job.
+    /// The channel to a job's thread.
     pub fn get(&self, job: JobKey) -> Option<Sender<ReceiveOrder>> {
         self.trees
             .lock()
@@ -238,40 +241,41 @@ impl ReceiveTrees {
             .map(|running| running.orders.clone())
     }
 
-    /// Ends a job, and its thread once that has done what it was told. Where it never had one, packs may have waited
-    /// for that in vain: their workers and tasks.
+    /// Ends a job; its thread exits after the queued commands. Returns the workers and tasks of any early packs that
+    /// were still waiting for the job.
     pub fn remove(&self, job: JobKey, leftovers: Leftovers) -> Vec<(u16, TaskId)> {
-        // All at once: no pack begins to wait for a job that is over.
+        // Hold the lock throughout, so that no pack starts waiting for an ended job.
         let mut trees = self.trees.lock().unwrap_or_else(PoisonError::into_inner);
-        let in_vain = self.take_early(|other, _| other == job);
+        let unclaimed = self.take_early(|other, _| other == job);
         let mut over = self.over.lock().unwrap_or_else(PoisonError::into_inner);
         over.truncate(OVER_MAX - 1);
         over.push_front(job);
         drop(over);
         let running = trees.remove(&job);
         drop(trees);
-        let Some(running) = running else { return in_vain };
+        let Some(running) = running else { return unclaimed };
         if leftovers == Leftovers::Remove {
-            // A thread that ended has left nothing.
+            // A thread that has already exited has left nothing to remove.
             drop(running.orders.send(ReceiveOrder::Abandon));
         }
         let mut ending = self.ending.lock().unwrap_or_else(PoisonError::into_inner);
         ending.retain(|_, thread| !thread.is_finished());
         ending.insert(job, running.thread);
-        in_vain
+        unclaimed
     }
 }
 
-/// Packs that wait for their job: half a MiB each.
+/// Maximum number of early packs, at half a MiB each.
 const EARLY_MAX: usize = 32;
-/// Jobs that are remembered as over.
+/// Number of ended jobs that are remembered.
 const OVER_MAX: usize = 256;
-/// How long they do. A job that was sent before its packs comes within a round trip.
+/// How long an early pack waits. A job that was sent before its packs arrives within one RTT.
 const EARLY_WAIT: Duration = Duration::from_secs(5);
-/// Lines about failures that one message may have.
+/// Maximum number of failure lines in one message.
 const FAILURE_LINES_MAX: usize = 20;
 
-/// Adds a line that is not there yet: what is in the way of a directory is in the way of all that belongs in it.
+/// Adds a line unless it is a duplicate. An entry that blocks a directory causes the same error for everything inside
+/// it.
 fn add_line(lines: &mut Vec<String>, line: String) {
     if lines.len() < FAILURE_LINES_MAX && !lines.contains(&line) {
         lines.push(line);
@@ -286,7 +290,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_cause_is_said_once() {
+    fn duplicate_failure_lines_are_dropped() {
         let mut lines = Vec::new();
         for line in ["a: in the way", "a: in the way", "b: in the way", "a: in the way"] {
             add_line(&mut lines, line.to_owned());

@@ -1,5 +1,5 @@
-//! What this node's log says of a peer's job that ends for a reason that lies here. The peer's operator hears it from
-//! the job, and the one who can mend it would not.
+//! Logs a peer's job that fails because of a problem on this node. The job's error reaches only the peer's operator,
+//! who cannot fix it.
 use std::cell::Cell;
 
 use dwcp_abi::wire::Code;
@@ -9,18 +9,19 @@ use super::TreeReply;
 use crate::door::PeerName;
 use crate::node::Node;
 
-/// One line for each attempt: the peer, and where it wanted to write.
+/// Logs at most one line per attempt, with the peer and its destination.
 pub(super) struct OwnLog(Cell<Option<(PeerName, String)>>);
 
 impl OwnLog {
-    /// Of a job that receives at `path`. Those that were ordered here are reported here.
+    /// Creates the log for a job that receives at `path`. Local jobs are not logged, since they report their errors
+    /// here anyway.
     pub(super) fn new(node: &Node, job: JobKey, path: &[u8]) -> Self {
         let is_theirs = job.owner == Owner::Remote;
         let named = || (node.peer_name(job.peer), String::from_utf8_lossy(path).into_owned());
         Self(Cell::new(is_theirs.then(named)))
     }
 
-    /// Looks at what the job's thread answers: some of that ends the job.
+    /// Logs the reply if it is a fatal error.
     pub(super) fn hear(&self, reply: &TreeReply) {
         if let TreeReply::ReceiverOpened { result: Err((code, reason)), .. }
         | TreeReply::Unpacked { fatal: Some((code, reason)), .. }
@@ -31,11 +32,11 @@ impl OwnLog {
         }
     }
 
-    /// The job ends for this reason.
+    /// Logs that the job fails for this reason.
     pub(super) fn ends(&self, code: Code, reason: &str) {
-        // Others lie at the peer, or pass by themselves.
-        let lies_here = matches!(code, Code::NoSpace | Code::Forbidden | Code::NotFound | Code::Io);
-        if lies_here && let Some((peer, path)) = self.0.take() {
+        // Other errors are caused by the peer or are transient.
+        let is_local_fault = matches!(code, Code::NoSpace | Code::Forbidden | Code::NotFound | Code::Io);
+        if is_local_fault && let Some((peer, path)) = self.0.take() {
             tracing::warn!(%peer, %path, reason, "a peer's transfer to this node cannot go on");
         }
     }

@@ -1,5 +1,5 @@
-//! What is known of a stream's parts, which arrive in any order: which are wanted, which come next, and whether that was all.
-//! Used by the thread that joins them.
+//! Tracks a stream's parts, which arrive in any order: which are needed, which are next, and whether the stream is
+//! complete. Used by the receiving thread.
 use std::collections::BTreeMap;
 
 use dwcp_abi::wire::{Code, Entry, EntryHeader, EntryKind, PART_BYTES, StreamPart};
@@ -7,17 +7,17 @@ use dwcp_abi::wire::{Code, Entry, EntryHeader, EntryKind, PART_BYTES, StreamPart
 use super::Refusal;
 use super::there::Brought;
 
-/// What is known of the parts.
+/// The reordering state of one stream.
 pub(super) struct Parts {
-    /// Most of the next two together.
+    /// Limit on the entries of `open` and `ahead` together.
     most: usize,
-    /// Sizes of those that were announced and are not over.
+    /// Sizes of the parts that are announced but incomplete.
     pub(super) open: BTreeMap<StreamPart, u64>,
-    /// Complete ones beyond the first gap, with their sizes.
+    /// Complete parts beyond the first gap, with their sizes.
     ahead: BTreeMap<StreamPart, u64>,
     /// Bytes before the first gap.
     joined: u64,
-    /// The header of the whole, once all parts were announced.
+    /// The header of the whole stream, once all parts are announced.
     pub(super) end: Option<EntryHeader>,
 }
 
@@ -27,21 +27,21 @@ impl Parts {
         Self { most, open, ahead, joined: 0, end: None }
     }
 
-    /// Takes an entry in; for a part, whether its bytes are wanted.
+    /// Handles an announced entry. For a part, returns whether its data is needed.
     pub(super) fn announce(&mut self, entry: &Entry<'_>) -> Result<Option<(StreamPart, bool)>, Refusal> {
-        let strange = |text: &str| (Code::Protocol, format!("the peer sends no stream: {text}"));
+        let invalid = |text: &str| (Code::Protocol, format!("the peer sends no stream: {text}"));
         match entry.header.kind {
             EntryKind::Object => {}
             EntryKind::StreamEnd => {
                 self.end = Some(entry.header);
                 return Ok(None);
             }
-            _ => return Err(strange("there is something else in it")),
+            _ => return Err(invalid("there is something else in it")),
         }
         let (number, size) = (entry.header.object, entry.header.size);
-        let part = StreamPart::new(number).ok_or_else(|| strange("its parts have impossible numbers"))?;
+        let part = StreamPart::new(number).ok_or_else(|| invalid("its parts have impossible numbers"))?;
         if size == 0 || size > PART_BYTES {
-            return Err(strange("a part has an impossible size"));
+            return Err(invalid("a part has an impossible size"));
         }
         if part.start() < self.joined || self.ahead.contains_key(&part) {
             return Ok(Some((part, false)));
@@ -50,12 +50,12 @@ impl Parts {
             return Err((Code::Busy, "the peer sends too much of a stream at once".to_owned()));
         }
         match self.open.insert(part, size) {
-            Some(before) if before != size => Err(strange("a part has two sizes")),
+            Some(before) if before != size => Err(invalid("a part has two sizes")),
             Some(_) | None => Ok(Some((part, true))),
         }
     }
 
-    /// A part is complete. Those that have all before them now, in order.
+    /// Marks a part complete. Returns the parts that have become contiguous, in order.
     pub(super) fn complete(&mut self, part: StreamPart) -> Vec<(StreamPart, u64)> {
         if let Some(size) = self.open.remove(&part) {
             self.ahead.insert(part, size);
@@ -63,7 +63,7 @@ impl Parts {
         self.join()
     }
 
-    /// Former attempts have brought these. Others of this one may be there before that is heard.
+    /// Adds the parts that earlier attempts delivered. Parts of this attempt may have arrived already.
     pub(super) fn go_on(&mut self, brought: Brought) -> Result<(), Refusal> {
         for (part, size) in brought {
             if part.start() == self.joined {
@@ -88,7 +88,7 @@ impl Parts {
         next
     }
 
-    /// That header, if all of it is there.
+    /// Returns the stream's header if all parts have arrived.
     pub(super) fn whole(&self) -> Result<EntryHeader, Refusal> {
         match self.end {
             Some(end) if end.size == self.joined && self.open.is_empty() && self.ahead.is_empty() => Ok(end),
@@ -97,11 +97,11 @@ impl Parts {
     }
 }
 
-/// Parts that are announced and not complete: more than an honest sender has under way. For a program those that it does
-/// not have yet count, too: the sender hears of a part when the program has it.
+/// Limit on incomplete parts, above what a correct sender has in flight. For a client process, undelivered parts count
+/// too, because they are acknowledged only on delivery.
 pub(super) const PARTS_OPEN_MAX: usize = 128;
-/// A file takes parts in any order, and others come while one is late: its lane may stand still, or the sender waits
-/// with it for the signature of what is there. That takes seconds, in which so many come at 4 GB/s.
+/// Limit on buffered parts for a file, which accepts them in any order. One part may be seconds late, because its lane
+/// is stalled or it waits for a signature. This many parts arrive in that time at 4 GB/s.
 pub(super) const PARTS_IN_FILE_MAX: usize = 16_384;
 
 #[cfg(test)]
@@ -133,12 +133,12 @@ mod tests {
     }
 
     #[test]
-    fn what_former_attempts_have_brought_is_not_waited_for() {
+    fn parts_from_earlier_attempts_are_not_awaited() {
         let mut parts = Parts::new(PARTS_OPEN_MAX);
         let announce = |parts: &mut Parts, number| {
             parts.announce(&entry(EntryKind::Object, number, PART_BYTES)).unwrap().unwrap().1
         };
-        // A new one overtakes what is said of those before it.
+        // A new part overtakes the checkpoint.
         assert!(announce(&mut parts, 6));
         assert!(parts.complete(part(6)).is_empty());
         assert!(announce(&mut parts, 2) && announce(&mut parts, 4));
@@ -170,16 +170,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_stream_is_refused() {
+    fn invalid_stream_entries_are_refused() {
         let mut parts = Parts::new(PARTS_OPEN_MAX);
-        for strange in [
+        for invalid in [
             entry(EntryKind::InlineFile, 0, 0),
             entry(EntryKind::Object, 0, 1),
             entry(EntryKind::Object, u64::MAX, 1),
             entry(EntryKind::Object, 1, 0),
             entry(EntryKind::Object, 1, PART_BYTES + 1),
         ] {
-            assert_eq!(parts.announce(&strange).unwrap_err().0, Code::Protocol);
+            assert_eq!(parts.announce(&invalid).unwrap_err().0, Code::Protocol);
         }
         // A short part in the middle leaves a gap that nothing fills.
         parts.announce(&entry(EntryKind::Object, 1, 5)).unwrap();
@@ -191,6 +191,6 @@ mod tests {
         assert!(parts.whole().is_err());
         let crowd = (3..).map(|number| parts.announce(&entry(EntryKind::Object, number, 1)));
         let last = crowd.take(PARTS_OPEN_MAX).last().unwrap();
-        assert!(last.is_err(), "it holds as many as an honest sender has under way");
+        assert!(last.is_err(), "the number of open parts is limited");
     }
 }

@@ -1,5 +1,5 @@
-//! Serves [`PATHS_SOCKET`]: control has the roots of an accepted job pinned there, and the command compares its view of a
-//! path with the dataplane's. Each connection has a thread of its own, because a file system may hang.
+//! Serves [`PATHS_SOCKET`]. Control uses it to pin the roots of an accepted job, and the CLI to compare its view of a
+//! path with the dataplane's. Each connection has its own thread, because a file system may hang.
 use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, Read, Write};

@@ -1,5 +1,5 @@
-//! The thread of a receiving job: puts packs in place, and objects once they are complete. Files that are there already
-//! and have to be read for that are read between orders, a part at a time, so that they hold up nothing else.
+//! The thread of a receiving job. It unpacks packs and commits complete objects. Existing files that must be hashed or
+//! signed are read incrementally between commands, so that they delay nothing else.
 mod objects;
 
 use std::collections::HashMap;
@@ -28,35 +28,35 @@ use objects::Reading;
 /// Where a job's entries go.
 #[derive(Debug)]
 pub enum Destination {
-    /// The peer chose it: below an export.
+    /// A path in an export, chosen by the peer.
     Exported(Vec<u8>),
-    /// The local operator chose it.
+    /// A path chosen by the local operator.
     Local(Vec<u8>),
 }
 
-/// What a receiving job's thread is made with.
+/// The parameters of a receiving job's thread.
 #[derive(Debug)]
 pub struct ReceiveTree {
     /// The job.
     pub job: JobKey,
-    /// Its attempt: packs of another one are not for this tree.
+    /// The attempt number. Packs of other attempts are ignored.
     pub attempt: u32,
-    /// Where to.
+    /// Where the entries go.
     pub destination: Destination,
-    /// What may arrive.
+    /// The names that the sender may send.
     pub asked: AskedNames,
-    /// What is spared where it deletes.
+    /// Filters that protect entries from deletion.
     pub filters: Filters,
     /// The value of `--backup-dir`; empty = none.
     pub backup_dir: Vec<u8>,
-    /// How it is received.
+    /// The receiver's options.
     pub options: Options,
 }
 
-/// Starts the thread of a job and makes it known. It answers `ReceiverOpened` first.
+/// Starts and registers a job's thread. Its first reply is `ReceiverOpened`.
 ///
 /// # Errors
-/// When the system gives no thread.
+/// Fails if the thread cannot be spawned.
 pub fn start_receiver(node: &Arc<Node>, worker: u16, tree: ReceiveTree) -> std::io::Result<()> {
     let (orders, received) = unbounded();
     let (job, attempt, tells_changes) = (tree.job, tree.attempt, tree.options.delete || tree.options.dry_run);
@@ -64,7 +64,8 @@ pub fn start_receiver(node: &Arc<Node>, worker: u16, tree: ReceiveTree) -> std::
     let former = node.receive_trees.take_ending(job);
     let shared = Arc::clone(node);
     let thread = thread::Builder::new().name(format!("store-{}", job.id)).spawn(move || {
-        // It removes files that have the same names as ours. A panic of it is in the log.
+        // The previous attempt's thread removes files with the same names as ours. If it panicked, that is already
+        // logged.
         former.map(thread::JoinHandle::join);
         let watch = shared.stalls.watch_thread(job);
         let (Destination::Exported(path) | Destination::Local(path)) = &tree.destination;
@@ -97,7 +98,7 @@ pub fn start_receiver(node: &Arc<Node>, worker: u16, tree: ReceiveTree) -> std::
     Ok(())
 }
 
-/// The receiver, and whether the peer may read what is there.
+/// Opens the receiver, and returns whether the peer may read the destination.
 fn open(node: &Node, tree: ReceiveTree) -> Result<(Receiver, bool), Refusal> {
     // A fetch must ask for owners to get file capabilities, as it must to get set-user-ID bits.
     let wants_privileged = tree.options.owner || matches!(tree.destination, Destination::Exported(_));
@@ -109,7 +110,7 @@ fn open(node: &Node, tree: ReceiveTree) -> Result<(Receiver, bool), Refusal> {
             let (root, privileged) = plan.destination(&peer, &path)?;
             (root, plan.source(&peer, &path).is_ok(), privileged)
         }
-        // The operator has asked for what the peer sends.
+        // The local operator requested this transfer.
         Destination::Local(destination) => (Root::Local { destination }, true, true),
     };
     let attempt = Attempt { job: tree.job, number: tree.attempt, deletes: tree.options.delete };
@@ -162,12 +163,12 @@ struct Store {
     serial: u64,
     receiver: Option<Receiver>,
     here: Here,
-    /// The job's end says what was changed.
+    /// The final reply includes the changes.
     tells_changes: bool,
     proof: Proof,
     files: HashMap<u64, (FileId, Arc<OwnedFd>, u64)>,
-    /// Of objects that are not over. The receiver has those that wait for a name among its open ones, and bounds them
-    /// together.
+    /// Pending reads for unfinished objects. Objects that wait for a baseline hash count towards the receiver's limit
+    /// on open objects.
     readings: Vec<Reading>,
     lines: Vec<String>,
     failures: u64,
@@ -218,7 +219,8 @@ impl Store {
         release_destination(&self.node, self.job);
     }
 
-    /// The next order. One may always be waiting, so some is read before each; where none is, all that is to be read.
+    /// Returns the next command. One read step runs before each command, so that a busy queue cannot starve the reads.
+    /// While the queue is empty, all reads proceed.
     fn next(&mut self, orders: &Orders<ReceiveOrder>) -> Option<ReceiveOrder> {
         while !self.readings.is_empty() {
             self.read_on();
@@ -236,8 +238,8 @@ impl Store {
         self.node.post(worker, Inbox::Tree { serial: self.serial, reply });
     }
 
-    /// Unpacks a pack and those that wait behind it, with one flush for all of them, unless they bring very much. The
-    /// first other order that was met is handed back.
+    /// Unpacks a pack and those queued behind it with a single flush, up to a limit on packs and bytes. Returns the
+    /// first other command that it dequeued.
     fn unpack_many(&mut self, first: Pack, orders: &Orders<ReceiveOrder>) -> Option<ReceiveOrder> {
         let mut staged = Vec::with_capacity(PACKS_PER_FLUSH_MAX);
         let mut other = None;
@@ -275,7 +277,7 @@ impl Store {
         let receiver = self.receiver.as_mut().filter(|_| attempt == self.attempt);
         let ArrivedPack { bytes, checksum } = pack;
         let staged = receiver.map_or(Ok(Unpacked::default()), |receiver| receiver.stage(&bytes, checksum));
-        // The buffer is used again as soon as the answer is heard.
+        // The worker reuses the buffer as soon as it gets the reply.
         drop(bytes);
         let reply = match staged {
             Ok(unpacked) => {
@@ -298,7 +300,7 @@ impl Store {
             }
             Err(error) => {
                 if error.code() == Code::Again {
-                    // The next attempt gets whole what did not fit.
+                    // A patch did not apply, so the next attempt receives small files in full.
                     self.node.first_seen.note_mismatch(self.node.job_tag(self.job));
                 }
                 let fatal = Some((error.code(), error.to_string()));
@@ -309,7 +311,7 @@ impl Store {
         (worker, reply)
     }
 
-    /// Notes a failure; one of an object must be answered, so that the sender does not wait for it.
+    /// Records a failure. A failed object needs a reply, or the sender would wait for it.
     fn failed(&mut self, failure: Failure) -> Option<OpenedObject> {
         self.failures += 1;
         add_line(&mut self.lines, failure.line());
@@ -359,7 +361,7 @@ impl Store {
         if let Some((file, _, _)) = self.files.remove(&object) {
             self.node.files.remove(file);
         }
-        // A peer may give up one after the other, each with files that are long to sign.
+        // Otherwise a peer could abandon object after object and leave their large baselines queued for signing.
         self.readings.retain(|reading| reading.object() != object);
         self.failures += 1;
         let Some(receiver) = &mut self.receiver else { return };
@@ -397,12 +399,12 @@ impl Store {
 
 const UNPRIVILEGED: &str = "owners, set-user-ID bits and devices are not taken over: the export is not `privileged` (see \
     `exports` at the receiver)";
-/// Packs that one flush makes durable.
+/// Maximum number of packs per flush.
 const PACKS_PER_FLUSH_MAX: usize = 32;
-/// A pack with the worker that it came to, its task there, and the attempt that it is of.
+/// A pack with its worker, task and attempt number.
 type Pack = (u16, TaskId, u32, ArrivedPack);
 
-/// What is in the files that packs have brought.
+/// Total size of the files in the staged packs.
 fn bytes_of(staged: &[(u16, TreeReply)]) -> u64 {
     let bytes = staged.iter().map(|(_, reply)| match reply {
         TreeReply::Unpacked { bytes, .. } => *bytes,
@@ -411,12 +413,12 @@ fn bytes_of(staged: &[(u16, TreeReply)]) -> u64 {
     bytes.sum()
 }
 
-/// The answer about a pack that belongs to no job, or to another attempt.
+/// The reply for a pack that belongs to no job or to another attempt.
 pub fn nothing_unpacked(task: TaskId) -> TreeReply {
     TreeReply::Unpacked { task, entries: 0, bytes: 0, opened: Vec::new(), failures: 0, fatal: None }
 }
 
-/// Reads a file again: what lies there must be what was hashed when it was written.
+/// Reads a file back and compares it with the digest computed while it was written.
 fn verify_file(file: &Arc<OwnedFd>, size: u64, (proof, expected): (Proof, Hash)) -> Result<(), Refusal> {
     let digest = proof
         .of_file(file, size)

@@ -1,4 +1,4 @@
-//! The thread of a sending job: walks the sources and fills packs when it is asked to.
+//! The thread of a sending job. It walks the sources and fills packs on request.
 use std::collections::{HashMap, VecDeque};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -17,26 +17,26 @@ use crate::node::{Inbox, Node};
 use crate::stalls::ThreadWatch;
 use crate::tree::{Filled, Filters, Limits, OpenedVersion, Proof, Scanner, holes};
 
-/// A sending job's thread. Dropping it ends the thread.
+/// A handle to a sending job's thread. Dropping it stops the thread.
 #[derive(Debug)]
 pub struct SendTree {
-    /// Tells its replies from those of a former attempt.
+    /// Distinguishes this thread's replies from those of an earlier attempt.
     pub serial: u64,
     pub(super) orders: Sender<ScanOrder>,
 }
 
 impl SendTree {
-    /// Gives an order; one to a thread that is gone goes nowhere, and the job has ended then.
+    /// Sends a command. If the thread has exited, the job has ended and the command is dropped.
     pub fn order(&self, order: ScanOrder) {
-        // The thread only ends with this sender, or after a panic that the log shows.
+        // The thread exits only when this sender is dropped, or after a logged panic.
         drop(self.orders.send(order));
     }
 }
 
-/// Starts the thread of a job. It answers `ScannerOpened` first.
+/// Starts a job's thread. Its first reply is `ScannerOpened`.
 ///
 /// # Errors
-/// When the system gives no thread.
+/// Fails if the thread cannot be spawned.
 pub fn start_scanner(
     node: &Arc<Node>,
     worker: u16,
@@ -95,23 +95,23 @@ struct Scan {
     serial: u64,
     scanner: Scanner,
     pins: SourcePins,
-    /// For a pack that waits for the receiver to say what it wants.
+    /// The buffer of a pack that waits for an offer reply.
     room: Option<Vec<u8>>,
     proof: Proof,
-    /// All of it is sent, whatever the receiver says: so it may begin before that has answered.
+    /// Every file is sent regardless of the receiver's reply, so chunks may be sent speculatively.
     goes_ahead: bool,
-    /// Objects that were found and are not over.
+    /// Objects that were found and have not ended.
     sources: HashMap<u64, (Arc<OwnedFd>, OpenedVersion)>,
-    /// What some of them have parts of.
+    /// For some objects, the sent files that contain parts of them.
     parts: HashMap<u64, Vec<Held>>,
-    /// Objects whose receiver is asked for the parts of what it has.
+    /// Objects with a signature request in flight.
     questions: HashMap<u64, (FileId, Question)>,
-    /// Those that wait for a question to be answered.
+    /// Objects that wait for a free request slot.
     unasked: VecDeque<(u64, FileId, Held)>,
 }
 
-/// Questions that are open at once: about all objects of a pack, so that they wait for one round trip together. Each
-/// may take three megabytes.
+/// Maximum number of signature requests in flight, at up to three megabytes each. It covers all objects of a pack, so
+/// that they share one RTT.
 const QUESTIONS_MAX: usize = 32;
 
 impl Scan {
@@ -185,21 +185,22 @@ impl Scan {
             self.parts.insert(found.object, found.parts);
         }
         let id = self.node.files.insert_source(Arc::clone(&file), self.proof);
-        // Of a peer that was not met yet nothing is known but what it was never sent.
+        // Before the first handshake the peer's features are unknown, so only files without a baseline are sent
+        // speculatively.
         let may_take = |former: &Held| former.length == 0 || self.node.takes_ahead(self.job.peer);
         let mut ahead = found.former.filter(|former| self.goes_ahead && may_take(former));
         let mut whole = false;
         if let Some(former) = ahead.filter(|former| former.length > 0) {
             match self.node.kept.find_expected(former) {
                 Some(against) => whole = self.use_against(id, &file, found.size, against) == Worth::Most,
-                // The receiver may be asked for its parts.
+                // The baseline is not stored, so a signature may be needed.
                 None => ahead = None,
             }
         }
         FoundObject { object: found.object, file: id, size: found.size, extents, ahead, whole }
     }
 
-    /// Has a file sent as its differences, if that is worth it.
+    /// Enables delta encoding for a file if that is worthwhile.
     fn use_against(&self, id: FileId, file: &OwnedFd, size: u64, against: Against) -> Worth {
         let worth = weigh(file, size, &against);
         if worth != Worth::Nothing {
@@ -216,8 +217,7 @@ impl Scan {
         self.reply(TreeReply::FinalsFilled { job, pack: room, entries, end });
     }
 
-    /// Looks for what the receiver has among what was sent before. Where that is not here, the receiver is asked for
-    /// its parts.
+    /// Looks up the receiver's baseline among the stored versions, and requests its signature on a miss.
     fn prepare(&mut self, object: u64, file: FileId, baseline: Held) {
         let parts = self.parts.get(&object).and_then(|parts| parts_of(baseline, parts));
         if let Some(against) = self.node.kept.find_all(&parts.unwrap_or_else(|| vec![baseline])) {
@@ -231,7 +231,7 @@ impl Scan {
         self.reply(TreeReply::Unknown { job: self.job, object, seed: question.seed() });
         match question.read_ahead() {
             Ok(()) => drop(self.questions.insert(object, (file, question))),
-            // Whoever reads its chunks says so.
+            // The worker that reads the chunks will report the error.
             Err(_) => self.prepared(object, None),
         }
     }
@@ -248,17 +248,17 @@ impl Scan {
 
     fn hear_signature(&mut self, object: u64, part: &[u8]) {
         let Some((_, question)) = self.questions.get_mut(&object) else { return };
-        let heard = Signature::decode(part).map_or(Heard::Nothing, |part| question.hear(&part));
-        if heard == Heard::More {
+        let progress = Signature::decode(part).map_or(Heard::Nothing, |part| question.hear(&part));
+        if progress == Heard::More {
             return;
         }
         let Some((file, question)) = self.questions.remove(&object) else { return };
-        let shared = if heard == Heard::All { question.shared().ok().flatten() } else { None };
+        let shared = if progress == Heard::All { question.shared().ok().flatten() } else { None };
         self.prepared(object, shared.map(|shared| (file, Against::there(shared))));
         self.ask_next();
     }
 
-    /// One question less is open. An object that waited may need none any more: then the next one has its turn.
+    /// Fills free request slots. A waiting object may no longer need a signature, in which case the next one is tried.
     fn ask_next(&mut self) {
         while self.questions.len() < QUESTIONS_MAX
             && let Some((object, file, baseline)) = self.unasked.pop_front()

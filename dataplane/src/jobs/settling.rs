@@ -1,6 +1,6 @@
-//! Makes parts of a stream durable, on a thread of its own because a flush takes as long as the disk likes. Their sender
-//! lets go of what it hears is done, and nobody can read that again. One flush serves all parts that are there when it
-//! begins, while others go on coming: so a fast stream costs few of them, and waits for none.
+//! Makes stream parts durable, on a separate thread because a flush can take arbitrarily long. The sender discards
+//! acknowledged parts and cannot read them again. Each flush covers all parts that are complete when it starts (group
+//! commit), so a fast stream needs few flushes and never waits for one.
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -11,29 +11,29 @@ use dwcp_abi::wire::StreamPart;
 use nix::errno::Errno;
 use nix::unistd::fdatasync;
 
-/// The way to the thread, which ends with it.
+/// A handle to the fsync thread. Dropping it stops the thread.
 pub(super) struct Settling {
     parts: Sender<StreamPart>,
-    /// Parts that were flushed together, and what that came to.
+    /// Each batch of flushed parts, with the result of its flush.
     pub(super) settled: Receiver<(Vec<StreamPart>, Result<(), Errno>)>,
 }
 
 impl Settling {
-    /// For the parts of one file.
+    /// Starts the thread for one file.
     ///
     /// # Errors
-    /// When the system gives no thread.
+    /// Fails if the thread cannot be spawned.
     pub(super) fn start(job: u64, file: &Arc<OwnedFd>) -> io::Result<Self> {
         let (parts, complete) = unbounded::<StreamPart>();
-        let (said, settled) = unbounded();
+        let (results, settled) = unbounded();
         let file = Arc::clone(file);
         thread::Builder::new().name(format!("settle-{job}")).spawn(move || {
             while let Ok(first) = complete.recv() {
                 let mut all = vec![first];
                 all.extend(complete.try_iter());
                 let result = fdatasync(&file);
-                // Whoever does not listen any more has given the job up.
-                if said.send((all, result)).is_err() {
+                // A closed channel means that the job was abandoned.
+                if results.send((all, result)).is_err() {
                     return;
                 }
             }
@@ -41,9 +41,9 @@ impl Settling {
         Ok(Self { parts, settled })
     }
 
-    /// A part is complete.
+    /// Queues a complete part for the next flush.
     pub(super) fn push(&self, part: StreamPart) {
-        // A thread that ended has been missed by whoever hears it.
+        // If the thread has exited, the reader of its results notices that.
         let _ = self.parts.send(part);
     }
 }

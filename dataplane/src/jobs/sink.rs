@@ -1,4 +1,4 @@
-//! Where a stream ends: a file that gets its name when all of it is there, or a program. For the thread that joins parts.
+//! The destination of a received stream: a file that gets its final name when it is complete, or a client process.
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
@@ -15,14 +15,14 @@ use crate::node::Node;
 use crate::streams::{Outlet, Spool};
 use crate::tree::{Joined, StreamOptions};
 
-/// The end of one stream.
+/// The destination of one stream.
 pub(super) enum Sink {
     File(Joined, Settling),
     Program { spool: Spool, outlet: Outlet },
 }
 
 impl Sink {
-    /// Opens it for an attempt, with what the stream will replace there.
+    /// Opens the sink for an attempt, and returns the file that the stream will replace as a baseline.
     pub(super) fn open(
         node: &Arc<Node>,
         (job, attempt): (JobKey, u32),
@@ -68,7 +68,7 @@ impl Sink {
         }
     }
 
-    /// Parts that are announced and not joined at most.
+    /// Maximum number of parts that are announced but not yet contiguous.
     pub(super) const fn parts_max(&self) -> usize {
         match self {
             Self::File(..) => PARTS_IN_FILE_MAX,

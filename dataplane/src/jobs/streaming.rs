@@ -1,7 +1,7 @@
-//! The thread of a job that sends a stream: announces parts as they come, from a program or from the one file that a
-//! peer wants as a stream. What the receiver has under the stream's name it signs once, and each part is compared with
-//! that. What a program brought stays here until the receiver has it for good, so that another attempt can go on. A tree
-//! is [`super::sending`]'s.
+//! The thread of a job that sends a stream. It announces parts as they become available, from a client process or from
+//! a file that a peer fetches as a stream. The receiver signs the file being replaced once, and each part is matched
+//! against that signature. A client's data stays in the spool until it is durable at the receiver, so that another
+//! attempt can resume. Trees are handled by [`super::sending`].
 use std::collections::BTreeSet;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -102,30 +102,31 @@ fn open(
     Ok((Arc::new(file), header, Origin::File { seen, next: StreamPart::new(1) }))
 }
 
-/// Where the bytes are from.
+/// The source of the stream's data.
 enum Origin {
     Program(Intake),
-    /// With what must stay the same, and the next part.
+    /// A file, with the version that must not change and the next part to announce.
     File {
         seen: StreamedVersion,
         next: Option<StreamPart>,
     },
 }
 
-/// What the receiver has under the stream's name.
+/// The state of the signature of the file that the stream replaces.
 enum Former {
-    /// It has said nothing of it.
+    /// The receiver has not reported a baseline.
     Unknown,
-    /// It is asked about the first of the parts that wait. Where it was late before, all others are sent meanwhile.
+    /// The signature was requested for the first waiting part. If an earlier request timed out, other parts are sent
+    /// without waiting.
     Asked {
         hearing: Hearing,
         waiting: Vec<StreamPart>,
         was_late: bool,
     },
-    /// A part has not waited any longer: the next one is asked about.
+    /// The request timed out, and is repeated for the next part.
     Late(Hearing),
     Signed(Signed),
-    /// Nothing can be said of it.
+    /// No signature is available.
     Untold,
 }
 
@@ -136,24 +137,24 @@ struct Streaming {
     serial: u64,
     file: Arc<OwnedFd>,
     id: FileId,
-    /// Of the whole stream; its size is what was announced, of a file's what it has.
+    /// The header of the whole stream. Its size is the bytes announced so far, or the size of the source file.
     header: EntryHeader,
     origin: Origin,
-    /// A program has said that this was all.
+    /// The client has sent its end marker.
     has_ended: bool,
-    /// Parts that were announced and are not over.
+    /// Parts that are announced and not yet acknowledged.
     open: BTreeSet<StreamPart>,
-    /// What the receiver has for good of what a program brought.
+    /// The checkpoint of the client's data that is durable at the receiver.
     there: There,
-    /// The next pack is the first of another attempt.
+    /// The next pack is the first of a new attempt.
     goes_on: bool,
     former: Former,
-    /// The next pack is wanted, and nothing is there for it yet.
+    /// The buffer of a requested pack that is waiting for data.
     room: Option<Vec<u8>>,
 }
 
 impl Streaming {
-    /// One attempt after the other, as long as another one may come.
+    /// Serves attempts until no further one can come.
     fn serve(mut self, first: &Receiver<ScanOrder>, next: Option<&Receiver<Attempt>>) {
         self.reply(TreeReply::ScannerOpened { job: self.job, result: Ok(()) });
         self.run(first);
@@ -224,7 +225,7 @@ impl Streaming {
         }
     }
 
-    /// Finds out what of a part the receiver has.
+    /// Finds the ranges of a part that the receiver already has.
     fn prepare(&mut self, part: StreamPart, baseline: Held) {
         let (hearing, was_late) = match std::mem::replace(&mut self.former, Former::Untold) {
             Former::Unknown => (Hearing::new(baseline), false),
@@ -251,7 +252,7 @@ impl Streaming {
         }
     }
 
-    /// The question is over, one way or the other: the parts that have waited go on.
+    /// Ends the signature request, successfully or not, and releases the waiting parts.
     fn answered(&mut self, former: impl FnOnce(Hearing) -> Former) {
         if let Former::Asked { hearing, waiting, .. } = std::mem::replace(&mut self.former, Former::Untold) {
             self.former = former(hearing);
@@ -259,18 +260,18 @@ impl Streaming {
         }
     }
 
-    /// Has a part sent as what the receiver does not have, where that is worth it.
+    /// Enables delta encoding for a part if that is worthwhile.
     fn compare(&mut self, part: StreamPart) {
         let mut bytes = vec![0; part.length(self.header.size) as usize];
         let shared = match &mut self.former {
             Former::Signed(signed) => {
-                // Whoever reads it to send it says what is wrong with it.
+                // The worker that sends the part will report a read error.
                 let read = read_at(&self.file, &mut bytes, part.start());
                 read.ok().and_then(|()| signed.shared(&bytes))
             }
             Former::Unknown | Former::Asked { .. } | Former::Late(_) | Former::Untold => None,
         };
-        // Hardly anything is left of it then.
+        // Nearly all of the part matches.
         let whole = shared.as_ref().is_some_and(|shared| shared.bytes() * 16 >= bytes.len() as u64 * 15);
         if let Some(shared) = shared {
             self.node.files.set_against(part_of(self.id, part), Arc::new(Against::there(shared)));
@@ -278,7 +279,7 @@ impl Streaming {
         self.reply(TreeReply::Prepared { job: self.job, object: part.number(), whole });
     }
 
-    /// A part is over. Where the receiver has it for good, its digest is told.
+    /// Ends a part. `digest` is set if the part is durable at the receiver.
     fn forget(&mut self, part: StreamPart, digest: Option<Hash>) {
         if let Former::Asked { waiting, .. } = &mut self.former {
             let was_asked_about = waiting.first() == Some(&part);
@@ -289,7 +290,7 @@ impl Streaming {
         }
         self.node.files.remove(part_of(self.id, part));
         if let Origin::Program(intake) = &self.origin {
-            // Where it has not, the attempt ends: the next one brings the part once more.
+            // Otherwise the attempt is ending, and the next one resends the part.
             let Some(digest) = digest else { return };
             self.there.add(part, part.length(self.header.size), &digest);
             intake.release(part);
@@ -297,7 +298,7 @@ impl Streaming {
         self.open.remove(&part);
     }
 
-    /// Announces what a program has brought: this, and what came meanwhile.
+    /// Announces `first` and any further parts that the client has written since.
     fn take(&mut self, first: Came) {
         let mut all = vec![first];
         if let Origin::Program(intake) = &self.origin {
@@ -321,7 +322,7 @@ impl Streaming {
         self.fill(There::default(), &parts, self.has_ended);
     }
 
-    /// Announces what a file still has, as far as parts may be under way.
+    /// Announces the file's next parts, unless too many are in flight.
     fn take_from_file(&mut self) {
         let Origin::File { next, .. } = &mut self.origin else { return };
         if self.room.is_none() || self.open.len() >= PARTS_OPEN_MAX {
@@ -338,7 +339,7 @@ impl Streaming {
         self.fill(There::default(), &parts, is_end);
     }
 
-    /// Fills a pack with parts, behind what is there of former attempts.
+    /// Fills a pack with the checkpoint of earlier attempts, followed by `parts`.
     fn fill(&mut self, there: There, parts: &[StreamPart], end: bool) {
         let Some(mut room) = self.room.take() else { return };
         room.resize(PACK_BYTES, 0);
@@ -349,7 +350,7 @@ impl Streaming {
             let (object, size) = (STREAM_THERE, there.bytes);
             let header = EntryHeader { kind: EntryKind::Object, object, size, ..whole };
             let appended = pack.append_with(header, (NAME, &there.records()[..]), &[]);
-            debug_assert!(appended.is_ok(), "a pack has room for what is there");
+            debug_assert!(appended.is_ok(), "a pack has room for the checkpoint");
             let extents = Vec::new();
             objects.push(FoundObject { object, file: NO_FILE, size, extents, ahead: None, whole: true });
         }
@@ -365,7 +366,7 @@ impl Streaming {
             let appended = pack.append(whole, NAME, &[]);
             debug_assert!(appended.is_ok(), "a pack has room for the end");
             if matches!(self.former, Former::Late(_) | Former::Asked { was_late: true, .. }) {
-                // Nothing is left to be sent while a part waits: the stream would only end later.
+                // No other data is left to send, so waiting for the signature would only delay the end.
                 self.answered(|_| Former::Untold);
             }
         }
@@ -388,7 +389,7 @@ impl Drop for Streaming {
     }
 }
 
-/// The header of a file that a program makes now.
+/// The header for a client's stream, with the current time as its mtime.
 fn made_now() -> EntryHeader {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     EntryHeader {
@@ -400,20 +401,20 @@ fn made_now() -> EntryHeader {
     }
 }
 
-/// Only a panic ends that thread without a word.
+/// The reader thread exits without a final event only if it panics.
 const LOST: &str = "its thread was lost, see the log of the dataplane";
-/// What the entries of a stream are called: its receiver gives it its name.
+/// A placeholder name for a stream's entries. The receiver chooses the real name.
 const NAME: &[u8] = b"stream";
-/// Of what the receiver has nothing is read: no file has this number.
+/// The file ID of the checkpoint entry, which has no data to read. No file has this ID.
 const NO_FILE: FileId = FileId(0);
-/// For a peer that cannot go on with a stream.
+/// The error for a peer that cannot resume a stream.
 const FORGOTTEN: &str = "the peer runs another version, which keeps nothing of a stream that was interrupted, and it can be \
     read only once: start it again from its beginning";
-/// Parts under way: 128 MiB, which 10 Gbit/s need for a round trip of 100 ms.
+/// Parts in flight: 128 MiB, the bandwidth-delay product of 10 Gbit/s at an RTT of 100 ms.
 const PARTS_OPEN_MAX: usize = 32;
-/// Parts of a program that are under way, or not on the receiver's disk: as many again may wait for that.
+/// Parts in the spool: those in flight, and as many again that wait for the receiver's flush.
 const PARTS_KEPT_MAX: usize = 2 * PARTS_OPEN_MAX;
-/// Few, so that the first ones do not wait for others.
+/// Small, so that the first parts do not wait for later ones.
 const PARTS_PER_PACK_MAX: usize = 8;
-/// More than so many entries take.
+/// Buffer size for a pack, more than those entries need.
 const PACK_BYTES: usize = 4096;

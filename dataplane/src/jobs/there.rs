@@ -1,5 +1,6 @@
-//! What a receiver has of a stream for good. The sender adds up what it hears of; where another attempt follows, the
-//! receiver reads what lies there and must come to the same. `dwcp_abi::wire::STREAM_THERE` says how that is told.
+//! The checkpoint of a stream: a combined digest of the parts that are durable at the receiver. The sender accumulates
+//! it from acknowledgements. On resume, the receiver reads its partial file back and must compute the same value.
+//! `dwcp_abi::wire::STREAM_THERE` describes the wire format.
 use std::collections::BTreeSet;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -10,16 +11,16 @@ use dwcp_engine::Hash;
 
 use super::joining::read_at;
 
-/// Any number of parts, in whatever order they came.
+/// An order-independent digest of a set of parts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct There {
-    /// Of all of them.
+    /// Total size of the parts.
     pub(super) bytes: u64,
     digest: Hash,
 }
 
 impl There {
-    /// What an entry says, if it says anything of that.
+    /// Parses the checkpoint in an entry, if it has one.
     pub(super) fn of(entry: &Entry<'_>) -> Option<Self> {
         let digest = extras(entry.extra).find_map(|extra| match extra {
             Ok(Extra::Digest(ContentDigest { digest })) => Some(digest),
@@ -28,7 +29,7 @@ impl There {
         digest.map(|digest| Self { bytes: entry.header.size, digest })
     }
 
-    /// The records of that entry.
+    /// Encodes the digest as the entry's extension records.
     pub(super) fn records(&self) -> Vec<u8> {
         let mut bytes = vec![0; 64];
         let length = Extra::Digest(ContentDigest { digest: self.digest }).encode(&mut bytes);
@@ -37,7 +38,7 @@ impl There {
         bytes
     }
 
-    /// Adds a part of so many bytes with this BLAKE3.
+    /// Adds a part with its size and BLAKE3 digest.
     pub(super) fn add(&mut self, part: StreamPart, bytes: u64, digest: &Hash) {
         let placed = blake3::Hasher::new().update(&part.number().to_le_bytes()).update(digest).finalize();
         self.digest.iter_mut().zip(placed.as_bytes()).for_each(|(sum, byte)| *sum ^= byte);
@@ -45,8 +46,8 @@ impl There {
     }
 }
 
-/// The parts that former attempts have brought, in order and with their sizes: so many bytes of all but those that are
-/// announced once more.
+/// Iterates in order over the parts that earlier attempts delivered, with their sizes. They are the first parts that
+/// are not announced again, up to the checkpoint's total size.
 #[derive(Debug, Clone)]
 pub(super) struct Brought {
     next: u64,
@@ -68,7 +69,7 @@ impl Iterator for Brought {
             let part = StreamPart::new(self.next)?;
             self.next += 1;
             if !self.again.contains(&part) {
-                // Only the last part of a stream has fewer.
+                // Only the last part of a stream is shorter.
                 let bytes = self.left.min(PART_BYTES);
                 self.left -= bytes;
                 return Some((part, bytes));
@@ -78,7 +79,7 @@ impl Iterator for Brought {
     }
 }
 
-/// Reads what former attempts have left.
+/// Verifies the data of earlier attempts against a checkpoint.
 pub(super) struct Checking {
     file: Arc<OwnedFd>,
     parts: Brought,
@@ -91,7 +92,7 @@ impl Checking {
         Self { file, parts, expected, found: There::default() }
     }
 
-    /// Reads the next part; false where that was all.
+    /// Reads the next part. Returns false if none is left.
     pub(super) fn go_on(&mut self) -> std::io::Result<bool> {
         let Some((part, length)) = self.parts.next() else { return Ok(false) };
         let mut bytes = vec![0; length as usize];
@@ -100,7 +101,7 @@ impl Checking {
         Ok(true)
     }
 
-    /// Whether what was read is what the sender has heard of.
+    /// Whether the data read matches the sender's checkpoint.
     pub(super) fn is_right(&self) -> bool {
         self.found == self.expected
     }
@@ -119,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_parts_does_not_matter_and_their_places_do() {
+    fn digest_depends_on_part_numbers_but_not_arrival_order() {
         let sum = |parts: &[(u64, u8)]| {
             let mut there = There::default();
             parts.iter().for_each(|&(number, byte)| there.add(part(number), 5, &[byte; 32]));
@@ -129,7 +130,7 @@ mod tests {
         assert_ne!(sum(&[(1, 7), (2, 8)]), sum(&[(2, 7), (1, 8)]));
         assert_ne!(sum(&[(1, 7), (2, 7)]).digest, [0; 32], "equal parts do not vanish");
         let there = sum(&[(1, 7)]);
-        // Both ends must come to the same, whatever their versions are.
+        // The digest is part of the wire protocol and must be the same in all versions.
         let mut placed = vec![1, 0, 0, 0, 0, 0, 0, 0];
         placed.extend([7; 32]);
         assert_eq!(there.digest, *blake3::hash(&placed).as_bytes());
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_brought_is_all_but_what_comes_again() {
+    fn committed_parts_exclude_resent_ones() {
         let brought = |bytes, again: &[u64]| {
             let parts = Brought::new(bytes, again.iter().map(|&number| part(number)).collect());
             parts.map(|(part, bytes)| (part.number(), bytes)).collect::<Vec<_>>()
@@ -156,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_there_must_be_what_was_sent() {
+    fn partial_file_must_match_the_checkpoint() {
         let file = tempfile::tempfile().unwrap();
         let bytes = vec![5; PART_BYTES as usize];
         let mut there = There::default();
@@ -173,7 +174,7 @@ mod tests {
         };
         assert_eq!(check(), Some(true));
         file.write_all_at(b"x", part(2).start() + 9).unwrap();
-        assert_eq!(check(), Some(true), "that comes once more");
+        assert_eq!(check(), Some(true), "that part is resent");
         file.write_all_at(b"x", part(3).start() + 9).unwrap();
         assert_eq!(check(), Some(false));
         file.set_len(part(3).start()).unwrap();

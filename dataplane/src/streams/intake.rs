@@ -1,4 +1,4 @@
-//! Takes a program's bytes into a spool, part by part, on a thread of its own. It reads no more than may be under way.
+//! A thread that reads a client's data into a spool, part by part. It stops reading while the spool is full.
 use std::io::{self, Read};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
@@ -12,39 +12,39 @@ use dwcp_abi::wire::{PART_BYTES, PARTS_MAX, StreamPart};
 use super::spool::{Spool, write_at};
 use super::{NOBODY_CAME, Streams, patiently};
 
-/// What came of a program.
+/// An event from the reader thread.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Came {
-    /// The next part, of so many bytes; only the last has fewer than [`PART_BYTES`].
+    /// The next part, with its size. Only the last is shorter than [`PART_BYTES`].
     Part(u64),
-    /// This was all.
+    /// The client has sent its end marker.
     End,
-    /// It broke off, and why.
+    /// The stream failed for this reason.
     Broken(String),
 }
 
-/// The program's end of a stream that is sent. Dropping it lets the program go.
+/// Reads an outgoing stream from its client. Dropping it disconnects the client.
 #[derive(Debug)]
 pub struct Intake {
-    /// What came, in order.
+    /// The reader's events, in order.
     pub came: Receiver<Came>,
-    /// Where the parts lie.
+    /// The spool that holds the parts.
     pub spool: Spool,
     room: Sender<()>,
     is_over: Arc<AtomicBool>,
 }
 
 impl Intake {
-    /// Waits for the program of a job, and takes at most `parts_max` parts that are not released.
+    /// Starts a thread that waits for the job's client and spools at most `parts_max` unreleased parts.
     ///
     /// # Errors
-    /// When there is no spool, or no thread.
+    /// Fails if the spool or the thread cannot be created.
     pub fn start(streams: &Arc<Streams>, job: u64, parts_max: usize) -> io::Result<Self> {
         let spool = Spool::new(streams)?;
         let (said, came) = unbounded();
         let (room, free) = bounded(parts_max);
         for _ in 0..parts_max {
-            // There is room for just so many.
+            // The channel has exactly this capacity.
             let _ = room.try_send(());
         }
         let is_over = Arc::new(AtomicBool::new(false));
@@ -54,10 +54,10 @@ impl Intake {
         Ok(Self { came, spool, room, is_over })
     }
 
-    /// A part is through: its room is free for another one.
+    /// Frees the spool space of a delivered part.
     pub fn release(&self, part: StreamPart) {
         self.spool.release(part);
-        // The thread has ended where nothing more comes.
+        // This fails only if the thread has exited, when no more parts will come.
         let _ = self.room.try_send(());
     }
 }
@@ -85,7 +85,7 @@ impl Taking {
             Ok(()) => Came::End,
             Err(error) => Came::Broken(error.to_string()),
         };
-        // A job that ended does not listen any more.
+        // If the job has ended, the channel is closed.
         drop(self.said.send(last));
     }
 
@@ -118,10 +118,10 @@ impl Taking {
     }
 }
 
-/// The bytes of a program, without what stands between them. Ends only where the program said so.
+/// Strips the framing from a client's data. It reports EOF only at the end marker.
 struct Frames<'a> {
     connection: UnixStream,
-    /// Bytes that the frame still has.
+    /// Bytes left in the current frame.
     left: usize,
     is_over: &'a AtomicBool,
 }
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_program_can_say_that_this_was_all() {
+    fn stream_ends_only_at_the_end_marker() {
         assert_eq!(read(b"\x03\0\0\0abc\x01\0\0\0d\0\0\0\0").unwrap(), b"abcd");
         assert_eq!(read(b"\0\0\0\0").unwrap(), b"");
         for early in [&b""[..], b"\x03\0", b"\x03\0\0\0ab", b"\x03\0\0\0abc"] {

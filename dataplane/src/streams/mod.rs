@@ -1,6 +1,6 @@
-//! Programs' ends of streams. A program connects to `streams.sock`, says which transfer it belongs to and brings its bytes
-//! ([`Intake`]) or takes them ([`Outlet`]); the thread of the job meets it here. What is under way lies in a [`Spool`].
-//! [`dwcp_abi::link::StreamHello`] draws what is said.
+//! The client side of streams. A client process connects to `streams.sock`, identifies its transfer, and then writes
+//! data ([`Intake`]) or reads it ([`Outlet`]). This module pairs the connection with the job's thread. Data in flight
+//! is held in a [`Spool`]. [`dwcp_abi::link::StreamHello`] describes the protocol.
 mod intake;
 mod outlet;
 mod spool;
@@ -25,18 +25,18 @@ pub use intake::{Came, Intake};
 pub use outlet::{Gone, Outlet};
 pub use spool::Spool;
 
-/// Where programs and jobs meet.
+/// Pairs client connections with their jobs.
 #[derive(Debug)]
 pub struct Streams {
     waiting: Mutex<HashMap<(u64, StreamWay), UnixStream>>,
     came: Condvar,
-    /// For spools.
+    /// The state directory, which holds the spools.
     state: PathBuf,
     spools: AtomicU64,
 }
 
 impl Streams {
-    /// Keeps what is under way below the state directory.
+    /// Creates a registry whose spools are in the state directory.
     #[must_use]
     pub fn new(state: &Path) -> Self {
         Self {
@@ -53,10 +53,10 @@ impl Streams {
         &self.state
     }
 
-    /// Takes programs' connections from now on, on a thread that lives as long as the process.
+    /// Accepts client connections on a thread that lives as long as the process.
     ///
     /// # Errors
-    /// When the socket cannot be had.
+    /// Fails if the socket or the thread cannot be created.
     pub fn listen(self: &Arc<Self>, runtime: &Path) -> io::Result<()> {
         let path = runtime.join(STREAM_SOCKET);
         match fs::remove_file(&path) {
@@ -64,7 +64,8 @@ impl Streams {
             Ok(()) | Err(_) => {}
         }
         let listener = UnixListener::bind(&path)?;
-        // Whoever is the first to name a transfer has its bytes. Control's socket lets a group look, and look only.
+        // The first client to specify a transfer gets its data, so only the owner may connect. Control's socket gives a
+        // group read-only access, which must not extend to payload.
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600))?;
         let streams = Arc::clone(self);
         thread::Builder::new().name("streams".to_owned()).spawn(move || {
@@ -105,12 +106,12 @@ impl Streams {
         Ok(())
     }
 
-    /// No two spools have the same name, while they have one.
+    /// Returns a unique number for a spool's temporary name.
     fn next_number(&self) -> u64 {
         self.spools.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// The connection of a job's program, once it comes; none when it does not, or when the job is over.
+    /// Waits for the job's client to connect. Returns `None` on timeout or if the job ends.
     fn meet(&self, job: u64, way: StreamWay, is_over: &AtomicBool) -> Option<UnixStream> {
         let deadline = Instant::now() + PROGRAM_TIMEOUT;
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
@@ -125,7 +126,7 @@ impl Streams {
     }
 }
 
-/// Calls that end after [`LOOK_INTERVAL`] are made again until the job is over: a program may take as long as it likes.
+/// Retries a call that times out after [`LOOK_INTERVAL`] until the job ends, since a client may be arbitrarily slow.
 fn patiently<T>(is_over: &AtomicBool, mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {
@@ -145,11 +146,11 @@ fn has_hung_up(connection: &UnixStream) -> bool {
     answered.is_ok() && polled[0].revents().is_some_and(|events| events.contains(PollFlags::POLLHUP))
 }
 
-/// How soon a thread that waits for a program notices that its job is over.
+/// How often a thread that waits for a client checks whether its job has ended.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
-/// A program says at once what it wants.
+/// A client sends its hello immediately.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
-/// A program connects as soon as its transfer is accepted.
+/// A client connects as soon as its transfer is accepted.
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);
 const WAITING_MAX: usize = 256;

@@ -1,4 +1,4 @@
-//! Gives a program the parts of a spool, in order, on a thread of its own.
+//! A thread that writes a spool's parts to a client, in order.
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
@@ -13,31 +13,31 @@ use dwcp_abi::wire::StreamPart;
 
 use super::{NOBODY_CAME, Spool, Streams, patiently};
 
-/// What became of what the program was to get.
+/// An event from the writer thread.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Gone {
-    /// It has this part.
+    /// This part was written to the client.
     Part(StreamPart),
-    /// It has all, and knows it.
+    /// All parts and the end marker were written.
     End,
-    /// It went away, and why.
+    /// The stream failed for this reason.
     Broken(String),
 }
 
-/// The program's end of a stream that is fetched. Dropping it lets the program go.
+/// Writes a fetched stream to its client. Dropping it disconnects the client.
 #[derive(Debug)]
 pub struct Outlet {
-    /// What became of it, in order.
+    /// The writer's events, in order.
     pub gone: Receiver<Gone>,
     parts: Option<Sender<(StreamPart, u64)>>,
     is_over: Arc<AtomicBool>,
 }
 
 impl Outlet {
-    /// Waits for the program of a job.
+    /// Starts a thread that waits for the job's client.
     ///
     /// # Errors
-    /// When there is no thread.
+    /// Fails if the thread cannot be spawned.
     pub fn start(streams: &Arc<Streams>, job: u64, spool: &Spool) -> io::Result<Self> {
         let (parts, wanted) = unbounded();
         let (said, gone) = unbounded();
@@ -48,15 +48,15 @@ impl Outlet {
         Ok(Self { gone, parts: Some(parts), is_over })
     }
 
-    /// Gives it the next part, which has so many bytes.
+    /// Queues the next part, of `length` bytes.
     pub fn give(&self, part: StreamPart, length: u64) {
         if let Some(parts) = &self.parts {
-            // The thread has said why it ended.
+            // If the thread has exited, it has already reported why.
             let _ = parts.send((part, length));
         }
     }
 
-    /// No part follows: the program is told that it has all.
+    /// Closes the queue, after which the client gets the end marker.
     pub fn end(&mut self) {
         self.parts = None;
     }
@@ -86,7 +86,7 @@ impl Giving {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Gone::Broken(WENT_AWAY.to_owned()),
             Err(error) => Gone::Broken(error.to_string()),
         };
-        // A job that ended does not listen any more.
+        // If the job has ended, the channel is closed.
         drop(self.said.send(last));
     }
 
@@ -106,7 +106,7 @@ impl Giving {
             }
         }
         if self.is_over.load(Ordering::Relaxed) {
-            // The job was given up: the program must not take what it has for the whole.
+            // The job was abandoned. Omit the end marker, so that the client does not treat the stream as complete.
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
         self.write_all(connection, &[0; 4])

@@ -1,5 +1,5 @@
-//! What of a stream is under way: a file without a name, of which the parts that are through are given back to the file
-//! system. So a part can be sent again when its lane dies, and a stream of any length needs little room.
+//! An unnamed file that holds a stream's parts in flight, so that they can be resent if a lane fails. Finished parts
+//! are freed by punching holes, so a stream of any length needs little disk space.
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -13,21 +13,21 @@ use nix::sys::stat::Mode;
 
 use super::Streams;
 
-/// A file without a name.
+/// An unnamed file for a stream's parts.
 #[derive(Debug, Clone)]
 pub struct Spool {
     file: Arc<OwnedFd>,
 }
 
 impl Spool {
-    /// A new one.
+    /// Creates a spool in the state directory.
     ///
     /// # Errors
-    /// When the state directory's file system has no room, or no files without a name.
+    /// Fails if the file cannot be created, for example because the disk is full.
     pub fn new(streams: &Streams) -> io::Result<Self> {
         let (flags, mode) = (OFlag::O_RDWR | OFlag::O_CLOEXEC, Mode::S_IRUSR | Mode::S_IWUSR);
         let file = match open(&streams.state, flags | OFlag::O_TMPFILE, mode) {
-            // Some file systems have none: open(2).
+            // Some file systems do not support `O_TMPFILE`; see open(2).
             Err(Errno::EOPNOTSUPP | Errno::EISDIR | Errno::ENOENT) => {
                 let path = streams.state.join(format!("stream.{}.tmp", streams.next_number()));
                 let file = open(&path, flags | OFlag::O_CREAT | OFlag::O_TRUNC, mode)?;
@@ -45,21 +45,21 @@ impl Spool {
         &self.file
     }
 
-    /// The same file for reading and writing at places.
+    /// Duplicates the descriptor for positional reads and writes.
     pub(crate) fn handle(&self) -> io::Result<File> {
         Ok(File::from(self.file.as_fd().try_clone_to_owned()?))
     }
 
-    /// Gives the room of a part back.
+    /// Frees a part's disk space.
     pub fn release(&self, part: StreamPart) {
         let flags = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
         if let Err(errno) = fallocate(&self.file, flags, part.start() as i64, PART_BYTES as i64) {
-            tracing::debug!(%errno, "a spool keeps the room of a part until the stream's end");
+            tracing::debug!(%errno, "cannot punch a hole in the spool; its space is freed when the stream ends");
         }
     }
 }
 
-/// Where in a spool some bytes of a part lie.
+/// Writes `bytes` at offset `at` within a part.
 pub(super) fn write_at(file: &File, part: StreamPart, at: usize, bytes: &[u8]) -> io::Result<()> {
     file.write_all_at(bytes, part.start() + at as u64)
 }

@@ -1,4 +1,4 @@
-//! Finds what peers have got by its features, as far as enough of them are in common.
+//! An inverted index from sketch features to sent files.
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use dwcp_abi::wire::{ContentId, Held};
@@ -7,28 +7,28 @@ use dwcp_hde::PARTS_MAX;
 use super::noted::SentFile;
 use super::{FILES_MAX, Features, LIKE_MAX, Tag, spacing};
 
-/// Files of all peers.
+/// The files of all peers.
 #[derive(Debug, Default)]
 pub(super) struct State {
-    /// By number, the latest last.
+    /// Keyed by sequence number, so the newest is last.
     pub(super) files: BTreeMap<u32, SentFile>,
-    /// Each feature with the number of a file that has it.
+    /// Pairs of a feature and the number of a file that has it.
     features: BTreeSet<(u32, u32)>,
     pub(super) is_changed: bool,
 }
 
-/// Fewer features in common are an accident.
+/// Fewer shared features than this are a coincidence.
 const COMMON_MIN: u64 = 3;
-/// A file that has less than this part in common with another is not like it.
+/// A file must share at least 1/N of the sketched bytes to count as similar.
 const COMMON_SHARE: u64 = 8;
-/// The same for one that has only a part of it, beside others.
+/// The same threshold for a file that is one of several parts.
 const PART_SHARE: u64 = 16;
-/// Beside the one that has most, a file is at most so many times as long as its part: reading it must not take longer
-/// than it saves.
+/// Each part after the first may be at most N times as long as its shared data, or reading it would cost more time than
+/// it saves.
 const PART_TIMES: u64 = 8;
 
 impl State {
-    /// Takes a file in. The peer has replaced what it got from the same place before.
+    /// Adds a file. It replaces the entry for the same peer and source path, as it does at the peer.
     pub(super) fn add(&mut self, mut sent: SentFile) {
         let is_former = |file: &SentFile| (file.peer, file.source) == (sent.peer, sent.source);
         let former = self.files.iter().find(|(_, file)| is_former(file)).map(|(&number, _)| number);
@@ -48,8 +48,8 @@ impl State {
         self.is_changed = true;
     }
 
-    /// Whether a peer's content is known. Where its file was moved since, as logs are, it is known by the new path from
-    /// now on, too: something else will be sent from the former one, and take its place here.
+    /// Whether this content is recorded for the peer. If its file has moved, as in log rotation, it is also recorded
+    /// under the new path, because the next file from the old path will replace the old entry.
     pub(super) fn knows_at(&mut self, (peer, content): (Tag, ContentId), (source, node): (Tag, Tag)) -> bool {
         let (mut is_known, mut moved) = (false, None);
         for sent in self.files.values().filter(|sent| (sent.peer, sent.content) == (peer, content)) {
@@ -70,19 +70,21 @@ impl State {
         let like = self.common(peer, &features.found, features.bytes / COMMON_SHARE);
         let best = like.into_iter().rev();
         let found = best.filter_map(|(bytes, number)| Some((bytes, self.files.get(&number)?.held())));
-        // One that was moved is there twice.
+        // A moved file has two entries.
         let mut known = BTreeSet::new();
         found.filter(|(_, held)| known.insert(held.content)).take(LIKE_MAX).collect()
     }
 
-    /// Files that have different parts of one of this length: each has most of what those before it have not.
+    /// Greedily picks files that cover different parts of a file of `length` bytes. Each one covers the most of what
+    /// the earlier ones leave.
     pub(super) fn parts(&self, peer: Tag, features: &Features, length: u64) -> Vec<Held> {
         let (mut left, mut known_to, mut parts) = (features.found.clone(), u32::MAX, Vec::new());
         for _ in 0..PARTS_MAX {
             let best = self.common(peer, &left, features.bytes / PART_SHARE).pop();
             let Some((common_bytes, number)) = best else { break };
             let Some(sent) = self.files.get(&number) else { break };
-            // Of a longer file fewer features are known, the lowest ones: whatever else a version of it has is not new.
+            // A longer file's sketch has only the lowest features. Compare only those, or another version of it would
+            // appear to add new data.
             let common = sent.features.iter().filter(|feature| features.found.contains(*feature));
             let known: Vec<&u32> = common.filter(|feature| **feature <= known_to).collect();
             let new = known.iter().filter(|feature| left.contains(**feature)).count();
@@ -97,7 +99,7 @@ impl State {
         parts
     }
 
-    /// What a peer got that has enough of these features, the best last, by number, with the bytes that are in common.
+    /// Returns the estimated bytes in common and the number of each file that shares enough features, best last.
     fn common(&self, peer: Tag, found: &BTreeSet<u32>, bytes_min: u64) -> Vec<(u64, u32)> {
         let mut common: HashMap<u32, u64> = HashMap::new();
         for &feature in found {
@@ -108,7 +110,7 @@ impl State {
         let mut like: Vec<(u64, u32)> = Vec::new();
         for (number, count) in common {
             let Some(sent) = self.files.get(&number).filter(|sent| sent.peer == peer) else { continue };
-            // Each feature stands for the bytes up to the next one.
+            // Each feature represents the bytes up to the next one.
             let common_bytes = count.saturating_mul(spacing(sent.length));
             if count >= COMMON_MIN && common_bytes >= bytes_min {
                 like.push((common_bytes, number));
@@ -125,7 +127,7 @@ mod tests {
     use crate::baselines::sent::FORMER_MAX;
 
     #[test]
-    fn the_oldest_are_forgotten() {
+    fn oldest_entries_are_evicted() {
         let mut state = State::default();
         for number in 0..FILES_MAX as u64 + 5 {
             let (peer, source, content) = (Tag(1), Tag(number), ContentId([1; 16]));

@@ -1,21 +1,21 @@
-//! A file that a peer has got, as the list remembers it, and its bytes there.
+//! An entry of the catalog of sent files, and its on-disk encoding.
 use dwcp_abi::codec::{CodecError, Encoded as _, Reader};
 use dwcp_abi::wire::{ContentId, Held};
 
 use super::{FILES_MAX, FORMER_MAX, Tag};
 
-/// One file of the list.
+/// One sent file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct SentFile {
     pub(super) peer: Tag,
-    /// Where it was sent from.
+    /// Hash of the source path.
     pub(super) source: Tag,
-    /// The file there, which is the same one when it is moved.
+    /// Identity of the source inode, which survives a rename.
     pub(super) node: Tag,
     pub(super) length: u64,
     pub(super) content: ContentId,
     pub(super) features: Vec<u32>,
-    /// What came from the same place before, the latest last: the peer may have it under another name.
+    /// Earlier versions from the same path, newest last. The peer may still have them under other names.
     pub(super) former: Vec<Held>,
 }
 
@@ -24,7 +24,7 @@ impl SentFile {
         Held { content: self.content, length: self.length }
     }
 
-    /// Takes the place of another one.
+    /// Inherits the version history of the entry that this one replaces.
     pub(super) fn follow(&mut self, file: &Self) {
         let own = self.held();
         let before = file.former.iter().copied().chain([file.held()]);
@@ -34,7 +34,7 @@ impl SentFile {
     }
 }
 
-/// Numbers are little-endian; the file is this machine's own.
+/// Encodes the catalog. Numbers are little-endian, and the file never leaves this machine.
 pub(super) fn write<'a>(files: impl Iterator<Item = &'a SentFile>) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
     for SentFile { peer, source, node, length, content, features, former } in files {

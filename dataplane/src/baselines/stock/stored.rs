@@ -1,4 +1,4 @@
-//! A file that was received, as the list remembers it: what tells it from all others, and its bytes there.
+//! An entry of the catalog of received files: the file's identity and its on-disk encoding.
 use std::collections::VecDeque;
 use std::fs::File;
 use std::os::fd::OwnedFd;
@@ -11,32 +11,32 @@ use super::FILES_MAX;
 use crate::baselines::sent::Tag;
 use crate::tree::{find_moved, open_placed};
 
-/// One file of the list.
+/// One received file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Stored {
-    /// Who has sent it.
+    /// The peer that sent it.
     pub(super) peer: Tag,
     pub(super) mark: Mark,
-    /// When anything of it changed last, its name included; nobody can set that back.
+    /// The ctime, which a rename also updates and which users cannot set.
     pub(super) changed: (i64, i64),
-    /// None where nobody has named it.
+    /// `None` if the file was not hashed.
     pub(super) content: Option<ContentId>,
     pub(super) path: Vec<u8>,
 }
 
-/// What tells a file that nobody has written to from all others, under whatever name.
+/// Identifies an unmodified file under any name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Mark {
     pub(super) inode: u64,
-    /// Nanoseconds since 1970: another file may get the inode, but not its birth. 0 where the file system has none.
+    /// Birth time in nanoseconds since the Unix epoch, or 0 if the file system has none. It detects inode reuse.
     pub(super) born: u64,
     pub(super) size: u64,
-    /// Seconds and nanoseconds since 1970.
+    /// The mtime, in seconds and nanoseconds since the Unix epoch.
     pub(super) modified: (i64, i64),
 }
 
 impl Mark {
-    /// Of an open file, with the time when anything of it changed last.
+    /// Returns the identity and ctime of an open file.
     pub(super) fn of(file: &OwnedFd) -> Option<(Self, (i64, i64))> {
         let found = File::from(file.try_clone().ok()?).metadata().ok()?;
         let born = found.created().ok().and_then(|born| born.duration_since(SystemTime::UNIX_EPOCH).ok());
@@ -52,12 +52,12 @@ impl Stored {
         Some(Held { content: self.content?, length: self.mark.size })
     }
 
-    /// The file, if it still is the one that came.
+    /// Opens the file at its recorded path, if it is still the received one.
     pub(super) fn open(&self) -> Option<OwnedFd> {
         open_placed(&self.path).filter(|file| self.is(file))
     }
 
-    /// The same where somebody has moved it.
+    /// Searches for the file by inode, in case it was moved.
     pub(super) fn find(&self) -> Option<OwnedFd> {
         find_moved(&self.path, self.mark.inode, |file| self.is(file))
     }
@@ -67,7 +67,7 @@ impl Stored {
     }
 }
 
-/// Lengths and numbers are little-endian; the file is this machine's own.
+/// Encodes the catalog. Numbers are little-endian, and the file never leaves this machine.
 pub(super) fn write(files: &VecDeque<Stored>) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
     for Stored { peer, mark, changed, content, path } in files {

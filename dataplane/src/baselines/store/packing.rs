@@ -1,4 +1,4 @@
-//! Versions that become differences to a newer one, and whole again when they are of use.
+//! Converts old versions to deltas against a newer one, and expands them again on use.
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write as _};
 use std::sync::Arc;
@@ -12,22 +12,23 @@ use crate::baselines::packed::{pack, unpack};
 use crate::baselines::{Against, FileBaseline};
 
 impl Store {
-    /// Stores a version as differences to another one; false where that is not worth it, and the version may go.
+    /// Stores a version as a delta against `newest`. Returns false if that is not worthwhile and the version should be
+    /// deleted.
     pub(super) fn pack(&self, content: ContentId, newest: ContentId) -> io::Result<bool> {
         let _writing = self.begin_writing();
         let record = |content| self.lock().record(content).cloned().filter(|record| record.parent.is_none());
         let (Some(version), Some(parent)) = (record(content), record(newest)) else {
-            // Somebody wanted to be rid of one meanwhile.
+            // One of them was pruned in the meantime.
             return Ok(true);
         };
         let held = Held { content: newest, length: parent.stored_bytes };
         let (baseline, map) = match self.open_version(held) {
             Ok(Some(found)) => found,
-            // It may be well, and this process short of something.
+            // The file may be intact and this process short of a resource.
             Err(error) if !is_damage(&error) => return Err(error),
             Ok(None) | Err(_) => {
-                // Those before it are good without it.
-                tracing::warn!(content = %name(newest), "a kept version cannot be read: it is deleted");
+                // The older versions are still usable without it.
+                tracing::warn!(content = %name(newest), "cannot read a stored baseline; deleting it");
                 self.remove(newest);
                 return Ok(true);
             }
@@ -58,7 +59,7 @@ impl Store {
         Ok(true)
     }
 
-    /// Makes a version whole again, for it is of use; false where it does not become what its name says.
+    /// Expands a version to a full copy. Returns false if the result does not match its content ID.
     pub(super) fn unpack(&self, held: Held) -> io::Result<bool> {
         let _writing = self.begin_writing();
         let versions = self.lock();
@@ -66,7 +67,7 @@ impl Store {
         drop(versions);
         let Some(record) = record else { return Err(io::ErrorKind::NotFound.into()) };
         if record.parent.is_none() {
-            // Somebody else was faster.
+            // Another thread has already expanded it.
             return Ok(true);
         }
         let chain = chain.map_err(|error| {
@@ -82,23 +83,23 @@ impl Store {
         Ok(true)
     }
 
-    /// Writes the last version of a chain that begins with a whole one.
+    /// Writes the last version of a delta chain that begins with a full version.
     fn put_together(&self, chain: &[ContentId], held: Held) -> io::Result<bool> {
         let [whole, packed @ ..] = chain else { return Ok(false) };
         let file = File::open(self.path(*whole))?;
         let length = file.metadata()?.len();
         let mut version = FileBaseline::new(file.into(), *whole, length);
         for content in packed {
-            let (note, mut differences) = self.notes.read(*content)?;
+            let (note, mut delta) = self.notes.read(*content)?;
             if *content == held.content && note.length != held.length {
                 return Err(io::ErrorKind::NotFound.into());
             }
             self.demand_room(note.length)?;
-            // The one before is open, and needs no name any more.
+            // The previous version is open, so its name can be reused.
             drop(fs::remove_file(self.new_path()));
             let mut out = BufWriter::new(self.create()?);
-            if let Err(error) = unpack(&mut differences, note.length, &version, &mut out) {
-                tracing::debug!(%error, "a kept version cannot be put together");
+            if let Err(error) = unpack(&mut delta, note.length, &version, &mut out) {
+                tracing::debug!(%error, "cannot expand a stored baseline");
                 return Ok(false);
             }
             let file = out.into_inner().map_err(io::IntoInnerError::into_error)?;
@@ -108,7 +109,7 @@ impl Store {
     }
 }
 
-/// Whether an error says something of the file and not of this process.
+/// Whether an error is caused by the file rather than by this process.
 fn is_damage(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof)
         || error.raw_os_error() == Some(nix::libc::EIO)
@@ -124,7 +125,7 @@ mod tests {
     use crate::baselines::store::EVERYTHING;
 
     #[test]
-    fn a_newest_version_that_is_damaged_goes_and_not_those_before_it() {
+    fn corrupt_newest_version_is_deleted_and_older_ones_stay() {
         for damaged in [&[0_u8; 50_000][..], b"short"] {
             let space = tempfile::tempdir().unwrap();
             let store = Store::open(space.path()).unwrap();

@@ -1,4 +1,5 @@
-//! Objects on their way to an open file: what each may be made of is found first, and read where nobody knows its name.
+//! Opens announced objects for writing. It first finds each object's baseline, and hashes it if its content ID is
+//! unknown.
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
@@ -10,11 +11,11 @@ use crate::baselines::{FileBaseline, Formers, Signing};
 use crate::jobs::TreeReply;
 use crate::tree::{Opening, Partly};
 
-/// A file that is read between orders.
+/// A file that is read between commands.
 pub(super) enum Reading {
-    /// The object that will replace it, or is like it, can be opened once it has a name, and so have others that are.
+    /// An object's baseline files are being hashed. The object is opened when all are done.
     Name { object: u64, size: u64, partly: Partly, formers: Formers },
-    /// The sender wants to know what it consists of.
+    /// The sender has requested a signature.
     Sign { object: u64, signing: Signing },
 }
 
@@ -34,17 +35,18 @@ impl Reading {
 }
 
 impl Store {
-    /// What became of an announced object. None where it will be said later, because a file has to be read before.
+    /// Handles an announced object. Returns `None` if the reply is deferred until a baseline is hashed.
     pub(super) fn place(&mut self, opened: crate::tree::OpenedObject) -> Option<OpenedObject> {
         let crate::tree::OpenedObject { object, size, opening } = opened;
-        let told = |place| OpenedObject { object, place, size, held: Vec::new(), baseline: Held::NOTHING };
+        let reply = |place| OpenedObject { object, place, size, held: Vec::new(), baseline: Held::NOTHING };
         let mut partly = match opening {
-            Opening::Unchanged | Opening::Committed => return Some(told(Place::Held)),
+            Opening::Unchanged | Opening::Committed => return Some(reply(Place::Held)),
             Opening::Write(partly) => partly,
         };
         if let Some((file, _, _)) = self.files.get(&object) {
-            // This may be heard before the answer to the pack that came first: what is held has the file read again.
-            return Some(OpenedObject { held: partly.held, ..told(Place::Open(*file)) });
+            // This reply may overtake the one to the first copy of the pack. It must include the held ranges, which
+            // cause the file to be read back.
+            return Some(OpenedObject { held: partly.held, ..reply(Place::Open(*file)) });
         }
         let is_it = |reading: &Reading| matches!(reading, Reading::Name { object: of, .. } if *of == object);
         if self.readings.iter().any(is_it) {
@@ -55,27 +57,27 @@ impl Store {
         self.name((object, size), partly, formers)
     }
 
-    /// What an object may be made of: files that its sender says it has parts of, or else the one that it will replace,
-    /// or what else it may be like.
+    /// Chooses an object's baseline: the parts that the sender listed, else the file that it replaces, else a similar
+    /// file.
     fn formers(&mut self, object: u64, replaced: Option<&OwnedFd>) -> Formers {
-        let coming = self.receiver.as_ref().and_then(|receiver| receiver.coming(object));
-        let made_of_parts = coming.filter(|_| self.files.len() + self.readings.len() < WITH_PARTS_MAX);
-        let parts = made_of_parts.map(|coming| self.here.parts(&self.node, coming)).unwrap_or_default();
+        let incoming = self.receiver.as_ref().and_then(|receiver| receiver.coming(object));
+        let made_of_parts = incoming.filter(|_| self.files.len() + self.readings.len() < WITH_PARTS_MAX);
+        let parts = made_of_parts.map(|incoming| self.here.parts(&self.node, incoming)).unwrap_or_default();
         if !parts.is_empty() {
             return Formers::new(parts);
         }
         let replaced = replaced.and_then(|file| self.here.replaced(&self.node, file));
-        Formers::new(replaced.or_else(|| self.here.alike(&self.node, coming?)))
+        Formers::new(replaced.or_else(|| self.here.alike(&self.node, incoming?)))
     }
 
-    /// Finds out which content the files have that an object may be made of; then the object is open.
+    /// Hashes the baseline files, and opens the object once they are done.
     fn name(
         &mut self,
         (object, size): (u64, u64),
         partly: Partly,
         mut formers: Formers,
     ) -> Option<OpenedObject> {
-        // All of what comes is there sooner than it is known what else there was.
+        // Skip baselines that would take longer to hash than the whole object takes to arrive.
         self.node.contents.leave_out(&mut formers, READ_ANYWAY_BYTES.max(size));
         if self.node.contents.name_all(&mut formers) {
             return Some(self.open((object, size), partly, formers.into_baseline()));
@@ -84,7 +86,7 @@ impl Store {
         None
     }
 
-    /// Lets workers write an object, which may come as differences to a former version.
+    /// Registers an object and its baseline, so that workers can write it.
     fn open(
         &mut self,
         (object, size): (u64, u64),
@@ -95,7 +97,7 @@ impl Store {
         if let Some(partial) = partial.as_ref().filter(|_| keeps)
             && let Err(error) = self.node.flusher.add(partial)
         {
-            tracing::warn!(%error, "nothing is flushed while it is received");
+            tracing::warn!(%error, "cannot flush a file in the background while it is received");
         }
         let baseline = former.as_ref().map_or(Held::NOTHING, FileBaseline::held);
         let path = self.receiver.as_ref().and_then(|receiver| receiver.path(object)).unwrap_or_default();
@@ -120,7 +122,7 @@ impl Store {
         self.reply(self.worker, TreeReply::Signed { job: self.job, object, signature });
     }
 
-    /// Reads a part of the file of which least is left: a long one must not hold up the others.
+    /// Advances the read with the fewest bytes left, so that a large file cannot delay the others.
     pub(super) fn read_on(&mut self) {
         let shortest = self.readings.iter().enumerate().min_by_key(|(_, reading)| reading.left());
         let Some((place, _)) = shortest else { return };
@@ -134,7 +136,7 @@ impl Store {
                 Ok(true) => self.readings.push(Reading::Sign { object, signing }),
                 Ok(false) => self.signed(object, signing.finish()),
                 Err(error) => {
-                    tracing::debug!(%error, "what is replaced cannot be signed");
+                    tracing::debug!(%error, "cannot compute the signature of the file being replaced");
                     self.signed(object, Vec::new());
                 }
             },
@@ -142,10 +144,10 @@ impl Store {
     }
 }
 
-/// Objects that are open while one more may be made of parts of several files, which are open, too. No honest sender
-/// has as many under way.
+/// With this many objects open, no further one gets a concatenated baseline, which holds several descriptors. A correct
+/// sender has fewer in flight.
 const WITH_PARTS_MAX: usize = 256;
-/// So much is read of files before a smaller one is made of them: the sender waits for that.
+/// Hashing budget for an object smaller than this. The sender waits while baselines are hashed.
 const READ_ANYWAY_BYTES: u64 = 16 << 30;
 
 #[cfg(test)]
@@ -186,7 +188,7 @@ mod tests {
         }
     }
 
-    /// A file that is all hole.
+    /// A fully sparse file.
     fn hole(length: u64) -> OwnedFd {
         let file = tempfile::tempfile().unwrap();
         file.set_len(length).unwrap();
@@ -198,9 +200,9 @@ mod tests {
         Partly { file, held, partial: None, keeps: false, former: None, zeros }
     }
 
-    /// A peer could have any number of files open otherwise: nothing else counts what is signed for nobody.
+    /// Otherwise a peer could keep any number of files open, because no other limit counts abandoned signatures.
     #[test]
-    fn what_is_given_up_is_not_signed_any_more() {
+    fn discarding_an_object_cancels_its_signature() {
         let space = tempfile::tempdir().unwrap();
         let mut store = store(space.path());
         for object in [1, 2] {
@@ -213,9 +215,9 @@ mod tests {
         assert_eq!(signed, [2]);
     }
 
-    /// Each pack may come on two lanes, to two workers.
+    /// A pack may arrive twice, on the lanes of two workers.
     #[test]
-    fn every_answer_says_what_is_held() {
+    fn every_reply_includes_the_held_ranges() {
         let space = tempfile::tempdir().unwrap();
         let mut store = store(space.path());
         for _ in 0..2 {
@@ -227,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_is_made_of_what_can_be_read_in_time() {
+    fn baseline_includes_only_files_within_the_read_budget() {
         let space = tempfile::tempdir().unwrap();
         let mut store = store(space.path());
         let formers = [READ_ANYWAY_BYTES + 1, 5].map(|length| Naming::new(hole(length)).unwrap());
