@@ -285,10 +285,10 @@ impl Joining {
                 }
             }
             Ok(false) => {
-                self.give_up(self.lost(Code::Integrity, "what is there of its beginning is not what came"));
+                self.give_up(self.lost(Code::Integrity, "the partial file differs from the data that was sent"));
             }
             Err(error) => {
-                let why = format!("what is there of its beginning cannot be read again ({error})");
+                let why = format!("cannot read back the partial file ({error})");
                 self.give_up(self.lost(Code::Io, &why));
             }
         }
@@ -312,7 +312,7 @@ impl Joining {
             // The previous attempt may have renamed the file and been killed before it reported success.
             let end = self.parts.end.filter(|_| self.may_know);
             let Some(placed) = end.and_then(|end| joined.placed(&end)) else {
-                return Err(self.lost(Code::NotFound, "nothing is there any more of its beginning"));
+                return Err(self.lost(Code::NotFound, "the partial file is missing"));
             };
             self.sink = None;
             Arc::new(placed)
@@ -328,7 +328,7 @@ impl Joining {
         let baseline = self.former.held();
         let result = open_pack(&pack.bytes).map_err(damaged).and_then(|(digest, entries)| {
             if digest.is_some_and(|digest| blake3::hash(entries) != *digest) {
-                return Err((Code::Integrity, "a pack was damaged on its way".to_owned()));
+                return Err((Code::Integrity, "a pack was corrupted in transit".to_owned()));
             }
             let (mut there, mut again) = (None, BTreeSet::new());
             for entry in Pack::new(entries) {
@@ -356,8 +356,8 @@ impl Joining {
         let mut bytes = vec![0; *size as usize];
         match read_at(&self.file, &mut bytes, part.start()) {
             Ok(()) if *blake3::hash(&bytes).as_bytes() == digest => Ok(()),
-            Ok(()) => Err("a part of the stream is not what was received".to_owned()),
-            Err(error) => Err(format!("a part of the stream cannot be read again: {error}")),
+            Ok(()) => Err("a part of the stream on disk differs from the data received".to_owned()),
+            Err(error) => Err(format!("cannot read back a part of the stream: {error}")),
         }
     }
 
@@ -389,7 +389,7 @@ impl Joining {
             }
             Gone::End => self.finished(Ok(Notes::default())),
             Gone::Broken(text) => {
-                self.abort((Code::Io, format!("the stream was not taken to its end: {text}")));
+                self.abort((Code::Io, format!("the stream was not read to its end: {text}")));
             }
         }
     }
@@ -449,7 +449,7 @@ impl Drop for Joining {
 }
 
 /// The fsync thread exits without a result only if it panics.
-const LOST: &str = "a thread of the stream was lost: see the log of the peer's dataplane";
+const LOST: &str = "the stream's fsync thread crashed; see the log of the peer's dataplane";
 
 /// Fills `bytes` from `offset`. It must not duplicate the descriptor: closing the duplicate would consume a late write
 /// error that the final `close` has to report.

@@ -37,7 +37,7 @@ impl OwnLog {
         // Other errors are caused by the peer or are transient.
         let is_local_fault = matches!(code, Code::NoSpace | Code::Forbidden | Code::NotFound | Code::Io);
         if is_local_fault && let Some((peer, path)) = self.0.take() {
-            tracing::warn!(%peer, %path, reason, "a peer's transfer to this node cannot go on");
+            tracing::warn!(%peer, %path, reason, "a peer's transfer to this node cannot continue");
         }
     }
 }

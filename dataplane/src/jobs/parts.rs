@@ -29,28 +29,28 @@ impl Parts {
 
     /// Handles an announced entry. For a part, returns whether its data is needed.
     pub(super) fn announce(&mut self, entry: &Entry<'_>) -> Result<Option<(StreamPart, bool)>, Refusal> {
-        let invalid = |text: &str| (Code::Protocol, format!("the peer sends no stream: {text}"));
+        let invalid = |text: &str| (Code::Protocol, format!("the peer sent an invalid stream: {text}"));
         match entry.header.kind {
             EntryKind::Object => {}
             EntryKind::StreamEnd => {
                 self.end = Some(entry.header);
                 return Ok(None);
             }
-            _ => return Err(invalid("there is something else in it")),
+            _ => return Err(invalid("unexpected entry type")),
         }
         let (number, size) = (entry.header.object, entry.header.size);
-        let part = StreamPart::new(number).ok_or_else(|| invalid("its parts have impossible numbers"))?;
+        let part = StreamPart::new(number).ok_or_else(|| invalid("part number out of range"))?;
         if size == 0 || size > PART_BYTES {
-            return Err(invalid("a part has an impossible size"));
+            return Err(invalid("part size out of range"));
         }
         if part.start() < self.joined || self.ahead.contains_key(&part) {
             return Ok(Some((part, false)));
         }
         if self.open.len() >= PARTS_OPEN_MAX || self.open.len() + self.ahead.len() >= self.most {
-            return Err((Code::Busy, "the peer sends too much of a stream at once".to_owned()));
+            return Err((Code::Busy, "the peer has too many stream parts in flight".to_owned()));
         }
         match self.open.insert(part, size) {
-            Some(before) if before != size => Err(invalid("a part has two sizes")),
+            Some(before) if before != size => Err(invalid("a part was announced with two different sizes")),
             Some(_) | None => Ok(Some((part, true))),
         }
     }
@@ -71,7 +71,7 @@ impl Parts {
             } else if self.ahead.len() < self.most {
                 self.ahead.insert(part, size);
             } else {
-                return Err((Code::Protocol, "the peer goes on with a stream full of gaps".to_owned()));
+                return Err((Code::Protocol, "the peer resumed a stream with too many gaps".to_owned()));
             }
         }
         self.join();
@@ -92,7 +92,7 @@ impl Parts {
     pub(super) fn whole(&self) -> Result<EntryHeader, Refusal> {
         match self.end {
             Some(end) if end.size == self.joined && self.open.is_empty() && self.ahead.is_empty() => Ok(end),
-            Some(_) | None => Err((Code::Protocol, "the peer ended a stream that lacks parts".to_owned())),
+            Some(_) | None => Err((Code::Protocol, "the peer ended a stream with parts missing".to_owned())),
         }
     }
 }

@@ -397,7 +397,7 @@ impl Store {
     }
 }
 
-const UNPRIVILEGED: &str = "owners, set-user-ID bits and devices are not taken over: the export is not `privileged` (see \
+const UNPRIVILEGED: &str = "owners, set-user-ID bits and devices are not preserved: the export is not `privileged` (see \
     `exports` at the receiver)";
 /// Maximum number of packs per flush.
 const PACKS_PER_FLUSH_MAX: usize = 32;
@@ -422,14 +422,14 @@ pub fn nothing_unpacked(task: TaskId) -> TreeReply {
 fn verify_file(file: &Arc<OwnedFd>, size: u64, (proof, expected): (Proof, Hash)) -> Result<(), Refusal> {
     let digest = proof
         .of_file(file, size)
-        .map_err(|errno| (Code::Io, format!("reading a partial object again failed: {}", errno.desc())))?;
+        .map_err(|errno| (Code::Io, format!("cannot read back a partial file: {}", errno.desc())))?;
     if digest == Some(expected) {
         return Ok(());
     }
     Err((
         Code::Integrity,
-        "an object on disk is not what was received: look for failing memory or storage, or a source that \
-            changed meanwhile"
+        "a file on disk differs from the data received; check for failing memory or storage, or for a source \
+         that changed during the transfer"
             .to_owned(),
     ))
 }

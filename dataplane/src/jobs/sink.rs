@@ -46,14 +46,14 @@ impl Sink {
                 let joined = Joined::open(root, &path, options);
                 let joined = joined.map_err(|error| (error.code(), error.to_string()))?;
                 let settling = Settling::start(job.id, joined.file())
-                    .map_err(|error| (Code::Busy, format!("no thread for the stream: {error}")))?;
+                    .map_err(|error| (Code::Busy, format!("cannot start a thread for the stream: {error}")))?;
                 let here = Here::new(job, may_read);
                 let former = joined.former().and_then(|former| here.replaced_by_stream(node, former));
                 Ok((Self::File(joined, settling), former.map(Arc::new)))
             }
             Destination::Local(_) => {
                 let failed =
-                    |error| (Code::Io, format!("no room for a stream in the state directory: {error}"));
+                    |error| (Code::Io, format!("cannot spool a stream in the state directory: {error}"));
                 let spool = Spool::new(&node.streams).map_err(failed)?;
                 let outlet = Outlet::start(&node.streams, job.id, &spool).map_err(failed)?;
                 Ok((Self::Program { spool, outlet }, None))

@@ -34,7 +34,7 @@ impl SourcePaths {
             sources.push(plan.source(&peer, path)?);
         }
         if sources.is_empty() {
-            return Err((Code::NotFound, "the fetch names no path".to_owned()));
+            return Err((Code::NotFound, "the fetch specifies no path".to_owned()));
         }
         Ok(sources)
     }

@@ -90,11 +90,11 @@ fn open(
 ) -> Result<(Arc<OwnedFd>, EntryHeader, Origin), Refusal> {
     if let SourcePaths::Local(_) = sources {
         let intake = Intake::start(&node.streams, job.id, PARTS_KEPT_MAX)
-            .map_err(|error| (Code::Io, format!("no room for a stream: {error}")))?;
+            .map_err(|error| (Code::Io, format!("cannot spool a stream: {error}")))?;
         return Ok((Arc::clone(intake.spool.file()), made_now(), Origin::Program(intake)));
     }
     let Ok([source]) = <[Source; 1]>::try_from(sources.open(node, job)?) else {
-        return Err((Code::Forbidden, "a stream has room for one file".to_owned()));
+        return Err((Code::Forbidden, "only one file can be fetched as a stream".to_owned()));
     };
     let (file, header, seen) = source.open_file()?;
     let header = EntryHeader { flags: FLAG_SOLE, ..header };
@@ -313,7 +313,7 @@ impl Streaming {
                 }
                 Came::End => self.has_ended = true,
                 Came::Broken(text) => {
-                    let text = format!("the stream broke off: {text}; nothing of it is kept at the peer");
+                    let text = format!("the stream was aborted: {text}; the peer keeps none of it");
                     return self
                         .reply(TreeReply::ScannerOpened { job: self.job, result: Err((Code::Io, text)) });
                 }
@@ -402,14 +402,14 @@ fn made_now() -> EntryHeader {
 }
 
 /// The reader thread exits without a final event only if it panics.
-const LOST: &str = "its thread was lost, see the log of the dataplane";
+const LOST: &str = "its reader thread crashed (see the dataplane's log)";
 /// A placeholder name for a stream's entries. The receiver chooses the real name.
 const NAME: &[u8] = b"stream";
 /// The file ID of the checkpoint entry, which has no data to read. No file has this ID.
 const NO_FILE: FileId = FileId(0);
 /// The error for a peer that cannot resume a stream.
-const FORGOTTEN: &str = "the peer runs another version, which keeps nothing of a stream that was interrupted, and it can be \
-    read only once: start it again from its beginning";
+const FORGOTTEN: &str = "the peer's version cannot resume an interrupted stream, and a stream can be read only once: start it again from \
+ its beginning";
 /// Parts in flight: 128 MiB, the bandwidth-delay product of 10 Gbit/s at an RTT of 100 ms.
 const PARTS_OPEN_MAX: usize = 32;
 /// Parts in the spool: those in flight, and as many again that wait for the receiver's flush.

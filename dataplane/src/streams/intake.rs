@@ -104,7 +104,7 @@ impl Taking {
                     break;
                 }
                 write_at(&self.file, part, length, &buffer[..count]).map_err(|error| {
-                    io::Error::new(error.kind(), format!("no room for it in the state directory: {error}"))
+                    io::Error::new(error.kind(), format!("cannot spool it in the state directory: {error}"))
                 })?;
                 length += count;
             }
@@ -114,7 +114,7 @@ impl Taking {
                 return Ok(());
             }
         }
-        Err(io::Error::other("a stream has at most 64 TiB"))
+        Err(io::Error::other("the stream exceeds the limit of 64 TiB"))
     }
 }
 
@@ -142,7 +142,7 @@ impl Frames<'_> {
         }
         let length = u32::from_le_bytes(bytes) as usize;
         if length > STREAM_FRAME_BYTES_MAX {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the program sent no stream"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the client sent an invalid stream frame"));
         }
         Ok(length)
     }
@@ -164,7 +164,7 @@ impl Read for Frames<'_> {
 }
 
 const BUFFER_BYTES: usize = 256 * 1024;
-const ENDED_EARLY: &str = "the program that brought it was ended before it had said that this was all";
+const ENDED_EARLY: &str = "the sending process disconnected before it marked the end of the stream";
 
 #[cfg(test)]
 mod tests {

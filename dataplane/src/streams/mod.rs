@@ -73,7 +73,7 @@ impl Streams {
                 match connection.and_then(|connection| streams.welcome(connection)) {
                     Ok(()) => {}
                     Err(error) => {
-                        tracing::warn!(%error, "a program's stream was not taken");
+                        tracing::warn!(%error, "cannot accept a stream connection");
                         // A process out of descriptors must not spin.
                         thread::sleep(PAUSE_AFTER_ERROR);
                     }
@@ -90,7 +90,7 @@ impl Streams {
         let invalid = |text: String| io::Error::new(io::ErrorKind::InvalidData, text);
         let hello = StreamHello::decode(&bytes).map_err(|error| invalid(error.to_string()))?;
         if hello.magic != StreamHello::MAGIC {
-            return Err(invalid("it speaks something else".to_owned()));
+            return Err(invalid("the client does not use the stream protocol".to_owned()));
         }
         connection.set_read_timeout(Some(LOOK_INTERVAL))?;
         connection.set_write_timeout(Some(LOOK_INTERVAL))?;
@@ -154,4 +154,4 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);
 const WAITING_MAX: usize = 256;
-const NOBODY_CAME: &str = "no program came for the stream: it was ended, or could not reach the dataplane";
+const NOBODY_CAME: &str = "no client connected for the stream; it was killed or could not reach the dataplane";

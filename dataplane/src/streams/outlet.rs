@@ -121,4 +121,4 @@ impl Giving {
     }
 }
 
-const WENT_AWAY: &str = "the program that took it has ended, or closed its end";
+const WENT_AWAY: &str = "the reading process exited or closed the connection";
