@@ -1,4 +1,4 @@
-//! The door over loopback: two nodes, strangers, and everything that a connection can do wrong.
+//! The connector over loopback: two nodes, unauthenticated clients, and connection failures.
 mod door_support;
 
 use std::io::{Read as _, Write as _};
@@ -11,7 +11,7 @@ use dwcp_dataplane::door::{DialFailure, Direction, DoorConfig, DoorLimits, LaneR
 use dwcp_dataplane::identity::Identity;
 use dwcp_dataplane::record::{Opened, Opener, Sealer, sealed_length};
 
-/// A frame goes from the dialler to the acceptor, and one back, through the record layer or in clear.
+/// Sends frames in both directions, through the record layer or in plaintext.
 fn exchange(dialled: LaneReady, accepted: LaneReady) {
     assert_eq!(dialled.secrets.is_some(), accepted.secrets.is_some());
     let mut near = Carrier::new(dialled);
@@ -112,7 +112,7 @@ fn bytes_cross_a_fresh_lane_both_ways() {
     }
 }
 
-/// The worker finds the first byte behind the greeting, however early it was sent.
+/// The worker gets the first byte after the handshake, however early it was sent.
 #[test]
 fn an_early_frame_is_not_swallowed() {
     let (near, far) = (Node::open(), Node::open());
@@ -138,9 +138,9 @@ fn a_name_is_resolved_and_each_address_tried() {
     assert_eq!((near.lane().remote, near.lane().remote), (far.address(), far.address()));
 }
 
-/// The first address of the name takes no connection and says so to nobody.
+/// The host name's first address silently drops connections.
 #[test]
-fn an_address_that_does_not_answer_keeps_nobody_from_the_next_one() {
+fn unresponsive_address_does_not_block_the_next_one() {
     let (near, far) = (Node::open(), Node::open());
     far.knows("near", &near, Payload::Encrypted);
     let port = far.address().port();
@@ -152,7 +152,7 @@ fn an_address_that_does_not_answer_keeps_nobody_from_the_next_one() {
 }
 
 #[test]
-fn an_unknown_dialler_is_refused_and_told_so() {
+fn unknown_dialler_is_refused_with_a_reason() {
     let (near, far) = (Node::open(), Node::open());
     near.knows("far", &far, Payload::Encrypted);
     far.set_plan(plan(&[]));
@@ -195,7 +195,7 @@ fn without_a_common_version_both_ranges_are_named() {
 }
 
 #[test]
-fn what_waits_for_an_unreachable_peer_fails_with_it() {
+fn queued_dials_fail_with_an_unreachable_peer() {
     let near = Node::open_with(|config| config.limits.dialling_per_peer_max = 1);
     let peer = Identity::generate().expect("identity").fingerprint();
     let (vacant, _bound) = deaf_address();
@@ -236,7 +236,7 @@ fn a_peer_that_never_answers_costs_no_more_than_the_timeout() {
 }
 
 #[test]
-fn strangers_who_speak_no_tls_are_let_go() {
+fn non_tls_clients_are_disconnected() {
     let far = Node::open();
     far.set_plan(plan(&[]));
     let mut oversized = vec![22, 3, 1, 0xff, 0xff];
@@ -249,7 +249,7 @@ fn strangers_who_speak_no_tls_are_let_go() {
         let mut stream = far.connect();
         stream.write_all(bytes).expect("sent");
         let mut answer = Vec::new();
-        // An alert or nothing, and then the end; a reset is an end too.
+        // Expect at most an alert, and then EOF or a reset.
         let _ = stream.read_to_end(&mut answer);
         assert!(answer.len() <= 7, "{answer:02x?}");
         far.until(|seen: Seen| seen.figures.failed == count as u64 + 1);
@@ -259,12 +259,12 @@ fn strangers_who_speak_no_tls_are_let_go() {
 }
 
 #[test]
-fn who_never_speaks_or_speaks_slowly_is_cut_off_in_time() {
+fn silent_and_slow_clients_time_out() {
     let far = Node::open();
     far.set_plan(Plan { connect_timeout: Duration::from_millis(200), ..plan(&[]) });
     let mut silent = far.connect();
     let mut slow = far.connect();
-    // A byte at every turn of the reader's patience: each arrives, none completes a record.
+    // Send one byte per read timeout, so that data keeps arriving but no record completes.
     slow.set_read_timeout(Some(Duration::from_millis(20))).expect("socket");
     for byte in [22, 3, 1, 2, 0].into_iter().chain(std::iter::repeat(1)) {
         if slow.write_all(&[byte]).is_err() || slow.read(&mut [0; 16]).is_ok() {
@@ -301,7 +301,7 @@ fn another_application_is_refused() {
         let mut stream = far.connect();
         stream.write_all(&door_support::client_hello(alpn)).expect("sent");
         if alpn.is_empty() {
-            // No name at all is legal TLS: the greeting would be refused, here nobody authenticates.
+            // TLS allows a missing ALPN. The DWCP handshake would be refused, but this client never authenticates.
             stream.shutdown(Shutdown::Write).expect("shutdown");
         }
         let mut answer = Vec::new();
@@ -317,7 +317,7 @@ fn half_open_connections_are_bounded() {
     far.set_plan(plan(&[]));
     let mut streams: Vec<_> = (0..8).map(|_| far.connect()).collect();
     far.until(|seen: Seen| seen.figures.turned_away == 5 && seen.figures.half_open == 3);
-    // From other sources (127.0.0.0/8 is one host's, but not one address): one more, the next waits outside.
+    // Connect from other addresses in 127.0.0.0/8. One more is accepted, and the rest wait in the backlog.
     let mut others: Vec<_> = (2..=4_u8).map(|last| far.connect_from([127, 0, 0, last].into())).collect();
     far.until(|seen: Seen| seen.figures.half_open == 4);
     drop((streams.drain(..), others.drain(..1)));
@@ -325,7 +325,7 @@ fn half_open_connections_are_bounded() {
 }
 
 #[test]
-fn more_lanes_than_slots_come_all_the_same() {
+fn dialling_more_lanes_than_slots_succeeds() {
     let (near, far) = (Node::open(), Node::open());
     near.knows("far", &far, Payload::Encrypted);
     far.knows("near", &near, Payload::Encrypted);
@@ -338,7 +338,7 @@ fn more_lanes_than_slots_come_all_the_same() {
 }
 
 #[test]
-fn who_leaves_the_plan_during_a_greeting_gets_no_lane() {
+fn removed_peer_gets_no_lane() {
     let (near, far) = (Node::open(), Node::open());
     near.knows("far", &far, Payload::Encrypted);
     far.knows("near", &near, Payload::Encrypted);
@@ -350,7 +350,7 @@ fn who_leaves_the_plan_during_a_greeting_gets_no_lane() {
 }
 
 #[test]
-fn closing_tells_everybody_who_waits() {
+fn closing_fails_all_pending_dials() {
     let near = Node::open();
     let peer = Identity::generate().expect("identity").fingerprint();
     let (address, listener) = door_support::silent_listener();

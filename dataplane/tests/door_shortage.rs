@@ -1,4 +1,5 @@
-//! The door when the process runs out of descriptors. Alone in its process: the limit is everybody's.
+//! The connector when the process runs out of descriptors. The test has its own binary because the limit is
+//! process-wide.
 #[expect(dead_code, reason = "shared with the other tests of the door")]
 mod door_support;
 
@@ -9,13 +10,13 @@ use nix::errno::Errno;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 #[test]
-fn a_door_without_descriptors_waits_for_better_times() {
+fn connector_pauses_and_recovers_when_out_of_descriptors() {
     let far = Node::open();
     far.set_plan(plan(&[]));
     let mut client = far.connect();
     far.until(|seen: Seen| seen.figures.half_open == 1);
 
-    // The caller's socket exists before the shortage begins; the door's end of it does not.
+    // Create the client's socket before the shortage, so that only `accept` fails.
     let socket = door_support::unconnected();
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).expect("limit");
     setrlimit(Resource::RLIMIT_NOFILE, soft.min(128), hard).expect("limit");
@@ -30,7 +31,7 @@ fn a_door_without_descriptors_waits_for_better_times() {
     let mut late = door_support::connect(socket, far.address());
     far.until(|seen: Seen| seen.figures.pauses >= 2);
 
-    // Connections that stood before are served meanwhile, and new ones as soon as there is room.
+    // Existing connections are still served, and new ones as soon as descriptors are free.
     client.write_all(b"GET / HTTP/1.1\r\n\r\n").expect("sent");
     far.until(|seen: Seen| seen.figures.failed == 1);
     drop(hoard);

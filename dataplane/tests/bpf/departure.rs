@@ -13,7 +13,7 @@ use crate::{
     support::{Pair, inside, ip, object_or_skip, options, until},
 };
 
-/// A class at an address: where it leads, how many connections it has, and its part of the rate.
+/// The class, destination address, number of connections and share of the rate of each aggregate.
 const AGGREGATES: [(Class, &str, usize, f64); 3] = [
     (Class::Tunnel, "10.77.0.2:0", 4, 1.0),
     (Class::Tunnel, "10.77.0.3:0", 1, 1.0),

@@ -1,5 +1,5 @@
-//! The guard before a real port: strangers are held back, peers and other ports are not, and it refuses where it could
-//! cut somebody else off.
+//! The guard on a real port. It rate-limits unknown sources but not peers or other ports, and refuses to start if it
+//! could lock out operators.
 use std::{
     net::{SocketAddr, TcpListener, TcpStream},
     time::Duration,
@@ -11,23 +11,23 @@ use dwcp_dataplane::bpf::{GuardMode, GuardPolicy, Policy, Programs};
 use crate::support::{Pair, inside, object_or_skip, options};
 
 const TRIES: usize = 20;
-/// TCP asks once more after a second: what stands before that was not held back.
+/// TCP retransmits a SYN after one second, so a connection established sooner was not rate-limited.
 const AT_ONCE: Duration = Duration::from_millis(900);
-/// Of those that are held back.
+/// Connect timeout for attempts that are expected to be dropped.
 const SOON: Duration = Duration::from_millis(120);
 
 fn guarded(mode: GuardMode) -> Policy {
     Policy { guard: GuardPolicy { mode, source_per_s: 4, total_per_s: 1_000_000 }, ..Policy::default() }
 }
 
-/// How many of [`TRIES`] connections from the far side stand in time.
-fn connects(far: &str, to: SocketAddr, patience: Duration) -> usize {
-    let stands = move |_: &usize| TcpStream::connect_timeout(&to, patience).is_ok();
-    inside(far, move || (0..TRIES).filter(stands).count()).join().unwrap()
+/// Counts how many of [`TRIES`] connections from the far side are established in time.
+fn connects(far: &str, to: SocketAddr, timeout: Duration) -> usize {
+    let connects_in_time = move |_: &usize| TcpStream::connect_timeout(&to, timeout).is_ok();
+    inside(far, move || (0..TRIES).filter(connects_in_time).count()).join().unwrap()
 }
 
 #[test]
-fn strangers_are_held_back_until_they_are_known() {
+fn unknown_sources_are_rate_limited_and_peers_are_not() {
     let Some(object) = object_or_skip() else { return };
     let pair = match Pair::new("guard") {
         Ok(pair) => pair,
@@ -61,7 +61,7 @@ fn strangers_are_held_back_until_they_are_known() {
 }
 
 #[test]
-fn it_refuses_the_port_that_operators_log_in_by() {
+fn guard_refuses_the_ssh_port_unless_forced() {
     let Some(object) = object_or_skip() else { return };
     let pair = match Pair::new("login") {
         Ok(pair) => pair,

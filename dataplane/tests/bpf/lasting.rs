@@ -1,5 +1,5 @@
-//! What outlives a dataplane: pins, pacing without a process, take-over by the next life, and that nothing stays when
-//! nothing is asked for.
+//! eBPF state that survives a dataplane: pins, pacing without a process, takeover by the next process, and cleanup if
+//! nothing is configured.
 use std::{
     fs,
     io::{BufRead as _, BufReader},
@@ -21,7 +21,7 @@ use crate::{
     support::{Pair, inside, object_or_skip, options},
 };
 
-/// A bpf file system of this test's own.
+/// A private bpffs mount.
 struct BpfFs(tempfile::TempDir);
 
 impl BpfFs {
@@ -69,15 +69,15 @@ fn maps_of(program: u32) -> Vec<u32> {
     loaded.and_then(|loaded| loaded.map_ids().ok().flatten()).unwrap_or_default()
 }
 
-/// Whether the kernel still has a map, as it says itself or bpftool where that is installed.
-fn is_there(map: u32) -> bool {
+/// Whether a map still exists, according to the kernel or to bpftool if it is installed.
+fn map_exists(map: u32) -> bool {
     let shown = Command::new("bpftool").args(["map", "show", "id", &map.to_string()]).output();
     aya::maps::loaded_maps().flatten().any(|loaded| loaded.id() == map)
         || shown.is_ok_and(|output| output.status.success())
 }
 
-/// Programs are freed a moment after their last user.
-fn goes(id: u32) -> bool {
+/// Waits for a program to be unloaded, which happens shortly after its last reference is dropped.
+fn is_unloaded(id: u32) -> bool {
     (0..1000).any(|_| {
         sleep(Duration::from_millis(20));
         !is_loaded(id)
@@ -86,7 +86,7 @@ fn goes(id: u32) -> bool {
 
 fn is_gone(map: &u32) -> bool {
     (0..1000).any(|_| {
-        !is_there(*map) || {
+        !map_exists(*map) || {
             sleep(Duration::from_millis(20));
             false
         }
@@ -100,7 +100,7 @@ fn names(folder: &Path) -> Vec<String> {
     names
 }
 
-/// A life of the dataplane with this policy; the first of its steps in the namespace.
+/// Loads the programs in the namespace and applies a policy, as a starting dataplane does.
 fn life(near: &str, options: &Options, policy: &Policy) -> Programs {
     let (options, policy) = (options.clone(), policy.clone());
     let begun = inside(near, move || {
@@ -111,12 +111,12 @@ fn life(near: &str, options: &Options, policy: &Policy) -> Programs {
     begun.join().unwrap()
 }
 
-/// Its end in good order. Filters are found by the number of their interface, which another namespace gives to another.
+/// Shuts down cleanly inside the namespace, because filters are found by interface index, which is per namespace.
 fn end(near: &str, programs: Programs) {
     inside(near, move || drop(programs)).join().unwrap();
 }
 
-/// Programs behind the filters of `v0`, those of packets that arrive first.
+/// The program IDs of the tc filters on `v0`, ingress first.
 fn filters(pair: &Pair) -> Vec<u32> {
     let sides = ["ingress", "egress"].map(|side| {
         let output = Command::new("tc")
@@ -129,7 +129,7 @@ fn filters(pair: &Pair) -> Vec<u32> {
     ids.map(|rest| rest.split(|c: char| !c.is_ascii_digit()).next().unwrap().parse().unwrap()).collect()
 }
 
-/// Kernels before 6.6 know no other way; newer ones have it too.
+/// Kernels before 6.6 support only tc filters; newer ones support them too.
 #[test]
 fn filters_stay_and_are_taken_over() {
     let Some(object) = object_or_skip() else { return };
@@ -151,12 +151,12 @@ fn filters_stay_and_are_taken_over() {
     assert_eq!(before.len(), 3, "the guard and both directions");
     end(&pair.near, first);
     assert_eq!(filters(&pair), before, "in force without a process");
-    // The next one keeps the guard until it knows what is wanted.
+    // The next process keeps the guard until it has its configuration.
     held.guard = GuardPolicy::default();
     let next = life(&pair.near, &options, &held);
     let after = filters(&pair);
     assert!(after.len() == 2 && after.iter().all(|id| !before.contains(id)), "{before:?} {after:?}");
-    assert!(before.iter().all(|&id| goes(id)), "what was replaced is gone");
+    assert!(before.iter().all(|&id| is_unloaded(id)), "what was replaced is gone");
     end(&pair.near, next);
     assert_eq!(filters(&pair), after);
     let place = bpffs.pins().unwrap();
@@ -197,13 +197,13 @@ fn pacing_stays_without_a_process_and_is_taken_over() {
     let has_tcx = KernelVersion::current().unwrap() >= KernelVersion::new(6, 6, 0);
     assert_eq!(links.len(), if has_tcx { 3 } else { 1 }, "both directions of v0 and the sockets: {links:?}");
     let before: Vec<u32> = links.iter().map(|name| program_of(&bpffs.links().join(name))).collect();
-    // A process that is killed closes its descriptors and does nothing else; so does this.
+    // Dropping only closes the descriptors, as a kill does.
     drop(first);
     assert!(before.iter().all(|&id| is_loaded(id)));
     let lasting: Vec<u32> = before.iter().flat_map(|&id| maps_of(id)).collect();
-    // Those of the sockets' program, and of two more where they have links.
+    // The maps of the sock_ops program, and of two more programs if they have BPF links.
     let least = if has_tcx { 21 } else { 8 };
-    assert!(lasting.len() >= least && lasting.iter().all(|&map| is_there(map)), "{lasting:?}");
+    assert!(lasting.len() >= least && lasting.iter().all(|&map| map_exists(map)), "{lasting:?}");
     stream.assert_capped_at(40_000_000);
     drop(stream);
     let stream = Stream::start(&pair, second);
@@ -215,7 +215,7 @@ fn pacing_stays_without_a_process_and_is_taken_over() {
     assert_eq!(names(&bpffs.links()), links, "no more attachments than before");
     let after: Vec<u32> = links.iter().map(|name| program_of(&bpffs.links().join(name))).collect();
     assert!(before.iter().all(|id| !after.contains(id)), "{before:?} {after:?}");
-    assert!(before.iter().all(|&id| goes(id)), "what was replaced is gone");
+    assert!(before.iter().all(|&id| is_unloaded(id)), "what was replaced is gone");
     drop(stream);
 
     let near = pair.near.clone();
@@ -228,13 +228,13 @@ fn pacing_stays_without_a_process_and_is_taken_over() {
     assert!(!bpffs.0.path().join("dwcp/node").exists(), "nothing asked for, nothing pinned");
     assert!(after.iter().all(|&id| is_loaded(id)), "still counting");
     end(&pair.near, nothing);
-    assert!(after.iter().all(|&id| goes(id)), "and nothing stays");
+    assert!(after.iter().all(|&id| is_unloaded(id)), "and nothing stays");
     assert!(lasting.iter().all(is_gone), "no map either");
 }
 
-/// What an upgrade finds: the same under the name of another layout.
+/// Simulates an upgrade by renaming the pins to another layout version.
 #[test]
-fn pins_of_another_version_go_with_all_that_they_held() {
+fn pins_of_another_version_are_removed_with_their_objects() {
     let Some(object) = object_or_skip() else { return };
     let bpffs = match BpfFs::mount() {
         Ok(bpffs) => bpffs,
@@ -253,12 +253,12 @@ fn pins_of_another_version_go_with_all_that_they_held() {
         let mut programs = Programs::load(options.clone()).unwrap();
         programs.apply(&next).unwrap();
         assert!(!old.exists() && bpffs.links().join("socket").exists() == next.is_lasting());
-        assert!(goes(left) && !maps.is_empty() && maps.iter().all(is_gone), "{left} {maps:?}");
+        assert!(is_unloaded(left) && !maps.is_empty() && maps.iter().all(is_gone), "{left} {maps:?}");
     }
 }
 
 #[test]
-fn no_bpf_file_system_is_no_failure() {
+fn pacing_works_without_bpffs() {
     let Some(object) = object_or_skip() else { return };
     let plain = tempfile::tempdir().unwrap();
     let pins = Some((plain.path().to_owned(), "node".into()));
@@ -270,11 +270,11 @@ fn no_bpf_file_system_is_no_failure() {
     assert!(report.text().contains("is no bpf file system") && programs.paces(), "{}", report.text());
 }
 
-/// Tells the test below where to pin; without it that one does nothing.
+/// Passes the pin directory to the child test below, which does nothing without it.
 const PINS: &str = "DWCP_TEST_PINS";
 
 #[test]
-fn a_process_that_is_killed_leaves_what_is_pinned_and_nothing_else() {
+fn killed_process_leaves_only_pinned_objects() {
     let Some(object) = object_or_skip() else { return };
     let bpffs = match BpfFs::mount() {
         Ok(bpffs) => bpffs,
@@ -286,26 +286,26 @@ fn a_process_that_is_killed_leaves_what_is_pinned_and_nothing_else() {
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    let said = BufReader::new(killed.stdout.take().unwrap()).lines().map(Result::unwrap);
-    let report: Vec<String> = said.take_while(|line| line != "end").collect();
+    let lines = BufReader::new(killed.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let report: Vec<String> = lines.take_while(|line| line != "end").collect();
     killed.kill().unwrap();
     killed.wait().unwrap();
     let (programs, maps) = (ids(&report, "program"), ids(&report, "map"));
     assert!(programs.len() == 4 && maps.len() > 20, "{report:?}");
     for (name, program) in &programs {
         let stays = name == "dwcp_socket";
-        assert!(if stays { is_loaded(*program) } else { goes(*program) }, "{name}");
+        assert!(if stays { is_loaded(*program) } else { is_unloaded(*program) }, "{name}");
     }
     for (name, map) in &maps {
         let stays = bpffs.layout().join("maps").join(name).exists();
-        assert!(if stays { is_there(*map) } else { is_gone(map) }, "{name}");
+        assert!(if stays { map_exists(*map) } else { is_gone(map) }, "{name}");
     }
     let nowhere = Interfaces::Named(Vec::new());
     let options = Options { pins: bpffs.pins(), interfaces: nowhere, ..options(object, Vec::new()) };
     let mut next = Programs::load(options).unwrap();
     next.apply(&Policy::default()).unwrap();
     drop(next);
-    assert!(programs.iter().all(|&(_, id)| goes(id)) && maps.iter().all(|(_, id)| is_gone(id)));
+    assert!(programs.iter().all(|&(_, id)| is_unloaded(id)) && maps.iter().all(|(_, id)| is_gone(id)));
 }
 
 #[test]
@@ -322,7 +322,7 @@ fn until_it_is_killed() {
     }
 }
 
-/// Names and ids of what a report lists.
+/// The names and IDs of a report's entries of one kind.
 fn ids(report: &[String], kind: &str) -> Vec<(String, u32)> {
     let fields = report.iter().map(|line| line.split('\t').collect::<Vec<_>>());
     let wanted = fields.filter(|fields| fields.len() == 3 && fields[0] == kind);
@@ -331,7 +331,7 @@ fn ids(report: &[String], kind: &str) -> Vec<(String, u32)> {
 }
 
 #[test]
-fn maps_that_do_not_fit_are_thrown_away() {
+fn incompatible_pinned_maps_are_replaced() {
     let Some(object) = object_or_skip() else { return };
     let bpffs = match BpfFs::mount() {
         Ok(bpffs) => bpffs,

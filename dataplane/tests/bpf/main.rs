@@ -1,5 +1,5 @@
-//! The kernel programs inside a real kernel. Needs root, the built object and a kernel that allows it; says `skipped:`
-//! otherwise.
+//! Tests of the eBPF programs in a real kernel. They need root, the built object and kernel support, and print
+//! `skipped:` otherwise.
 mod departure;
 #[path = "../../../ebpf/tests/frames/mod.rs"]
 mod frames;

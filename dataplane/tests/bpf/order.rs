@@ -96,7 +96,7 @@ fn the_classifier_runs_first_and_gets_there_again_after_a_restart() {
         if KernelVersion::current().unwrap() < KernelVersion::new(6, 6, 0) {
             return println!("skipped: tcx needs Linux 6.6");
         }
-        // The mount goes with this thread's mount namespace.
+        // The mount disappears with this thread's mount namespace.
         let nothing = None::<&str>;
         unshare(CloneFlags::CLONE_NEWNS).unwrap();
         mount(nothing, "/", nothing, MsFlags::MS_REC | MsFlags::MS_PRIVATE, nothing).unwrap();

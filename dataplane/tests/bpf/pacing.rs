@@ -1,4 +1,4 @@
-//! Pacing of real connections per class, from outside their sockets: rates, changes while they run, the flow table.
+//! Per-class pacing of real connections from outside their sockets: rates, live changes and the flow table.
 use std::{
     io::{Read as _, Write as _},
     net::{SocketAddr, TcpListener, TcpStream},
@@ -21,7 +21,7 @@ use nix::sys::socket::{
 
 use crate::support::{Pair, inside, object_or_skip, options, until};
 
-/// A connection that sends as fast as it may, until it is dropped.
+/// A connection that sends as fast as it can until it is dropped.
 pub(crate) struct Stream {
     stop: Arc<AtomicBool>,
     socket: Option<TcpStream>,
@@ -33,7 +33,7 @@ impl Stream {
         Self::start_prepared(pair, listener, |_| ())
     }
 
-    /// With a socket that was told something before it connects.
+    /// Like `start`, but `prepare` sets socket options before connecting.
     fn start_prepared(
         pair: &Pair,
         listener: TcpListener,
@@ -73,7 +73,7 @@ impl Stream {
         self.socket.as_ref().unwrap()
     }
 
-    /// Its congestion control.
+    /// The socket's congestion control algorithm.
     fn congestion(&self) -> String {
         let name = getsockopt(self.socket(), sockopt::TcpCongestion).unwrap();
         name.to_string_lossy().trim_end_matches('\0').to_owned()
@@ -116,7 +116,7 @@ const BURST_BYTES: f64 = 2.0 * 65_536.0;
 impl Drop for Stream {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
-        // The receiver ends with the last descriptor of the connection.
+        // The receiver exits when the connection's last descriptor is closed.
         drop(self.socket.take());
         self.threads.drain(..).for_each(|thread| drop(thread.join()));
     }
@@ -126,7 +126,7 @@ pub(crate) fn listen(pair: &Pair) -> TcpListener {
     listen_at(pair, "10.77.0.2:0")
 }
 
-/// At an address of the far end.
+/// Listens on an address in the far namespace.
 pub(crate) fn listen_at(pair: &Pair, address: &'static str) -> TcpListener {
     inside(&pair.far, move || TcpListener::bind(address).unwrap()).join().unwrap()
 }
@@ -139,7 +139,7 @@ pub(crate) fn policy(port: u16, flow_bits_per_s: u64) -> Policy {
     policy
 }
 
-/// On no interface: sockets are told by their control group, whatever namespace they are in.
+/// Loads the programs without an interface. Sockets are selected by cgroup, in any network namespace.
 fn load(object: std::path::PathBuf, ports: Vec<(u16, Class)>) -> Programs {
     let options = Options { interfaces: Interfaces::Named(Vec::new()), ..options(object, ports) };
     Programs::load(options).expect("programs load")
@@ -179,19 +179,19 @@ fn a_running_connection_follows_its_class() {
     });
 }
 
-/// Makes the flow table forget all, as it does with what it has not seen for longest where it is full.
+/// Empties the flow table, as LRU eviction would.
 fn forget_flows(programs: &Programs) {
     let report = programs.report();
     let id = report.text().lines().find_map(|line| line.strip_prefix("map\tDWCP_FLOWS\tid ")).unwrap();
     let data = MapData::from_id(id.split(',').next().unwrap().parse().unwrap()).unwrap();
     let mut table: HashMap<_, FlowKeyWords, FlowWords> = Map::LruHashMap(data).try_into().unwrap();
     let keys: Vec<FlowKeyWords> = table.keys().map(Result::unwrap).collect();
-    // Some of other tests may have gone by themselves.
+    // Entries of other tests may have disappeared already.
     keys.iter().for_each(|key| drop(table.remove(key)));
 }
 
 #[test]
-fn owners_get_back_what_they_had_whatever_the_table_forgot() {
+fn own_pacing_rate_is_restored_after_flow_eviction() {
     const OWN: u64 = 60_000_000;
     let Some(object) = object_or_skip() else { return };
     let pair = match Pair::new("owner") {
@@ -212,7 +212,7 @@ fn owners_get_back_what_they_had_whatever_the_table_forgot() {
     assert!(programs.held().unwrap() > 0);
     programs.apply(&policy(port, 0)).unwrap();
     stream.assert_capped_at(OWN);
-    // Forgotten while nothing holds it, and when it is switched off.
+    // The socket's own rate is also restored if its entry is evicted and pacing is switched off.
     programs.apply(&held).unwrap();
     stream.assert_capped_at(10_000_000);
     forget_flows(&programs);
@@ -223,7 +223,7 @@ fn owners_get_back_what_they_had_whatever_the_table_forgot() {
 }
 
 #[test]
-fn what_a_socket_says_of_itself_decides() {
+fn socket_mark_and_dscp_select_the_class() {
     let Some(object) = object_or_skip() else { return };
     let pair = match Pair::new("mark") {
         Ok(pair) => pair,
@@ -244,13 +244,13 @@ fn what_a_socket_says_of_itself_decides() {
     coded.assert_capped_at(20_000_000);
     plain.assert_uncapped();
     assert_eq!([marked.congestion(), coded.congestion()], ["cubic", "cubic"]);
-    // It may say so late, and take it back.
+    // The mark may change on an established connection.
     setsockopt(marked.socket(), sockopt::Mark, &0).unwrap();
     marked.assert_uncapped();
 }
 
 #[test]
-fn connections_that_stand_change_their_congestion_control() {
+fn established_connections_change_their_congestion_control() {
     let Some(object) = object_or_skip() else { return };
     let pair = match Pair::new("cc") {
         Ok(pair) => pair,
@@ -286,7 +286,7 @@ fn own_lanes_and_other_groups_are_left_alone() {
     let flows = programs.flows(Instant::now()).unwrap();
     assert!(flows.iter().any(|flow| flow.key.remote_port() == own_port), "but it is watched");
     drop(stream);
-    // The same port in no class.
+    // A port that is in no class.
     let stream = Stream::start(&pair, other);
     stream.assert_uncapped();
     let flows = programs.flows(Instant::now()).unwrap();

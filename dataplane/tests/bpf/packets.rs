@@ -23,21 +23,21 @@ use crate::{
 
 const TC_ACT_UNSPEC: u32 = u32::MAX;
 const TC_ACT_SHOT: u32 = 2;
-/// Of loopback, in every namespace.
+/// The loopback interface's index in every namespace.
 const LOOPBACK: u32 = 1;
 
 struct Loaded(Ebpf);
 
-/// What a packet has beside its bytes, at the offsets of `struct __sk_buff` (include/uapi/linux/bpf.h).
+/// Packet metadata, at the offsets of `struct __sk_buff` (include/uapi/linux/bpf.h).
 #[derive(Default, Debug, PartialEq, Eq)]
-struct Beside {
+struct SkbMetadata {
     mark: u32,
     priority: u32,
     interface: u32,
     departure_ns: u64,
 }
 
-impl Beside {
+impl SkbMetadata {
     fn bytes(&self) -> [u8; 192] {
         let mut bytes = [0; 192];
         bytes[8..12].copy_from_slice(&self.mark.to_ne_bytes());
@@ -90,17 +90,17 @@ impl Loaded {
         self.set(SWITCH_MAP, 0, [uses, 1_u64]);
     }
 
-    /// Runs a program over a packet; what it returns and what the packet has then.
-    fn pass(&self, program: &str, packet: &[u8], beside: &Beside) -> (u32, Beside) {
+    /// Runs a program on a packet. Returns its return value and the resulting metadata.
+    fn pass(&self, program: &str, packet: &[u8], metadata: &SkbMetadata) -> (u32, SkbMetadata) {
         let program: &SchedClassifier = self.0.program(program).unwrap().try_into().unwrap();
-        let (given, mut got) = (beside.bytes(), [0; 192]);
+        let (given, mut got) = (metadata.bytes(), [0; 192]);
         let mut options = TestRunOptions::new();
         options.data_in = Some(packet);
         options.ctx_in = Some(&given);
         options.ctx_out = Some(&mut got);
         options.repeat = 1;
         let returned = program.test_run(options).expect("test run").return_value;
-        (returned, Beside::of(&got))
+        (returned, SkbMetadata::of(&got))
     }
 
     fn totals(&self, map: &str, index: u32) -> u64 {
@@ -131,7 +131,7 @@ impl Loaded {
     }
 }
 
-/// An Ethernet frame of TCP to `port`, behind `tags`, over IPv4.
+/// An Ethernet frame with these VLAN tags that carries TCP over IPv4 to `port`.
 fn frame(tags: &[u16], port: u16) -> Vec<u8> {
     let mut bytes = vec![2; 12];
     for tag in tags {
@@ -168,7 +168,7 @@ fn single_packets_are_counted_in_their_class() {
     assert_eq!(loaded.odd(), 0);
 }
 
-/// What the programs counted: packets of TCP's, UDP's and the DSCP's class, of none, fragments, damaged ones.
+/// Packet counts: the TCP, UDP and DSCP classes, unclassified, fragments and malformed.
 fn counted(loaded: &Loaded, direction: Direction) -> [u64; 6] {
     let [tcp, udp, dscp, other] = [Class::Bulk, Class::Tunnel, Class::Control, Class::Other]
         .map(|class| loaded.counter(direction, class).packets);
@@ -176,7 +176,7 @@ fn counted(loaded: &Loaded, direction: Direction) -> [u64; 6] {
 }
 
 #[test]
-fn the_kernel_takes_every_packet_as_the_reader_does_here() {
+fn kernel_classifies_packets_as_the_host_parser_does() {
     let Some(object) = object_or_skip() else { return };
     let mut loaded = Loaded::new(&object);
     loaded.port(17, 7000, Class::Tunnel);
@@ -218,7 +218,7 @@ fn fragments_and_damaged_headers_are_other() {
     assert_eq!(loaded.counter(Direction::Ingress, Class::Bulk), Counter::default());
 }
 
-/// The connection of [`frame`] as this host sees it when it leaves.
+/// The flow key of [`frame`] on egress.
 fn connection(port: u16) -> FlowKey {
     let address = |bytes| mapped(u32::from_ne_bytes(bytes));
     FlowKey {
@@ -230,16 +230,16 @@ fn connection(port: u16) -> FlowKey {
 }
 
 #[test]
-fn every_table_decides_in_its_turn() {
+fn classification_tables_apply_in_order_of_precedence() {
     let Some(object) = object_or_skip() else { return };
     let mut loaded = Loaded::new(&object);
     let bulk = |loaded: &Loaded, class| loaded.counter(Direction::Egress, class).packets;
     let egress = Direction::Egress.program();
-    let marked = Beside { mark: 7, ..Beside::default() };
+    let marked = SkbMetadata { mark: 7, ..SkbMetadata::default() };
     loaded.insert(MARKS_MAP, 7_u32, Class::Control.number());
     loaded.insert(TUPLES_MAP, connection(7000).words(), Class::Consensus.number());
     loaded.set(DSCP_MAP, 46, Class::Tunnel.number());
-    // Nothing says that these tables are in use.
+    // The tables are not enabled yet.
     loaded.pass(egress, &frame(&[], 7000), &marked);
     assert_eq!(bulk(&loaded, Class::Bulk), 1);
     loaded.policy(Class::Other, &ClassPolicy::default(), USES_MARKS | USES_DSCP);
@@ -250,18 +250,18 @@ fn every_table_decides_in_its_turn() {
     assert_eq!(bulk(&loaded, Class::Consensus), 1);
     let mut expedited = frame(&[0x8100], 9);
     expedited[19] = 46 << 2;
-    loaded.pass(egress, &expedited, &Beside::default());
+    loaded.pass(egress, &expedited, &SkbMetadata::default());
     assert_eq!(bulk(&loaded, Class::Tunnel), 1);
-    // The same connection on its way in.
+    // The same connection on ingress.
     let mut answer = frame(&[], 7000);
     answer[26..34].copy_from_slice(&[10, 0, 0, 2, 10, 0, 0, 1]);
     answer[34..38].copy_from_slice(&[7000_u16.to_be_bytes(), 40000_u16.to_be_bytes()].concat());
-    loaded.pass(Direction::Ingress.program(), &answer, &Beside::default());
+    loaded.pass(Direction::Ingress.program(), &answer, &SkbMetadata::default());
     assert_eq!(loaded.counter(Direction::Ingress, Class::Consensus).packets, 1);
 }
 
 #[test]
-fn lanes_are_told_at_peers_ports_and_by_what_they_carry() {
+fn lanes_are_classified_by_peer_port_and_dscp() {
     let Some(object) = object_or_skip() else { return };
     let mut loaded = Loaded::new(&object);
     loaded.flagged_port(6, 9443, Class::Bulk, PORT_OWN | PORT_PEER);
@@ -277,7 +277,7 @@ fn lanes_are_told_at_peers_ports_and_by_what_they_carry() {
     let mut preferred = frame(&[], 9443);
     preferred[15] = TUNNEL_DSCP << 2;
     assert_eq!(count(&loaded, &preferred), [1, 1, 1]);
-    // What the peer answers.
+    // The peer's reply.
     let mut answer = frame(&[], 40000);
     answer[26..34].copy_from_slice(&[10, 0, 0, 2, 10, 0, 0, 1]);
     answer[34..36].copy_from_slice(&9443_u16.to_be_bytes());
@@ -295,11 +295,11 @@ fn datagrams_of_a_class_are_in_the_flow_table() {
     datagram[38..40].copy_from_slice(&40_u16.to_be_bytes());
     let egress = Direction::Egress.program();
     for _ in 0..3 {
-        loaded.pass(egress, &datagram, &Beside::default());
+        loaded.pass(egress, &datagram, &SkbMetadata::default());
     }
     let mut stranger = datagram.clone();
     stranger[36..38].copy_from_slice(&4790_u16.to_be_bytes());
-    loaded.pass(egress, &stranger, &Beside::default());
+    loaded.pass(egress, &stranger, &SkbMetadata::default());
     let table: HashMap<_, [u32; 10], FlowWords> = loaded.0.map(FLOWS_MAP).unwrap().try_into().unwrap();
     let found: Vec<_> = table.iter().map(Result::unwrap).collect();
     let [(key, flow)] = found[..] else { panic!("{found:?}") };
@@ -315,44 +315,44 @@ fn a_class_has_its_priority() {
     loaded.policy(Class::Bulk, &ClassPolicy { priority: 6, ..ClassPolicy::default() }, 0);
     let egress = Direction::Egress.program();
     let priority = |port| {
-        loaded.pass(egress, &frame(&[], port), &Beside { priority: 2, ..Beside::default() }).1.priority
+        loaded.pass(egress, &frame(&[], port), &SkbMetadata { priority: 2, ..SkbMetadata::default() }).1.priority
     };
     assert_eq!((priority(7000), priority(7001)), (6, 2));
 }
 
 #[test]
-fn an_aggregate_is_spread_over_time_where_fq_is_and_nowhere_else() {
+fn aggregate_is_paced_only_on_interfaces_with_fq() {
     let Some(object) = object_or_skip() else { return };
     let mut loaded = Loaded::new(&object);
     let policy = ClassPolicy { peer_bytes_per_s: 740, ..ClassPolicy::default() };
     loaded.policy(Class::Bulk, &policy, USES_DEPARTURE);
     let egress = Direction::Egress.program();
-    let beside = || Beside { interface: LOOPBACK, ..Beside::default() };
+    let metadata = || SkbMetadata { interface: LOOPBACK, ..SkbMetadata::default() };
     for _ in 0..3 {
-        assert_eq!(loaded.pass(egress, &frame(&[], 7000), &beside()).1.departure_ns, 0);
+        assert_eq!(loaded.pass(egress, &frame(&[], 7000), &metadata()).1.departure_ns, 0);
     }
     loaded.set(FQ_MAP, fq_slot(LOOPBACK), LOOPBACK);
-    // The first makes the clock, the second winds it up; each packet of 74 bytes takes a tenth of a second.
-    loaded.pass(egress, &frame(&[], 7000), &beside());
-    loaded.pass(egress, &frame(&[], 7000), &beside());
+    // The first packet creates the aggregate's clock and the second advances it. Each 74-byte packet takes 100 ms.
+    loaded.pass(egress, &frame(&[], 7000), &metadata());
+    loaded.pass(egress, &frame(&[], 7000), &metadata());
     let times: Vec<u64> =
-        (0..5).map(|_| loaded.pass(egress, &frame(&[], 7000), &beside()).1.departure_ns).collect();
+        (0..5).map(|_| loaded.pass(egress, &frame(&[], 7000), &metadata()).1.departure_ns).collect();
     let waits = times.windows(2).filter(|pair| pair[1] == pair[0] + 100_000_000).count();
     assert!(waits >= 3, "{times:?}: a busy machine may let the clock run out once");
-    // Another address and another class have clocks of their own.
+    // Other addresses and classes have separate clocks.
     let mut elsewhere = frame(&[], 7000);
     elsewhere[33] = 9;
-    assert_eq!(loaded.pass(egress, &elsewhere, &beside()).1.departure_ns, 0);
-    assert_eq!(loaded.pass(egress, &frame(&[], 7001), &beside()).1.departure_ns, 0);
+    assert_eq!(loaded.pass(egress, &elsewhere, &metadata()).1.departure_ns, 0);
+    assert_eq!(loaded.pass(egress, &frame(&[], 7001), &metadata()).1.departure_ns, 0);
     // At a byte per second the next one would wait 74 seconds.
     loaded.policy(Class::Bulk, &ClassPolicy { peer_bytes_per_s: 1, ..policy }, USES_DEPARTURE);
-    let returned: Vec<u32> = (0..3).map(|_| loaded.pass(egress, &frame(&[], 7000), &beside()).0).collect();
+    let returned: Vec<u32> = (0..3).map(|_| loaded.pass(egress, &frame(&[], 7000), &metadata()).0).collect();
     assert_eq!(returned.last(), Some(&TC_ACT_SHOT), "{returned:?}");
     assert!(loaded.totals(dwcp_abi::bpf::DEPARTURE_COUNTS_MAP, 1) >= 1);
 }
 
 #[test]
-fn the_guard_counts_strangers_and_touches_nothing_else() {
+fn guard_limits_only_unknown_sources_on_its_port() {
     let Some(object) = object_or_skip() else { return };
     let mut loaded = Loaded::new(&object);
     let rules = GuardRules {
@@ -363,7 +363,7 @@ fn the_guard_counts_strangers_and_touches_nothing_else() {
         more_known: 0,
     };
     loaded.set(GUARD_MAP, 0, rules.words());
-    let pass = |loaded: &Loaded, packet: &[u8]| loaded.pass(GUARD_PROGRAM, packet, &Beside::default()).0;
+    let pass = |loaded: &Loaded, packet: &[u8]| loaded.pass(GUARD_PROGRAM, packet, &SkbMetadata::default()).0;
     let dropped = |loaded: &Loaded, packet: &[u8], count: usize| {
         (0..count).filter(|_| pass(loaded, packet) == TC_ACT_SHOT).count()
     };
@@ -393,7 +393,7 @@ fn the_guard_counts_strangers_and_touches_nothing_else() {
     assert_eq!(dropped(&loaded, &frame(&[], 7000), 100), 0, "a peer whose slots were taken");
     assert!(loaded.totals(GUARD_COUNTS_MAP, Guarded::SourceRate as u32) >= 90);
     assert_eq!(loaded.totals(GUARD_COUNTS_MAP, Guarded::Known as u32), 200);
-    // All strangers together.
+    // The limit for all unknown sources together.
     loaded.set(GUARD_MAP, 0, GuardRules { total_gap_ns: gap_ns(3), ..rules }.words());
     let strangers = (0..200_u8).map(|host| {
         let mut packet = frame(&[], 7000);
@@ -404,7 +404,7 @@ fn the_guard_counts_strangers_and_touches_nothing_else() {
     assert!(loaded.totals(GUARD_COUNTS_MAP, Guarded::TotalRate as u32) >= 150);
 }
 
-/// Keeps the lines of the kernel programs.
+/// Collects the log lines of the eBPF programs.
 #[derive(Default)]
 struct Lines(Mutex<Vec<String>>);
 

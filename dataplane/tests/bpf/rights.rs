@@ -1,5 +1,5 @@
-//! An ordinary user with three capabilities (CAP_BPF, CAP_NET_ADMIN, CAP_PERFMON) can do all that the node does, and without
-//! them there is one line that names them.
+//! CAP_BPF, CAP_NET_ADMIN and CAP_PERFMON are enough for an ordinary user to run the eBPF programs. Without them, a
+//! one-line error lists all three.
 use std::{env, fs, os::unix::fs::PermissionsExt as _, path::PathBuf, process::Command};
 
 use dwcp_abi::bpf::Class;
@@ -10,7 +10,7 @@ use crate::{
     support::{Pair, object_or_skip, options},
 };
 
-/// Tells the test below what to expect; without it that one does nothing.
+/// Passes the expected result to the child test below, which does nothing without it.
 const EXPECTED: &str = "DWCP_TEST_RIGHTS";
 const OBJECT: &str = "DWCP_TEST_OBJECT";
 
@@ -21,16 +21,17 @@ fn three_capabilities_are_enough_and_needed() {
         Ok(pair) => pair,
         Err(complaint) => return println!("skipped: no namespaces: {complaint}"),
     };
-    // Where another user may read.
+    // Use a directory that another user can read.
     let folder = tempfile::tempdir_in("/tmp").unwrap();
     fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755)).unwrap();
     let [program, copy] = ["tests", "object"].map(|name| folder.path().join(name));
-    // By another program: what a child of another thread still has open for writing cannot be run (ETXTBSY).
+    // Copy in a separate process. Otherwise another thread's child could inherit the write descriptor, and exec would
+    // fail with ETXTBSY.
     for (from, to) in [(env::current_exe().unwrap(), &program), (object, &copy)] {
         assert!(Command::new("cp").arg(from).arg(to).status().unwrap().success());
     }
     for (expected, capabilities) in [("all", "-all,+bpf,+net_admin,+perfmon"), ("none", "-all")] {
-        // Not `ip netns exec`, which hides the control groups behind another /sys.
+        // `ip netns exec` would remount /sys and hide the cgroups.
         let ran = Command::new("nsenter")
             .arg(format!("--net=/run/netns/{}", pair.near))
             .args(["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"])
@@ -42,8 +43,8 @@ fn three_capabilities_are_enough_and_needed() {
             .env(OBJECT, &copy)
             .output()
             .unwrap();
-        let (said, complained) = (String::from_utf8_lossy(&ran.stdout), String::from_utf8_lossy(&ran.stderr));
-        assert!(ran.status.success() && said.contains("1 passed"), "{capabilities}: {said}{complained}");
+        let (output, errors) = (String::from_utf8_lossy(&ran.stdout), String::from_utf8_lossy(&ran.stderr));
+        assert!(ran.status.success() && output.contains("1 passed"), "{capabilities}: {output}{errors}");
     }
 }
 
@@ -53,10 +54,10 @@ fn as_somebody_else() {
     assert!(!nix::unistd::geteuid().is_root());
     let loaded = Programs::load(options(PathBuf::from(object), vec![(9000, Class::Bulk)]));
     if expected == "none" {
-        let said = loaded.map(|_| ()).unwrap_err().to_string();
+        let output = loaded.map(|_| ()).unwrap_err().to_string();
         assert!(
-            said.contains("CAP_BPF, CAP_PERFMON and CAP_NET_ADMIN") && said.lines().count() == 1,
-            "{said}"
+            output.contains("CAP_BPF, CAP_PERFMON and CAP_NET_ADMIN") && output.lines().count() == 1,
+            "{output}"
         );
         return;
     }

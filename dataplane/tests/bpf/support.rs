@@ -1,4 +1,4 @@
-//! What the tests of the kernel programs share: the object, network namespaces, control groups.
+//! Shared helpers of the eBPF tests: the object file, network namespaces and cgroups.
 use std::{
     path::{Path, PathBuf},
     process::Command,
@@ -9,7 +9,7 @@ use std::{
 use dwcp_abi::bpf::Class;
 use dwcp_dataplane::bpf::{Interfaces, Options};
 
-/// Where `cargo xtask build-ebpf` puts it.
+/// The object that `cargo xtask build-ebpf` builds.
 fn object() -> Option<PathBuf> {
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent()?;
     Some(target.join("bpf/dwcp-ebpf")).filter(|path| path.is_file())
@@ -19,7 +19,7 @@ fn may_load() -> bool {
     nix::unistd::geteuid().is_root()
 }
 
-/// The object, or a line that says why this machine cannot test it.
+/// Returns the object, or prints why the test is skipped.
 pub(crate) fn object_or_skip() -> Option<PathBuf> {
     if !may_load() {
         println!("skipped: needs root");
@@ -54,7 +54,7 @@ impl Pair {
         Ok(pair)
     }
 
-    /// `tc` in the near namespace.
+    /// Runs `tc` in the near namespace.
     pub(crate) fn near_tc(&self, arguments: &[&str]) -> Result<(), String> {
         let output = Command::new("tc").args(["-n", &self.near]).args(arguments).output();
         let output = output.map_err(|error| format!("tc: {error}"))?;
@@ -83,17 +83,17 @@ pub(crate) fn ip(arguments: &[&str]) -> Result<(), String> {
     Err(format!("ip {}: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr).trim()))
 }
 
-/// Looks again and again until it is so: the kernel does some things a moment later, and a busy one later still.
+/// Polls until the condition holds. The kernel does some work asynchronously, and later under load.
 #[track_caller]
-pub(crate) fn until(what: &str, mut so: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !so() {
+pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !condition() {
         assert!(Instant::now() < deadline, "not in time: {what}");
         sleep(Duration::from_millis(10));
     }
 }
 
-/// Runs `body` in a thread of its own inside a namespace.
+/// Runs `body` on a new thread inside a network namespace.
 pub(crate) fn inside<T: Send + 'static>(
     namespace: &str,
     body: impl FnOnce() -> T + Send + 'static,
@@ -110,4 +110,4 @@ pub(crate) fn options(object: PathBuf, ports: Vec<(u16, Class)>) -> Options {
     Options { objects: vec![object], interfaces: Interfaces::External, ports, pins: None, by_filters: false }
 }
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,4 +1,4 @@
-//! Real traffic between two namespaces, interfaces that come and go, and what is said where nothing can be loaded.
+//! Real traffic between two namespaces, interface changes, and the errors reported if loading fails.
 use std::{
     collections::BTreeSet,
     fs,
@@ -43,7 +43,7 @@ fn send(near: &str, listener: TcpListener, length: usize) {
     receiver.join().unwrap();
 }
 
-/// `(bytes sent, bytes counted)` over one address family.
+/// Transfers over one address family. Returns the bytes sent, and the bytes counted on egress and ingress.
 fn transfer(pair: &Pair, object: PathBuf, far: IpAddr) -> (u64, u64, u64) {
     let listener =
         inside(&pair.far, move || TcpListener::bind(SocketAddr::new(far, 0)).unwrap()).join().unwrap();
@@ -103,7 +103,7 @@ fn packets_of_a_bridge_are_counted_below_it_and_not_twice() {
         Err(complaint) => return println!("skipped: no namespaces: {complaint}"),
     };
     let body = inside(&pair.near, move || {
-        // /sys shows the namespace of whoever mounted it.
+        // /sys shows the network namespace of the process that mounted it.
         unshare(CloneFlags::CLONE_NEWNS).unwrap();
         let nothing = None::<&str>;
         mount(nothing, "/", nothing, MsFlags::MS_REC | MsFlags::MS_PRIVATE, nothing).unwrap();
@@ -121,7 +121,7 @@ fn packets_of_a_bridge_are_counted_below_it_and_not_twice() {
     body.join().unwrap();
 }
 
-/// Three datagrams of a process in a control group.
+/// Sends three datagrams from a process in a cgroup.
 fn send_from(group: &Path, near: &str) {
     let words = "for one in 1 2 3; do echo > /dev/udp/10.77.0.2/9; done";
     let (group, near) = (group.display(), format!("/run/netns/{near}"));
@@ -130,7 +130,7 @@ fn send_from(group: &Path, near: &str) {
 }
 
 #[test]
-fn a_control_group_that_is_made_anew_is_followed() {
+fn recreated_cgroup_is_followed() {
     let Some(object) = object_or_skip() else { return };
     let pair = match Pair::new("group") {
         Ok(pair) => pair,
@@ -164,11 +164,11 @@ fn a_control_group_that_is_made_anew_is_followed() {
         programs = inside(&pair.near, refresh).join().unwrap();
         assert!(!programs.report().text().contains("trouble\tselector"));
         send_from(&place, &pair.near);
-        // The first ones wait until it is known who has the address.
+        // The first datagrams wait for ARP resolution.
         let counted = || programs.read().unwrap().total(Direction::Egress, Class::Tunnel).packets;
         until("all are counted", || counted() >= 3 * life);
         assert_eq!(counted(), 3 * life);
-        // The process has ended a moment ago.
+        // The cgroup stays busy briefly after its process exits.
         while let Err(error) = fs::remove_dir(&place) {
             assert_eq!(error.raw_os_error(), Some(Errno::EBUSY as i32), "{error}");
         }
@@ -184,7 +184,7 @@ fn maps(text: &str) -> BTreeSet<(&str, &str)> {
 }
 
 #[test]
-fn the_guide_shows_the_maps_that_there_are() {
+fn guide_lists_the_actual_maps() {
     let Some(object) = object_or_skip() else { return };
     let mut load = options(object, Vec::new());
     load.interfaces = Interfaces::Named(Vec::new());
@@ -193,7 +193,7 @@ fn the_guide_shows_the_maps_that_there_are() {
 }
 
 #[test]
-fn without_an_object_there_is_one_line() {
+fn missing_object_is_reported_with_its_path() {
     let error = Programs::load(options("/nonexistent/dwcp-ebpf.o".into(), Vec::new())).unwrap_err();
     assert!(matches!(error, Unavailable::NoObject { .. }));
     assert!(error.to_string().contains("/nonexistent/dwcp-ebpf.o"));
@@ -205,13 +205,13 @@ fn garbage_is_refused_in_one_line() {
     assert_eq!(error.to_string().lines().count(), 1, "{error}");
 }
 
-/// The object with its last classifier running on beyond its end.
+/// Corrupts the object so that its last classifier runs past its end.
 fn broken(object: &std::path::Path) -> Vec<u8> {
     let mut bytes = std::fs::read(object).unwrap();
     let number = |at: usize, length: usize| {
         bytes[at..at + length].iter().rev().fold(0, |sum, &byte| sum << 8 | usize::from(byte))
     };
-    // The header of ELF-64 and of its sections (elf(5)).
+    // The ELF-64 file header and section headers (elf(5)).
     let (table, entry, count, names) = (number(0x28, 8), number(0x3a, 2), number(0x3c, 2), number(0x3e, 2));
     let section = |index: usize| {
         let at = table + index * entry;
@@ -229,7 +229,7 @@ fn broken(object: &std::path::Path) -> Vec<u8> {
 }
 
 #[test]
-fn what_the_verifier_says_is_in_the_report() {
+fn report_includes_the_verifier_log() {
     let Some(object) = object_or_skip() else { return };
     let folder = tempfile::tempdir().unwrap();
     let place = folder.path().join("broken.o");
@@ -238,7 +238,7 @@ fn what_the_verifier_says_is_in_the_report() {
     assert!(matches!(&error, Unavailable::Refused { verifier, .. } if !verifier.is_empty()), "{error:?}");
     assert_eq!(error.to_string().lines().count(), 1, "{error}");
     let report = error.report();
-    let said: Vec<&str> =
+    let log: Vec<&str> =
         report.text().lines().filter_map(|line| line.strip_prefix("verifier\t\t")).collect();
-    assert!(said.iter().any(|line| line.contains("processed")), "{}", report.text());
+    assert!(log.iter().any(|line| line.contains("processed")), "{}", report.text());
 }

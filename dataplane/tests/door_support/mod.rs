@@ -1,4 +1,4 @@
-//! Nodes for the tests of the door: an identity, an open door, and everything that came out of it.
+//! Nodes for the connector tests, each with an identity, a connector and its events.
 use std::cell::RefCell;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::{AsRawFd as _, OwnedFd};
@@ -13,17 +13,17 @@ use dwcp_dataplane::door::{
 use dwcp_dataplane::identity::{Fingerprint, Identity};
 use nix::sys::socket::{AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, bind, listen, socket};
 
-/// Longest that a test waits for what must happen.
+/// Timeout for anything that a test expects to happen.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
-/// What came out of a door.
+/// An event from a connector.
 #[derive(Debug)]
 pub(crate) enum Event {
     Lane(Box<LaneReady>),
     Failed(DialFailed),
 }
 
-/// Sends on what comes out of a door.
+/// Forwards a connector's events to a channel.
 pub(crate) struct Forward(pub(crate) Sender<Event>);
 
 impl LaneSink for Forward {
@@ -35,7 +35,7 @@ impl LaneSink for Forward {
     }
 }
 
-/// The figures at one moment.
+/// A snapshot of the counters.
 pub(crate) struct Seen {
     pub(crate) figures: Figures,
 }
@@ -76,7 +76,7 @@ impl Node {
         self.door.handle().set_plan(Arc::new(plan));
     }
 
-    /// Gives this node a plan with `other` in it, as `name`.
+    /// Configures `other` as this node's peer `name`.
     pub(crate) fn knows(&self, name: &str, other: &Self, payload: Payload) {
         let plan = plan(&[(name, other.fingerprint(), &other.address().to_string())]);
         self.set_plan(Plan { payload, ..plan });
@@ -105,16 +105,16 @@ impl Node {
         }
     }
 
-    /// Lanes that have come, taken or not.
+    /// The number of lanes established so far, including those still queued.
     pub(crate) fn lanes_so_far(&self) -> usize {
         *self.lanes.borrow() + self.events.len()
     }
 
-    /// Waits until the figures are so.
-    pub(crate) fn until(&self, so: impl Fn(Seen) -> bool) {
+    /// Waits until the counters satisfy the condition.
+    pub(crate) fn until(&self, condition: impl Fn(Seen) -> bool) {
         let started = Instant::now();
         let counters = self.door.counters();
-        while !so(Seen { figures: counters.figures() }) {
+        while !condition(Seen { figures: counters.figures() }) {
             assert!(started.elapsed() < PATIENCE, "{:?}", counters.figures());
             std::thread::yield_now();
         }
@@ -126,7 +126,7 @@ impl Node {
         stream
     }
 
-    /// Connects from a certain local address.
+    /// Connects from the given local address.
     pub(crate) fn connect_from(&self, source: IpAddr) -> TcpStream {
         let socket = unconnected();
         let local = SockaddrStorage::from(SocketAddr::new(source, 0));
@@ -134,7 +134,7 @@ impl Node {
         connect(socket, self.address())
     }
 
-    /// Closes the door; what came out of it remains.
+    /// Closes the connector and returns its remaining events.
     pub(crate) fn close(self) -> Receiver<Event> {
         let Self { door, events, .. } = self;
         drop(door);
@@ -142,18 +142,18 @@ impl Node {
     }
 }
 
-/// A TCP socket.
+/// An unconnected TCP socket.
 pub(crate) fn unconnected() -> OwnedFd {
     socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, None).expect("socket")
 }
 
-/// Connects it.
+/// Connects an existing socket.
 pub(crate) fn connect(socket: OwnedFd, address: SocketAddr) -> TcpStream {
     nix::sys::socket::connect(socket.as_raw_fd(), &SockaddrStorage::from(address)).expect("connection");
     socket.into()
 }
 
-/// A plan with these peers: name, fingerprint, address.
+/// A configuration with these peers, each given as name, fingerprint and address.
 pub(crate) fn plan(peers: &[(&str, Fingerprint, &str)]) -> Plan {
     let peer = |(name, fingerprint, address): &(&str, Fingerprint, &str)| PlanPeer {
         name: PeerName::from(*name),
@@ -163,7 +163,7 @@ pub(crate) fn plan(peers: &[(&str, Fingerprint, &str)]) -> Plan {
     Plan { peers: peers.iter().map(peer).collect(), ..Plan::default() }
 }
 
-/// An address where a connection is refused as long as the socket beside it lives: bound, but not listening.
+/// An address that refuses connections while the returned socket is open, because it is bound but not listening.
 pub(crate) fn deaf_address() -> (SocketAddr, OwnedFd) {
     let deaf = unconnected();
     bind(deaf.as_raw_fd(), &SockaddrStorage::from(SocketAddr::from(([127, 0, 0, 1], 0)))).expect("port");
@@ -171,7 +171,7 @@ pub(crate) fn deaf_address() -> (SocketAddr, OwnedFd) {
     (stream.local_addr().expect("address"), stream.into())
 }
 
-/// The first flight of a stranger who asks for this application; empty = for none.
+/// A TLS ClientHello with this ALPN protocol, or without ALPN if it is empty.
 pub(crate) fn client_hello(alpn: &[u8]) -> Vec<u8> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut config = rustls::ClientConfig::builder_with_provider(provider)
@@ -187,7 +187,7 @@ pub(crate) fn client_hello(alpn: &[u8]) -> Vec<u8> {
     flight
 }
 
-/// A listener whose queue is full: the kernel drops who else connects. None where the host has no such address.
+/// A listener with a full backlog, so that the kernel drops further SYNs. `None` if the host lacks the address.
 pub(crate) fn full_listener(address: SocketAddr) -> Option<(OwnedFd, TcpStream)> {
     let socket = socket(AddressFamily::Inet6, SockType::Stream, SockFlag::SOCK_CLOEXEC, None).ok()?;
     bind(socket.as_raw_fd(), &SockaddrStorage::from(address)).ok()?;
@@ -196,7 +196,7 @@ pub(crate) fn full_listener(address: SocketAddr) -> Option<(OwnedFd, TcpStream)>
     Some((socket, first))
 }
 
-/// A listener that takes connections and says nothing.
+/// A listener that completes connections but never responds.
 pub(crate) fn silent_listener() -> (SocketAddr, TcpListener) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("port");
     (listener.local_addr().expect("address"), listener)

@@ -1,4 +1,4 @@
-//! Compression on the way: fewer bytes on the wire, the same bytes at the other end.
+//! Compression reduces the bytes on the wire and preserves the content.
 use std::fs;
 
 use crate::data::{assert_same, bytes};
@@ -14,7 +14,7 @@ fn every_codec_saves_wire_bytes_and_changes_none() {
     receiver.know(&[sender.named("peer", "")]);
     let source = directory.path().join("source");
     fs::create_dir(&source).unwrap();
-    // Alone each is too short to gain anything.
+    // Each file is too short to compress on its own.
     let small = directory.path().join("small");
     fs::create_dir(&small).unwrap();
     for number in 0..500 {

@@ -1,8 +1,8 @@
-//! Files to send, and what must have become of them.
+//! Test files, and assertions about their copies.
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Bytes that no codec and no luck can confuse.
+/// Incompressible pseudo-random bytes.
 pub(crate) fn bytes(length: usize, seed: u64) -> Vec<u8> {
     let mut state = seed | 1;
     let mut out = Vec::with_capacity(length + 8);
@@ -41,14 +41,14 @@ pub(crate) fn files(directory: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// The same files with the same content, and nothing else: no leftovers either.
+/// Asserts that both directories have the same files and content, and no temporary files.
 #[track_caller]
 pub(crate) fn assert_same(source: &Path, arrived: &Path) {
     assert_eq!(files(source), files(arrived));
     assert_no_lie(source, arrived);
 }
 
-/// Whatever has its final name is complete.
+/// Asserts that every file with its final name is complete and correct.
 #[track_caller]
 pub(crate) fn assert_no_lie(source: &Path, arrived: &Path) {
     for name in files(arrived).iter().filter(|name| !is_temporary(name)) {
@@ -56,7 +56,7 @@ pub(crate) fn assert_no_lie(source: &Path, arrived: &Path) {
     }
 }
 
-/// Whether it is a file under a temporary name.
+/// Whether the path has a temporary name.
 pub(crate) fn is_temporary(path: &Path) -> bool {
     path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b".dwcp."))
 }

@@ -1,4 +1,4 @@
-//! The next version of a file is sent as its differences, and what the two ends believe of each other may be wrong.
+//! A file's next version is sent as a delta, even if either side's assumptions about the other are wrong.
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use crate::events::{End, Heard};
 use crate::node::{CLEAR, Node, PATIENCE, Shape, address, pair_over};
 use crate::valve::Valve;
 
-/// Longer than what is searched in memory as a whole.
+/// Larger than a baseline that is searched in memory.
 const LARGE: usize = 40_000_000;
 const SMALL: usize = 3_000_001;
 
@@ -26,7 +26,7 @@ struct Scene {
 }
 
 impl Scene {
-    /// Two nodes that have transferred two files, on a path that is slow enough for differences.
+    /// Two nodes that have transferred two files, on a path slow enough for deltas.
     fn new(shape: Shape) -> Self {
         let listen = address();
         let valve = Valve::new(&listen, u64::MAX);
@@ -79,7 +79,7 @@ impl Scene {
     }
 }
 
-/// Bytes are put in near the front, so that everything moves, and some are changed throughout.
+/// Inserts bytes near the start, which shifts everything, and changes bytes throughout.
 fn next_version(path: &Path) {
     let mut content = fs::read(path).unwrap();
     let inserted = bytes(1000, 99);
@@ -90,7 +90,7 @@ fn next_version(path: &Path) {
     fs::write(path, content).unwrap();
 }
 
-fn sends_differences(shape: Shape) {
+fn sends_deltas(shape: Shape) {
     let mut scene = Scene::new(shape);
     for name in ["large", "small"] {
         next_version(&scene.source().join(name));
@@ -104,17 +104,17 @@ fn sends_differences(shape: Shape) {
 }
 
 #[test]
-fn the_next_version_is_sent_as_its_differences() {
-    sends_differences(CLEAR);
+fn next_version_is_sent_as_a_delta() {
+    sends_deltas(CLEAR);
 }
 
 #[test]
-fn differences_cross_encrypted_lanes_of_two_workers() {
-    sends_differences(Shape { workers: 2, encrypt: true, ..CLEAR });
+fn deltas_cross_encrypted_lanes_of_two_workers() {
+    sends_deltas(Shape { workers: 2, encrypt: true, ..CLEAR });
 }
 
 #[test]
-fn a_kept_version_outlives_the_sender_and_a_damaged_one_is_replaced() {
+fn baseline_survives_a_restart_and_a_corrupt_one_is_replaced() {
     let mut scene = Scene::new(CLEAR);
     next_version(&scene.source().join("small"));
     let kept = scene.sender.root.join("state/baselines");
@@ -138,7 +138,7 @@ fn a_kept_version_outlives_the_sender_and_a_damaged_one_is_replaced() {
 }
 
 #[test]
-fn another_file_at_the_receiver_costs_nothing_but_the_difference() {
+fn unrelated_file_at_the_receiver_falls_back_to_a_full_send() {
     let mut scene = Scene::new(CLEAR);
     next_version(&scene.source().join("small"));
     fs::write(scene.arrived("small"), bytes(SMALL, 77)).unwrap();
@@ -148,7 +148,7 @@ fn another_file_at_the_receiver_costs_nothing_but_the_difference() {
     assert_eq!(scene.unmade(), 0);
 }
 
-/// The receiver's files came from elsewhere: it says what their parts are.
+/// The receiver's files came from elsewhere, so it sends their signatures.
 fn sends_what_is_new(shape: Shape) {
     let mut scene = Scene::new(shape);
     for name in ["large", "small"] {
@@ -162,7 +162,7 @@ fn sends_what_is_new(shape: Shape) {
 }
 
 #[test]
-fn of_a_file_that_was_never_sent_only_what_is_new_is_sent() {
+fn signature_gives_a_delta_against_a_version_never_sent() {
     sends_what_is_new(CLEAR);
 }
 
@@ -172,7 +172,7 @@ fn signatures_cross_encrypted_lanes_of_two_workers() {
 }
 
 #[test]
-fn what_is_there_under_another_name_is_not_sent_again() {
+fn file_under_another_name_is_used_as_a_baseline() {
     let mut scene = Scene::new(CLEAR);
     let source = scene.source();
     fs::write(source.join("dump-9"), bytes(SMALL, 5)).unwrap();
@@ -191,9 +191,9 @@ fn what_is_there_under_another_name_is_not_sent_again() {
     assert_eq!(scene.unmade(), 0);
 }
 
-/// Nothing but what is in them tells what these are like: names, sizes and times are new.
+/// Names, sizes and times are new, so only the content reveals the similarity.
 #[test]
-fn a_changed_copy_and_an_archive_are_sent_as_what_is_new_in_them() {
+fn edited_copy_and_archive_are_sent_as_deltas() {
     let mut scene = Scene::new(CLEAR);
     let source = scene.source();
     fs::create_dir(source.join("elsewhere")).unwrap();
@@ -210,9 +210,9 @@ fn a_changed_copy_and_an_archive_are_sent_as_what_is_new_in_them() {
     assert_eq!(scene.unmade(), 0);
 }
 
-/// None of them has much of it, and together they have all but a few bytes.
+/// No single file covers most of the new one, but together they cover all but a few bytes.
 #[test]
-fn a_file_made_of_others_is_sent_as_where_its_parts_are() {
+fn concatenated_files_are_sent_as_a_delta() {
     let mut scene = Scene::new(CLEAR);
     let source = scene.source();
     let other = bytes(SMALL, 5);
@@ -224,7 +224,7 @@ fn a_file_made_of_others_is_sent_as_where_its_parts_are() {
     let end = scene.send();
     assert!(end.counts.bytes_wire < 100_000, "{:?}", end.counts);
     scene.wait_for_kept(4);
-    // Where nothing is kept, the receiver says what the parts consist of.
+    // Without stored baselines, the sender uses a signature of the parts.
     for entry in fs::read_dir(scene.sender.root.join("state/baselines")).unwrap() {
         fs::remove_file(entry.unwrap().path()).unwrap();
     }
@@ -235,7 +235,7 @@ fn a_file_made_of_others_is_sent_as_where_its_parts_are() {
     assert_eq!(scene.unmade(), 0);
 }
 
-/// What there is under the log's new name is an older one, and under its old name a new one begins.
+/// The log's new name holds an older log at the receiver, and its old name starts a new one.
 #[test]
 fn of_a_rotated_log_only_its_last_lines_are_sent() {
     let mut scene = Scene::new(CLEAR);
@@ -254,9 +254,9 @@ fn of_a_rotated_log_only_its_last_lines_are_sent() {
     assert_eq!(scene.unmade(), 0);
 }
 
-/// A chunk that has nothing of the former version is no difference, and no reason to send it as it is.
+/// A chunk that matches nothing in the baseline is still compressed.
 #[test]
-fn what_is_new_in_a_file_is_compressed() {
+fn unmatched_data_is_compressed() {
     let mut scene = Scene::new(CLEAR);
     let transport = &mut scene.sender.transport;
     (transport.codec, transport.codec_level, transport.codec_adaptive) = (3, 3, false);
@@ -269,9 +269,9 @@ fn what_is_new_in_a_file_is_compressed() {
     assert!(end.counts.bytes_wire < 1_500_000, "{:?}", end.counts);
 }
 
-/// The receiver's file is changed in place after it was named, and while chunks of differences to it are under way.
+/// The receiver's file is modified in place after it was hashed, while deltas against it are in flight.
 #[test]
-fn a_baseline_that_changes_under_way_is_noticed_and_sent_as_it_is() {
+fn baseline_change_in_mid_transfer_falls_back_to_a_full_send() {
     let mut scene = Scene::new(CLEAR);
     next_version(&scene.source().join("large"));
     scene.receiver.renew_figures();
@@ -296,7 +296,7 @@ fn a_baseline_that_changes_under_way_is_noticed_and_sent_as_it_is() {
 }
 
 #[test]
-fn a_receiver_that_wants_no_differences_gets_none() {
+fn receiver_can_disable_deltas() {
     let mut scene = Scene::new(CLEAR);
     scene.receiver.transport.deltas = false;
     scene.receiver.know(&[scene.sender.named("peer", "")]);
@@ -306,7 +306,7 @@ fn a_receiver_that_wants_no_differences_gets_none() {
 }
 
 #[test]
-fn control_hears_what_is_kept_and_may_have_it_deleted() {
+fn control_lists_and_prunes_baselines() {
     let mut scene = Scene::new(CLEAR);
     next_version(&scene.source().join("small"));
     scene.send();
@@ -332,7 +332,7 @@ fn control_hears_what_is_kept_and_may_have_it_deleted() {
     };
     let (large, small) = (row("large", 1, LARGE), row("small", 2, 2 * SMALL + 1000));
     let (all, deadline) = ((0, vec![large.clone(), small]), Instant::now() + PATIENCE);
-    // The last version has its name a moment before it is on the list.
+    // The last version's file appears shortly before it is listed.
     for token in 3.. {
         let listed = ask(token, Path::new(""), u64::MAX);
         if listed == all {

@@ -1,4 +1,4 @@
-//! What is on a block device is sent as a file, where the operator names the device. Needs root, for a loop device.
+//! A block device that the operator specifies as a source is sent as a file. Needs root for a loop device.
 use std::fs;
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use nix::sys::stat::{Mode, SFlag, mknod};
 use crate::data::bytes;
 use crate::node::{CLEAR, Shape, pair};
 
-/// A file as a block device, until it is dropped.
+/// A loop device, detached on drop.
 struct Loop(PathBuf);
 
 impl Loop {
@@ -33,7 +33,7 @@ impl Drop for Loop {
 }
 
 #[test]
-fn what_is_on_a_block_device_is_sent_where_the_operator_names_it() {
+fn block_device_is_sent_only_as_an_explicit_local_source() {
     let (directory, mut sender, receiver) = pair(Shape { workers: 2, ..CLEAR });
     let content = bytes(5_000 * 512, 9);
     let image = directory.path().join("image");
@@ -53,13 +53,13 @@ fn what_is_on_a_block_device_is_sent_where_the_operator_names_it() {
         assert!(fs::read(&arrived).unwrap() == content, "{} differs", arrived.display());
     }
 
-    // Only devices inside trees are nodes.
+    // Only devices inside trees are copied as device nodes.
     sender.tree = TreeOptions::DEVICES;
     sender.send(7, &[&device.0], "data/7/");
     sender.end_of(7).assert_done();
     assert!(fs::read(receiver.export().join("7").join(name)).unwrap() == content);
 
-    // Its time says nothing of its content.
+    // A device's mtime does not reflect its content.
     sender.tree = TreeOptions::SKIP_UNCHANGED;
     sender.send(3, &[&device.0], "data/1/");
     sender.end_of(3).assert_says(Outcome::Partial, &["--checksum"]);
@@ -67,7 +67,7 @@ fn what_is_on_a_block_device_is_sent_where_the_operator_names_it() {
     sender.send(4, &[&device.0], "data/1/");
     sender.end_of(4).assert_done();
 
-    // A device inside a tree is none that was named, and a peer names none at all.
+    // A device inside a tree is not read, and a peer cannot fetch one by name.
     let rdev = fs::metadata(&device.0).unwrap().rdev();
     let inside = receiver.export().join("tree");
     fs::create_dir(&inside).unwrap();

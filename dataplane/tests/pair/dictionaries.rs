@@ -1,4 +1,4 @@
-//! Documents that are sent one by one: the receiver is given what they have in common, and then they are short.
+//! Documents sent one at a time get smaller once the receiver has their dictionary.
 use std::fs;
 
 use dwcp_abi::codec::Encoded;
@@ -24,14 +24,14 @@ pub(crate) fn document(number: u32) -> String {
     (0..20).map(line).collect()
 }
 
-/// What they have in common.
+/// A dictionary trained on those documents.
 pub(crate) fn learned() -> Dictionary {
     let documents: Vec<String> = (0..400).map(document).collect();
     let samples: Vec<&[u8]> = documents.iter().map(String::as_bytes).collect();
     dwcp_hde::train(&samples, None).unwrap()
 }
 
-/// Lets a node begin with that for a peer, as if it had sent such documents before.
+/// Restarts a node with a dictionary for a peer, as if it had sent such documents before.
 fn begin_with(node: &mut Node, peer: &Named<'_>, dictionary: &Dictionary) {
     let (peer, id) = (Fingerprint(peer.fingerprint), u128::from_be_bytes(dictionary.id().0));
     let directory = node.root.join("state/dictionaries");
@@ -93,7 +93,7 @@ fn a_pack_that_has_to_be_sent_again_goes_without_a_dictionary() {
     sender.send(1, &[&source], "data/");
     let mut line = stranger.line();
     assert_eq!(named_by(&line.hear(FrameKind::Pack)), Names::Nothing, "the peer has nothing yet");
-    line.say(&frame(FrameKind::Dictionary, 0, 0, &it_is_here(dictionary.id())));
+    line.say(&frame(FrameKind::Dictionary, 0, 0, &dictionary_ack(dictionary.id())));
     line.say(&frame(FrameKind::Ping, 0, 0, &[0; 8]));
     line.hear(FrameKind::Pong);
     sender.send(2, &[&source], "data/");
@@ -109,26 +109,26 @@ fn a_pack_that_has_to_be_sent_again_goes_without_a_dictionary() {
 }
 
 #[test]
-fn whoever_gets_a_peers_name_gets_nothing_that_was_the_former_ones() {
+fn reassigned_peer_name_does_not_inherit_dictionaries() {
     let directory = TempDir::new().unwrap();
-    let (former, next, dictionary) = (Stranger::new(), Stranger::new(), learned());
+    let (previous, next, dictionary) = (Stranger::new(), Stranger::new(), learned());
     let mut sender = Node::start(&directory.path().join("a"), CLEAR, &address());
-    begin_with(&mut sender, &former.named(""), &dictionary);
+    begin_with(&mut sender, &previous.named(""), &dictionary);
     (sender.transport.initial_streams, sender.transport.max_streams) = (1, 1);
     let source = directory.path().join("a.json");
     fs::write(&source, document(1)).unwrap();
     let first_pack = |sender: &mut Node, job, party: &Stranger| {
         party.know(sender, Payload::ClearIfBoth);
         let mut line = party.dial();
-        line.say(&frame(FrameKind::Dictionary, 0, 0, &it_is_here(dictionary.id())));
+        line.say(&frame(FrameKind::Dictionary, 0, 0, &dictionary_ack(dictionary.id())));
         line.say(&frame(FrameKind::Ping, 0, 0, &[0; 8]));
         line.hear(FrameKind::Pong);
         sender.send(job, &[&source], "data/");
         (named_by(&line.hear(FrameKind::Pack)), line)
     };
 
-    sender.know(&[Named { name: "peer", ..former.named("") }]);
-    let (named, mut line) = first_pack(&mut sender, 1, &former);
+    sender.know(&[Named { name: "peer", ..previous.named("") }]);
+    let (named, mut line) = first_pack(&mut sender, 1, &previous);
     assert_eq!(named, Names::Dictionary);
     sender.know(&[Named { name: "peer", ..next.named("") }]);
     line.assert_closed("the name is another party's now");
@@ -136,14 +136,14 @@ fn whoever_gets_a_peers_name_gets_nothing_that_was_the_former_ones() {
     assert_eq!(named, Names::Nothing);
 }
 
-fn it_is_here(id: ContentId) -> Vec<u8> {
+fn dictionary_ack(id: ContentId) -> Vec<u8> {
     let mut bytes = vec![0; 32];
     let length = GivenDictionary { id, bytes: b"" }.encode(&mut bytes).unwrap();
     bytes.truncate(length);
     bytes
 }
 
-/// What the block in a pack's frame names.
+/// What the block in a pack frame references.
 fn named_by(payload: &[u8]) -> Names {
     let (head, block) = payload.split_at(PACK_HEAD_BYTES);
     if PackHead::decode(head).unwrap().plain_length == 0 {

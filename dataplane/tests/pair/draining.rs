@@ -1,4 +1,4 @@
-//! A node that is draining: peers begin no jobs there, and those that they have begun go on.
+//! A draining node accepts no new jobs from peers, but finishes the running ones.
 use std::fs;
 
 use dwcp_abi::link::Outcome;
@@ -8,7 +8,7 @@ use crate::node::{CLEAR, address, pair_over};
 use crate::valve::Valve;
 
 #[test]
-fn a_draining_node_puts_off_new_jobs_of_peers_and_ends_those_under_way() {
+fn draining_node_postpones_new_jobs_and_finishes_running_ones() {
     let listen = address();
     let valve = Valve::new(&listen, 4_000_000);
     let (directory, mut sender, mut receiver) = pair_over(CLEAR, &listen, &valve.address);

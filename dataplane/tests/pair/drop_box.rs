@@ -1,5 +1,5 @@
-//! A drop box: somebody takes away what has come, and the peer may not even look. The next version is sent as its
-//! differences all the same, to nothing but what the peer has sent itself.
+//! A drop box: received files are moved away, and the peer may not read them. The next version is still sent as a
+//! delta, but only against files that the peer itself sent.
 use std::fs::{self, File};
 use std::path::PathBuf;
 
@@ -17,7 +17,7 @@ struct DropBox {
     directory: TempDir,
     sender: Node,
     receiver: Node,
-    /// Versions that were sent, each by a job.
+    /// The number of versions sent, one per job.
     versions: u64,
 }
 
@@ -37,7 +37,7 @@ impl DropBox {
         self.receiver.export().join(name)
     }
 
-    /// Sends the next version of a file under this name; whether as its differences.
+    /// Sends the next version of a file under this name. Returns whether it went as a delta.
     fn sends_differences(&mut self, name: &str) -> bool {
         self.versions += 1;
         let (source, mut content) = (self.directory.path().join("file"), bytes(SIZE, 1));
@@ -59,16 +59,16 @@ impl DropBox {
 }
 
 #[test]
-fn a_peer_that_may_only_write_sends_differences_to_what_it_has_sent() {
+fn write_only_peer_sends_deltas_against_its_own_files() {
     let mut drop_box = DropBox::new(Access::Write);
     assert!(!drop_box.sends_differences("p"));
     assert!(drop_box.sends_differences("p"));
     assert!(drop_box.sends_differences("q"), "the other one is like it");
 }
 
-/// The same bytes of the same size and time, but somebody else's: the peer must not learn that they are there.
+/// The peer must not learn of another user's file, even with the same content, size and mtime.
 #[test]
-fn a_peer_that_may_only_write_hears_of_nobody_elses_file() {
+fn write_only_peer_learns_nothing_of_other_files() {
     let mut drop_box = DropBox::new(Access::Write);
     assert!(!drop_box.sends_differences("p"));
     let (path, copy) = (drop_box.inside("p"), drop_box.inside("copy"));
@@ -80,7 +80,7 @@ fn a_peer_that_may_only_write_hears_of_nobody_elses_file() {
 }
 
 #[test]
-fn a_peer_that_may_only_write_cannot_guess_by_rehearsing() {
+fn write_only_peer_cannot_guess_content_with_a_dry_run() {
     let mut drop_box = DropBox::new(Access::Write);
     let source = drop_box.directory.path().join("pin");
     for path in [&source, &drop_box.inside("pin")] {
@@ -91,14 +91,14 @@ fn a_peer_that_may_only_write_cannot_guess_by_rehearsing() {
     let end = drop_box.sender.end_of(1);
     end.assert_done();
     let changes = JobChanges::decode(&end.changes).unwrap();
-    // Its own name, as if nothing were there.
+    // The file is reported as created, as if it did not exist.
     let mut name = [0; 6];
     ChangedName { change: Change::Created, name: b"pin" }.encode(&mut name).unwrap();
     assert_eq!((changes.created, changes.replaced, changes.names), (1, 0, &name[..]));
 }
 
 #[test]
-fn what_was_moved_away_is_found() {
+fn moved_baseline_is_found() {
     for access in [Access::Write, Access::ReadWrite] {
         let mut drop_box = DropBox::new(access);
         assert!(!drop_box.sends_differences("in/p"));
@@ -111,7 +111,7 @@ fn what_was_moved_away_is_found() {
 }
 
 #[test]
-fn where_the_latest_version_is_deleted_a_former_one_does() {
+fn older_version_is_used_if_the_latest_is_deleted() {
     let mut drop_box = DropBox::new(Access::ReadWrite);
     assert!(!drop_box.sends_differences("in/p"));
     assert!(drop_box.sends_differences("in/q"));

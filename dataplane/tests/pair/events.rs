@@ -1,4 +1,4 @@
-//! What the test hears in control's place.
+//! Receives the dataplane's events on behalf of control.
 use std::time::Instant;
 
 use dwcp_abi::codec::{Encoded, Reader};
@@ -19,14 +19,14 @@ pub(crate) struct End {
     pub(crate) changes: Vec<u8>,
 }
 
-/// An event that outlives its record.
+/// An owned copy of an event.
 #[derive(Debug, Clone)]
 pub(crate) enum Heard {
     Progress(JobProgress),
     Finished(u64),
-    /// Why one went.
+    /// The reason why a lane closed or failed.
     Lane(String),
-    /// So many stand.
+    /// The number of established lanes.
     Lanes(u16),
     Path,
     Incoming,
@@ -44,12 +44,12 @@ pub(crate) enum Heard {
         begun_open: u32,
     },
     Pong(u64, u64, String),
-    /// Token, versions that went, and path, versions and bytes of each file.
+    /// The token, the number of deleted versions, and each file's path, version count and size.
     Baselines(u64, u32, Vec<(String, u32, u64)>),
 }
 
 impl End {
-    /// The job arrived, whole.
+    /// Asserts that the job completed without failures.
     #[track_caller]
     pub(crate) fn assert_done(&self) {
         assert_eq!((self.outcome, self.text.as_str(), self.counts.failures), (Outcome::Done, "", 0));
@@ -78,7 +78,7 @@ impl Node {
         self.ends.remove(&job).unwrap()
     }
 
-    /// Waits until a job's bytes move.
+    /// Waits until a job has transferred some bytes.
     pub(crate) fn progress_of(&mut self, job: u64) -> JobProgress {
         let heard = self.hear(
             "progress",
@@ -90,16 +90,16 @@ impl Node {
         }
     }
 
-    /// Waits for the first event that is so. Ends of jobs on the way are kept.
+    /// Waits for the first event that satisfies the condition. Job results seen meanwhile are recorded.
     #[track_caller]
-    pub(crate) fn hear(&mut self, what: &str, so: impl Fn(&Heard) -> bool) -> Heard {
+    pub(crate) fn hear(&mut self, what: &str, condition: impl Fn(&Heard) -> bool) -> Heard {
         let deadline = Instant::now() + PATIENCE;
         let mut record = vec![0; RECORD_BYTES_MAX];
         loop {
             for worker in 0..self.control().events.len() {
                 while let Some(length) = self.control().events[worker].pop(&mut record).unwrap() {
                     let heard = self.note(&Event::decode(&record[..length]).unwrap());
-                    if so(&heard) {
+                    if condition(&heard) {
                         return heard;
                     }
                 }

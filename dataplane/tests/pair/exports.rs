@@ -1,4 +1,4 @@
-//! An export that is taken away in mid-transfer: what uses it ends, and says why to the other node.
+//! Revoking access to an export in mid-transfer fails the jobs that use it, and reports the reason to the peer.
 use std::fs;
 
 use dwcp_abi::link::{Access, Outcome};
@@ -6,12 +6,12 @@ use dwcp_abi::link::{Access, Outcome};
 use crate::data::{bytes, files, is_temporary};
 use crate::node::{CLEAR, pair};
 
-/// Slow enough for a file of [`SIZE`] that nobody sees the end of it.
+/// Slow enough that a file of [`SIZE`] bytes does not finish during the test.
 const BYTES_PER_S: u64 = 5_000_000;
 const SIZE: usize = 40_000_000;
 
 #[test]
-fn what_is_written_to_an_export_ends_when_it_becomes_read_only() {
+fn send_fails_when_the_export_becomes_read_only() {
     let (directory, mut sender, mut receiver) = pair(CLEAR);
     sender.transport.pacing_bytes_per_s = BYTES_PER_S;
     sender.know(&[receiver.named("peer", receiver.address())]);
@@ -19,7 +19,7 @@ fn what_is_written_to_an_export_ends_when_it_becomes_read_only() {
     fs::write(&source, bytes(SIZE, 1)).unwrap();
     sender.send(1, &[&source], "data/");
     receiver.until("it arrives", |node| files(&node.export()).iter().any(|name| is_temporary(name)));
-    // A plan that leaves the export alone leaves the job alone.
+    // A reload that does not change the export does not affect the job.
     receiver.know(&[sender.named("peer", "")]);
     receiver.renew_figures();
     receiver.renew_figures();
@@ -31,7 +31,7 @@ fn what_is_written_to_an_export_ends_when_it_becomes_read_only() {
 }
 
 #[test]
-fn what_is_read_from_an_export_ends_when_nobody_may_read_it() {
+fn fetch_fails_when_the_export_becomes_write_only() {
     let (directory, mut fetcher, mut holder) = pair(CLEAR);
     holder.transport.pacing_bytes_per_s = BYTES_PER_S;
     holder.know(&[fetcher.named("peer", "")]);

@@ -1,4 +1,4 @@
-//! Fetching: the receiver numbers the job, the sender's exports decide.
+//! Fetching: the receiver owns the job, and the sender's exports control access.
 use std::fs;
 
 use dwcp_abi::link::Outcome;
@@ -27,7 +27,7 @@ fn a_fetch_counts_what_crossed_the_wire() {
     holder.know(&[fetcher.named("peer", "")]);
     let into = directory.path().join("into");
     fs::create_dir(&into).unwrap();
-    // One comes in a pack, the other one in chunks.
+    // The first file travels in a pack, and the second in chunks.
     for (job, lines) in [(1, 2_000), (2, 50_000)] {
         let source = holder.export().join("text");
         fs::write(&source, "a line that comes again and again, as lines do\n".repeat(lines)).unwrap();
@@ -41,7 +41,7 @@ fn a_fetch_counts_what_crossed_the_wire() {
 }
 
 #[test]
-fn what_is_not_exported_or_not_there_is_named() {
+fn unexported_and_missing_paths_are_reported() {
     let (directory, mut fetcher, _holder) = pair(CLEAR);
     let into = directory.path().join("into");
     fs::create_dir(&into).unwrap();
@@ -59,7 +59,7 @@ fn what_is_not_exported_or_not_there_is_named() {
 }
 
 #[test]
-fn what_is_missing_is_counted_once() {
+fn missing_source_is_counted_once() {
     let (directory, mut fetcher, holder) = pair(CLEAR);
     tree(&holder.export(), &[100, 2_000_000]);
     let into = directory.path().join("into");

@@ -1,4 +1,4 @@
-//! Sources that change, vanish or cannot be read, and destinations that cannot be written: the job's end names them,
+//! Sources that change, vanish or cannot be read, and destinations that cannot be written. The job's result lists them,
 //! and the rest arrives.
 use std::fs::{self, File};
 use std::io::Write;
@@ -16,7 +16,7 @@ use crate::valve::Valve;
 
 const REST: [usize; 3] = [50, 100_000, 700_000];
 
-/// A pair in the middle of sending `moving`, 24 MB, and the rest of a tree beside it.
+/// A pair in the middle of sending a tree that contains the 24 MB file `moving`.
 struct Moving {
     directory: TempDir,
     sender: Node,
@@ -56,7 +56,7 @@ impl Moving {
         assert!(fs::read(self.receiver.export().join("source/moving")).unwrap() == bytes(24_000_000, 1));
     }
 
-    /// The rest is there, and of the moving file nothing.
+    /// Asserts that everything except `moving` has arrived.
     #[track_caller]
     fn assert_rest(mut self, words: &[&str]) {
         self.valve.open();
@@ -69,7 +69,7 @@ impl Moving {
     }
 }
 
-/// A log that is written to all the time would never arrive otherwise.
+/// Otherwise a log that grows continuously would never arrive.
 #[test]
 fn a_file_that_grows_while_it_is_sent_arrives_as_it_was_and_is_sent_again() {
     let mut moving = Moving::new();
@@ -86,7 +86,7 @@ fn a_file_that_grows_while_it_is_sent_arrives_as_it_was_and_is_sent_again() {
     assert!(fs::read(&arrived).unwrap() == fs::read(&source).unwrap());
 }
 
-/// Something else was written there as well.
+/// The file is overwritten as well as extended.
 #[test]
 fn a_file_that_grows_and_changes_while_it_is_sent_is_named_and_left_out() {
     let moving = Moving::new();
@@ -109,7 +109,7 @@ fn a_job_that_is_over_holds_no_files() {
     tree(&source, &[700_000; 3]);
     sender.send(1, &[&source], "data/");
     sender.end_of(1).assert_done();
-    // Counted in looks of the workers, each of which closes what is left.
+    // Wait for up to ten housekeeping rounds, each of which closes leftover files.
     let is_closed = |_| {
         receiver.renew_figures();
         !receiver.holds_files()
@@ -145,7 +145,7 @@ fn a_file_that_is_linked_and_replaced_while_it_is_sent_arrives_as_it_was_opened(
 }
 
 #[test]
-fn a_tree_that_vanishes_while_it_is_sent_leaves_nothing_untrue() {
+fn tree_deleted_in_mid_transfer_leaves_no_wrong_files() {
     let mut moving = Moving::new();
     let (source, kept) = (moving.directory.path().join("source"), moving.directory.path().join("kept"));
     fs::create_dir(&kept).unwrap();
@@ -182,11 +182,11 @@ fn sources_that_are_not_there_or_not_readable_are_named_and_the_rest_arrives() {
     sender.end_of(2).assert_says(Outcome::Partial, &["secret"]);
 }
 
-/// A small file system of its own; gone at the end.
+/// A small tmpfs, unmounted on drop.
 pub(crate) struct Mounted(PathBuf);
 
 impl Mounted {
-    /// None without the right to mount.
+    /// Returns `None` without the privilege to mount.
     pub(crate) fn new(at: PathBuf, flags: MsFlags, options: &str) -> Option<Self> {
         fs::create_dir_all(&at).unwrap();
         match mount(Some("dwcp-test"), &at, Some("tmpfs"), flags, Some(options)) {
@@ -198,7 +198,7 @@ impl Mounted {
         }
     }
 
-    /// Somebody makes room for so much.
+    /// Remounts the file system with a larger size.
     pub(crate) fn grow(&self, options: &str) {
         let nothing = None::<&str>;
         mount(nothing, &self.0, nothing, MsFlags::MS_REMOUNT, Some(options)).unwrap();
@@ -218,7 +218,7 @@ fn send_into(at: &str, flags: MsFlags, sizes: &[usize]) -> Option<(crate::events
     tree(&source, sizes);
     sender.send(1, &[&source], &format!("data/{at}/"));
     let end = sender.end_of(1);
-    // The receiver is through with it as well: its next job is served, and nothing of the first remains.
+    // The receiver has finished too: it serves the next job, and the first leaves no temporary files.
     sender.send(2, &[Path::new("/etc/hostname")], "data/");
     sender.end_of(2).assert_done();
     let mut receiver = receiver;

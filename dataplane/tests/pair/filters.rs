@@ -1,4 +1,4 @@
-//! What is left out, by the sender's order and by the order of a peer that fetches.
+//! Filter rules in sends and fetches.
 use std::fs;
 use std::path::Path;
 
@@ -19,7 +19,7 @@ fn rules(rules: &[(FilterAction, &[u8])]) -> Vec<u8> {
     list
 }
 
-/// A tree, and beside it what shall arrive of it.
+/// Creates a source tree and the expected result of filtering it.
 fn source(root: &Path, expected: &Path) {
     for root in [root, expected] {
         tree(root, &[0, 5_000, 2_000_000]);
@@ -37,7 +37,7 @@ const RULES: [(FilterAction, &[u8]); 3] = [
 ];
 
 #[test]
-fn a_send_leaves_out_what_its_order_says() {
+fn send_applies_its_filters() {
     let (directory, mut sender, receiver) = pair(CLEAR);
     let (from, expected) = (directory.path().join("source"), directory.path().join("expected"));
     source(&from, &expected);
@@ -48,7 +48,7 @@ fn a_send_leaves_out_what_its_order_says() {
 }
 
 #[test]
-fn a_fetch_tells_the_peer_what_it_leaves_out() {
+fn fetch_passes_its_filters_to_the_peer() {
     let (directory, mut fetcher, holder) = pair(CLEAR);
     let (expected, into) = (directory.path().join("expected"), directory.path().join("into"));
     source(&holder.export().join("source"), &expected);

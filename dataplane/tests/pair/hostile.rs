@@ -1,4 +1,5 @@
-//! A peer that breaks every rule: the lane is closed and counted, the node lives, and others do not notice.
+//! A peer that violates the protocol. Its lane is closed and counted, the node survives, and other peers are
+//! unaffected.
 use std::fs;
 use std::os::unix::fs::symlink;
 
@@ -20,7 +21,7 @@ use crate::events::Heard;
 use crate::node::{CLEAR, Named, Node, Shape, address};
 use crate::stranger::{Line, Stranger, answer, frame, header};
 
-/// A stranger, its victim, and an honest node.
+/// A malicious peer, its victim and an honest node.
 struct Scene {
     directory: TempDir,
     victim: Node,
@@ -33,7 +34,7 @@ impl Scene {
         Self::with_patience(shape, 10_000)
     }
 
-    /// With a victim that waits so long for the rest of a frame.
+    /// Sets how long the victim waits for the rest of a frame.
     fn with_patience(shape: Shape, read_timeout_ms: u32) -> Self {
         let directory = TempDir::new().unwrap();
         let listen = address();
@@ -48,7 +49,7 @@ impl Scene {
         Self { directory, victim, honest, stranger }
     }
 
-    /// Says something on a lane of its own, which is then closed and counted.
+    /// Sends data on a new lane, and asserts that the lane is closed and the counter rises.
     #[track_caller]
     fn offend(&mut self, counter: Counter, what: &str, say: impl FnOnce(&mut Line)) {
         let before = self.victim.counter(counter);
@@ -159,7 +160,7 @@ fn destinations_outside_of_the_exports_are_refused() {
         ["data/../../outside", "data/out/", "data/out/x", absolute, "/", "", "other/x", "data/x/../../.."];
     for (job, destination) in (1..).zip(escapes) {
         line.open(job, destination);
-        // Refused at once, or with the first entry.
+        // The job is refused immediately or at its first entry.
         line.say(&frame(
             FrameKind::Pack,
             job,
@@ -177,7 +178,7 @@ fn destinations_outside_of_the_exports_are_refused() {
 #[test]
 fn absurd_objects_and_chunks_outside_of_them_are_refused() {
     let mut scene = Scene::new(CLEAR);
-    // A file of the largest size that there can be is all hole, or refused by the file system: either is well.
+    // A file of the maximum size is either fully sparse or refused by the file system. Both are acceptable.
     let mut line = scene.stranger.dial();
     line.open(1, "data/absurd/");
     line.hear(FrameKind::JobAccept);
@@ -202,7 +203,7 @@ fn absurd_objects_and_chunks_outside_of_them_are_refused() {
     scene.assert_unharmed();
 }
 
-/// Coded bytes that stand for more than their chunk, in what they say and in what they hold.
+/// Blocks that decompress to more than their chunk, with an honest and with a false length.
 #[test]
 fn chunks_that_are_bombs_cost_their_lane_and_no_memory() {
     let mut scene = Scene::new(CLEAR);
@@ -212,8 +213,8 @@ fn chunks_that_are_bombs_cost_their_lane_and_no_memory() {
     let length = encoder.encode(&zeros, Choice::ZSTD_3, &mut honest).unwrap().length;
     honest.truncate(length);
     let (head, body) = honest.split_first_chunk::<BLOCK_HEADER_BYTES>().unwrap();
-    let said = BlockHeader::from_bytes(head).unwrap();
-    let lying = BlockHeader { plain_length: 100, coded_length: body.len() as u32, ..said };
+    let honest_header = BlockHeader::from_bytes(head).unwrap();
+    let lying = BlockHeader { plain_length: 100, coded_length: body.len() as u32, ..honest_header };
     let lying = [&lying.to_bytes()[..], body].concat();
     for (job, block) in (1..).zip([&honest, &lying]) {
         scene.offend(Counter::ProtocolErrors, "a bomb", |line| {
@@ -257,7 +258,7 @@ fn packs_that_are_bombs_cost_their_lane_and_no_memory() {
 }
 
 #[test]
-fn dictionaries_that_are_none_cost_their_lane_and_so_do_packs_that_name_what_was_not_given() {
+fn invalid_or_unknown_dictionary_closes_the_lane() {
     let mut scene = Scene::new(CLEAR);
     let (dictionary, document) = (learned(), document(7));
     let given = |id, bytes| frame(FrameKind::Dictionary, 0, 0, &encoded(&GivenDictionary { id, bytes }));
@@ -316,12 +317,12 @@ fn an_object_whose_bytes_are_not_what_was_announced_never_gets_its_name() {
     scene.assert_unharmed();
 }
 
-/// Another name would be a file of the directory that the answer goes to.
+/// Any other name would create an unrequested file in the destination directory.
 #[test]
-fn a_peer_that_is_asked_for_a_file_brings_no_other() {
+fn fetch_rejects_unrequested_files() {
     let mut scene = Scene::new(CLEAR);
     let listen = scene.stranger.address();
-    // All is said on one lane, and packs are proven by BLAKE3, as those below are.
+    // Use one lane, and BLAKE3 pack digests as the packs below do.
     scene.victim.transport.initial_streams = 1;
     scene.victim.take_differences();
     scene.victim.know(&[Named { name: "peer", ..scene.stranger.named(&listen) }]);
@@ -356,13 +357,13 @@ fn packs_of_jobs_that_are_over_or_never_were_leave_nothing_behind() {
         pack[..8].copy_from_slice(&EARLY_PACKS_MAX.to_le_bytes());
         pack
     };
-    // More than there are buffers: each must come back.
+    // Send more packs than there are buffers, so that a leak would block.
     for sequence in 0..200 {
         let (job, pack) = if sequence % 2 == 0 { (1, pack(&one)) } else { (2, late(pack(&one))) };
         line.say(&frame(FrameKind::Pack, job, sequence, &pack));
         line.hear(FrameKind::Ack);
     }
-    // One that may be early is waited for, but not for ever.
+    // A pack that may be early waits for its job, but only until a timeout.
     line.say(&frame(FrameKind::Pack, 3, 200, &pack(&one)));
     line.assert_closed("a pack whose job does not come");
     assert!(files(&scene.victim.export()).is_empty());
@@ -385,7 +386,7 @@ fn a_peer_that_takes_lanes_and_reads_nothing_interrupts_its_job_only() {
     scene.honest.send_to("other", 2, &[&source], "data/honest/");
     scene.honest.end_of(2).assert_done();
     let held = scene.stranger.line();
-    // Only now: the other one may need its time.
+    // Shorten the timeout only now, because the other job may be slow.
     scene.honest.transport.connect_timeout_ms = 500;
     scene.honest.know(&peers);
     scene.honest.end_of(1).assert_says(Outcome::Interrupted, &["says nothing"]);
@@ -398,7 +399,7 @@ fn chunk(object: u64, offset: u64) -> Vec<u8> {
     [encoded(&head), bytes(100, 1)].concat()
 }
 
-/// A sealed pack behind its head.
+/// A pack with its head and digest.
 fn pack(entries: &[(EntryKind, &[u8], u64, &[u8])]) -> Vec<u8> {
     let mut body = vec![0; 8192];
     let mut writer = PackWriter::new(&mut body);

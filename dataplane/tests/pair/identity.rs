@@ -1,4 +1,4 @@
-//! Peers that are not who they should be, or not there: the job's end names the peer and the way out.
+//! Peers that have the wrong identity or are unreachable. The job's error names the peer and the fix.
 use std::net::TcpListener;
 
 use dwcp_abi::link::Outcome;
@@ -7,7 +7,8 @@ use dwcp_abi::shm::NodeCounter;
 use crate::events::{End, Heard};
 use crate::node::{CLEAR, Named, Node, Shape, address, pair, whole};
 
-/// What becomes of a job to `peer`, where `plans` says whom the sender expects at the address `dial`.
+/// Runs a job to `peer` at the address `dial`. `plans` configures the receiver and returns the fingerprint that the
+/// sender expects.
 fn end_of_job(listen: &str, dial: &str, plans: impl FnOnce(&mut Node, &Node) -> [u8; 32]) -> End {
     let directory = tempfile::TempDir::new().unwrap();
     let mut sender = Node::start(&directory.path().join("a"), CLEAR, "");
@@ -22,7 +23,7 @@ fn end_of_job(listen: &str, dial: &str, plans: impl FnOnce(&mut Node, &Node) -> 
         let figures = whole(|| sender.control().link.node.figures());
         figures.value(NodeCounter::HandshakesFailed) + figures.value(NodeCounter::HandshakesRefused) > 0
     });
-    // The job is not given up before it is known why.
+    // Shorten the timeout only after the cause of the failure is known.
     sender.transport.connect_timeout_ms = 1000;
     sender.know(&[peer]);
     let end = sender.end_of(1);
@@ -41,7 +42,7 @@ fn another_node_at_the_address_is_not_taken_for_the_peer() {
 }
 
 #[test]
-fn a_node_that_the_peer_does_not_know_is_told_how_to_be_known() {
+fn unknown_node_gets_the_command_that_adds_it() {
     let listen = address();
     let end = end_of_job(&listen, &listen, |receiver, _| {
         receiver.know(&[]);
@@ -58,10 +59,11 @@ fn a_peer_that_does_not_answer_is_named_with_its_address() {
 }
 
 #[test]
-fn a_peer_whose_address_only_takes_connections_is_said_to_be_stuck_before_the_dial_is_over() {
+fn unresponsive_listener_is_reported_before_the_dial_times_out() {
     let directory = tempfile::TempDir::new().unwrap();
     let mut sender = Node::start(directory.path(), CLEAR, "");
-    // Nobody accepts: the kernel does, for whoever keeps the listener of a dataplane that is dead.
+    // The kernel completes connections that are never accepted, as when the supervisor holds a dead dataplane's
+    // listener.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     sender.know(&[Named { name: "peer", fingerprint: [7; 32], address: &address }]);
@@ -71,9 +73,9 @@ fn a_peer_whose_address_only_takes_connections_is_said_to_be_stuck_before_the_di
 }
 
 #[test]
-fn nothing_goes_to_who_was_the_peer_before_the_plan_changed() {
+fn nothing_goes_to_the_old_identity_after_a_reload() {
     let shape = Shape { workers: 2, ..CLEAR };
-    let (directory, mut sender, former) = pair(shape);
+    let (directory, mut sender, previous) = pair(shape);
     let listen = address();
     let mut peer = Node::start(&directory.path().join("c"), shape, &listen);
     peer.know(&[sender.named("peer", "")]);
@@ -89,11 +91,11 @@ fn nothing_goes_to_who_was_the_peer_before_the_plan_changed() {
     );
     sender.end_of(2).assert_done();
     let is_there = |node: &Node| ["first", "second"].map(|name| node.export().join(name).exists());
-    assert_eq!((is_there(&former), is_there(&peer)), ([true, false], [false, true]));
+    assert_eq!((is_there(&previous), is_there(&peer)), ([true, false], [false, true]));
 }
 
 #[test]
-fn a_peer_that_the_plan_does_not_have_is_to_be_added_there() {
+fn unconfigured_peer_is_reported_with_the_fix() {
     let directory = tempfile::TempDir::new().unwrap();
     let mut sender = Node::start(directory.path(), CLEAR, "");
     sender.know(&[]);

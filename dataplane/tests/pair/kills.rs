@@ -10,7 +10,7 @@ use crate::node::{CLEAR, Node, address, pair_over};
 use crate::valve::Valve;
 
 const SIZES: [usize; 7] = [100, 70_000, 300_000, 5_000_000, 5_000_001, 3_000_000, 12];
-/// Enough for the greetings, the pack and a few chunks.
+/// Enough for the handshakes, the pack and a few chunks.
 const FIRST: u64 = 3_000_000;
 
 /// Two nodes with a valve between them, and job 1 in mid-transfer.
@@ -52,7 +52,7 @@ impl Scene {
 }
 
 #[test]
-fn control_comes_back_in_mid_transfer_and_hears_the_end() {
+fn control_reattaches_in_mid_transfer_and_gets_the_result() {
     let mut scene = Scene::new();
     let instance = scene.sender.attached().instance;
     scene.sender.detach();
@@ -71,7 +71,7 @@ fn control_comes_back_in_mid_transfer_and_hears_the_end() {
 }
 
 #[test]
-fn a_job_that_ends_while_nobody_is_attached_is_reported_until_it_is_forgotten() {
+fn result_while_detached_is_reported_until_forgotten() {
     let mut scene = Scene::new();
     scene.sender.detach();
     scene.valve.open();
@@ -98,7 +98,7 @@ fn a_job_that_ends_while_nobody_is_attached_is_reported_until_it_is_forgotten() 
 #[test]
 fn a_job_is_interrupted_when_its_receiver_is_killed_and_completes_at_the_next_attempt() {
     let mut scene = Scene::new();
-    // The sender gives up soon; its next attempt has more patience.
+    // Use a short timeout for this attempt and a long one for the next.
     let address = scene.valve.address.clone();
     let receiver = scene.receiver.named("peer", &address);
     scene.sender.transport.connect_timeout_ms = 500;
@@ -116,7 +116,7 @@ fn a_job_is_interrupted_when_its_receiver_is_killed_and_completes_at_the_next_at
 }
 
 #[test]
-fn a_job_is_interrupted_when_its_receiver_is_back_at_once_and_knows_nothing() {
+fn job_is_interrupted_when_its_receiver_restarts_immediately() {
     let mut scene = Scene::new();
     scene.receiver.kill_and_restart();
     scene.receiver.know(&[scene.sender.named("peer", "")]);
@@ -138,7 +138,7 @@ fn a_job_of_a_sender_that_was_killed_completes_at_the_next_attempt() {
 }
 
 #[test]
-fn a_job_whose_sender_is_gone_leaves_what_its_next_attempt_can_use_and_nothing_of_it_remains_then() {
+fn lost_sender_leaves_only_resumable_files_until_the_retry() {
     let mut scene = Scene::new();
     scene.receiver.transport.connect_timeout_ms = 500;
     scene.receiver.know(&[scene.sender.named("peer", "")]);

@@ -1,4 +1,5 @@
-//! A job whose receiver lacks something: its own log says so, once. Where that is room, what has arrived stays.
+//! A job that fails for lack of a resource at the receiver is logged there once. If the disk is full, the data received
+//! so far is kept.
 use std::fs;
 use std::path::Path;
 
@@ -9,11 +10,11 @@ use crate::data::{assert_same, bytes, tree};
 use crate::files::Mounted;
 use crate::node::{CLEAR, pair};
 
-/// Lines of a log that name the peer, where it wanted to write, and this reason.
+/// Counts the log lines that contain the peer, its destination and this reason.
 fn lines(log: &Path, path: &str, reason: &str) -> usize {
-    let (said, path) = (fs::read_to_string(log).unwrap(), format!("\"path\":\"{path}\""));
+    let (text, path) = (fs::read_to_string(log).unwrap(), format!("\"path\":\"{path}\""));
     let named = |line: &&str| line.contains("\"peer\":\"peer\"") && line.contains(&path);
-    said.lines().filter(named).filter(|line| line.contains(reason)).count()
+    text.lines().filter(named).filter(|line| line.contains(reason)).count()
 }
 
 #[test]
@@ -37,7 +38,7 @@ fn a_receiver_logs_once_why_a_job_of_a_peer_failed_there() {
 }
 
 #[test]
-fn what_has_arrived_stays_until_there_is_room_for_the_rest() {
+fn partial_data_is_kept_until_space_is_available() {
     let (directory, mut sender, receiver) = pair(CLEAR);
     let Some(small) = Mounted::new(receiver.export(), MsFlags::empty(), "size=3m") else { return };
     let source = directory.path().join("source");

@@ -1,4 +1,4 @@
-//! Many jobs at once, and what they may cost.
+//! Many concurrent jobs, and their memory use.
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use dwcp_abi::shm::WorkerCounter;
 use crate::data::{assert_same, files, tree};
 use crate::node::{CLEAR, Node, Shape, address, pair};
 
-/// What a dataplane takes at most, whatever is sent to it.
+/// The limit on a dataplane's resident memory under any load.
 const RESIDENT_MAX: u64 = 256 << 20;
 
 #[test]
@@ -83,7 +83,7 @@ fn four_jobs_over_64_lanes_stay_within_the_memory_that_was_promised() {
     assert_resident(&[&sender, &receiver]);
 }
 
-/// As many workers as are started without being asked for more, on whatever cores there are.
+/// Eight workers is the default maximum, whatever the number of CPUs.
 #[test]
 fn eight_workers_stay_within_the_memory_that_was_promised() {
     let shape = Shape { workers: 8, encrypt: true, ..CLEAR };
@@ -104,7 +104,7 @@ fn eight_workers_stay_within_the_memory_that_was_promised() {
     assert!(idle < 150 << 20, "{} MiB were resident before anything was sent", idle >> 20);
 }
 
-/// With the codec and the differences that a configuration without a word about them has, over a path where they pay.
+/// Uses the default codec and delta settings, on a path slow enough for deltas.
 #[test]
 fn next_versions_stay_within_the_memory_that_was_promised() {
     let shape = Shape { workers: 8, encrypt: true, ..CLEAR };
@@ -120,7 +120,7 @@ fn next_versions_stay_within_the_memory_that_was_promised() {
     sender.send(1, &[&source], "data/");
     sender.end_of(1).assert_done();
     let kept = sender.root.join("state/baselines");
-    // Two files each are alike.
+    // The files are identical in pairs.
     sender.until("what was sent is kept", |_| {
         let names = fs::read_dir(&kept).unwrap().map(|entry| entry.unwrap().file_name());
         names.filter(|name| name != "copy").count() >= 8

@@ -1,4 +1,4 @@
-//! How much a dataplane logs is control's word, plan by plan.
+//! Control sets the dataplane's log level with each configuration.
 use std::io::Read;
 use std::process::Stdio;
 
@@ -9,7 +9,7 @@ use dwcp_sys::link::{Link, send_message};
 use crate::node::{CLEAR, PATIENCE, connect, program, transport};
 
 #[test]
-fn the_level_of_the_log_comes_with_the_plan() {
+fn log_level_follows_the_configuration() {
     let directory = tempfile::TempDir::new().unwrap();
     let mut command = program(directory.path());
     let mut process = command.env_remove("DWCP_LOG_LEVEL").stderr(Stdio::piped()).spawn().unwrap();
@@ -24,7 +24,7 @@ fn the_level_of_the_log_comes_with_the_plan() {
         listen: b"",
     };
     let (_, link) = Link::request(&socket, attach).unwrap();
-    // Each plan is mentioned before its level counts.
+    // Each configuration is logged before its level applies.
     let levels = [LogLevel::Error, LogLevel::Debug, LogLevel::Warn, LogLevel::Info];
     for (generation, log_level) in (1..).zip(levels) {
         let transport = Transport { log_level, ..transport(CLEAR) };
@@ -38,12 +38,12 @@ fn the_level_of_the_log_comes_with_the_plan() {
         std::thread::yield_now();
     }
     process.kill().unwrap();
-    let mut said = String::new();
-    process.stderr.take().unwrap().read_to_string(&mut said).unwrap();
+    let mut log = String::new();
+    process.stderr.take().unwrap().read_to_string(&mut log).unwrap();
     process.wait().unwrap();
     let mentioned = |generation: u64| {
         let part = format!("\"generation\":{generation},");
-        said.lines().any(|line| line.contains("\"message\":\"plan\"") && line.contains(&part))
+        log.lines().any(|line| line.contains("\"message\":\"plan\"") && line.contains(&part))
     };
-    assert_eq!([1, 2, 3, 4].map(mentioned), [true, false, true, false], "{said}");
+    assert_eq!([1, 2, 3, 4].map(mentioned), [true, false, true, false], "{log}");
 }

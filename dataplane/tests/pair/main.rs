@@ -1,4 +1,4 @@
-//! Two real dataplanes over loopback, the test in control's place: what is sent arrives.
+//! Tests of two real dataplanes over loopback, with the test acting as control.
 mod coding;
 mod data;
 mod deltas;
@@ -72,7 +72,7 @@ fn send_tree(shape: Shape) {
 }
 
 #[test]
-fn a_tree_arrives_in_clear() {
+fn a_tree_arrives_in_plaintext() {
     send_tree(CLEAR);
 }
 

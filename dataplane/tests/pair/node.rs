@@ -1,5 +1,5 @@
-//! A dataplane process, and the control that the test plays: it attaches, says the plan, and may go away and come
-//! back. What it orders is in [`super::orders`], what it hears in [`super::events`].
+//! A dataplane process, with the test acting as its control: it attaches, sends the configuration, and may detach and
+//! reattach. Commands are in [`super::orders`] and events in [`super::events`].
 use std::collections::HashMap;
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
@@ -27,51 +27,51 @@ use tempfile::TempDir;
 use crate::events::End;
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
-/// Between two looks: who looks all the time takes a core from those that it waits for.
-const LOOK_INTERVAL: Duration = Duration::from_millis(1);
-/// Where a node's log goes if that is there when it starts.
+/// Polling interval. Busy polling would take a CPU from the processes under test.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// If this file exists at startup, the node logs to it.
 const LOG: &str = "log";
 
 pub(crate) const CLEAR: Shape = Shape { workers: 1, backend: 0, encrypt: false };
 
 pub(crate) struct Node {
     pub(crate) root: PathBuf,
-    /// What the next plan says.
+    /// Transport settings for the next configuration.
     pub(crate) transport: Transport,
-    /// Tunnels of the next plan: address to listen at, target; all lead to `peer`.
+    /// Listen address and target of each tunnel in the next configuration. All go through `peer`.
     pub(crate) tunnels: Vec<(String, String)>,
-    /// Hosts and ports that the peer may be connected to.
+    /// Tunnel targets that the peer may connect to.
     pub(crate) allow: Vec<(String, u16)>,
-    /// Bytes per second of each bulk connection that it says; 0 = nothing.
+    /// Rate limit per bulk connection, in bytes per second; 0 = none.
     pub(crate) bulk_bytes_per_s: u64,
-    /// The RDMA device that the next plan names; none = it wants no RDMA.
+    /// The RDMA device in the next configuration; `None` disables RDMA.
     pub(crate) rdma: Option<&'static str>,
-    /// What the next jobs leave out.
+    /// Filter rules for the next jobs.
     pub(crate) filters: Vec<u8>,
-    /// What peers may do in its export, from the next plan on.
+    /// Peers' access to the export in the next configuration.
     pub(crate) access: Access,
-    /// Whether peers may decide owners and the like in its export, from the next plan on.
+    /// Whether the export is `privileged` in the next configuration.
     pub(crate) privileged: bool,
-    /// Ceiling of what is sent to each peer; 0 = none.
+    /// Rate limit per peer, in bytes per second; 0 = none.
     pub(crate) peer_bytes_per_s: u64,
-    /// Whether lanes to peers always stand, from the next plan on.
+    /// Whether the next configuration sets `stay_connected`.
     pub(crate) stays_connected: bool,
-    /// Whether peers begin no jobs here, from the next plan on.
+    /// Whether the next configuration refuses new jobs from peers.
     pub(crate) draining: bool,
-    /// Whether orders wait for the next one that wakes their worker.
+    /// Whether commands are queued without ringing the worker's doorbell.
     pub(crate) holds_bells: bool,
-    /// How jobs that are ordered from now on treat their trees.
+    /// Tree options for the next jobs.
     pub(crate) tree: TreeOptions,
     generation: u64,
     shape: Shape,
     listen: String,
     process: Child,
     control: Option<Control>,
-    /// Ends of jobs that were heard of.
+    /// Job results received so far.
     pub(crate) ends: HashMap<u64, End>,
 }
 
-/// Control's side of the link.
+/// Control's side of the IPC channel.
 pub(crate) struct Control {
     socket: UnixStream,
     pub(crate) attached: Attached,
@@ -80,7 +80,7 @@ pub(crate) struct Control {
     pub(crate) events: Vec<Consumer<Part>>,
 }
 
-/// What a dataplane is made of.
+/// The parameters of a dataplane under test.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Shape {
     pub(crate) workers: u16,
@@ -88,7 +88,7 @@ pub(crate) struct Shape {
     pub(crate) encrypt: bool,
 }
 
-/// A peer as the plan names it.
+/// A peer as it appears in the configuration.
 #[derive(Clone, Copy)]
 pub(crate) struct Named<'a> {
     pub(crate) name: &'a str,
@@ -127,8 +127,8 @@ pub(crate) fn transport(shape: Shape) -> Transport {
     }
 }
 
-/// An address that nobody else gets while this process lives: a socket that is bound there keeps the port, and leaves
-/// listening to others because it does not do so itself (SO_REUSEADDR, socket(7)).
+/// Reserves an address for the life of this process. A bound socket holds the port but does not listen, so that a node
+/// can still listen on it (SO_REUSEADDR, socket(7)).
 pub(crate) fn address() -> String {
     let kept = socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, None).unwrap();
     setsockopt(&kept, sockopt::ReuseAddr, &true).unwrap();
@@ -188,13 +188,13 @@ impl Node {
         node
     }
 
-    /// `kill -9`, and a new process in its place that knows nothing of the former one's jobs.
+    /// `kill -9`, followed by a new process that knows none of the old jobs.
     pub(crate) fn kill_and_restart(&mut self) {
         self.kill();
         self.restart();
     }
 
-    /// An orderly end, as when the machine is switched off, and a new process in its place.
+    /// A clean shutdown with SIGTERM, followed by a new process.
     pub(crate) fn stop_and_restart(&mut self) {
         self.control = None;
         kill(Pid::from_raw(self.process.id() as i32), Signal::SIGTERM).unwrap();
@@ -202,7 +202,7 @@ impl Node {
         self.restart();
     }
 
-    /// `kill -9`, with a process in its place that writes its warnings to this file.
+    /// `kill -9`, followed by a new process that logs warnings to the returned file.
     pub(crate) fn restart_logged(&mut self) -> PathBuf {
         let log = self.root.join(LOG);
         fs::write(&log, "").unwrap();
@@ -233,12 +233,12 @@ impl Node {
         self.attach();
     }
 
-    /// Control dies without a word: its socket and its mappings go.
+    /// Simulates a crash of control by dropping its socket and mappings.
     pub(crate) fn detach(&mut self) {
         self.control = None;
     }
 
-    /// A control comes, the first or a further one.
+    /// Attaches or reattaches as control.
     pub(crate) fn attach(&mut self) {
         let socket = connect(&self.root.join("run/dataplane.sock"));
         let attach = Attach {
@@ -268,12 +268,12 @@ impl Node {
         Named { name, fingerprint: self.attached().fingerprint, address }
     }
 
-    /// Sends and takes files as differences, on a path that is slow enough for them to pay.
+    /// Enables deltas, and limits the rate so that they are worthwhile.
     pub(crate) fn take_differences(&mut self) {
         (self.transport.deltas, self.transport.pacing_bytes_per_s) = (true, 100_000_000);
     }
 
-    /// Says a plan with these peers and one export, `data`, for all of them.
+    /// Applies a configuration with these peers and one export, `data`, for all of them.
     pub(crate) fn know(&mut self, peers: &[Named<'_>]) {
         let export = self.root.join("export");
         let mut messages = vec![
@@ -308,7 +308,7 @@ impl Node {
             })
         }));
         if self.bulk_bytes_per_s > 0 {
-            // Without programs, which would pin what has to last.
+            // Disable the eBPF programs, which would leave pins behind.
             messages.push(Setup::Kernel(Kernel {
                 enabled: false,
                 cgroup: b"",
@@ -362,13 +362,13 @@ impl Node {
         self.counters(counter).into_iter().sum()
     }
 
-    /// By worker.
+    /// The counter's value at each worker.
     fn counters(&mut self, counter: WorkerCounter) -> Vec<u64> {
         let workers = &self.control().link.workers;
         workers.iter().map(|worker| whole(|| worker.region.stats()).value(counter)).collect()
     }
 
-    /// Waits until each worker has shown figures once more: all that was heard of it before is counted in them.
+    /// Waits until each worker has published its statistics again, so that they include all earlier events.
     pub(crate) fn renew_figures(&mut self) {
         let before = self.counters(WorkerCounter::HeartbeatNs);
         self.until("newer figures", |node| {
@@ -377,7 +377,7 @@ impl Node {
         });
     }
 
-    /// Attempts that count as done and as failed, in figures that were shown after this call.
+    /// The numbers of completed and failed attempts, from freshly published statistics.
     pub(crate) fn ends_counted(&mut self) -> (u64, u64) {
         self.renew_figures();
         let ends = (self.counter(WorkerCounter::JobsDone), self.counter(WorkerCounter::JobsFailed));
@@ -389,13 +389,13 @@ impl Node {
         ends
     }
 
-    /// Looks again and again until it is so.
-    pub(crate) fn until(&mut self, what: &str, mut so: impl FnMut(&mut Self) -> bool) {
+    /// Polls until the condition holds.
+    pub(crate) fn until(&mut self, what: &str, mut condition: impl FnMut(&mut Self) -> bool) {
         let deadline = Instant::now() + PATIENCE;
-        while !so(self) {
+        while !condition(self) {
             assert!(Instant::now() < deadline, "not in time: {what}");
             self.assert_alive();
-            std::thread::sleep(LOOK_INTERVAL);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -403,21 +403,21 @@ impl Node {
         assert_eq!(self.process.try_wait().unwrap(), None, "the dataplane ended");
     }
 
-    /// Most resident memory that the process ever had, in bytes.
+    /// The process's peak resident memory, in bytes.
     pub(crate) fn resident_most(&self) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.process.id())).unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
         line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1024
     }
 
-    /// Whether the process has files of its export open, also such that were deleted.
+    /// Whether the process has any file of its export open, including deleted ones.
     pub(crate) fn holds_files(&self) -> bool {
         let open = fs::read_dir(format!("/proc/{}/fd", self.process.id())).unwrap();
         let mut files = open.filter_map(|entry| fs::read_link(entry.unwrap().path()).ok());
         files.any(|path| path.starts_with(self.export()))
     }
 
-    /// Where it listens.
+    /// The listen address.
     pub(crate) fn address(&self) -> &str {
         &self.listen
     }
@@ -429,7 +429,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // It may be dead already, on purpose.
+        // The test may have killed it already.
         drop(self.process.kill());
         drop(self.process.wait());
     }
@@ -443,14 +443,14 @@ fn spawn(root: &Path) -> Child {
     program(root).env("DWCP_LOG_LEVEL", level).spawn().unwrap()
 }
 
-/// The program with directories below this one.
+/// The dataplane command, with its directories under `root`.
 pub(crate) fn program(root: &Path) -> Process {
     let mut program = Process::new(env!("CARGO_BIN_EXE_dwcp-dataplane"));
     program.arg("--state-dir").arg(root.join("state")).arg("--runtime-dir").arg(root.join("run"));
     program
 }
 
-/// The socket file of a process that was killed is still there, so that refusal may only mean "not yet".
+/// Connects with retries. A killed process leaves its socket file behind, so a refusal may only mean "not yet".
 pub(crate) fn connect(path: &Path) -> UnixStream {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -458,11 +458,11 @@ pub(crate) fn connect(path: &Path) -> UnixStream {
             Ok(socket) => return socket,
             Err(error) => assert!(Instant::now() < deadline, "{}: {error}", path.display()),
         }
-        std::thread::sleep(LOOK_INTERVAL);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// A copy of a page of figures. Its writer may lose its core in the middle of one, and nobody gets a whole one then.
+/// Reads a statistics page. The seqlock read fails while its writer is preempted in mid-update, so this retries.
 pub(crate) fn whole<T>(mut read: impl FnMut() -> Result<T, PageError>) -> T {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -470,6 +470,6 @@ pub(crate) fn whole<T>(mut read: impl FnMut() -> Result<T, PageError>) -> T {
             Ok(copy) => return copy,
             Err(error) => assert!(Instant::now() < deadline, "{error}"),
         }
-        std::thread::sleep(LOOK_INTERVAL);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }

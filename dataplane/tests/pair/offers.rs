@@ -1,4 +1,4 @@
-//! Small files that the receiver has already cost what is known of them, and not their content.
+//! Small files that the receiver already has cost only their metadata.
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -13,8 +13,8 @@ const DIRECTORIES: usize = 20;
 const FILES: usize = 20;
 const LENGTH: usize = 10_000;
 const TOTAL: u64 = (DIRECTORIES * FILES * LENGTH) as u64;
-/// Names, sizes and times of them all, and frames.
-const BESIDES: u64 = 100_000;
+/// Allowance for names, sizes, times and framing.
+const OVERHEAD: u64 = 100_000;
 
 fn many(source: &Path) {
     for directory in 0..DIRECTORIES {
@@ -25,7 +25,7 @@ fn many(source: &Path) {
             fs::write(directory_path.join(format!("{file}")), bytes(LENGTH, seed)).unwrap();
         }
     }
-    // Too small to be asked about, and empty.
+    // One file is too small to be offered, and one is empty.
     fs::write(source.join("small"), b"small").unwrap();
     fs::write(source.join("empty"), b"").unwrap();
 }
@@ -46,14 +46,14 @@ fn unchanged_files_cost_their_metadata() {
         counts.bytes_wire
     };
     let first = sent(1);
-    assert!((TOTAL..TOTAL + 2 * BESIDES).contains(&first), "{first} bytes for the first time");
+    assert!((TOTAL..TOTAL + 2 * OVERHEAD).contains(&first), "{first} bytes for the first time");
     let second = sent(2);
-    assert!(second < BESIDES, "{second} bytes though nothing changed");
+    assert!(second < OVERHEAD, "{second} bytes though nothing changed");
     fs::write(source.join("3/3"), bytes(LENGTH + 5, 1)).unwrap();
     fs::write(source.join("4/new"), bytes(LENGTH, 2)).unwrap();
     fs::remove_file(arrived.join("5/5")).unwrap();
     let third = sent(3);
-    assert!(third < BESIDES + 4 * LENGTH as u64, "{third} bytes for three files");
+    assert!(third < OVERHEAD + 4 * LENGTH as u64, "{third} bytes for three files");
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn files_of_equal_content_cost_their_metadata() {
     many(&source);
     many(&arrived);
     sender.tree = TreeOptions::CHECKSUM;
-    // The very first job, too, though the peer was not met before.
+    // This includes the first job, which starts before any handshake with the peer.
     for (job, changed) in [(1, 0), (2, 3)] {
         for file in 0..changed {
             fs::write(source.join(format!("{file}/3")), bytes(LENGTH, 1_000 + file)).unwrap();
@@ -74,11 +74,11 @@ fn files_of_equal_content_cost_their_metadata() {
         assert_same(&source, &arrived);
         assert_counts_all(&source, &end.counts);
         let sent = end.counts.bytes_wire;
-        assert!(sent < BESIDES + changed * 2 * LENGTH as u64, "{sent} bytes for {changed} files");
+        assert!(sent < OVERHEAD + changed * 2 * LENGTH as u64, "{sent} bytes for {changed} files");
     }
 }
 
-/// Whatever went over the wire, a job moves all entries and bytes of its source.
+/// Asserts that a job counts all entries and bytes of its source, whatever was sent on the wire.
 #[track_caller]
 fn assert_counts_all(source: &Path, counts: &Counts) {
     let names = files(source);
@@ -112,7 +112,7 @@ fn another_attempt_sends_only_the_small_files_that_are_missing() {
     let (source, arrived) = (directory.path().join("source"), receiver.export().join("source"));
     many(&source);
     sender.send(1, &[&source], "data/");
-    // Of one that is being put in place both names may be seen.
+    // A file that is being renamed may be listed under both names.
     let is_placed = |name: &&PathBuf| !is_temporary(name);
     let there = || if arrived.exists() { files(&arrived).iter().filter(is_placed).count() } else { 0 };
     receiver.until("some are there", |_| there() > 60);
@@ -125,5 +125,5 @@ fn another_attempt_sends_only_the_small_files_that_are_missing() {
     end.assert_done();
     assert_same(&source, &arrived);
     let wire = end.counts.bytes_wire;
-    assert!(wire < TOTAL + 2 * BESIDES - saved, "{wire} bytes, and {saved} were there");
+    assert!(wire < TOTAL + 2 * OVERHEAD - saved, "{wire} bytes, and {saved} were there");
 }

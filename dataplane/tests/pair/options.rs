@@ -1,4 +1,4 @@
-//! How jobs treat their trees, between two dataplanes.
+//! Tree options between two dataplanes.
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
@@ -28,7 +28,7 @@ fn old(root: &Path) {
 }
 
 #[track_caller]
-fn figures(end: &End) -> (u64, u64, u64) {
+fn change_counts(end: &End) -> (u64, u64, u64) {
     let changes = JobChanges::decode(&end.changes).unwrap();
     let names = changed_names(changes.names).map(Result::unwrap).count() as u64;
     assert_eq!(names, changes.created + changes.replaced + changes.deleted + changes.metadata);
@@ -36,7 +36,7 @@ fn figures(end: &End) -> (u64, u64, u64) {
 }
 
 #[test]
-fn a_send_rehearses_then_deletes_at_the_peer() {
+fn send_with_delete_matches_its_dry_run() {
     let (directory, mut sender, receiver) = pair(Shape { workers: 2, ..CLEAR });
     let from = directory.path().join("source");
     tree(&from, &[0, 5_000, 2_000_000]);
@@ -47,7 +47,7 @@ fn a_send_rehearses_then_deletes_at_the_peer() {
     sender.send(1, &[&from], "data");
     let end = sender.end_of(1);
     end.assert_done();
-    assert_eq!(figures(&end), (3, 0, 4));
+    assert_eq!(change_counts(&end), (3, 0, 4));
     assert_eq!(JobChanges::decode(&end.changes).unwrap().bytes, 2_005_000);
     assert_eq!(files(&into).len(), 3);
 
@@ -55,7 +55,7 @@ fn a_send_rehearses_then_deletes_at_the_peer() {
     sender.send(2, &[&from], "data");
     let end = sender.end_of(2);
     end.assert_done();
-    assert_eq!(figures(&end), (3, 0, 4));
+    assert_eq!(change_counts(&end), (3, 0, 4));
     assert!(fs::remove_file(into.join("spared.o")).is_ok());
     assert_same(&from, &into);
 }
@@ -72,11 +72,11 @@ fn a_fetch_compares_contents_and_deletes_here() {
     fetcher.fetch(1, &["data/source"], &into);
     let end = fetcher.end_of(1);
     end.assert_done();
-    assert_eq!(figures(&end), (0, 0, 5));
+    assert_eq!(change_counts(&end), (0, 0, 5));
     assert!(end.counts.bytes_wire < 100_000, "{end:?}");
     assert_same(&source, &into.join("source"));
 
-    // A source that cannot be read: nothing goes.
+    // Nothing is deleted if a source cannot be read.
     fs::write(into.join("source/stays"), "x").unwrap();
     fetcher.tree = TreeOptions::DELETE;
     fetcher.fetch(2, &["data/source", "data/missing"], &into);
@@ -87,7 +87,7 @@ fn a_fetch_compares_contents_and_deletes_here() {
     assert!(into.join("source/stays").exists());
 }
 
-/// What the receiver may not do is said; where the export lets peers, it is done.
+/// An unprivileged export reports what it did not preserve; a privileged one preserves it.
 #[test]
 fn an_export_decides_over_owners() {
     let (directory, mut sender, mut receiver) = pair(CLEAR);
@@ -110,7 +110,7 @@ fn an_export_decides_over_owners() {
     sender.send(2, &[&from], "data");
     let end = sender.end_of(2);
     end.assert_done();
-    // Root keeps owners; anybody else says that it cannot.
+    // Root preserves owners; any other user reports that it cannot.
     if nix::unistd::geteuid().is_root() {
         assert_eq!((end.changes.len(), found(&other).mode() & 0o7777), (0, 0o4755));
     } else {

@@ -1,4 +1,4 @@
-//! What the test orders in control's place.
+//! Sends commands to the dataplane on behalf of control.
 use std::path::Path;
 
 use dwcp_abi::codec::Encoded;
@@ -22,12 +22,12 @@ impl Node {
         self.send_again((job, 1), sources, destination);
     }
 
-    /// A certain attempt of a job.
+    /// Starts a specific attempt of a job.
     pub(crate) fn send_again(&mut self, job: (u64, u32), sources: &[&Path], destination: &str) {
         self.order_send("peer", job, sources, destination);
     }
 
-    /// A job to another peer than `peer`.
+    /// Starts a job to a peer other than `peer`.
     pub(crate) fn send_to(&mut self, peer: &str, job: u64, sources: &[&Path], destination: &str) {
         self.order_send(peer, (job, 1), sources, destination);
     }
@@ -52,7 +52,7 @@ impl Node {
         self.order(self.home(job), &Command::Fetch(fetch));
     }
 
-    /// Orders a snapshot of every worker.
+    /// Requests a snapshot from every worker.
     pub(crate) fn snapshot(&mut self, token: u64) {
         for worker in 0..usize::from(self.attached().workers) {
             self.order(worker, &Command::Snapshot(Snapshot { token }));
@@ -60,7 +60,7 @@ impl Node {
     }
 }
 
-/// Paths as commands carry them.
+/// Encodes paths for a command.
 fn list(paths: &[&Path]) -> Vec<u8> {
     let mut list = Vec::new();
     for path in paths {

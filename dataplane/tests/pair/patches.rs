@@ -1,4 +1,4 @@
-//! Small files that have changed a little cost little, whoever has put the receiver's copies there.
+//! Slightly changed small files are sent as patches, wherever the receiver's copies came from.
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -18,12 +18,12 @@ struct Scene {
     sender: Node,
     receiver: Node,
     valve: Valve,
-    /// What a job cost that sent all files.
+    /// Wire bytes of the job that sent all files in full.
     whole: u64,
 }
 
 impl Scene {
-    /// A tree that was sent, and then copied to the receiver by something else.
+    /// A tree that was sent and then overwritten at the receiver by another tool.
     fn new() -> Self {
         let listen = address();
         let valve = Valve::new(&listen, u64::MAX);
@@ -64,7 +64,7 @@ impl Scene {
     }
 }
 
-/// Lines that no codec makes much shorter than a half.
+/// Hex lines, which compress to about half.
 fn text(seed: u64) -> Vec<u8> {
     let line = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>() + "\n";
     let lines = bytes(LENGTH / 2, seed * 7 + 1).chunks(30).map(line).collect::<String>();
@@ -92,12 +92,12 @@ fn a_changed_line_in_each_of_many_files_costs_less_than_a_tenth_of_them() {
     assert!(wire * 10 < scene.whole, "{wire} bytes, and {} for all files", scene.whole);
 }
 
-/// The receiver's copies become others after it has told what is in them.
+/// The receiver's copies change after it has sent their checksums.
 #[test]
-fn copies_that_change_under_way_make_the_job_begin_again() {
+fn baseline_change_in_mid_transfer_restarts_the_job() {
     let mut scene = Scene::new();
     let source = scene.source();
-    // More than the questions take, and less than the differences.
+    // Enough for the offers, but not for the patches.
     scene.valve.allow(12_000);
     scene.sender.send(2, &[&source], "data/");
     let Scene { valve, receiver, .. } = &mut scene;

@@ -71,19 +71,19 @@ fn connection_and_peer_limits_hold_until_they_are_lifted() {
     }
 }
 
-/// Eight lanes that each kept to their part of 2 Mbit/s would pause for seconds behind their first bytes, as one does
-/// that is broken.
+/// If eight lanes each enforced their share of 2 Mbit/s, they would pause for seconds after their first bytes and
+/// appear stalled.
 #[test]
-fn a_low_ceiling_has_nothing_sent_twice() {
+fn low_rate_limit_causes_no_resends() {
     let (directory, mut sender, receiver) = pair(CLEAR);
     let (warm, source) = (directory.path().join("warm"), directory.path().join("source"));
     fs::write(&warm, bytes(30_000_000, 5)).unwrap();
     fs::create_dir(&source).unwrap();
-    // Odd, as two seeds that follow each other may be the same: nothing of this can be compressed.
+    // Use odd seeds, because consecutive seeds can give the same bytes, which would compress.
     for seed in (1..90).step_by(2) {
         fs::write(source.join(seed.to_string()), bytes(6000, seed)).unwrap();
     }
-    // All lanes stand then, and what takes longer than milliseconds is unusual.
+    // Warm up, so that all lanes are established and expect acknowledgements within milliseconds.
     sender.send(1, &[&warm], "data/");
     sender.end_of(1).assert_done();
     sender.transport.pacing_bytes_per_s = 250_000;
@@ -97,7 +97,7 @@ fn a_low_ceiling_has_nothing_sent_twice() {
     assert_eq!(counts.bytes_resent, 0, "{counts:?}");
 }
 
-/// The order goes to the job's home; what a job fetches is held back by whoever sends it.
+/// The command goes to the job's home worker. For a fetch, the sending peer enforces the limit.
 #[test]
 fn a_job_keeps_to_its_own_rate_sent_or_fetched_until_it_gets_another() {
     let (directory, mut near, far) = pair(Shape { workers: 2, ..CLEAR });
@@ -112,7 +112,7 @@ fn a_job_keeps_to_its_own_rate_sent_or_fetched_until_it_gets_another() {
     };
     let mut took = |job: u64, rate: u64, then: Option<u64>| {
         let start = Instant::now();
-        // As control does it: the worker hears of job and rate together.
+        // Like control, deliver the job and its rate in one wakeup.
         near.holds_bells = true;
         if job < 10 {
             near.send(job, &[&here], &format!("data/{job}/"));

@@ -14,11 +14,11 @@ use crate::data::{assert_no_lie, assert_same, bytes, tree};
 use crate::node::{CLEAR, Node, PATIENCE, Shape, address, pair_over, whole};
 
 const SIZES: [usize; 8] = [0, 1, 4096, 131_073, 524_287, 524_289, 3 << 20, 6_000_001];
-/// At [`LONG_BYTES_PER_S`] it takes three seconds at least: the wire is cut in the middle, however fast the machine is.
+/// This takes at least three seconds at [`LONG_BYTES_PER_S`], so the link is cut in mid-transfer on any machine.
 const LONG: usize = 24_000_000;
 const LONG_BYTES_PER_S: u64 = 8_000_000;
 
-/// A sender and a receiver with one port each, and how many bytes the sender has sent so far.
+/// A sender and a receiver with one RDMA port each.
 struct Scene {
     directory: TempDir,
     sender: Node,
@@ -26,7 +26,7 @@ struct Scene {
 }
 
 impl Scene {
-    /// None, with a line, where there are no ports.
+    /// Prints `skipped:` and returns `None` if the ports are missing.
     fn new(shape: Shape, ports: [Option<&'static str>; 2]) -> Option<Self> {
         let demanded = std::env::var("DWCP_TEST_DEMANDS").is_ok_and(|demands| demands.contains("rdma"));
         if !Path::new("/sys/class/infiniband/rxe1").exists() {
@@ -37,7 +37,7 @@ impl Scene {
         let address = address();
         let (directory, mut sender, mut receiver) = pair_over(shape, &address, &address);
         [sender.rdma, receiver.rdma] = ports;
-        // A handshake takes a second there.
+        // A handshake takes a second in the virtual machine.
         sender.transport.initial_streams = 2;
         sender.know(&[receiver.named("peer", &address)]);
         receiver.know(&[sender.named("peer", "")]);
@@ -52,12 +52,12 @@ impl Scene {
         self.receiver.export().join("source")
     }
 
-    /// A job that takes a while, in the middle of it.
+    /// Starts a long job and waits until it is in progress.
     fn begin_long(&mut self) {
         fs::create_dir_all(self.source()).unwrap();
         fs::write(self.source().join("long"), bytes(LONG, 7)).unwrap();
         let source = self.source();
-        // The worker hears of job and rate together.
+        // Deliver the job and its rate in one wakeup.
         self.sender.holds_bells = true;
         self.sender.send(1, &[&source], "data/");
         self.sender.holds_bells = false;
@@ -69,17 +69,17 @@ impl Scene {
 
     /// Bytes that the sender has sent over queue pairs.
     fn over_rdma(&mut self) -> u64 {
-        // Figures are published with the chores.
+        // Statistics are published during housekeeping.
         self.sender.until("figures", |node| node.counter(Counter::BytesSent) > 0);
         self.sender.counter(Counter::RdmaBytesSent)
     }
 
-    /// Small jobs, until one of them goes over RDMA again.
+    /// Runs small jobs until one of them uses RDMA again.
     fn until_rdma_is_back(&mut self) {
         let before = self.over_rdma();
         let small = self.directory.path().join("small");
         fs::write(&small, bytes(700_000, 3)).unwrap();
-        // After each failure RDMA is left alone for longer.
+        // RDMA is retried with exponential backoff.
         let deadline = Instant::now() + 2 * PATIENCE;
         for job in 100.. {
             assert!(Instant::now() < deadline, "RDMA is not tried again");
@@ -113,7 +113,7 @@ fn send_tree(shape: Shape) {
 }
 
 #[test]
-fn rdma_carries_a_tree_in_clear() {
+fn rdma_carries_a_tree_in_plaintext() {
     send_tree(CLEAR);
 }
 
@@ -124,7 +124,7 @@ fn rdma_carries_a_tree_sealed_between_two_workers_each_and_without_io_uring() {
 }
 
 #[test]
-fn rdma_carries_a_tree_in_clear_at_the_rate_of_the_node() {
+fn rdma_carries_a_tree_in_plaintext_within_the_node_rate_limit() {
     const RATE: u64 = 1_000_000;
     let Some(mut scene) = Scene::new(CLEAR, BOTH) else { return };
     scene.sender.transport.pacing_bytes_per_s = RATE;

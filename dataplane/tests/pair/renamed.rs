@@ -33,7 +33,7 @@ fn renamed_and_copied_directories_of_small_files_cost_less_than_a_tenth_of_them(
     let first = sent(1);
     fs::rename(&old, &new).unwrap();
     let renamed = sent(2);
-    // With new times, as by `cp -r`.
+    // The copies have new mtimes, as with `cp -r`.
     fs::create_dir(&copy).unwrap();
     for number in 0..FILES {
         fs::copy(new.join(number.to_string()), copy.join(number.to_string())).unwrap();
@@ -45,7 +45,7 @@ fn renamed_and_copied_directories_of_small_files_cost_less_than_a_tenth_of_them(
     }
 }
 
-/// Every log gets the next name each night, and then the sender's machine is switched off.
+/// Each night the logs are rotated and sent, and then the sender shuts down.
 #[test]
 fn rotated_logs_cost_next_to_nothing_night_after_night() {
     let (directory, mut sender, mut receiver) = pair(CLEAR);
@@ -57,7 +57,7 @@ fn rotated_logs_cost_next_to_nothing_night_after_night() {
     let (source, arrived) = (directory.path().join("source"), receiver.export().join("source"));
     fs::create_dir(&source).unwrap();
     for night in 0..4 {
-        // One that is announced, and one that travels in a pack.
+        // One log is sent as an object, and one in a pack.
         for length in [400_000, 100_000] {
             let log = |number: u64| source.join(format!("{length}.{number}"));
             (0..night).rev().for_each(|number| fs::rename(log(number), log(number + 1)).unwrap());

@@ -1,4 +1,4 @@
-//! What arrived before a `kill -9` is not sent again by the next attempt, and is never mixed with another source.
+//! Data that arrived before a `kill -9` is not resent by the next attempt, and is never mixed with a changed source.
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -16,13 +16,13 @@ use crate::valve::Valve;
 
 const SIZES: [usize; 4] = [100, 70_000, 1_500_000, 24_000_001];
 const TOTAL: u64 = 100 + 70_000 + 1_500_000 + 24_000_001;
-/// Packs with small files, frames and heads of chunks.
-const BESIDES: u64 = 200_000;
-/// Enough for a good part of it.
+/// Allowance for packs of small files, framing and chunk heads.
+const OVERHEAD: u64 = 200_000;
+/// Enough for a substantial part of the tree.
 const FIRST: u64 = 9_000_000;
 const LARGEST: &str = "3-24000001";
 
-/// Two nodes with a valve between them, and job 1 in mid-transfer with a few chunks of the largest file there.
+/// Two nodes with a valve between them, and job 1 in mid-transfer with a few chunks of the largest file delivered.
 struct Scene {
     directory: TempDir,
     sender: Node,
@@ -76,25 +76,25 @@ impl Scene {
         end
     }
 
-    /// The next attempt sends what was not there, and all is there in the end.
-    fn assert_goes_on(mut self, there: u64) {
+    /// Asserts that the next attempt completes and sends only the missing data.
+    fn assert_goes_on(mut self, present: u64) {
         self.valve.open();
         let end = self.attempt(2);
         end.assert_done();
         assert_same(&self.source(), &self.arrived());
         let counts = end.counts;
         assert!(counts.bytes_resumed > 0, "{counts:?}");
-        assert!(counts.bytes_wire <= TOTAL - there + BESIDES, "{there} were there: {counts:?}");
+        assert!(counts.bytes_wire <= TOTAL - present + OVERHEAD, "{present} were there: {counts:?}");
         assert_eq!((counts.bytes_total, counts.bytes_resent), (TOTAL, 0));
     }
 }
 
-/// Bytes of large files that are there: of those with their final names, and what partial files say of themselves.
+/// Bytes of large files at the receiver: committed files, plus the chunks recorded in partial files.
 fn held(directory: &Path) -> u64 {
     let large = SIZES.into_iter().filter(|&size| size > CHUNK_BYTES as usize);
     let layouts: Vec<_> = large.map(|size| PartialLayout::of(size as u64).unwrap()).collect();
     let of = |name: &PathBuf| {
-        // It may get its name, or go, at any time.
+        // The file may be renamed or removed at any time.
         let file = File::open(directory.join(name)).ok()?;
         let length = file.metadata().ok()?.len();
         if !is_temporary(name) {
@@ -116,62 +116,62 @@ fn held(directory: &Path) -> u64 {
 }
 
 #[test]
-fn a_receiver_that_was_killed_goes_on_from_what_it_has() {
+fn job_resumes_after_the_receiver_is_killed() {
     let mut scene = Scene::new();
     scene.receiver.kill();
-    let there = held(&scene.arrived());
+    let present = held(&scene.arrived());
     assert_no_lie(&scene.source(), &scene.arrived());
     scene.restart_receiver();
     scene.valve.open();
     scene.sender.end_of(1).assert_says(Outcome::Interrupted, &["the peer was started anew"]);
-    scene.assert_goes_on(there);
+    scene.assert_goes_on(present);
 }
 
 #[test]
-fn a_receiver_goes_on_with_a_sender_that_was_killed() {
+fn job_resumes_after_the_sender_is_killed() {
     let mut scene = Scene::new();
     scene.sender.kill();
-    let there = held(&scene.arrived());
+    let present = held(&scene.arrived());
     scene.restart_sender();
-    scene.assert_goes_on(there);
+    scene.assert_goes_on(present);
 }
 
 #[test]
-fn a_sender_that_the_receiver_removes_and_puts_back_goes_on() {
+fn job_resumes_after_the_peer_is_removed_and_added_again() {
     let mut scene = Scene::new();
     scene.receiver.know(&[]);
-    // The plan is followed in the first turn or the one after it.
+    // The configuration takes effect within two loop iterations.
     scene.receiver.renew_figures();
     scene.receiver.renew_figures();
-    let there = held(&scene.arrived());
-    assert!(there > 0);
+    let present = held(&scene.arrived());
+    assert!(present > 0);
     scene.receiver.know(&[scene.sender.named("peer", "")]);
     scene.valve.open();
     scene.sender.end_of(1).assert_says(Outcome::Interrupted, &[]);
-    scene.assert_goes_on(there);
+    scene.assert_goes_on(present);
 }
 
 #[test]
-fn both_ends_killed_go_on_and_over_a_further_interruption_too() {
+fn job_resumes_after_both_nodes_are_killed_and_after_a_second_kill() {
     let mut scene = Scene::new();
     scene.sender.kill();
     scene.receiver.kill();
-    let there = held(&scene.arrived());
+    let present = held(&scene.arrived());
     scene.restart_receiver_first();
     scene.valve.allow(4_000_000);
     let source = scene.source();
     scene.sender.send_again((1, 2), &[&source], "data/");
     let arrived = scene.arrived();
-    scene.receiver.until("more is there", |_| held(&arrived) > there + 2 * u64::from(CHUNK_BYTES));
+    scene.receiver.until("more is there", |_| held(&arrived) > present + 2 * u64::from(CHUNK_BYTES));
     scene.receiver.kill();
-    let there = held(&arrived);
+    let present = held(&arrived);
     scene.restart_receiver();
     scene.valve.open();
     scene.sender.end_of(1);
     let end = scene.attempt(3);
     end.assert_done();
     assert_same(&source, &arrived);
-    assert!(end.counts.bytes_wire <= TOTAL - there + BESIDES, "{there} were there: {:?}", end.counts);
+    assert!(end.counts.bytes_wire <= TOTAL - present + OVERHEAD, "{present} were there: {:?}", end.counts);
 }
 
 impl Scene {
@@ -198,7 +198,7 @@ fn a_source_that_changed_meanwhile_is_sent_from_its_start() {
 }
 
 #[test]
-fn a_source_that_changed_behind_its_times_is_noticed_and_never_mixed() {
+fn source_changed_with_the_same_mtime_is_detected() {
     let mut scene = Scene::new();
     scene.sender.kill();
     let times = fs::metadata(scene.largest()).unwrap().modified().unwrap();
@@ -212,18 +212,18 @@ fn a_source_that_changed_behind_its_times_is_noticed_and_never_mixed() {
     assert_same(&scene.source(), &scene.arrived());
 }
 
-/// What a paused job has moved is neither sent again nor thrown away.
+/// A paused job's data is neither resent nor discarded.
 #[test]
-fn a_job_that_is_paused_goes_on_from_there() {
+fn paused_job_resumes() {
     let mut scene = Scene::new();
     scene.sender.order(0, &Command::Pause(PauseJob { job: 1 }));
     scene.sender.end_of(1).assert_says(Outcome::Interrupted, &["paused by the operator"]);
     assert_eq!(scene.sender.ends_counted(), (0, 0), "a pause is no failure");
-    let there = held(&scene.arrived());
-    scene.assert_goes_on(there);
+    let present = held(&scene.arrived());
+    scene.assert_goes_on(present);
 }
 
-/// Nothing is sent for that: an attempt ends as soon as the receiver knows of it.
+/// The cancellation sends no data: the attempt ends as soon as the receiver learns of it.
 #[test]
 fn a_paused_job_that_is_cancelled_leaves_nothing() {
     let mut scene = Scene::new();

@@ -1,5 +1,5 @@
-//! A control that has lost its mind: garbage in the shared memory. The dataplane says so, does nothing of it, and
-//! works for the next control.
+//! A faulty control writes garbage to shared memory. The dataplane reports it, executes none of it, and keeps working
+//! for the next control.
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 
@@ -11,11 +11,11 @@ use crate::data::{assert_same, bytes, tree};
 use crate::events::Heard;
 use crate::node::{CLEAR, Node, pair};
 
-/// Of a ring's header, in bytes; the golden files pin them.
+/// Byte offsets in a ring's header; the golden files pin them.
 const TAIL: u64 = 0;
 const HEAD: u64 = 64;
 
-/// The first worker's region, by way of the process's own descriptor of it.
+/// Opens the first worker's region through the process's descriptor in /proc.
 fn region(node: &Node) -> File {
     let directory = format!("/proc/{}/fd", node.attached().pid);
     let descriptors = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
@@ -34,7 +34,7 @@ fn scribble(node: &Node, section: &Section, offset: u64, garbage: &[u8]) {
 
 #[track_caller]
 fn assert_works(node: &mut Node, peer: &Node, job: u64) {
-    // Whoever hears of a reset repeats what it ordered: it may have been thrown away with the garbage.
+    // After a reset, control must repeat its commands, which may have been discarded with the garbage.
     loop {
         node.snapshot(job);
         let heard = node.hear("the snapshot's end", |heard| {
@@ -56,7 +56,7 @@ fn commands_that_cannot_be_read_are_reported_and_nothing_happens() {
     let (_directory, mut node, peer) = pair(CLEAR);
     for (round, length) in [0, 1, 7, 64, 1000, 20_000].into_iter().enumerate() {
         let mut garbage = bytes(length, round as u64 + 9);
-        // Of a message that does not exist, or of one that does and ends too early.
+        // Alternate between an unknown message type and a truncated known one.
         garbage.iter_mut().take(4).for_each(|byte| *byte = if round % 2 == 0 { 0xee } else { 1 });
         node.order_raw(0, &garbage);
         node.hear("the reset", |heard| matches!(heard, Heard::RingReset));
@@ -98,7 +98,7 @@ fn an_event_ring_full_of_garbage_is_used_again_by_the_next_control() {
     assert_works(&mut node, &peer, 2);
 }
 
-/// Two nodes whose jobs take a single lane, and a source.
+/// Two nodes whose jobs use a single lane, and a source tree.
 fn pair_of_one_lane() -> (TempDir, Node, Node) {
     let (directory, mut node, peer) = pair(CLEAR);
     (node.transport.initial_streams, node.transport.max_streams) = (1, 1);
@@ -108,7 +108,7 @@ fn pair_of_one_lane() -> (TempDir, Node, Node) {
 }
 
 #[test]
-fn a_control_that_comes_back_hears_which_lanes_stand() {
+fn reattached_control_gets_the_established_lanes() {
     let (_directory, mut node, _peer) = pair_of_one_lane();
     let source = node.root.join("source");
     node.send(1, &[&source], "data/");
@@ -116,15 +116,15 @@ fn a_control_that_comes_back_hears_which_lanes_stand() {
     node.detach();
     node.attach();
     node.snapshot(1);
-    // Whatever was said before lies in front of it.
+    // All earlier events precede the snapshot's end.
     node.hear("the snapshot's end", |heard| matches!(heard, Heard::SnapshotEnd(1)));
     node.hear("the lane", |heard| matches!(heard, Heard::Lanes(1)));
 }
 
 #[test]
-fn a_lane_that_control_had_no_room_to_hear_of_is_told_later() {
+fn lane_event_is_deferred_while_the_ring_is_full() {
     let (_directory, mut node, peer) = pair_of_one_lane();
-    // Their answers fill the ring.
+    // The replies fill the event ring.
     for token in 0..3500 {
         node.order(0, &Command::Ping(Ping { token, peer: b"nobody" }));
     }

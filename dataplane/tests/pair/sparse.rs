@@ -1,4 +1,4 @@
-//! A file with holes takes no more room where it arrives; one without keeps its room.
+//! A sparse file stays sparse at the receiver, and a fully allocated one stays allocated.
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
@@ -11,10 +11,10 @@ use crate::node::{CLEAR, Shape, pair};
 const CHUNK: u64 = CHUNK_BYTES as u64;
 /// The last chunk is smaller, and ends within a page.
 const SIZE: u64 = 15 * CHUNK + 70_005;
-/// What file systems may need more to keep track of the same holes.
+/// Allowance for file system metadata that tracks the same holes.
 const SLACK: u64 = 64 << 10;
 
-/// Bytes that a file takes.
+/// A file's allocated size in bytes.
 fn taken(path: &Path) -> u64 {
     fs::metadata(path).unwrap().blocks() * 512
 }
@@ -32,7 +32,7 @@ fn holes_arrive_as_holes_and_written_zeros_as_zeros() {
     let (thin, thick) = (receiver.export().join("thin"), directory.path().join("thick"));
     let file = File::create_new(&thin).unwrap();
     file.set_len(SIZE).unwrap();
-    // Data in every chunk but one, at another place in each: no chunk is left out as a whole but that.
+    // Write data at a different offset in every chunk but one, so that only that chunk is skipped entirely.
     for chunk in (0..16).filter(|chunk| *chunk != 7) {
         file.write_all_at(&bytes(5000, chunk), chunk * CHUNK + chunk * 4300).unwrap();
     }
@@ -45,7 +45,7 @@ fn holes_arrive_as_holes_and_written_zeros_as_zeros() {
     sender.end_of(1).assert_done();
     assert_as_thin(&thin, &sent.join("thin"));
 
-    // Files in memory are written in another way.
+    // Files on tmpfs use a different write path.
     match tempfile::tempdir_in("/dev/shm") {
         Ok(memory) => {
             sender.fetch(2, &["data/thin"], memory.path());

@@ -1,4 +1,4 @@
-//! One connection of several that stands still: nobody waits for it.
+//! One stalled lane among several does not delay the job.
 use std::fs;
 use std::time::{Duration, Instant};
 
@@ -22,10 +22,10 @@ fn send_past_a_lane_that_stalls(shape: Shape) {
     let end = sender.end_of(1);
     end.assert_done();
     assert_eq!(end.attempt, 1);
-    // The nodes' own patience with a lane is a minute, the kernel's 25 s.
+    // The nodes' lane timeout is a minute, and the kernel's is 25 s.
     assert!(started.elapsed() < Duration::from_secs(24), "{:?}", started.elapsed());
     assert!(fs::read(&source).unwrap() == fs::read(receiver.export().join("large")).unwrap());
-    // What it owed arrives after all, and changes nothing.
+    // The stalled data arrives late and changes nothing.
     valve.open();
     sender.send(2, &[&source], "data/again/");
     sender.end_of(2).assert_done();

@@ -1,4 +1,4 @@
-//! A node that its peer has no address for stays connected, so that the peer can begin something.
+//! A node that its peer cannot dial stays connected, so that the peer can start transfers and tunnels.
 use std::fs;
 use std::net::TcpStream;
 use std::path::Path;
@@ -12,7 +12,7 @@ use crate::events::Heard;
 use crate::node::{CLEAR, Node, PATIENCE, address, pair};
 use crate::tunnels::{echo, exchange};
 
-/// A site that nobody can dial, and a hub that it stays connected to.
+/// A site that cannot be dialled, and the hub that it stays connected to.
 struct Scene {
     directory: TempDir,
     site: Node,
@@ -57,11 +57,11 @@ fn a_hub_begins_transfers_with_a_site_that_it_cannot_dial_whichever_was_killed()
     let before = scene.hub.counter(WorkerCounter::LanesOpened);
     scene.site.restart();
     scene.tell_site();
-    // A job that began in between would be interrupted, and tried again by control.
+    // A job that started before this would be interrupted, and control would retry it.
     scene.hub.until("the site is back", |hub| hub.counter(WorkerCounter::LanesOpened) > before);
     scene.deliver(2, &source);
 
-    // This one waits for the site.
+    // This job waits for the site to reconnect.
     scene.hub.kill_and_restart();
     scene.tell_hub();
     scene.deliver(3, &source);
@@ -71,10 +71,10 @@ fn a_hub_begins_transfers_with_a_site_that_it_cannot_dial_whichever_was_killed()
 }
 
 #[test]
-fn a_site_brings_more_lanes_while_the_hub_sends_to_it() {
+fn site_dials_more_lanes_while_the_hub_sends_to_it() {
     let mut scene = Scene::new();
     scene.hub.until("a lane stands", |hub| hub.counter(WorkerCounter::Lanes) > 0);
-    // Slow enough to go on until they are there.
+    // Slow enough that the job runs until the lanes are established.
     scene.hub.peer_bytes_per_s = 1_000_000;
     scene.tell_hub();
     let source = scene.directory.path().join("source");
@@ -114,7 +114,7 @@ fn a_tunnel_leads_from_the_hub_to_the_site_also_after_the_hub_was_killed() {
 }
 
 #[test]
-fn a_program_at_the_hub_waits_for_a_site_that_is_away() {
+fn tunnel_client_at_the_hub_waits_for_the_site_to_reconnect() {
     let mut scene = Scene::new();
     let (entrance, target) = (address(), echo());
     let (host, port) = target.rsplit_once(':').unwrap();

@@ -1,5 +1,4 @@
-//! A peer that the plan knows and that means ill: it passes the door as every peer does, and then sends what it
-//! likes, or nothing.
+//! A configured but malicious peer. It completes the handshake normally, and then sends arbitrary data or nothing.
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
@@ -16,14 +15,14 @@ use dwcp_dataplane::identity::{Fingerprint, Identity};
 
 use crate::node::{Named, Node, PATIENCE};
 
-/// The ill-meaning peer.
+/// The malicious peer.
 pub(crate) struct Stranger {
     identity: Identity,
     door: Door,
     lanes: Receiver<LaneReady>,
 }
 
-/// One of its lanes, in clear.
+/// One of its lanes, in plaintext.
 pub(crate) struct Line {
     pub(crate) stream: TcpStream,
 }
@@ -65,7 +64,7 @@ impl Stranger {
         self.door.addresses()[0].to_string()
     }
 
-    /// Lets a node in, or itself be let in.
+    /// Configures a node as this peer's peer, for dialling and accepting.
     pub(crate) fn know(&self, node: &Node, payload: Payload) {
         let peer = PlanPeer {
             name: PeerName::from("victim"),
@@ -75,14 +74,14 @@ impl Stranger {
         self.door.handle().set_plan(Arc::new(Plan { peers: vec![peer], payload, ..Plan::default() }));
     }
 
-    /// A new lane to the victim.
+    /// Dials a new lane to the victim.
     pub(crate) fn dial(&self) -> Line {
         let order = DialOrder { peer: PeerName::from("victim"), lanes: 1, token: 0, purpose: Purpose::Jobs };
         self.door.handle().dial(order).unwrap();
         self.line()
     }
 
-    /// The next lane that stands.
+    /// Waits for the next established lane.
     pub(crate) fn line(&self) -> Line {
         let lane = self.lanes.recv_timeout(PATIENCE).unwrap();
         let stream = TcpStream::from(lane.fd);
@@ -97,7 +96,7 @@ impl Line {
         self.stream.write_all(bytes).unwrap();
     }
 
-    /// Opens a job in the stranger's name.
+    /// Opens a job that this peer owns.
     pub(crate) fn open(&mut self, job: u64, destination: &str) {
         let open = JobOpen {
             attempt: 1,
@@ -113,7 +112,7 @@ impl Line {
         self.say(&bytes[..length]);
     }
 
-    /// The next frame of this kind.
+    /// Returns the payload of the next frame of this kind.
     #[track_caller]
     pub(crate) fn hear(&mut self, kind: FrameKind) -> Vec<u8> {
         loop {
@@ -128,7 +127,7 @@ impl Line {
         }
     }
 
-    /// Waits until the victim has closed the lane. What it says before is of no interest.
+    /// Waits until the victim closes the lane, discarding any data.
     #[track_caller]
     pub(crate) fn assert_closed(&mut self, what: &str) {
         let mut buffer = [0; 4096];
@@ -143,14 +142,14 @@ impl Line {
     }
 }
 
-/// A frame with whatever is in it, and with correct checksums.
+/// A frame with an arbitrary payload and correct checksums.
 pub(crate) fn frame(kind: FrameKind, job: u64, sequence: u64, payload: &[u8]) -> Vec<u8> {
     let mut bytes = header(kind, job, sequence, payload).to_vec();
     bytes.extend(payload);
     bytes
 }
 
-/// The same for a job that the victim has numbered.
+/// Like [`frame`], for a job that the victim owns.
 pub(crate) fn answer(kind: FrameKind, job: u64, sequence: u64, payload: &[u8]) -> Vec<u8> {
     let (length, payload_crc) = (payload.len() as u32, checksum(payload));
     let header = FrameHeader { kind, flags: 0, length, job, sequence, payload_crc };

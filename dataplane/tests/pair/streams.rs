@@ -1,4 +1,4 @@
-//! Streams: the test is the program that brings the bytes, or takes them.
+//! Streams, with the test acting as the client that writes or reads the data.
 use std::fs;
 use std::io::{ErrorKind, Read, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -32,7 +32,7 @@ pub(crate) fn say(program: &mut UnixStream, bytes: &[u8]) {
     }
 }
 
-/// What a program gets, and whether it hears that this was all.
+/// Reads a stream. Returns its data and whether the end marker arrived.
 fn hear(program: &mut UnixStream) -> (Vec<u8>, bool) {
     let mut all = Vec::new();
     loop {
@@ -57,16 +57,16 @@ fn streams(shape: Shape) -> (tempfile::TempDir, Node, Node) {
     (directory, sender, receiver)
 }
 
-/// Transfers are numbered in a row, and the first program that names one has its bytes.
+/// Transfer IDs are sequential, and the first client to specify one gets its data.
 #[test]
-fn no_other_user_comes_between_a_program_and_its_transfer() {
+fn stream_socket_is_accessible_only_to_its_owner() {
     let (_directory, node, _receiver) = streams(CLEAR);
     let socket = fs::metadata(node.root.join("run").join(STREAM_SOCKET)).unwrap();
     assert_eq!(socket.permissions().mode() & 0o777, 0o600);
 }
 
 #[test]
-fn what_a_program_brings_becomes_a_file() {
+fn client_data_becomes_a_file() {
     let (_directory, mut sender, receiver) = streams(Shape { workers: 2, encrypt: true, ..CLEAR });
     for (job, size) in [(1, 0), (2, 1), (3, PART), (4, 9 * PART + 12_345)] {
         let data = bytes(size, job);
@@ -82,7 +82,7 @@ fn what_a_program_brings_becomes_a_file() {
     assert_eq!(files(&receiver.export()).len(), 1);
 }
 
-/// The sender keeps nothing of a stream: the receiver says what the file consists of that is replaced.
+/// The sender stores no baseline of a stream, so the receiver sends a signature of the file being replaced.
 fn sends_what_is_new(access: Access) {
     let (_directory, mut sender, mut receiver) = streams(CLEAR);
     for node in [&mut sender, &mut receiver] {
@@ -110,7 +110,7 @@ fn sends_what_is_new(access: Access) {
     let wire = send(2, &data);
     assert!(wire < data.len() as u64 / 20, "{wire}");
     if access == Access::Write {
-        // What somebody has changed is not the peer's to hear of any more.
+        // Once the file is modified, a write-only peer may no longer use it.
         let dump = fs::File::options().append(true).open(receiver.export().join("dump")).unwrap();
         (&dump).write_all(b"more").unwrap();
         assert!(send(3, &data) >= data.len() as u64);
@@ -118,17 +118,17 @@ fn sends_what_is_new(access: Access) {
 }
 
 #[test]
-fn of_a_stream_that_comes_again_only_what_is_new_is_sent() {
+fn repeated_stream_is_sent_as_a_delta() {
     sends_what_is_new(Access::ReadWrite);
 }
 
 #[test]
-fn so_it_is_where_the_peer_may_only_write() {
+fn repeated_stream_from_a_write_only_peer_is_sent_as_a_delta() {
     sends_what_is_new(Access::Write);
 }
 
 #[test]
-fn a_program_gets_a_file_in_its_order() {
+fn client_reads_a_fetched_file_in_order() {
     let (_directory, mut fetcher, holder) = streams(Shape { workers: 2, encrypt: true, ..CLEAR });
     for (job, size) in [(1, 0), (2, 5), (3, 2 * PART), (4, 6 * PART + 7)] {
         let data = bytes(size, job);
@@ -149,23 +149,23 @@ fn a_program_that_dies_leaves_nothing() {
     receiver
         .until("parts arrive", |receiver| files(&receiver.export()).iter().any(|name| is_temporary(name)));
     drop(program);
-    sender.end_of(1).assert_says(Outcome::Failed, &["before it had said that this was all"]);
+    sender.end_of(1).assert_says(Outcome::Failed, &["before it marked the end of the stream"]);
     receiver.until("nothing is left", |receiver| files(&receiver.export()).is_empty());
 }
 
 #[test]
-fn a_program_that_takes_no_more_ends_the_transfer() {
+fn transfer_fails_if_the_reader_disconnects() {
     let (_directory, mut fetcher, holder) = streams(CLEAR);
     fs::write(holder.export().join("file"), bytes(20 * PART, 1)).unwrap();
     fetcher.fetch(1, &["data/file"], Path::new("-"));
     let mut program = connect(&fetcher, StreamWay::Out, 1);
     program.read_exact(&mut [0; 1000]).unwrap();
     drop(program);
-    fetcher.end_of(1).assert_says(Outcome::Failed, &["was not taken to its end"]);
+    fetcher.end_of(1).assert_says(Outcome::Failed, &["was not read to its end"]);
 }
 
 #[test]
-fn a_reader_that_rests_holds_the_sender_back() {
+fn idle_reader_applies_backpressure() {
     let (_directory, mut fetcher, holder) = streams(CLEAR);
     let data = bytes(40 * PART, 1);
     fs::write(holder.export().join("file"), &data).unwrap();
@@ -182,7 +182,7 @@ fn a_reader_that_rests_holds_the_sender_back() {
     fetcher.end_of(1).assert_done();
 }
 
-/// What was on a lane that stands still is read from the spool again, and goes on another one.
+/// Data on a stalled lane is read from the spool again and sent on another lane.
 #[test]
 fn a_stream_outlives_its_lanes() {
     let listen = address();
@@ -196,15 +196,15 @@ fn a_stream_outlives_its_lanes() {
     program.write_all(&[0; 4]).unwrap();
     let end = sender.end_of(1);
     end.assert_done();
-    // Where the rest had gone another way before the lanes died, nothing counts as sent again.
+    // Nothing counts as resent if the rest had already taken other lanes before these failed.
     let resent = end.counts.bytes_resent;
     sender.until("the figures tell of it", |sender| sender.counter(WorkerCounter::BytesResent) >= resent);
     assert!(fs::read(receiver.export().join("stream")).unwrap() == data);
 }
 
-/// Whoever the peer is: this node has not met it yet.
+/// This holds even before the first handshake with the peer.
 #[test]
-fn what_was_brought_waits_for_a_receiver_that_is_not_there() {
+fn spooled_data_waits_for_an_unreachable_receiver() {
     let (_directory, mut sender, mut receiver) = streams(CLEAR);
     let address = receiver.address().to_owned();
     let peer = receiver.named("peer", &address);
@@ -225,14 +225,14 @@ fn what_was_brought_waits_for_a_receiver_that_is_not_there() {
     assert_eq!(fs::read(receiver.export().join("stream")).unwrap(), b"all");
 }
 
-/// The receiver is killed when it has some parts, and `change` gets what it has left. Then the program brings the rest.
-/// What becomes of the next attempt, what was brought, and what is there in the end.
+/// Kills the receiver after some parts and calls `change` on its partial file. The client then writes the rest. Returns
+/// the next attempt's result, the data written, and the files at the receiver.
 fn killed_in_mid_stream(change: impl FnOnce(&Path)) -> (End, Vec<u8>, Vec<Vec<u8>>) {
     let listen = address();
     let valve = Valve::new(&listen, 8 * PART_BYTES);
     let (_directory, mut sender, mut receiver) = pair_over(CLEAR, &listen, &valve.address);
     sender.tree = TreeOptions::STREAM;
-    // Few, so that parts come about in their order.
+    // Use few lanes, so that parts arrive roughly in order.
     sender.transport.initial_streams = 2;
     sender.know(&[receiver.named("peer", &valve.address)]);
     let data = bytes(14 * PART + 12_345, 1);
@@ -262,7 +262,7 @@ fn killed_in_mid_stream(change: impl FnOnce(&Path)) -> (End, Vec<u8>, Vec<Vec<u8
 }
 
 #[test]
-fn a_stream_goes_on_when_its_receiver_was_killed() {
+fn stream_resumes_after_the_receiver_is_killed() {
     let (end, data, there) = killed_in_mid_stream(|_| {});
     end.assert_done();
     assert!(there == [&data[..]], "{} files", there.len());
@@ -272,24 +272,24 @@ fn a_stream_goes_on_when_its_receiver_was_killed() {
     assert!(counts.bytes_wire < counts.bytes_total - 2 * PART_BYTES, "{counts:?}");
 }
 
-/// Nobody can send it again, and it must become no file that nobody has sent.
+/// The data cannot be resent, and a file with wrong content must not appear.
 #[test]
-fn a_stream_whose_beginning_is_lost_or_changed_says_so() {
+fn stream_fails_if_its_partial_file_is_lost_or_changed() {
     let change_all = |path: &Path| {
         let mut found = fs::read(path).unwrap();
         found.iter_mut().step_by(PART / 2).for_each(|byte| *byte ^= 1);
         fs::write(path, found).unwrap();
     };
     let (end, _, there) = killed_in_mid_stream(change_all);
-    end.assert_says(Outcome::Failed, &["data/stream", "is not what came", "start it again"]);
+    end.assert_says(Outcome::Failed, &["data/stream", "differs from the data that was sent", "start it again"]);
     assert!(there.is_empty());
     let (end, _, there) = killed_in_mid_stream(|path| fs::remove_file(path).unwrap());
-    end.assert_says(Outcome::Failed, &["data/stream", "nothing is there", "start it again"]);
+    end.assert_says(Outcome::Failed, &["data/stream", "partial file is missing", "start it again"]);
     assert!(there.is_empty());
 }
 
 #[test]
-fn what_cannot_be_a_stream_says_why() {
+fn invalid_stream_paths_are_reported() {
     let (_directory, mut node, other) = streams(CLEAR);
     fs::create_dir(other.export().join("directory")).unwrap();
     node.send(1, &[Path::new("-")], "data/directory");

@@ -1,4 +1,4 @@
-//! Bytes that cross a tunnel as differences to files that both ends have.
+//! Tunnel data that is sent as deltas against files that both nodes have.
 use std::fs;
 use std::io::{Read, Write};
 use std::net::Shutdown;
@@ -24,7 +24,7 @@ fn scene(target: &str) -> Scene {
 }
 
 #[test]
-fn what_the_peer_has_in_a_file_crosses_a_tunnel_as_differences_to_that() {
+fn tunnel_uses_a_sent_file_as_a_baseline() {
     let target = serve(|mut stream| {
         let mut arrived = Vec::new();
         if stream.read_to_end(&mut arrived).is_ok() {
@@ -59,12 +59,12 @@ fn wait_for_kept(sender: &mut Node) {
 }
 
 #[test]
-fn what_came_from_the_peer_crosses_a_tunnel_either_way_as_differences_to_that() {
+fn tunnel_uses_a_received_file_as_a_baseline_in_both_directions() {
     let target = late_echo();
     let mut scene = scene(&target);
     let (length, seed) = (12_000_000, 6);
     fs::write(scene.far.export().join("file"), bytes(length, seed)).unwrap();
-    // Beyond what the peer may read.
+    // The directory is outside any export that the peer may read.
     let into = scene.near.root.join("into");
     fs::create_dir(&into).unwrap();
     scene.near.fetch(1, &["data/file"], &into);

@@ -1,5 +1,4 @@
-//! Tunnels between two real dataplanes: programs' connections arrive whole, end as they should, and outlive their
-//! lanes.
+//! Tunnels between two real dataplanes. Client connections deliver all data, close correctly and survive lane failures.
 mod changing;
 mod returning;
 
@@ -55,11 +54,11 @@ impl Scene {
         stream
     }
 
-    /// Waits for a word about the listener that is so.
+    /// Waits until the listener is reported in this state.
     fn until_state(&mut self, wanted: TunnelState) -> String {
         let entrance = self.entrance.clone();
-        let so = |heard: &Heard| matches!(heard, Heard::Tunnel { listen, state, .. } if *listen == entrance && *state == wanted);
-        match self.near.hear("the listener's state", so) {
+        let condition = |heard: &Heard| matches!(heard, Heard::Tunnel { listen, state, .. } if *listen == entrance && *state == wanted);
+        match self.near.hear("the listener's state", condition) {
             Heard::Tunnel { text, .. } => text,
             other => unreachable!("{other:?}"),
         }
@@ -67,21 +66,21 @@ impl Scene {
 
     /// Waits for the reason of a refusal.
     fn refusal(&mut self) -> String {
-        let so = |heard: &Heard| matches!(heard, Heard::Tunnel { text, .. } if !text.is_empty());
-        match self.near.hear("a refusal", so) {
+        let condition = |heard: &Heard| matches!(heard, Heard::Tunnel { text, .. } if !text.is_empty());
+        match self.near.hear("a refusal", condition) {
             Heard::Tunnel { text, .. } => text,
             other => unreachable!("{other:?}"),
         }
     }
 }
 
-/// Passes bytes on between two nodes, and can cut what it passes on.
+/// A TCP relay between two nodes that can cut its connections.
 pub(crate) struct Relay {
     pub(crate) address: String,
     passed: Arc<Mutex<Vec<TcpStream>>>,
-    /// Bytes that were passed on, both ways.
+    /// Bytes relayed in both directions.
     pub(crate) bytes: Arc<AtomicU64>,
-    /// Makes it a slow network.
+    /// Simulates a slow network.
     pub(crate) is_slow: Arc<AtomicBool>,
 }
 
@@ -122,11 +121,11 @@ impl Relay {
         Self { address, passed, bytes, is_slow }
     }
 
-    /// Cuts the connections that stand, all or every second one.
+    /// Cuts every `step`th established connection.
     fn cut(&self, step: usize) {
         let mut passed = self.passed.lock().unwrap();
         for pair in passed.chunks(2).step_by(step) {
-            // Cut before is cut.
+            // The connection may have been cut already.
             drop(pair[0].shutdown(Shutdown::Both));
         }
         if step == 1 {
@@ -135,7 +134,7 @@ impl Relay {
     }
 }
 
-/// A target that sends back what it gets, and ends when its program does.
+/// Starts an echo server that closes when its client does.
 pub(crate) fn echo() -> String {
     serve(|mut stream| {
         let mut buffer = [0; 16 * 1024];
@@ -160,7 +159,7 @@ pub(crate) fn serve(program: impl Fn(TcpStream) + Send + Sync + 'static) -> Stri
     address
 }
 
-/// Sends, half closes, and demands everything back, and then the end.
+/// Sends data and half-closes, then expects the same data back followed by EOF.
 pub(crate) fn exchange(stream: TcpStream, length: usize, seed: u64) {
     let sent = bytes(length, seed);
     let mut reader = stream.try_clone().unwrap();
@@ -204,8 +203,8 @@ fn a_hundred_connections_arrive_whole_while_their_lanes_are_cut() {
             is_over.store(true, Ordering::Relaxed);
             assert!(results.iter().all(Result::is_ok));
         });
-        let so = |heard: &Heard| matches!(heard, Heard::TunnelPeer { lanes_lost, .. } if *lanes_lost > 0);
-        scene.near.hear("lanes were lost", so);
+        let condition = |heard: &Heard| matches!(heard, Heard::TunnelPeer { lanes_lost, .. } if *lanes_lost > 0);
+        scene.near.hear("lanes were lost", condition);
     }
 }
 
@@ -228,12 +227,12 @@ fn a_lane_cut_in_mid_stream_costs_a_moment_and_not_a_byte() {
         assert_eq!(u32::from_le_bytes(answer), round);
         longest = longest.max(begin.elapsed());
     }
-    // A lane that is only silent is given up after ten seconds.
+    // A silent lane times out after ten seconds.
     assert!(longest < Duration::from_secs(9), "{longest:?}");
 }
 
 #[test]
-fn a_slow_network_carries_less_than_programs_say_where_compression_is_on() {
+fn tunnel_data_is_compressed_on_a_slow_network() {
     let target = echo();
     let mut scene = Scene::new(CLEAR, &target, true);
     scene.relay.is_slow.store(true, Ordering::Relaxed);
@@ -270,7 +269,7 @@ fn a_slow_network_carries_less_than_programs_say_where_compression_is_on() {
     });
 }
 
-/// A target that answers only once the program has ended its direction.
+/// Starts an echo server that replies only after the client's half-close.
 pub(crate) fn late_echo() -> String {
     serve(|mut stream| {
         let mut asked = Vec::new();
@@ -281,17 +280,17 @@ pub(crate) fn late_echo() -> String {
 }
 
 #[test]
-fn an_end_and_a_break_are_passed_on_as_what_they_are() {
+fn half_close_and_reset_are_forwarded() {
     // A half close that became a close would lose the answer.
     let target = late_echo();
     let scene = Scene::new(CLEAR, &target, true);
     exchange(scene.connect(), 100_000, 3);
 
-    // A target that breaks off.
+    // The target resets the connection.
     let breaking = serve(|mut stream| {
         let mut byte = [0];
         drop(stream.read_exact(&mut byte));
-        break_off(stream);
+        reset(stream);
     });
     let scene = Scene::new(CLEAR, &breaking, true);
     let mut stream = scene.connect();
@@ -299,7 +298,7 @@ fn an_end_and_a_break_are_passed_on_as_what_they_are() {
     let error = stream.read(&mut [0]).unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
 
-    // A program that breaks off.
+    // The client resets the connection.
     let broken = Arc::new(AtomicU64::new(0));
     let seen = Arc::clone(&broken);
     let target = serve(move |mut stream| {
@@ -310,14 +309,14 @@ fn an_end_and_a_break_are_passed_on_as_what_they_are() {
     let mut scene = Scene::new(CLEAR, &target, true);
     let mut stream = scene.connect();
     stream.read_exact(&mut [0; 5]).unwrap();
-    break_off(stream);
+    reset(stream);
     scene.near.until("the target hears of it", |_| broken.load(Ordering::Acquire) > 0);
     assert_eq!(broken.load(Ordering::Acquire), 2, "it was told of an end, not of a break");
 }
 
-/// Whoever reads to the end would take the half for the whole.
+/// After a clean close, a client that reads to EOF would mistake truncated data for complete data.
 #[test]
-fn a_dataplane_that_is_killed_breaks_its_connections_off() {
+fn killed_dataplane_resets_its_connections() {
     let target = serve(|mut stream| {
         stream.write_all(b"half").unwrap();
         stream.read_exact(&mut [0; 1]).unwrap_err();
@@ -336,12 +335,12 @@ fn a_dataplane_that_is_killed_breaks_its_connections_off() {
     }
 }
 
-fn break_off(stream: TcpStream) {
+fn reset(stream: TcpStream) {
     setsockopt(&stream, sockopt::Linger, &nix::libc::linger { l_onoff: 1, l_linger: 0 }).unwrap();
 }
 
 #[test]
-fn forbidden_and_absent_targets_are_refused_with_the_way_out() {
+fn forbidden_and_unreachable_targets_are_refused_with_a_reason() {
     let target = echo();
     let mut scene = Scene::new(CLEAR, &target, false);
     assert!(is_refused(scene.connect()));
@@ -355,13 +354,13 @@ fn forbidden_and_absent_targets_are_refused_with_the_way_out() {
     assert!(text.contains(&nobody) && text.contains("refused"), "{text}");
 }
 
-/// The connection breaks off without a byte.
+/// Whether the connection is reset before any data arrives.
 fn is_refused(mut stream: TcpStream) -> bool {
     stream.read(&mut [0]).is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionReset)
 }
 
 #[test]
-fn a_ping_makes_its_lane_and_says_why_it_cannot() {
+fn ping_dials_a_lane_or_reports_why_it_cannot() {
     let target = echo();
     let mut scene = Scene::new(CLEAR, &target, true);
     let dial = scene.relay.address.clone();
@@ -374,27 +373,27 @@ fn a_ping_makes_its_lane_and_says_why_it_cannot() {
             matches!(heard, Heard::Pong(found, rtt_ns, text) if *found == token && *rtt_ns > 0 && text.is_empty())
         });
     }
-    let is_told = std::cell::Cell::new(false);
+    let is_reported = std::cell::Cell::new(false);
     for (peer, part) in [(&b"stranger"[..], "`peers:`"), (b"peer", "")] {
         if part.is_empty() {
-            // Nobody there any more: the lanes go, and none comes.
+            // With the peer gone, its lanes close and no new one can be established.
             scene.far.kill();
         }
         scene.near.until("the answer", |near| {
             near.order(0, &Command::Ping(Ping { token: 9, peer }));
             let heard = near.hear("an answer", |heard| {
-                is_told.set(is_told.get() || matches!(heard, Heard::Lane(text) if !text.is_empty()));
+                is_reported.set(is_reported.get() || matches!(heard, Heard::Lane(text) if !text.is_empty()));
                 matches!(heard, Heard::Pong(9, ..))
             });
             matches!(heard, Heard::Pong(_, 0, text) if text.contains(part) && !text.is_empty())
         });
     }
-    assert!(is_told.get(), "control does not hear that nobody is there");
+    assert!(is_reported.get(), "control does not hear that nobody is there");
 }
 
-/// Nobody needs its lanes any more, and still control is to know.
+/// Control must be notified even though the lanes are no longer needed.
 #[test]
-fn a_peer_that_goes_after_a_ping_is_missed() {
+fn peer_loss_after_a_ping_is_reported() {
     let mut scene = Scene::new(CLEAR, &echo(), true);
     scene.near.hear("both lanes stand", |heard| matches!(heard, Heard::TunnelPeer { lanes: 2, .. }));
     let dial = scene.relay.address.clone();
@@ -424,14 +423,14 @@ fn a_ping_is_answered_though_no_further_lane_can_be_had() {
     scene.near.know(&[named]);
     scene.relay.cut(2);
     scene.near.hear("one is left", |heard| matches!(heard, Heard::TunnelPeer { lanes: 1, .. }));
-    // The other one is dialled with the ping, and that fails before the answer is here.
+    // The ping triggers a dial of the second lane, which fails before the reply arrives.
     scene.relay.is_slow.store(true, Ordering::Relaxed);
     scene.near.order(0, &Command::Ping(Ping { token: 1, peer: b"peer" }));
     scene.near.hear("an answer", |heard| matches!(heard, Heard::Pong(1, rtt_ns, _) if *rtt_ns > 0));
 }
 
 #[test]
-fn a_listener_that_is_taken_says_so_and_comes_when_it_is_free() {
+fn busy_listen_address_is_reported_and_retried() {
     let target = echo();
     let mut scene = Scene::new(CLEAR, &target, true);
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -448,7 +447,7 @@ fn a_listener_that_is_taken_says_so_and_comes_when_it_is_free() {
 }
 
 #[test]
-fn who_does_not_read_holds_up_nobody_and_little_memory() {
+fn idle_readers_block_no_others_and_use_little_memory() {
     let target = serve(|mut stream| {
         let mut asked = [0];
         if stream.read_exact(&mut asked).is_ok() {

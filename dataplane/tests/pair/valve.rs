@@ -1,5 +1,5 @@
-//! A relay between two nodes that lets a certain number of bytes pass and then holds everything until it is opened:
-//! what makes "in mid-transfer" a state that a test can stay in. It looks at no byte.
+//! A relay between two nodes that passes a set number of bytes and then blocks until it is opened. It lets a test pause
+//! in mid-transfer. It does not inspect the data.
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::{Arc, Condvar, Mutex};
@@ -9,35 +9,35 @@ use nix::sys::socket::{setsockopt, sockopt};
 
 const BUFFER_BYTES: usize = 64 * 1024;
 
-/// The relay; its threads end with the connections.
+/// The relay. Its threads exit when their connections close.
 pub(crate) struct Valve {
     pub(crate) address: String,
     gate: Arc<Gate>,
 }
 
 struct Gate {
-    /// Bytes from the dialling end that may still pass.
+    /// Bytes from the dialling side that may still pass.
     left: Mutex<u64>,
     changed: Condvar,
 }
 
 impl Valve {
-    /// Relays to `target`, at first only so many bytes of what comes from the end that dials.
+    /// Relays to `target`, initially passing only `bytes` from the dialling side.
     pub(crate) fn new(target: &str, bytes: u64) -> Self {
         Self::of_some(target, bytes, usize::MAX)
     }
 
-    /// The same for the first so many connections: the others let everything pass.
+    /// Like [`Self::new`], but limits only the first `gated` connections.
     pub(crate) fn of_some(target: &str, bytes: u64, gated: usize) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        // What waits in front of the valve must be little against what is sent.
+        // Keep the data buffered before the valve small compared with the transfer.
         setsockopt(&listener, sockopt::RcvBuf, &BUFFER_BYTES).unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let gate = Arc::new(Gate { left: Mutex::new(bytes), changed: Condvar::new() });
         let (shared, target) = (Arc::clone(&gate), target.to_owned());
         thread::spawn(move || {
             for (number, dialled) in listener.incoming().map_while(Result::ok).enumerate() {
-                // Nobody there: the end that dials sees its connection closed.
+                // If the target is down, the dialling side sees its connection closed.
                 let Ok(accepted) = TcpStream::connect(&target) else { continue };
                 relay(&dialled, &accepted, (number < gated).then(|| Arc::clone(&shared)));
                 relay(&accepted, &dialled, None);
@@ -46,17 +46,17 @@ impl Valve {
         Self { address, gate }
     }
 
-    /// Holds nothing back any more.
+    /// Removes the limit.
     pub(crate) fn open(&self) {
         self.allow(u64::MAX);
     }
 
-    /// Whether all has passed that may.
+    /// Whether the allowance is used up.
     pub(crate) fn is_shut(&self) -> bool {
         *self.gate.left.lock().unwrap() == 0
     }
 
-    /// Lets so many more bytes pass, and no more even if it was open.
+    /// Allows `bytes` more to pass. An open valve becomes limited again.
     pub(crate) fn allow(&self, bytes: u64) {
         let mut left = self.gate.left.lock().unwrap();
         *left = if *left == u64::MAX { bytes } else { left.saturating_add(bytes) };
@@ -65,7 +65,7 @@ impl Valve {
 }
 
 impl Gate {
-    /// Waits until something may pass, and says how much of `wanted`.
+    /// Waits for an allowance and returns how many of the `wanted` bytes may pass.
     fn pass(&self, wanted: usize) -> usize {
         let left = self.left.lock().unwrap();
         let mut left = self.changed.wait_while(left, |left| *left == 0).unwrap();

@@ -1,4 +1,4 @@
-//! Tunnels and their connections while other plans come: other targets, no tunnel any more, targets that are forbidden.
+//! Tunnels and their connections across reloads that change a target, remove a tunnel or forbid a target.
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -8,7 +8,7 @@ use crate::events::Heard;
 use crate::node::{CLEAR, PATIENCE};
 
 impl Scene {
-    /// Says both plans anew, first that of the node that connects targets.
+    /// Reapplies both configurations, starting with the node that connects to targets.
     fn tell(&mut self) {
         self.far.know(&[self.near.named("peer", "")]);
         let dial = self.relay.address.clone();
@@ -18,10 +18,10 @@ impl Scene {
 }
 
 #[test]
-fn a_tunnel_that_leads_elsewhere_never_closes_its_port_nor_its_connections() {
+fn changing_the_target_keeps_the_listener_and_its_connections() {
     let mut scene = Scene::new(CLEAR, &echo(), true);
-    let mut standing = scene.connect();
-    assert_eq!(ask(&mut standing).as_ref(), Some(b"hello"));
+    let mut established = scene.connect();
+    assert_eq!(ask(&mut established).as_ref(), Some(b"hello"));
     let entrance = scene.entrance.clone();
     let socket = socket_at(&entrance);
     let other = serve(|mut stream| {
@@ -39,41 +39,41 @@ fn a_tunnel_that_leads_elsewhere_never_closes_its_port_nor_its_connections() {
         ask(&mut stream).as_ref() == Some(b"other")
     });
     assert!(socket.is_some() && socket_at(&entrance) == socket, "it is another socket");
-    assert_eq!(ask(&mut standing).as_ref(), Some(b"hello"));
+    assert_eq!(ask(&mut established).as_ref(), Some(b"hello"));
 }
 
-/// Whoever drains the node waits for it.
+/// A drain waits for this connection.
 #[test]
 fn a_connection_outlives_its_tunnel_and_is_still_counted() {
     let mut scene = Scene::new(CLEAR, &echo(), true);
-    let mut standing = scene.connect();
-    assert!(ask(&mut standing).is_some());
+    let mut established = scene.connect();
+    assert!(ask(&mut established).is_some());
     scene.near.hear("it is counted", begun(1));
     scene.near.tunnels.clear();
     scene.tell();
     let entrance = scene.entrance.clone();
     scene.near.until("nobody listens", |_| socket_at(&entrance).is_none());
     scene.near.hear("it is still counted", begun(1));
-    assert!(ask(&mut standing).is_some());
-    drop(standing);
+    assert!(ask(&mut established).is_some());
+    drop(established);
     scene.near.hear("it is over", begun(0));
 }
 
 #[test]
 fn connections_end_when_their_target_is_not_allowed_any_more() {
     let mut scene = Scene::new(CLEAR, &echo(), true);
-    let mut standing = scene.connect();
-    assert!(ask(&mut standing).is_some());
-    // A plan that leaves the target alone leaves them alone, and so does that of a node that is switched off.
+    let mut established = scene.connect();
+    assert!(ask(&mut established).is_some());
+    // Connections survive a reload that keeps the target, and the reload that starts a drain.
     scene.tell();
-    assert!(ask(&mut standing).is_some());
+    assert!(ask(&mut established).is_some());
     scene.far.allow.clear();
     scene.far.draining = true;
     scene.tell();
-    assert!(ask(&mut standing).is_some());
+    assert!(ask(&mut established).is_some());
     scene.far.draining = false;
     scene.tell();
-    assert!(is_refused(standing));
+    assert!(is_refused(established));
 }
 
 #[test]
@@ -88,23 +88,23 @@ fn bytes_count_as_sent_once_their_target_is_connected() {
     scene.far.restart();
     scene.tell();
     assert!(is_refused(stream));
-    let is_said = |heard: &Heard| matches!(heard, Heard::Tunnel { text, .. } if !text.is_empty());
-    let heard = scene.near.hear("a refusal", is_said);
+    let is_refusal = |heard: &Heard| matches!(heard, Heard::Tunnel { text, .. } if !text.is_empty());
+    let heard = scene.near.hear("a refusal", is_refusal);
     assert!(matches!(heard, Heard::Tunnel { bytes_sent: 1000, .. }), "{heard:?}");
 }
 
-/// So many connections of programs here stand.
+/// Matches the event that reports this many open local client connections.
 pub(super) fn begun(count: u32) -> impl Fn(&Heard) -> bool {
     move |heard| matches!(heard, Heard::TunnelPeer { begun_open, .. } if *begun_open == count)
 }
 
-/// What the target answers to a word; none = the connection broke off.
+/// Sends a word and returns the target's reply, or `None` if the connection fails.
 fn ask(stream: &mut TcpStream) -> Option<[u8; 5]> {
-    let mut said = [0; 5];
-    stream.write_all(b"hello").and_then(|()| stream.read_exact(&mut said)).ok().map(|()| said)
+    let mut reply = [0; 5];
+    stream.write_all(b"hello").and_then(|()| stream.read_exact(&mut reply)).ok().map(|()| reply)
 }
 
-/// The kernel's number of the socket that listens at an address of 127.0.0.1, by proc_net_tcp(5).
+/// The inode of the socket that listens at an address on 127.0.0.1; see proc_net_tcp(5).
 fn socket_at(address: &str) -> Option<String> {
     let port: u16 = address.rsplit_once(':').unwrap().1.parse().unwrap();
     let listening = format!("0100007F:{port:04X} 00000000:0000 0A ");

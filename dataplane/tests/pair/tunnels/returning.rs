@@ -1,4 +1,4 @@
-//! Peers that go, come back, or are another one then.
+//! Tunnels whose peer disappears, restarts or changes its identity.
 use std::io::{Read, Write};
 
 use dwcp_abi::link::TunnelState;
@@ -20,7 +20,7 @@ fn a_peer_killed_and_started_again_breaks_connections_and_takes_new_ones() {
     assert!(old.read(&mut [0]).is_err(), "the other end has forgotten it");
     exchange(scene.connect(), 10_000, 2);
 
-    // The end that listens.
+    // Now restart the listening node.
     let mut old = scene.connect();
     old.write_all(b"before").unwrap();
     old.read_exact(&mut [0; 6]).unwrap();
@@ -53,14 +53,14 @@ fn connections_end_when_their_peers_name_is_given_to_another_node() {
     stream.write_all(b"before").unwrap();
     stream.read_exact(&mut [0; 6]).unwrap();
     scene.near.hear("it is counted", begun(1));
-    // Any other will do.
+    // Any other identity will do.
     let other = scene.near.named("peer", "");
     scene.near.know(&[other]);
     assert!(is_refused(stream));
     scene.near.hear("it is over", begun(0));
 }
 
-/// Its dataplane has run on, and knows the connections of before.
+/// The peer's dataplane has kept running and remembers the earlier connections.
 #[test]
 fn a_peer_that_is_removed_and_put_back_takes_every_connection() {
     let target = echo();
