@@ -10,15 +10,15 @@ use dwcp_hde::{
     Own, Window,
 };
 
-use super::archive::Unpacked;
+use super::archive::LazyArchiveIndex;
 use super::notes::name;
-use super::{FileBaseline, Shared, shelf};
+use super::{CommonRanges, FileBaseline, shelf};
 
 /// The baseline that one file's chunks are delta-encoded against. Shared by all workers.
 pub struct Against {
     kind: Kind,
-    given_up: AtomicBool,
-    pub(super) unpacked: Unpacked,
+    is_disabled: AtomicBool,
+    pub(super) unpacked: LazyArchiveIndex,
 }
 
 enum Kind {
@@ -36,7 +36,7 @@ enum Kind {
         index: Weak<Index>,
     },
     /// Only the receiver has the baseline; its signature gave these matching ranges.
-    There(Shared),
+    Remote(CommonRanges),
 }
 
 /// The match index of a baseline. It is built once and shared by all searches.
@@ -80,7 +80,7 @@ impl Map {
 }
 
 /// One worker's position in the baseline while it encodes one file.
-pub struct Ground {
+pub struct SearchCursor {
     window: Window,
     /// Samples confirmed the last chunk's position, so no other region needs to be searched.
     is_sampled: bool,
@@ -109,7 +109,7 @@ impl Common {
     }
 }
 
-impl Ground {
+impl SearchCursor {
     /// Creates a cursor that holds up to `window_bytes` of a large baseline in memory.
     #[must_use]
     pub const fn new(window_bytes: u64) -> Self {
@@ -153,7 +153,7 @@ fn samples_at(baseline: &FileBaseline, place: u64, plain: &[u8]) -> usize {
 const SAMPLE_BYTES: usize = 256;
 
 /// Whether the whole chunk equals the baseline at this offset.
-fn stands_at(baseline: &FileBaseline, place: u64, plain: &[u8]) -> bool {
+fn matches_at(baseline: &FileBaseline, place: u64, plain: &[u8]) -> bool {
     let mut there = [0; PART_BYTES];
     (0_u64..).step_by(PART_BYTES).zip(plain.chunks(PART_BYTES)).all(|(offset, here)| {
         let there = &mut there[..here.len()];
@@ -182,13 +182,17 @@ impl Against {
                 Kind::Large { baseline, coarse, index }
             }
         };
-        Self { kind, given_up: AtomicBool::new(false), unpacked: Unpacked::default() }
+        Self { kind, is_disabled: AtomicBool::new(false), unpacked: LazyArchiveIndex::default() }
     }
 
     /// Creates a baseline that only the receiver has, from the ranges that it shares with the file.
     #[must_use]
-    pub fn there(shared: Shared) -> Self {
-        Self { kind: Kind::There(shared), given_up: AtomicBool::new(false), unpacked: Unpacked::default() }
+    pub fn remote(shared: CommonRanges) -> Self {
+        Self {
+            kind: Kind::Remote(shared),
+            is_disabled: AtomicBool::new(false),
+            unpacked: LazyArchiveIndex::default(),
+        }
     }
 
     /// The content ID of the local baseline, or `None` if only the receiver has it.
@@ -198,36 +202,36 @@ impl Against {
     }
 
     /// The content ID that delta blocks reference.
-    pub(super) fn names(&self) -> ContentId {
+    pub(super) fn referenced_id(&self) -> ContentId {
         match &self.kind {
             Kind::Whole { baseline, .. } | Kind::Large { baseline, .. } => baseline.id(),
-            Kind::There(shared) => shared.content,
+            Kind::Remote(shared) => shared.content,
         }
     }
 
     pub(super) const fn baseline(&self) -> Option<&FileBaseline> {
         match &self.kind {
             Kind::Whole { baseline, .. } | Kind::Large { baseline, .. } => Some(baseline),
-            Kind::There(_) => None,
+            Kind::Remote(_) => None,
         }
     }
 
     /// Disables this baseline, for example because the receiver cannot use it.
     pub fn give_up(&self) {
-        self.given_up.store(true, Ordering::Relaxed);
+        self.is_disabled.store(true, Ordering::Relaxed);
     }
 
     /// Whether deltas against this baseline may still be sent.
     #[must_use]
     pub fn is_of_use(&self) -> bool {
-        !self.given_up.load(Ordering::Relaxed)
+        !self.is_disabled.load(Ordering::Relaxed)
     }
 
     /// Encodes the chunk at `offset` as a delta block. Returns `None` if it is better sent without the baseline.
     pub fn encode(
         &self,
         encoder: &mut Encoder,
-        cursor: &mut Ground,
+        cursor: &mut SearchCursor,
         chunk: (u64, &[u8]),
         level: u8,
         out: &mut [u8],
@@ -239,7 +243,7 @@ impl Against {
     pub(super) fn encode_in(
         &self,
         encoder: &mut Encoder,
-        cursor: &mut Ground,
+        cursor: &mut SearchCursor,
         (offset, plain): (u64, &[u8]),
         mut own: Option<&mut Own<'_>>,
         level: u8,
@@ -251,7 +255,7 @@ impl Against {
             let encoded = encoder.encode(plain, Choice::ZSTD_3, out).ok()?;
             return Some(EncodedDelta { encoded, hint_next: 0, literals: 0 });
         }
-        if let Kind::There(Shared { content, copied }) = &self.kind {
+        if let Kind::Remote(CommonRanges { content, copied }) = &self.kind {
             let encoded = encoder.encode_copies((offset, plain), own, (*content, copied), level, out).ok()?;
             return Some(EncodedDelta { encoded, hint_next: 0, literals: 0 });
         }
@@ -299,7 +303,7 @@ impl Against {
                 }
             }
             Kind::Large { coarse, index, .. } => by_parts(coarse, index),
-            Kind::There(_) => true,
+            Kind::Remote(_) => true,
         }
     }
 
@@ -308,7 +312,7 @@ impl Against {
         let (baseline, coarse) = match &self.kind {
             Kind::Whole { baseline, coarse, .. } => (baseline, coarse.get().and_then(Option::as_ref)),
             Kind::Large { baseline, coarse, .. } => (baseline, Some(&**coarse)),
-            Kind::There(_) => return false,
+            Kind::Remote(_) => return false,
         };
         let length = baseline.length();
         let place = coarse.map(|coarse| coarse.locate(plain, hint).min(length));
@@ -318,7 +322,7 @@ impl Against {
     fn encode_at(
         &self,
         encoder: &mut Encoder,
-        cursor: &mut Ground,
+        cursor: &mut SearchCursor,
         (hint, plain, own): (u64, &[u8], Option<&mut Own<'_>>),
         level: u8,
         out: &mut [u8],
@@ -332,7 +336,9 @@ impl Against {
                     let against = dwcp_hde::Against::whole(&whole, index)?;
                     return encoder.encode_delta_in((plain, own), &against, hint, level, out).ok();
                 }
-                let draw = || CoarseIndex::new(baseline).inspect_err(|error| self.lost(baseline, error)).ok();
+                let draw = || {
+                    CoarseIndex::new(baseline).inspect_err(|error| self.on_read_error(baseline, error)).ok()
+                };
                 let part = (baseline, coarse.get_or_init(draw).as_ref()?, index);
                 self.encode_by_parts(encoder, cursor, part, (hint, plain, own), level, out)
             }
@@ -344,21 +350,21 @@ impl Against {
                 level,
                 out,
             ),
-            Kind::There(_) => None,
+            Kind::Remote(_) => None,
         }
     }
 
     fn encode_by_parts(
         &self,
         encoder: &mut Encoder,
-        cursor: &mut Ground,
+        cursor: &mut SearchCursor,
         (baseline, coarse, index): (&FileBaseline, &CoarseIndex, &Weak<Index>),
         (hint, plain, own): (u64, &[u8], Option<&mut Own<'_>>),
         level: u8,
         out: &mut [u8],
     ) -> Option<EncodedDelta> {
         let samples = samples_at(baseline, hint, plain);
-        if samples == SAMPLES && stands_at(baseline, hint, plain) {
+        if samples == SAMPLES && matches_at(baseline, hint, plain) {
             // An identical chunk needs no index.
             return encoder.encode_same(plain, (baseline.id(), hint), out).ok();
         }
@@ -368,7 +374,7 @@ impl Against {
         let index = index.upgrade();
         let found: Result<_, BaselineError> =
             cursor.window.against(baseline, index.as_deref(), (place, plain.len() as u64));
-        let against = found.inspect_err(|error| self.lost(baseline, error)).ok()?;
+        let against = found.inspect_err(|error| self.on_read_error(baseline, error)).ok()?;
         encoder.encode_delta_in((plain, own), &against, hint, level, out).ok()
     }
 
@@ -378,11 +384,11 @@ impl Against {
         match &self.kind {
             Kind::Whole { coarse, .. } => coarse.get().is_some(),
             Kind::Large { .. } => true,
-            Kind::There(_) => false,
+            Kind::Remote(_) => false,
         }
     }
 
-    pub(super) fn lost(&self, baseline: &FileBaseline, error: &BaselineError) {
+    pub(super) fn on_read_error(&self, baseline: &FileBaseline, error: &BaselineError) {
         let content = name(baseline.id());
         tracing::warn!(%content, %error, "cannot search a stored baseline; no more deltas are sent against it");
         self.give_up();
@@ -392,7 +398,7 @@ impl Against {
 impl Drop for Against {
     fn drop(&mut self) {
         if let Kind::Whole { baseline, .. } = &self.kind {
-            shelf::put_away(baseline.id());
+            shelf::evict(baseline.id());
         }
     }
 }
@@ -414,7 +420,7 @@ mod tests {
         (Against::new(baseline, map.clone()), map)
     }
 
-    fn encode(against: &Against, cursor: &mut Ground, offset: usize, plain: &[u8]) -> EncodedDelta {
+    fn encode(against: &Against, cursor: &mut SearchCursor, offset: usize, plain: &[u8]) -> EncodedDelta {
         let mut encoder = Encoder::new(dwcp_hde::Limits::new(CHUNK as u32, 1000).unwrap());
         let mut out = vec![0; dwcp_hde::encoded_length_max(CHUNK)];
         against.encode(&mut encoder, cursor, (offset as u64, plain), 3, &mut out).unwrap()
@@ -429,7 +435,7 @@ mod tests {
             bytes[start..start + mark.len()].copy_from_slice(&mark);
         }
         let (against, _map) = against(&bytes);
-        let coded = encode(&against, &mut Ground::new(4 << 20), 0, &bytes[..CHUNK]);
+        let coded = encode(&against, &mut SearchCursor::new(4 << 20), 0, &bytes[..CHUNK]);
         assert_eq!((coded.encoded.codec, coded.hint_next), (BlockCodec::Same, CHUNK as u64));
     }
 
@@ -437,7 +443,7 @@ mod tests {
     fn zeros_are_not_searched_and_new_content_is_searched_once() {
         let bytes = crate::node::noise(40 << 20, 5);
         let (against, _map) = against(&bytes);
-        let mut cursor = Ground::new(4 << 20);
+        let mut cursor = SearchCursor::new(4 << 20);
         let zeros = encode(&against, &mut cursor, 0, &[0; CHUNK]).encoded;
         assert!(zeros.codec == BlockCodec::Zstd && zeros.length < 200, "{zeros:?}");
         assert_eq!((cursor.shift, cursor.memory_bytes()), (0, 0));

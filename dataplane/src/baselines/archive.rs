@@ -10,7 +10,7 @@ use super::Against;
 
 /// The lazily built archive index.
 #[derive(Default)]
-pub(super) struct Unpacked {
+pub(super) struct LazyArchiveIndex {
     is_begun: AtomicBool,
     map: OnceLock<ArchiveMap>,
 }
@@ -27,12 +27,13 @@ impl Against {
     pub(super) fn archive(self: &Arc<Self>) -> Option<(&dyn Baseline, &ArchiveMap)> {
         let baseline = self.baseline()?;
         if !self.unpacked.is_begun.swap(true, Ordering::Relaxed) && self.is_archive() {
-            if baseline.length() <= AT_ONCE_BYTES_MAX {
-                self.draw();
+            if baseline.length() <= INLINE_BYTES_MAX {
+                self.build_archive_index();
             } else {
                 let against = Arc::clone(self);
-                if let Err(error) =
-                    thread::Builder::new().name("archive-map".into()).spawn(move || against.draw())
+                if let Err(error) = thread::Builder::new()
+                    .name("archive-map".into())
+                    .spawn(move || against.build_archive_index())
                 {
                     tracing::warn!(%error, "cannot start the indexing thread; comparing an archive without decompressing it");
                 }
@@ -41,15 +42,15 @@ impl Against {
         Some((baseline, self.unpacked.map.get()?))
     }
 
-    fn draw(&self) {
+    fn build_archive_index(&self) {
         let Some(baseline) = self.baseline() else { return };
         match ArchiveMap::draw(baseline) {
             Ok(map) => drop(self.unpacked.map.get_or_init(|| map)),
-            Err(error) => self.lost(baseline, &error),
+            Err(error) => self.on_read_error(baseline, &error),
         }
     }
 }
 
 /// Largest archive that a worker indexes itself. This takes as long as loading and indexing the largest in-memory
 /// baseline.
-const AT_ONCE_BYTES_MAX: u64 = 8 << 20;
+const INLINE_BYTES_MAX: u64 = 8 << 20;

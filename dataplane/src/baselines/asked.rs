@@ -31,10 +31,10 @@ pub struct Answer {
 }
 
 /// A request and the callback for its result.
-pub(super) type Question = (Wish, Box<dyn FnOnce(Answer) + Send>);
+pub(super) type PendingPrune = (Wish, Box<dyn FnOnce(Answer) + Send>);
 
 /// Serves requests until the channel closes.
-pub(super) fn answer(store: &Store, requests: &Receiver<Question>) {
+pub(super) fn answer(store: &Store, requests: &Receiver<PendingPrune>) {
     while let Ok((request, answer)) = requests.recv() {
         let unused_since = since_epoch(SystemTime::now()).saturating_sub(request.unused);
         let Wish { keep_bytes, path, .. } = request;

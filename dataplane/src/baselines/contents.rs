@@ -11,7 +11,7 @@ use dwcp_abi::wire::{ContentId, Held};
 use dwcp_hde::id_of_digest;
 
 use super::FileBaseline;
-use super::file::Walk;
+use super::file::ReadCursor;
 use crate::tree::Fingerprint;
 
 /// Content IDs by file stamp. The cache is cleared when it is full.
@@ -28,23 +28,23 @@ const HASHED_BYTES_MAX: u64 = 128 << 30;
 
 /// A file that is being hashed for its content ID.
 #[derive(Debug)]
-pub struct Naming {
+pub struct PendingHash {
     file: File,
     seen: Fingerprint,
-    walk: Walk,
+    walk: ReadCursor,
     hasher: Box<blake3::Hasher>,
     /// If set, the only content ID that may be revealed to the peer.
     only: Option<ContentId>,
 }
 
-impl Naming {
+impl PendingHash {
     /// Starts hashing a file.
     ///
     /// # Errors
     /// Fails if `fstat` fails.
     pub fn new(file: OwnedFd) -> io::Result<Self> {
         let seen = Fingerprint::of_file(&file)?;
-        let walk = Walk { at: 0, length: seen.size.unsigned_abs() };
+        let walk = ReadCursor { at: 0, length: seen.size.unsigned_abs() };
         Ok(Self { file: File::from(file), seen, walk, hasher: Box::new(blake3::Hasher::new()), only: None })
     }
 
@@ -74,7 +74,7 @@ impl Naming {
         let baseline = FileBaseline::new(self.file.into(), held.content, held.length);
         match self.only {
             _ if held.length == 0 => None,
-            Some(content) => (content == held.content).then(|| baseline.while_it_is(self.seen)),
+            Some(content) => (content == held.content).then(|| baseline.while_unmodified(self.seen)),
             None => Some(baseline),
         }
     }
@@ -82,35 +82,35 @@ impl Naming {
 
 /// Files that are hashed in sequence and then concatenated into one baseline.
 #[derive(Debug)]
-pub struct Formers {
-    unnamed: VecDeque<Naming>,
-    named: Vec<FileBaseline>,
+pub struct BaselineParts {
+    unhashed: VecDeque<PendingHash>,
+    hashed: Vec<FileBaseline>,
 }
 
-impl Formers {
+impl BaselineParts {
     /// Starts with all files unhashed.
-    pub fn new(files: impl IntoIterator<Item = Naming>) -> Self {
-        Self { unnamed: files.into_iter().collect(), named: Vec::new() }
+    pub fn new(files: impl IntoIterator<Item = PendingHash>) -> Self {
+        Self { unhashed: files.into_iter().collect(), hashed: Vec::new() }
     }
 
     /// Bytes still to be read.
     #[must_use]
     pub fn left(&self) -> u64 {
-        self.unnamed.iter().map(Naming::left).fold(0, u64::saturating_add)
+        self.unhashed.iter().map(PendingHash::left).fold(0, u64::saturating_add)
     }
 
     /// Concatenates the files that got a content ID. Returns `None` if none did.
     #[must_use]
     pub fn into_baseline(self) -> Option<FileBaseline> {
-        FileBaseline::compound(self.named)
+        FileBaseline::compound(self.hashed)
     }
 }
 
 impl Contents {
     /// Drops the files that exceed a read budget of `bytes`. Cached files cost nothing, and earlier files take
     /// precedence.
-    pub fn leave_out(&self, parts: &mut Formers, mut bytes: u64) {
-        parts.unnamed.retain(|pending| {
+    pub fn apply_read_budget(&self, parts: &mut BaselineParts, mut bytes: u64) {
+        parts.unhashed.retain(|pending| {
             let unread = if self.lock().contains_key(&pending.seen) { 0 } else { pending.left() };
             let rest = bytes.checked_sub(unread);
             bytes = rest.unwrap_or(bytes);
@@ -120,17 +120,17 @@ impl Contents {
 
     /// Hashes each file for a few milliseconds, and stops at the first that needs longer. Returns whether all files are
     /// done. Unreadable files are skipped.
-    pub fn name_all(&self, parts: &mut Formers) -> bool {
-        while let Some(mut pending) = parts.unnamed.pop_front() {
-            let held = self.name(&mut pending).unwrap_or_else(|error| {
+    pub fn hash_all(&self, parts: &mut BaselineParts) -> bool {
+        while let Some(mut pending) = parts.unhashed.pop_front() {
+            let held = self.hash(&mut pending).unwrap_or_else(|error| {
                 tracing::debug!(%error, "cannot read a baseline candidate");
                 Some(Held::NOTHING)
             });
             let Some(held) = held else {
-                parts.unnamed.push_front(pending);
+                parts.unhashed.push_front(pending);
                 return false;
             };
-            parts.named.extend(pending.into_baseline(held));
+            parts.hashed.extend(pending.into_baseline(held));
         }
         true
     }
@@ -140,8 +140,8 @@ impl Contents {
     ///
     /// # Errors
     /// Fails if the file cannot be read.
-    pub fn name(&self, pending: &mut Naming) -> io::Result<Option<Held>> {
-        let Naming { file, seen, walk, hasher, .. } = pending;
+    pub fn hash(&self, pending: &mut PendingHash) -> io::Result<Option<Held>> {
+        let PendingHash { file, seen, walk, hasher, .. } = pending;
         let (seen, length) = (*seen, walk.length);
         if let Some(&content) = self.lock().get(&seen) {
             return Ok(Some(Held { content, length }));
@@ -150,7 +150,7 @@ impl Contents {
             return Ok(Some(Held::NOTHING));
         }
         let read_at = |out: &mut [u8], at| file.read_at(out, at);
-        let is_more = walk.go_on(read_at, Walk::PART_BYTES, |bytes| {
+        let is_more = walk.advance(read_at, ReadCursor::PART_BYTES, |bytes| {
             hasher.update(bytes);
         })?;
         if is_more {
@@ -187,7 +187,7 @@ impl Contents {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::baselines::Signing;
+    use crate::baselines::SignatureBuilder;
     use dwcp_hde::Baseline as _;
     use std::io::Write as _;
     use std::sync::Arc;
@@ -198,7 +198,7 @@ mod tests {
         let path = space.path().join("f");
         let open = || OwnedFd::from(File::open(&path).unwrap());
         let contents = Contents::default();
-        let name = || contents.name(&mut Naming::new(open()).unwrap()).unwrap().unwrap();
+        let name = || contents.hash(&mut PendingHash::new(open()).unwrap()).unwrap().unwrap();
         std::fs::write(&path, b"content").unwrap();
         let held = name();
         assert_eq!(held, Held { content: dwcp_hde::content_id(b"content"), length: 7 });
@@ -217,15 +217,15 @@ mod tests {
         std::fs::write(&path, b"content").unwrap();
         let known = dwcp_hde::content_id(b"content");
         let baseline = |content| {
-            let mut pending = Naming::new(File::open(&path).unwrap().into()).unwrap().only(content);
-            let held = Contents::default().name(&mut pending).unwrap().unwrap();
+            let mut pending = PendingHash::new(File::open(&path).unwrap().into()).unwrap().only(content);
+            let held = Contents::default().hash(&mut pending).unwrap().unwrap();
             pending.into_baseline(held)
         };
         assert!(baseline(ContentId([1; 16])).is_none());
         let [read, signed, changed] = [(); 3].map(|()| baseline(known).unwrap());
         let sign = |baseline: FileBaseline| {
-            let mut signing = Signing::new(Arc::new(baseline), 1);
-            while signing.go_on().unwrap() {}
+            let mut signing = SignatureBuilder::new(Arc::new(baseline), 1);
+            while signing.advance().unwrap() {}
             signing.finish()
         };
         let mut bytes = [0; 5];
@@ -240,11 +240,11 @@ mod tests {
         let space = tempfile::tempdir().unwrap();
         let open = |(name, bytes): (&str, &[u8])| {
             std::fs::write(space.path().join(name), bytes).unwrap();
-            Naming::new(File::open(space.path().join(name)).unwrap().into()).unwrap()
+            PendingHash::new(File::open(space.path().join(name)).unwrap().into()).unwrap()
         };
         let files: [(&str, &[u8]); 3] = [("a", b"first "), ("empty", b""), ("b", b"second")];
-        let mut parts = Formers::new(files.map(open));
-        assert!(parts.left() == 12 && Contents::default().name_all(&mut parts));
+        let mut parts = BaselineParts::new(files.map(open));
+        assert!(parts.left() == 12 && Contents::default().hash_all(&mut parts));
         let baseline = parts.into_baseline().unwrap();
         let held = |bytes: &[u8]| Held { content: dwcp_hde::content_id(bytes), length: bytes.len() as u64 };
         assert_eq!(baseline.held(), dwcp_hde::compound(&[held(b"first "), held(b"second")]));
@@ -253,7 +253,7 @@ mod tests {
         let mut bytes = [0; 8];
         assert!(baseline.read(3, &mut bytes).is_ok() && bytes == *b"st secon");
         assert!(baseline.read(5, &mut bytes).is_err(), "read past the end");
-        assert!(Formers::new(None).into_baseline().is_none());
+        assert!(BaselineParts::new(None).into_baseline().is_none());
     }
 
     #[test]
@@ -263,15 +263,16 @@ mod tests {
         for text in files {
             std::fs::write(space.path().join(text), text).unwrap();
         }
-        let open = |text: &str| Naming::new(File::open(space.path().join(text)).unwrap().into()).unwrap();
+        let open =
+            |text: &str| PendingHash::new(File::open(space.path().join(text)).unwrap().into()).unwrap();
         let held =
             |text: &&str| Held { content: dwcp_hde::content_id(text.as_bytes()), length: text.len() as u64 };
         for (bytes, expected) in [(12, &files[1..3]), (4, &files[1..2]), (100, &files[..])] {
             let contents = Contents::default();
-            assert_eq!(contents.name(&mut open(files[1])).unwrap(), Some(held(&files[1])));
-            let mut parts = Formers::new(files.map(open));
-            contents.leave_out(&mut parts, bytes);
-            assert!(contents.name_all(&mut parts));
+            assert_eq!(contents.hash(&mut open(files[1])).unwrap(), Some(held(&files[1])));
+            let mut parts = BaselineParts::new(files.map(open));
+            contents.apply_read_budget(&mut parts, bytes);
+            assert!(contents.hash_all(&mut parts));
             let expected: Vec<Held> = expected.iter().map(held).collect();
             assert_eq!(parts.into_baseline().unwrap().held(), dwcp_hde::compound(&expected), "{bytes}");
         }
@@ -281,21 +282,21 @@ mod tests {
     fn large_file_is_hashed_incrementally_and_gets_no_id_if_it_changes() {
         let space = tempfile::tempdir().unwrap();
         let path = space.path().join("f");
-        let bytes: Vec<u8> = (0..2 * Walk::PART_BYTES + 5).map(|at| (at / 999) as u8).collect();
+        let bytes: Vec<u8> = (0..2 * ReadCursor::PART_BYTES + 5).map(|at| (at / 999) as u8).collect();
         std::fs::write(&path, &bytes).unwrap();
         for changes in [false, true] {
             let contents = Contents::default();
-            let mut pending = Naming::new(File::open(&path).unwrap().into()).unwrap();
-            assert_eq!(contents.name(&mut pending).unwrap(), None);
-            assert_eq!(pending.left(), Walk::PART_BYTES + 5);
-            assert_eq!(contents.name(&mut pending).unwrap(), None);
+            let mut pending = PendingHash::new(File::open(&path).unwrap().into()).unwrap();
+            assert_eq!(contents.hash(&mut pending).unwrap(), None);
+            assert_eq!(pending.left(), ReadCursor::PART_BYTES + 5);
+            assert_eq!(contents.hash(&mut pending).unwrap(), None);
             if changes {
                 File::options().append(true).open(&path).unwrap().write_all(b"more").unwrap();
             }
             let named = dwcp_hde::content_id(&bytes);
             let held = Held { content: named, length: bytes.len() as u64 };
             let expected = if changes { Held::NOTHING } else { held };
-            assert_eq!(contents.name(&mut pending).unwrap(), Some(expected));
+            assert_eq!(contents.hash(&mut pending).unwrap(), Some(expected));
         }
     }
 }

@@ -38,7 +38,7 @@ impl FileBaseline {
     ///
     /// # Errors
     /// Fails if `fstat` fails.
-    pub fn unnamed(file: OwnedFd) -> io::Result<Self> {
+    pub fn unhashed(file: OwnedFd) -> io::Result<Self> {
         let file = File::from(file);
         let length = file.metadata()?.len();
         Ok(Self::new(file.into(), ContentId([0; 16]), length))
@@ -55,7 +55,7 @@ impl FileBaseline {
     /// Makes reads fail once the file is modified. A write-only peer knows only the old content; otherwise it could
     /// confirm guesses about the new content by checking whether its deltas decode.
     #[must_use]
-    pub fn while_it_is(mut self, seen: Fingerprint) -> Self {
+    pub fn while_unmodified(mut self, seen: Fingerprint) -> Self {
         self.parts.iter_mut().for_each(|part| part.seen = Some(seen));
         self
     }
@@ -77,7 +77,7 @@ impl FileBaseline {
     /// Fails if a file cannot be read.
     pub fn verify(&self) -> io::Result<bool> {
         for Part { file, held, .. } in &self.parts {
-            if name_content(file, held.length)? != Some(held.content) {
+            if hash_content(file, held.length)? != Some(held.content) {
                 return Ok(false);
             }
         }
@@ -91,12 +91,12 @@ impl FileBaseline {
 
     /// Reads bytes at `offset` without verifying them. Returns 0 at the end.
     pub(super) fn read_some(&self, out: &mut [u8], offset: u64) -> io::Result<usize> {
-        let Some((part, at, count)) = self.place(offset, out.len()) else { return Ok(0) };
+        let Some((part, at, count)) = self.locate(offset, out.len()) else { return Ok(0) };
         part.file.read_at(&mut out[..count], at)
     }
 
     /// Returns the part that contains `offset`, the offset within it, and how many of the wanted bytes it has.
-    fn place(&self, mut offset: u64, wanted: usize) -> Option<(&Part, u64, usize)> {
+    fn locate(&self, mut offset: u64, wanted: usize) -> Option<(&Part, u64, usize)> {
         for part in &self.parts {
             if offset < part.held.length {
                 let count = (part.held.length - offset).min(wanted as u64) as usize;
@@ -160,7 +160,7 @@ impl Baseline for FileBaseline {
         let failed = BaselineError { offset, length: out.len() };
         let (mut offset, mut rest) = (offset, out);
         while !rest.is_empty() {
-            let (part, at, count) = self.place(offset, rest.len()).ok_or(failed)?;
+            let (part, at, count) = self.locate(offset, rest.len()).ok_or(failed)?;
             let (own, behind) = std::mem::take(&mut rest).split_at_mut(count);
             if part.file.read_exact_at(own, at).is_err() || !part.is_usable() {
                 return Err(failed);
@@ -213,7 +213,7 @@ impl Known for Only<'_> {
 }
 
 /// Hashes a file. Returns `None` if it is not `length` bytes long.
-fn name_content(file: &File, length: u64) -> io::Result<Option<ContentId>> {
+fn hash_content(file: &File, length: u64) -> io::Result<Option<ContentId>> {
     let mut hasher = blake3::Hasher::new();
     let read = each_part(file, length, |bytes| {
         hasher.update(bytes);
@@ -223,24 +223,24 @@ fn name_content(file: &File, length: u64) -> io::Result<Option<ContentId>> {
 
 /// Reads a file to its end, or slightly past `length` if it is longer. Returns the number of bytes read.
 pub(super) fn each_part(file: &File, length: u64, take: impl FnMut(&[u8])) -> io::Result<u64> {
-    let mut walk = Walk { at: 0, length };
-    walk.go_on(|out, at| file.read_at(out, at), u64::MAX, take)?;
+    let mut walk = ReadCursor { at: 0, length };
+    walk.advance(|out, at| file.read_at(out, at), u64::MAX, take)?;
     Ok(walk.at)
 }
 
 /// The progress of an incremental [`each_part`].
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Walk {
+pub(super) struct ReadCursor {
     pub(super) at: u64,
     pub(super) length: u64,
 }
 
-impl Walk {
+impl ReadCursor {
     /// Bytes read per step between other work, which takes a few milliseconds.
     pub(super) const PART_BYTES: u64 = 4 << 20;
 
     /// Reads about `bytes` more. Returns whether data may remain.
-    pub(super) fn go_on(
+    pub(super) fn advance(
         &mut self,
         read_at: impl Fn(&mut [u8], u64) -> io::Result<usize>,
         bytes: u64,

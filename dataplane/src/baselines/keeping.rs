@@ -10,26 +10,26 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TrySendError, bounde
 use dwcp_abi::wire::ContentId;
 
 use super::kept::KEPT_BYTES_MIN;
-use super::sent::{Sent, Tag};
+use super::sent::{SentCatalog, Tag};
 use super::store::Store;
 use crate::tree::Fingerprint;
 
 /// A handle to the writer thread.
-pub(super) struct Keeping {
-    sent: Arc<Sent>,
+pub(super) struct BaselineWriter {
+    sent: Arc<SentCatalog>,
     /// `None` once shutdown has begun.
-    orders: Mutex<Option<Sender<Order>>>,
+    orders: Mutex<Option<Sender<WriterCommand>>>,
     /// Carries no messages; it closes when the thread exits.
     ended: Receiver<()>,
 }
 
-pub(super) enum Order {
-    Keep(Arrived),
-    MakeRoom,
+pub(super) enum WriterCommand {
+    Keep(DeliveredFile),
+    Evict,
 }
 
 /// A file that a peer has received in full.
-pub(super) struct Arrived {
+pub(super) struct DeliveredFile {
     pub(super) peer: Tag,
     pub(super) file: Arc<OwnedFd>,
     /// The file's path at delivery, since it may be gone by the time it is copied. Empty if unknown.
@@ -39,7 +39,7 @@ pub(super) struct Arrived {
 }
 
 /// Queue capacity. Files that do not fit are not stored.
-const ORDERS_MAX: usize = 1024;
+const QUEUE_MAX: usize = 1024;
 /// A version may take at most 1/N of the store.
 const SHARE_MAX: u64 = 2;
 /// The catalog is saved after this much idle time, because the machine may be powered off right after a backup.
@@ -50,10 +50,10 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 /// five of them to release the workers' buffers.
 const STOP_MAX: Duration = Duration::from_secs(3);
 
-impl Keeping {
+impl BaselineWriter {
     /// Starts the thread.
-    pub(super) fn start(store: &Arc<Store>, sent: &Arc<Sent>) -> io::Result<Self> {
-        let ((orders, received), (ends, ended)) = (bounded(ORDERS_MAX), bounded(0));
+    pub(super) fn start(store: &Arc<Store>, sent: &Arc<SentCatalog>) -> io::Result<Self> {
+        let ((orders, received), (ends, ended)) = (bounded(QUEUE_MAX), bounded(0));
         let (store, noting) = (Arc::clone(store), Arc::clone(sent));
         thread::Builder::new().name("baselines".into()).spawn(move || {
             run(&store, &noting, &received);
@@ -62,10 +62,10 @@ impl Keeping {
         Ok(Self { sent: Arc::clone(sent), orders: Mutex::new(Some(orders)), ended })
     }
 
-    pub(super) fn order(&self, order: Order) {
+    pub(super) fn order(&self, order: WriterCommand) {
         let orders = self.lock();
         let Some(orders) = &*orders else { return };
-        if let Err(TrySendError::Full(Order::Keep(_))) = orders.try_send(order) {
+        if let Err(TrySendError::Full(WriterCommand::Keep(_))) = orders.try_send(order) {
             tracing::debug!("baseline queue is full; a sent file is not stored as a baseline");
         }
     }
@@ -74,17 +74,19 @@ impl Keeping {
     pub(super) fn stop(&self) {
         drop(self.lock().take());
         if self.ended.recv_timeout(STOP_MAX) == Err(RecvTimeoutError::Timeout) {
-            tracing::info!("stopping before all sent files were stored as baselines; their next transfer may send more data");
+            tracing::info!(
+                "stopping before all sent files were stored as baselines; their next transfer may send more data"
+            );
             self.sent.save();
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Sender<Order>>> {
+    fn lock(&self) -> MutexGuard<'_, Option<Sender<WriterCommand>>> {
         self.orders.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn run(store: &Store, sent: &Sent, orders: &Receiver<Order>) {
+fn run(store: &Store, sent: &SentCatalog, orders: &Receiver<WriterCommand>) {
     let mut saved = Instant::now();
     loop {
         let order = orders.recv_timeout(QUIET);
@@ -93,15 +95,19 @@ fn run(store: &Store, sent: &Sent, orders: &Receiver<Order>) {
             saved = Instant::now();
         }
         match order {
-            Ok(Order::Keep(arrived)) => keep(store, sent, &arrived),
-            Ok(Order::MakeRoom) => store.relieve(),
+            Ok(WriterCommand::Keep(arrived)) => keep(store, sent, &arrived),
+            Ok(WriterCommand::Evict) => store.enforce_limits(),
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
         }
     }
 }
 
-fn keep(store: &Store, sent: &Sent, Arrived { peer, file, path, seen, content }: &Arrived) {
+fn keep(
+    store: &Store,
+    sent: &SentCatalog,
+    DeliveredFile { peer, file, path, seen, content }: &DeliveredFile,
+) {
     let (size, bytes_max) = (seen.size.unsigned_abs(), store.lock().rules().bytes_max);
     if size < KEPT_BYTES_MIN || size > bytes_max / SHARE_MAX {
         return;

@@ -12,10 +12,10 @@ use crossbeam_channel::{Sender, bounded};
 use dwcp_abi::wire::{CHUNK_BYTES, ContentId, Held};
 use dwcp_hde::{Index, VersionRules};
 
-use super::asked::{Answer, Question, Wish, answer};
-use super::keeping::{Arrived, Keeping, Order};
+use super::asked::{Answer, PendingPrune, Wish, answer};
+use super::keeping::{BaselineWriter, DeliveredFile, WriterCommand};
 use super::notes::{name, path_of};
-use super::sent::{Sent, SentTo, Tag};
+use super::sent::{SentCatalog, SentTo, Tag};
 use super::store::Store;
 use super::{Against, FileBaseline, Map};
 use crate::identity;
@@ -27,16 +27,16 @@ pub struct Kept {
     store: Option<Arc<Store>>,
     /// The directory of versions that are stored in full.
     directory: PathBuf,
-    sent: Arc<Sent>,
-    keeping: Option<Keeping>,
-    questions: Option<Sender<Question>>,
+    sent: Arc<SentCatalog>,
+    writer: Option<BaselineWriter>,
+    questions: Option<Sender<PendingPrune>>,
     named: AtomicU64,
     found: AtomicU64,
 }
 
 /// The size and hit rate of the cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct KeptFigures {
+pub struct SenderCacheStats {
     /// Number of stored versions.
     pub kept: u64,
     /// Their total size in bytes.
@@ -48,7 +48,7 @@ pub struct KeptFigures {
 }
 
 /// Capacity of the queue of prune requests.
-const QUESTIONS_MAX: usize = 16;
+const PRUNE_QUEUE_MAX: usize = 16;
 /// Smallest file that is stored. Smaller ones save too little to justify a copy.
 pub(super) const KEPT_BYTES_MIN: u64 = CHUNK_BYTES as u64 / 2;
 
@@ -59,20 +59,20 @@ impl Kept {
     /// Fails if the directories cannot be created or read, or a thread cannot be spawned.
     pub fn open(state: &Path) -> io::Result<Self> {
         let store = Arc::new(Store::open(state)?);
-        let sent = Arc::new(Sent::open(state));
-        let keeping = Some(Keeping::start(&store, &sent)?);
-        let (questions, asked) = bounded(QUESTIONS_MAX);
+        let sent = Arc::new(SentCatalog::open(state));
+        let writer = Some(BaselineWriter::start(&store, &sent)?);
+        let (questions, asked) = bounded(PRUNE_QUEUE_MAX);
         let answering = Arc::clone(&store);
         thread::Builder::new().name("baseline-list".into()).spawn(move || answer(&answering, &asked))?;
         let (questions, directory) = (Some(questions), state.join("baselines"));
-        Ok(Self { store: Some(store), directory, sent, keeping, questions, ..Self::default() })
+        Ok(Self { store: Some(store), directory, sent, writer, questions, ..Self::default() })
     }
 
     /// Applies the configured retention rules.
     pub fn limit(&self, rules: VersionRules) {
         let Some(store) = &self.store else { return };
         store.lock().set_rules(rules);
-        self.order(Order::MakeRoom);
+        self.order(WriterCommand::Evict);
     }
 
     /// Queues a delivered file to be stored, provided that it still has the content that was sent.
@@ -84,13 +84,13 @@ impl Kept {
         content: ContentId,
     ) {
         let (peer, path) = (Tag::of(&peer.0), path_of(&file));
-        self.order(Order::Keep(Arrived { peer, file, path, seen, content }));
+        self.order(WriterCommand::Keep(DeliveredFile { peer, file, path, seen, content }));
     }
 
     /// Waits briefly at shutdown for queued files, so that the next process knows which files peers have.
     pub fn stop(&self) {
-        if let Some(keeping) = &self.keeping {
-            keeping.stop();
+        if let Some(writer) = &self.writer {
+            writer.stop();
         }
     }
 
@@ -100,9 +100,9 @@ impl Kept {
         self.sent.to(Tag::of(&peer.0))
     }
 
-    fn order(&self, order: Order) {
-        if let Some(keeping) = &self.keeping {
-            keeping.order(order);
+    fn order(&self, order: WriterCommand) {
+        if let Some(writer) = &self.writer {
+            writer.order(order);
         }
     }
 
@@ -125,8 +125,8 @@ impl Kept {
     pub fn find_all(&self, parts: &[Held]) -> Option<Against> {
         self.named.fetch_add(1, Ordering::Relaxed);
         let against = match parts {
-            [only] => self.look(*only),
-            _ => self.look_for_all(parts),
+            [only] => self.prepare(*only),
+            _ => self.prepare_all(parts),
         }?;
         self.found.fetch_add(1, Ordering::Relaxed);
         Some(against)
@@ -136,17 +136,17 @@ impl Kept {
     /// will report its baseline later.
     #[must_use]
     pub fn find_expected(&self, held: Held) -> Option<Against> {
-        let against = self.look(held)?;
+        let against = self.prepare(held)?;
         self.named.fetch_add(1, Ordering::Relaxed);
         self.found.fetch_add(1, Ordering::Relaxed);
         Some(against)
     }
 
-    fn look(&self, held: Held) -> Option<Against> {
+    fn prepare(&self, held: Held) -> Option<Against> {
         self.open_version(held).map(|(baseline, map)| Against::new(baseline, map))
     }
 
-    fn look_for_all(&self, parts: &[Held]) -> Option<Against> {
+    fn prepare_all(&self, parts: &[Held]) -> Option<Against> {
         let versions = parts.iter().map(|part| self.open_part(*part));
         let compound = FileBaseline::compound(versions.collect::<Option<Vec<_>>>()?)?;
         let maps = &self.store.as_ref()?.maps;
@@ -202,7 +202,7 @@ impl Kept {
                 store.used(held.content);
                 if store.is_too_large() {
                     // Expanding the version may have pushed the store over its limit.
-                    self.order(Order::MakeRoom);
+                    self.order(WriterCommand::Evict);
                 }
                 Some(version)
             }
@@ -221,13 +221,13 @@ impl Kept {
 
     /// Returns the current statistics.
     #[must_use]
-    pub fn figures(&self) -> KeptFigures {
+    pub fn figures(&self) -> SenderCacheStats {
         let (named, found) = (self.named.load(Ordering::Relaxed), self.found.load(Ordering::Relaxed));
         let (kept, kept_bytes) = self.store.as_ref().map_or((0, 0), |store| {
             let versions = store.lock();
             (versions.count() as u64, versions.stored_bytes())
         });
-        KeptFigures { kept, kept_bytes, named, found }
+        SenderCacheStats { kept, kept_bytes, named, found }
     }
 }
 
@@ -256,7 +256,7 @@ mod tests {
         wait_until(kept, |figures| figures.kept == versions);
     }
 
-    fn wait_until(kept: &Kept, is_so: impl Fn(&KeptFigures) -> bool) {
+    fn wait_until(kept: &Kept, is_so: impl Fn(&SenderCacheStats) -> bool) {
         let start = Instant::now();
         while !is_so(&kept.figures()) {
             assert!(start.elapsed() < Duration::from_secs(20), "{:?}", kept.figures());

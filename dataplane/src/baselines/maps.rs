@@ -13,17 +13,17 @@ use crate::tree::Fingerprint;
 
 /// The most recently built indexes.
 #[derive(Default)]
-pub(super) struct Maps {
-    drawn: Mutex<VecDeque<Drawn>>,
+pub(super) struct IndexCache {
+    entries: Mutex<VecDeque<CacheEntry>>,
 }
 
 /// A content ID, the stamps of its files, and their index.
-type Drawn = (ContentId, Vec<Fingerprint>, Map);
+type CacheEntry = (ContentId, Vec<Fingerprint>, Map);
 
 /// Memory limit for all indexes: enough for 200 MB of in-memory baselines or 12 GB of large ones.
 const MAPS_BYTES_MAX: usize = 24 << 20;
 
-impl Maps {
+impl IndexCache {
     /// Returns a version's index, building it on a miss. Returns `None` if the file does not match its content ID.
     ///
     /// # Errors
@@ -48,22 +48,22 @@ impl Maps {
         seen: Vec<Fingerprint>,
         baseline: &FileBaseline,
     ) -> io::Result<Option<Map>> {
-        let known = |(other, fingerprints, _): &&Drawn| *other == content && *fingerprints == seen;
+        let known = |(other, fingerprints, _): &&CacheEntry| *other == content && *fingerprints == seen;
         if let Some((_, _, map)) = self.lock().iter().find(known) {
             return Ok(Some(map.clone()));
         }
         let Some(map) = Map::draw(baseline)? else { return Ok(None) };
-        let mut drawn = self.lock();
+        let mut entries = self.lock();
         // Replace any entry that is stale or that another thread added meanwhile.
-        drawn.retain(|(other, ..)| *other != content);
-        drawn.push_front((content, seen, map.clone()));
+        entries.retain(|(other, ..)| *other != content);
+        entries.push_front((content, seen, map.clone()));
         let mut bytes = 0;
-        let room = drawn.iter().take_while(|(_, _, map)| {
+        let room = entries.iter().take_while(|(_, _, map)| {
             bytes += map.memory_bytes();
             bytes <= MAPS_BYTES_MAX
         });
         let room = room.count();
-        drawn.truncate(room);
+        entries.truncate(room);
         Ok(Some(map))
     }
 
@@ -77,8 +77,8 @@ impl Maps {
         self.lock().len()
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, VecDeque<Drawn>> {
-        self.drawn.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> std::sync::MutexGuard<'_, VecDeque<CacheEntry>> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -94,7 +94,7 @@ mod tests {
         let space = tempfile::tempdir().unwrap();
         let (path, bytes) = (space.path().join("version"), [7_u8; 10_000]);
         fs::write(&path, bytes).unwrap();
-        let (maps, content) = (Maps::default(), dwcp_hde::content_id(&bytes));
+        let (maps, content) = (IndexCache::default(), dwcp_hde::content_id(&bytes));
         for second in [1, 2] {
             let file = File::open(&path).unwrap();
             file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(second)).unwrap();

@@ -33,17 +33,19 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-pub use against::{Against, Ground, Map, WHOLE_BYTES_MAX};
+pub use against::{Against, Map, SearchCursor, WHOLE_BYTES_MAX};
 pub use asked::{Answer, Wish};
-pub use contents::{Contents, Formers, Naming};
+pub use contents::{BaselineParts, Contents, PendingHash};
 pub use file::{FileBaseline, Front, Only};
-pub use kept::{Kept, KeptFigures};
+pub use kept::{Kept, SenderCacheStats};
 pub use received::Received;
-pub use sample::{Worth, weigh};
+pub use sample::{DeltaEstimate, estimate_delta};
 pub use search::{Search, Ways};
 pub use sent::{Before, Features, LIKE_MAX, SentTo};
-pub use signing::{Heard, Hearing, Question, Shared, Signed, Signing};
-pub use stock::{Candidate, Coming, Likeness, Stock};
+pub use signing::{
+    CommonRanges, RemoteSignature, SignatureAssembler, SignatureBuilder, SignatureProgress, SignatureRequest,
+};
+pub use stock::{Candidate, Coming, MatchKind, Stock};
 pub(crate) use store::has_room;
 
 /// Replaces a catalog file atomically. It reveals what was transferred and where, so only the owner may read it.

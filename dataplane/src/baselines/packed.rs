@@ -4,7 +4,7 @@ use std::io::{self, Read, Write};
 use dwcp_abi::wire::CHUNK_BYTES;
 use dwcp_hde::{Baseline, Choice, Decoder, Encoder, Limits, WINDOW_BYTES, encoded_length_max};
 
-use super::{Against, FileBaseline, Ground, Only};
+use super::{Against, FileBaseline, Only, SearchCursor};
 
 /// A delta larger than 1/N of its version is not worthwhile.
 const PART_MAX: u64 = 2;
@@ -17,7 +17,7 @@ const BLOCK_BYTES_MAX: usize = encoded_length_max(CHUNK_BYTES as usize);
 /// # Errors
 /// Fails if the version cannot be read or the delta cannot be written.
 pub(super) fn pack(version: &FileBaseline, newest: &Against, out: &mut impl Write) -> io::Result<bool> {
-    let (mut encoder, mut cursor) = (Encoder::new(limits()), Ground::new(WINDOW_BYTES));
+    let (mut encoder, mut cursor) = (Encoder::new(limits()), SearchCursor::new(WINDOW_BYTES));
     let mut block = vec![0; BLOCK_BYTES_MAX];
     let mut written = 0;
     each_chunk(version.length(), |offset, plain| {

@@ -4,7 +4,7 @@ use dwcp_abi::wire::Held;
 
 use super::kept::KEPT_BYTES_MIN;
 use super::notes::path_of;
-use super::sent::{Features, Sent, Tag};
+use super::sent::{Features, SentCatalog, Tag};
 use super::{Stock, WHOLE_BYTES_MAX};
 use crate::identity;
 
@@ -12,7 +12,7 @@ use crate::identity;
 #[derive(Default)]
 pub struct Received {
     /// Reuses the sent catalog's structure; here a file's peer is its sender.
-    seen: Sent,
+    seen: SentCatalog,
 }
 
 /// Read budget of one query, which bounds its latency. Later queries read the remaining files.

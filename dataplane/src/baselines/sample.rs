@@ -6,11 +6,11 @@ use std::os::unix::fs::FileExt as _;
 use dwcp_abi::wire::BlockCodec;
 use dwcp_hde::{Encoder, Limits};
 
-use super::{Against, Ground};
+use super::{Against, SearchCursor};
 
 /// How much of a file delta encoding is expected to save.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Worth {
+pub enum DeltaEstimate {
     /// Nearly all of it.
     Most,
     /// Enough to be worthwhile, but the rest will keep several lanes busy.
@@ -29,12 +29,12 @@ const WINDOW_BYTES: u64 = 2 << 20;
 const LENGTH_MIN: u64 = 2 * SAMPLED_BYTES;
 
 /// Encodes samples of a file of `length` bytes against the baseline and estimates the saving.
-pub fn weigh(file: &OwnedFd, length: u64, against: &Against) -> Worth {
+pub fn estimate_delta(file: &OwnedFd, length: u64, against: &Against) -> DeltaEstimate {
     let (file, limits) = (file.try_clone(), Limits::new(SAMPLE_BYTES, 1000));
     let (Ok(file), Ok(limits), true) = (file.map(File::from), limits, length >= LENGTH_MIN) else {
-        return Worth::Most;
+        return DeltaEstimate::Most;
     };
-    let (mut encoder, mut cursor) = (Encoder::new(limits), Ground::new(WINDOW_BYTES));
+    let (mut encoder, mut cursor) = (Encoder::new(limits), SearchCursor::new(WINDOW_BYTES));
     let mut plain = vec![0; SAMPLE_BYTES as usize];
     let mut out = vec![0; 2 * SAMPLE_BYTES as usize];
     let mut coded = 0;
@@ -42,19 +42,19 @@ pub fn weigh(file: &OwnedFd, length: u64, against: &Against) -> Worth {
         let offset = length / (2 * SAMPLES) * (2 * sample + 1);
         if file.read_exact_at(&mut plain, offset).is_err() {
             // The worker that reads the chunks will report the error.
-            return Worth::Most;
+            return DeltaEstimate::Most;
         }
         let found = against.encode(&mut encoder, &mut cursor, (offset, &plain), 1, &mut out);
         let gain = found.map(|found| found.encoded).filter(|encoded| encoded.codec != BlockCodec::Raw);
         coded += gain.map_or(plain.len(), |encoded| encoded.length);
         if is_some(coded as u64, (sample + 1) * u64::from(SAMPLE_BYTES)) {
             // Stop early, because the first chunk is waiting for the estimate.
-            return Worth::Some;
+            return DeltaEstimate::Some;
         }
     }
     match worth(coded as u64, SAMPLED_BYTES) {
         // An archive matches only after decompression, which workers try on slow paths.
-        Worth::Nothing if against.is_archive() => Worth::Some,
+        DeltaEstimate::Nothing if against.is_archive() => DeltaEstimate::Some,
         worth => worth,
     }
 }
@@ -64,13 +64,13 @@ const fn is_some(coded: u64, plain: u64) -> bool {
     coded * 16 > SAMPLED_BYTES && plain.saturating_sub(coded) * 50 > SAMPLED_BYTES
 }
 
-const fn worth(coded: u64, plain: u64) -> Worth {
+const fn worth(coded: u64, plain: u64) -> DeltaEstimate {
     if coded * 16 <= plain {
-        Worth::Most
+        DeltaEstimate::Most
     } else if coded * 50 <= plain * 49 {
-        Worth::Some
+        DeltaEstimate::Some
     } else {
-        Worth::Nothing
+        DeltaEstimate::Nothing
     }
 }
 
@@ -88,7 +88,8 @@ mod tests {
         let mut decided = 0;
         for coded in (0..=2 * sample).step_by(64) {
             let least_and_most = [coded, coded + SAMPLED_BYTES - 2 * sample];
-            let is_sure = least_and_most.iter().all(|&coded| worth(coded, SAMPLED_BYTES) == Worth::Some);
+            let is_sure =
+                least_and_most.iter().all(|&coded| worth(coded, SAMPLED_BYTES) == DeltaEstimate::Some);
             assert!(is_sure || !is_some(coded, 2 * sample), "{coded}");
             decided += u64::from(is_some(coded, 2 * sample));
         }
@@ -111,11 +112,11 @@ mod tests {
             let against = Against::new(baseline(), map.clone());
             let mut next = former.clone();
             next[100..200].fill(7);
-            let worth = |bytes: &[u8]| weigh(&open("next", bytes), length as u64, &against);
-            assert_eq!(worth(&next), Worth::Most, "{length}");
+            let worth = |bytes: &[u8]| estimate_delta(&open("next", bytes), length as u64, &against);
+            assert_eq!(worth(&next), DeltaEstimate::Most, "{length}");
             next[..length / 2].copy_from_slice(&noise(length / 2, 2));
-            assert_eq!(worth(&next), Worth::Some, "{length}");
-            assert_eq!(worth(&noise(length, 3)), Worth::Nothing, "{length}");
+            assert_eq!(worth(&next), DeltaEstimate::Some, "{length}");
+            assert_eq!(worth(&noise(length, 3)), DeltaEstimate::Nothing, "{length}");
         }
     }
 }

@@ -8,19 +8,19 @@ use dwcp_abi::wire::CHUNK_BYTES;
 use dwcp_engine::RangeSet;
 use dwcp_hde::{Encoded, Encoder, Own, Repeats};
 
-use super::{Against, Front, Ground};
+use super::{Against, Front, SearchCursor};
 
 /// Search state carried from chunk to chunk.
 pub struct Search {
     /// The position in the baseline.
-    pub ground: Ground,
+    pub ground: SearchCursor,
     /// The file being sent, or `None` for a stream.
     source: Option<Arc<OwnedFd>>,
     /// The self-match index and the ranges encoded so far, or `None` if chunks must not depend on each other.
     repeats: Option<(Repeats, RangeSet)>,
     /// Consecutive chunks that gained nothing from decompression. The next field counts the chunks to skip as a result.
-    in_vain: u32,
-    resting: u32,
+    failed_unpacks: u32,
+    chunks_to_skip: u32,
 }
 
 /// The encodings that the network path and the peer allow for a chunk.
@@ -39,7 +39,13 @@ impl Search {
     #[must_use]
     pub fn new(window_bytes: u64, source: Option<Arc<OwnedFd>>) -> Self {
         let repeats = source.as_ref().map(|_| (Repeats::default(), RangeSet::new()));
-        Self { ground: Ground::new(window_bytes), source, repeats, in_vain: 0, resting: 0 }
+        Self {
+            ground: SearchCursor::new(window_bytes),
+            source,
+            repeats,
+            failed_unpacks: 0,
+            chunks_to_skip: 0,
+        }
     }
 
     /// Whether the self-match index ([`Repeats::BYTES`]) is allocated.
@@ -65,7 +71,9 @@ impl Search {
         let found =
             against.encode_in(encoder, &mut self.ground, (offset, plain), own.as_mut(), options.level, out);
         let found = found.map(|found| found.encoded).or_else(|| {
-            encoder.encode_repeats((plain, own.as_mut()?), against.names(), options.level, out).ok()?
+            encoder
+                .encode_repeats((plain, own.as_mut()?), against.referenced_id(), options.level, out)
+                .ok()?
         });
         let length = found.map_or(plain.len(), |found| found.length);
         if !options.archives || length < plain.len() / 8 || !self.is_due() {
@@ -76,8 +84,8 @@ impl Search {
         let unpacked =
             encoder.encode_archive((plain, before), archive, (options.level, length), out).ok().flatten();
         let has_gained = unpacked.is_some_and(|unpacked| length - unpacked.length > plain.len() / 16);
-        self.in_vain = if has_gained { 0 } else { (self.in_vain + 1).min(IN_VAIN_MAX) };
-        self.resting = (1 << self.in_vain) / 4;
+        self.failed_unpacks = if has_gained { 0 } else { (self.failed_unpacks + 1).min(FAILED_UNPACKS_MAX) };
+        self.chunks_to_skip = (1 << self.failed_unpacks) / 4;
         unpacked.or(found)
     }
 
@@ -92,12 +100,12 @@ impl Search {
     }
 
     fn is_due(&mut self) -> bool {
-        let is_due = self.resting == 0;
-        self.resting = self.resting.saturating_sub(1);
+        let is_due = self.chunks_to_skip == 0;
+        self.chunks_to_skip = self.chunks_to_skip.saturating_sub(1);
         is_due
     }
 }
 
 /// Caps the backoff: in an archive with new content, one chunk in 17 is decompressed.
-const IN_VAIN_MAX: u32 = 6;
+const FAILED_UNPACKS_MAX: u32 = 6;
 const FRAGMENTS_MAX: usize = 4096;

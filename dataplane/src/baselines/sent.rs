@@ -28,7 +28,7 @@ use noted::{SentFile, read, write};
 
 /// The most recently sent files, for all peers.
 #[derive(Debug, Default)]
-pub(super) struct Sent {
+pub(super) struct SentCatalog {
     /// The catalog's path. The lock is held while it is written.
     list: Mutex<Option<PathBuf>>,
     state: Mutex<State>,
@@ -47,7 +47,7 @@ impl Tag {
 /// The catalog's entries for one peer.
 #[derive(Debug, Clone)]
 pub struct SentTo {
-    sent: Arc<Sent>,
+    sent: Arc<SentCatalog>,
     peer: Tag,
 }
 
@@ -81,7 +81,7 @@ pub const LIKE_MAX: usize = 3;
 /// Maximum number of entries, at up to 16 KiB of memory each.
 const FILES_MAX: usize = 2048;
 /// Previous content IDs recorded per file: a month of nightly transfers.
-const FORMER_MAX: usize = 31;
+const HISTORY_MAX: usize = 31;
 /// Minimum average distance between features, dense enough to recognise a small file.
 const SPACING_MIN: u64 = 16 << 10;
 /// Target number of features for a large file.
@@ -96,7 +96,7 @@ const PIECES_SHARE: u64 = 128;
 const PIECES_BYTES_MIN: u64 = 2 << 20;
 const PIECES_BYTES_MAX: u64 = 64 << 20;
 
-impl Sent {
+impl SentCatalog {
     /// Loads the catalog from the state directory.
     pub(super) fn open(directory: &Path) -> Self {
         let list = directory.join("sent");
@@ -129,7 +129,7 @@ impl Sent {
             });
         })?;
         let features = found.into_iter().take(FEATURES_MAX).collect();
-        self.lock().add(SentFile { peer, source, node, length, content, features, former: Vec::new() });
+        self.lock().add(SentFile { peer, source, node, length, content, features, history: Vec::new() });
         Ok(())
     }
 
@@ -231,7 +231,7 @@ impl SentTo {
         let state = self.sent.lock();
         let got = || state.files.values().rev().filter(move |sent| sent.peer == peer);
         let versions = |sent: &SentFile| {
-            let former = sent.former.iter().rev().copied();
+            let former = sent.history.iter().rev().copied();
             std::iter::once(sent.held()).chain(former).take(LIKE_MAX).collect::<Vec<Held>>()
         };
         let latest = got().find(|sent| sent.source == source);
@@ -249,7 +249,7 @@ impl SentTo {
     /// Whether this content was sent to the peer, even if a later version has replaced it.
     #[must_use]
     pub fn includes(&self, held: Held) -> bool {
-        let is_it = |sent: &SentFile| sent.held() == held || sent.former.contains(&held);
+        let is_it = |sent: &SentFile| sent.held() == held || sent.history.contains(&held);
         self.sent.lock().files.values().any(|sent| sent.peer == self.peer && is_it(sent))
     }
 }
@@ -288,13 +288,13 @@ mod tests {
 
     struct Space {
         directory: tempfile::TempDir,
-        sent: Arc<Sent>,
+        sent: Arc<SentCatalog>,
     }
 
     impl Space {
         fn new() -> Self {
             let directory = tempfile::tempdir().unwrap();
-            let sent = Arc::new(Sent::open(directory.path()));
+            let sent = Arc::new(SentCatalog::open(directory.path()));
             Self { directory, sent }
         }
 
@@ -361,7 +361,7 @@ mod tests {
         assert_eq!(space.note(b"a", "copy", &bytes), versions[2]);
         assert_eq!(space.sent.lock().files.len(), 1, "the same content is noted once");
         space.sent.save();
-        space.sent = Arc::new(Sent::open(space.directory.path()));
+        space.sent = Arc::new(SentCatalog::open(space.directory.path()));
         assert_eq!(space.like(b"a", &bytes), [versions[2]]);
         assert!(versions.iter().all(|version| includes(&space, *version)));
         let list = space.directory.path().join("sent");
@@ -369,7 +369,10 @@ mod tests {
         let saved = fs::read(list).unwrap();
         each_damaged(&saved, |bytes| {
             let files = read(bytes).unwrap_or_default();
-            assert!(files.is_empty() || bytes.starts_with(&write(files.iter())), "parsed an entry that is not in the catalog");
+            assert!(
+                files.is_empty() || bytes.starts_with(&write(files.iter())),
+                "parsed an entry that is not in the catalog"
+            );
         });
     }
 

@@ -14,23 +14,26 @@ use super::notes::name;
 const SHELF_BYTES_MAX: u64 = 36 << 20;
 
 /// There is one cache per process, because it bounds the process's memory.
-static SHELF: Shelf = Shelf { books: Mutex::new(Vec::new()) };
+static CACHE: MemoryCache = MemoryCache { entries: Mutex::new(Vec::new()) };
 
 /// A cache entry, loaded by its first user.
-pub(super) struct Book {
+pub(super) struct CachedBaseline {
     content: ContentId,
     room: u64,
     read: OnceLock<Option<(Vec<u8>, Arc<Index>)>>,
 }
 
-struct Shelf {
+struct MemoryCache {
     /// The most recently used entry is last.
-    books: Mutex<Vec<Arc<Book>>>,
+    entries: Mutex<Vec<Arc<CachedBaseline>>>,
 }
 
 /// Returns the baseline's bytes and index, or `None` if the cache has no space.
-pub(super) fn take(baseline: &FileBaseline, index: impl FnOnce(&[u8]) -> Arc<Index>) -> Option<Arc<Book>> {
-    let entry = SHELF.find(baseline.id(), baseline.length())?;
+pub(super) fn take(
+    baseline: &FileBaseline,
+    index: impl FnOnce(&[u8]) -> Arc<Index>,
+) -> Option<Arc<CachedBaseline>> {
+    let entry = CACHE.find(baseline.id(), baseline.length())?;
     entry.read_by(|| {
         let bytes = baseline.load()?;
         let index = index(&bytes);
@@ -40,11 +43,11 @@ pub(super) fn take(baseline: &FileBaseline, index: impl FnOnce(&[u8]) -> Arc<Ind
 }
 
 /// Evicts a baseline that is no longer needed, unless it is in use.
-pub(super) fn put_away(content: ContentId) {
-    SHELF.lock().retain(|entry| entry.content != content || Arc::strong_count(entry) > 1);
+pub(super) fn evict(content: ContentId) {
+    CACHE.lock().retain(|entry| entry.content != content || Arc::strong_count(entry) > 1);
 }
 
-impl Book {
+impl CachedBaseline {
     pub(super) fn content(&self) -> Option<(&[u8], &Arc<Index>)> {
         let (bytes, index) = self.read.get()?.as_ref()?;
         Some((bytes, index))
@@ -59,27 +62,27 @@ impl Book {
     }
 }
 
-impl Shelf {
-    fn find(&self, content: ContentId, length: u64) -> Option<Arc<Book>> {
-        let mut books = self.lock();
-        if let Some(place) = books.iter().position(|entry| entry.content == content) {
-            let entry = books.remove(place);
-            books.push(Arc::clone(&entry));
+impl MemoryCache {
+    fn find(&self, content: ContentId, length: u64) -> Option<Arc<CachedBaseline>> {
+        let mut entries = self.lock();
+        if let Some(place) = entries.iter().position(|entry| entry.content == content) {
+            let entry = entries.remove(place);
+            entries.push(Arc::clone(&entry));
             return Some(entry);
         }
         let room = length + length / 8;
-        while books.iter().map(|entry| entry.room).sum::<u64>() + room > SHELF_BYTES_MAX {
+        while entries.iter().map(|entry| entry.room).sum::<u64>() + room > SHELF_BYTES_MAX {
             // Entries are only handed out under this lock, so an unused entry stays unused.
-            let idle = books.iter().position(|entry| Arc::strong_count(entry) == 1)?;
-            books.remove(idle);
+            let idle = entries.iter().position(|entry| Arc::strong_count(entry) == 1)?;
+            entries.remove(idle);
         }
-        let entry = Arc::new(Book { content, room, read: OnceLock::new() });
-        books.push(Arc::clone(&entry));
+        let entry = Arc::new(CachedBaseline { content, room, read: OnceLock::new() });
+        entries.push(Arc::clone(&entry));
         Some(entry)
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Vec<Arc<Book>>> {
-        self.books.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> std::sync::MutexGuard<'_, Vec<Arc<CachedBaseline>>> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -89,14 +92,15 @@ mod tests {
 
     #[test]
     fn only_unused_entries_are_evicted() {
-        let shelf = Shelf { books: Mutex::new(Vec::new()) };
+        let shelf = MemoryCache { entries: Mutex::new(Vec::new()) };
         let third = SHELF_BYTES_MAX / 4;
         let [first, second, third_one, fourth] =
-            [1, 2, 3, 4].map(|number| move |shelf: &Shelf| shelf.find(ContentId([number; 16]), third));
+            [1, 2, 3, 4].map(|number| move |shelf: &MemoryCache| shelf.find(ContentId([number; 16]), third));
         let used = first(&shelf).unwrap();
         drop((second(&shelf).unwrap(), third_one(&shelf).unwrap()));
         let also_used = fourth(&shelf).unwrap();
-        let contents = |shelf: &Shelf| shelf.lock().iter().map(|entry| entry.content.0[0]).collect::<Vec<_>>();
+        let contents =
+            |shelf: &MemoryCache| shelf.lock().iter().map(|entry| entry.content.0[0]).collect::<Vec<_>>();
         assert_eq!(contents(&shelf), [1, 3, 4], "the least recently used entry was evicted");
         assert!(Arc::ptr_eq(&used, &first(&shelf).unwrap()), "a cached entry is not read again");
         let last = third_one(&shelf).unwrap();

@@ -11,11 +11,11 @@ use dwcp_abi::wire::{ContentId, Held, SIGNATURE_PART_BYTES, Signature};
 use dwcp_hde::{Baseline as _, Copied, Copies, Cutter, SIGNATURE_BYTES_MAX, SignedChunk};
 
 use super::FileBaseline;
-use super::file::{Walk, each_part};
+use super::file::{ReadCursor, each_part};
 
 /// The ranges of a file that also occur in a baseline that only the receiver has.
 #[derive(Debug)]
-pub struct Shared {
+pub struct CommonRanges {
     /// The content ID of the receiver's baseline.
     pub content: ContentId,
     /// The matching ranges, ordered by their offset in the file being sent.
@@ -24,19 +24,19 @@ pub struct Shared {
 
 /// A signature being computed. It may be truncated if the file changes.
 #[derive(Debug)]
-pub struct Signing {
+pub struct SignatureBuilder {
     baseline: Arc<FileBaseline>,
-    walk: Walk,
+    walk: ReadCursor,
     cutter: Cutter,
     signature: Vec<u8>,
 }
 
-impl Signing {
+impl SignatureBuilder {
     /// Starts a signature with the seed that the sender chose.
     #[must_use]
     pub fn new(baseline: Arc<FileBaseline>, seed: u64) -> Self {
         let length = baseline.length();
-        let (walk, cutter) = (Walk { at: 0, length }, Cutter::new(length, seed));
+        let (walk, cutter) = (ReadCursor { at: 0, length }, Cutter::new(length, seed));
         Self { baseline, walk, cutter, signature: Vec::new() }
     }
 
@@ -50,11 +50,11 @@ impl Signing {
     ///
     /// # Errors
     /// Fails if the file cannot be read.
-    pub fn go_on(&mut self) -> io::Result<bool> {
+    pub fn advance(&mut self) -> io::Result<bool> {
         let Self { baseline, walk, cutter, signature } = self;
         let mut add = |chunk: SignedChunk| signature.extend_from_slice(&chunk.entry.to_le_bytes());
         let read_at = |out: &mut [u8], at| baseline.read_some(out, at);
-        walk.go_on(read_at, Walk::PART_BYTES, |bytes| cutter.push(bytes, &mut add))
+        walk.advance(read_at, ReadCursor::PART_BYTES, |bytes| cutter.push(bytes, &mut add))
     }
 
     /// Returns the finished signature. It is empty if the file's content may no longer be revealed.
@@ -71,27 +71,27 @@ impl Signing {
 
 /// Reassembles a requested signature. Its parts may arrive in any order and more than once.
 #[derive(Debug)]
-pub struct Hearing {
+pub struct SignatureAssembler {
     held: Held,
     seed: u64,
     signature: Vec<u8>,
     /// Which parts have arrived.
-    came: Vec<bool>,
+    arrived: Vec<bool>,
 }
 
 /// A signature request for a local file's baseline.
 #[derive(Debug)]
-pub struct Question {
+pub struct SignatureRequest {
     file: Arc<OwnedFd>,
     size: u64,
     /// The file's own chunks, computed while the request is in flight unless there are too many.
     own: Option<Vec<SignedChunk>>,
-    hearing: Hearing,
+    assembler: SignatureAssembler,
 }
 
 /// A complete signature of the receiver's baseline.
 #[derive(Debug)]
-pub struct Signed {
+pub struct RemoteSignature {
     held: Held,
     seed: u64,
     copies: Copies,
@@ -99,13 +99,13 @@ pub struct Signed {
 
 /// The state of a signature after one of its parts has arrived.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Heard {
+pub enum SignatureProgress {
     /// Parts are missing.
-    More,
+    Incomplete,
     /// The signature is complete.
-    All,
+    Complete,
     /// The receiver has no signature, or sent an invalid one.
-    Nothing,
+    Unavailable,
 }
 
 /// Maximum number of chunks held until the signature arrives, at 16 bytes each.
@@ -114,13 +114,13 @@ const OWN_CHUNKS_MAX: u64 = 128 * 1024;
 /// A baseline that matches less than 1/N of a file is not used.
 const SHARED_PART_MIN: u64 = 50;
 
-impl Hearing {
+impl SignatureAssembler {
     /// Expects a signature of the baseline `held`.
     #[must_use]
     pub fn new(held: Held) -> Self {
         // `RandomState` combines random keys from the OS with a counter.
         let seed = RandomState::new().build_hasher().finish();
-        Self { held, seed, signature: Vec::new(), came: Vec::new() }
+        Self { held, seed, signature: Vec::new(), arrived: Vec::new() }
     }
 
     /// The seed to send with the request.
@@ -130,44 +130,48 @@ impl Hearing {
     }
 
     /// Adds a part of the signature.
-    pub fn hear(&mut self, part: &Signature<'_>) -> Heard {
+    pub fn add_part(&mut self, part: &Signature<'_>) -> SignatureProgress {
         let total = part.total as usize;
         if total == 0 || total > SIGNATURE_BYTES_MAX || part.baseline != self.held {
-            return Heard::Nothing;
+            return SignatureProgress::Unavailable;
         }
         if self.signature.is_empty() {
             self.signature = vec![0; total];
-            self.came = vec![false; total.div_ceil(SIGNATURE_PART_BYTES)];
+            self.arrived = vec![false; total.div_ceil(SIGNATURE_PART_BYTES)];
         }
         let (start, length) = (part.offset as usize, part.bytes.len());
         let expected = SIGNATURE_PART_BYTES.min(self.signature.len().saturating_sub(start));
         let fits = start.is_multiple_of(SIGNATURE_PART_BYTES) && length == expected && length > 0;
         if !fits || total != self.signature.len() {
-            return Heard::Nothing;
+            return SignatureProgress::Unavailable;
         }
         self.signature[start..start + length].copy_from_slice(part.bytes);
-        self.came[start / SIGNATURE_PART_BYTES] = true;
-        if self.came.iter().all(|came| *came) { Heard::All } else { Heard::More }
+        self.arrived[start / SIGNATURE_PART_BYTES] = true;
+        if self.arrived.iter().all(|arrived| *arrived) {
+            SignatureProgress::Complete
+        } else {
+            SignatureProgress::Incomplete
+        }
     }
 
     /// Converts the complete signature into a lookup table.
     #[must_use]
-    pub fn into_signed(self) -> Signed {
-        Signed { held: self.held, seed: self.seed, copies: Copies::new(&self.signature) }
+    pub fn into_signed(self) -> RemoteSignature {
+        RemoteSignature { held: self.held, seed: self.seed, copies: Copies::new(&self.signature) }
     }
 }
 
-impl Question {
+impl SignatureRequest {
     /// Creates a request for a file of `size` bytes whose receiver has `held`.
     #[must_use]
     pub fn new(file: Arc<OwnedFd>, size: u64, held: Held) -> Self {
-        Self { file, size, own: None, hearing: Hearing::new(held) }
+        Self { file, size, own: None, assembler: SignatureAssembler::new(held) }
     }
 
     /// The seed to send with the request.
     #[must_use]
     pub const fn seed(&self) -> u64 {
-        self.hearing.seed
+        self.assembler.seed
     }
 
     /// Chunks the local file while the request is in flight.
@@ -175,7 +179,7 @@ impl Question {
     /// # Errors
     /// Fails if the file cannot be read.
     pub fn read_ahead(&mut self) -> io::Result<()> {
-        if self.size / Cutter::mean_bytes(self.hearing.held.length) <= OWN_CHUNKS_MAX {
+        if self.size / Cutter::mean_bytes(self.assembler.held.length) <= OWN_CHUNKS_MAX {
             let mut own = Vec::new();
             self.cut(|chunk| own.push(chunk))?;
             self.own = Some(own);
@@ -184,25 +188,25 @@ impl Question {
     }
 
     /// Adds a part of the signature.
-    pub fn hear(&mut self, part: &Signature<'_>) -> Heard {
-        self.hearing.hear(part)
+    pub fn add_part(&mut self, part: &Signature<'_>) -> SignatureProgress {
+        self.assembler.add_part(part)
     }
 
     /// Returns the ranges that the receiver has, or `None` if they are too small to be worthwhile.
     ///
     /// # Errors
     /// Fails if the file cannot be read.
-    pub fn shared(mut self) -> io::Result<Option<Shared>> {
-        let mut copies = Copies::new(&self.hearing.signature);
+    pub fn shared(mut self) -> io::Result<Option<CommonRanges>> {
+        let mut copies = Copies::new(&self.assembler.signature);
         match self.own.take() {
             Some(own) => own.into_iter().for_each(|chunk| copies.look_up(chunk)),
             None => self.cut(|chunk| copies.look_up(chunk))?,
         }
-        Ok(Shared::worth(self.hearing.held, copies.take_copied(), self.size))
+        Ok(CommonRanges::worth(self.assembler.held, copies.take_copied(), self.size))
     }
 
     fn cut(&self, mut found: impl FnMut(SignedChunk)) -> io::Result<()> {
-        let mut cutter = Cutter::new(self.hearing.held.length, self.hearing.seed);
+        let mut cutter = Cutter::new(self.assembler.held.length, self.assembler.seed);
         let file = File::from(self.file.try_clone()?);
         each_part(&file, self.size, |bytes| cutter.push(bytes, &mut found))?;
         cutter.finish(found);
@@ -210,22 +214,27 @@ impl Question {
     }
 }
 
-impl Signed {
+impl RemoteSignature {
     /// Returns the ranges of a stream part that the receiver has, or `None` if they are too small to be worthwhile.
-    pub fn shared(&mut self, part: &[u8]) -> Option<Shared> {
+    pub fn shared(&mut self, part: &[u8]) -> Option<CommonRanges> {
         let mut cutter = Cutter::new(self.held.length, self.seed);
         cutter.push(part, |chunk| self.copies.look_up(chunk));
         cutter.finish(|chunk| self.copies.look_up(chunk));
-        Shared::worth(self.held, self.copies.take_copied(), part.len() as u64)
+        CommonRanges::worth(self.held, self.copies.take_copied(), part.len() as u64)
     }
 }
 
-impl Shared {
+impl CommonRanges {
     /// Returns the matches if they cover enough of `size` bytes.
     fn worth(held: Held, copied: Vec<Copied>, size: u64) -> Option<Self> {
         let shared = Self { content: held.content, copied };
         let bytes = shared.bytes();
-        tracing::debug!(bytes, size, parts = shared.copied.len(), "matched a file against the receiver's signature");
+        tracing::debug!(
+            bytes,
+            size,
+            parts = shared.copied.len(),
+            "matched a file against the receiver's signature"
+        );
         (bytes * SHARED_PART_MIN >= size).then_some(shared)
     }
 
@@ -241,10 +250,10 @@ mod tests {
     use super::*;
     use crate::node::noise;
 
-    fn question(space: &std::path::Path, bytes: &[u8], held: Held) -> Question {
+    fn question(space: &std::path::Path, bytes: &[u8], held: Held) -> SignatureRequest {
         let path = space.join("own");
         std::fs::write(&path, bytes).unwrap();
-        Question::new(Arc::new(File::open(path).unwrap().into()), bytes.len() as u64, held)
+        SignatureRequest::new(Arc::new(File::open(path).unwrap().into()), bytes.len() as u64, held)
     }
 
     #[test]
@@ -262,24 +271,24 @@ mod tests {
             if ahead {
                 question.read_ahead().unwrap();
             }
-            let mut signing = Signing::new(Arc::clone(&baseline), question.seed());
-            assert!(signing.go_on().unwrap(), "the file takes more than one step");
-            assert!(!signing.go_on().unwrap());
+            let mut signing = SignatureBuilder::new(Arc::clone(&baseline), question.seed());
+            assert!(signing.advance().unwrap(), "the file takes more than one step");
+            assert!(!signing.advance().unwrap());
             let signature = signing.finish();
             assert!(signature.len() > 2 * SIGNATURE_PART_BYTES && signature.len() * 100 < there.len());
             let parts: Vec<_> = signature.chunks(SIGNATURE_PART_BYTES).enumerate().collect();
             let part = |(at, bytes): (usize, &'_ [u8])| {
                 let (offset, total) = ((at * SIGNATURE_PART_BYTES) as u32, signature.len() as u32);
                 let bytes = bytes.to_vec();
-                move |question: &mut Question| {
-                    question.hear(&Signature { object: 1, baseline: held, offset, total, bytes: &bytes })
+                move |question: &mut SignatureRequest| {
+                    question.add_part(&Signature { object: 1, baseline: held, offset, total, bytes: &bytes })
                 }
             };
             for &again in &parts[1..] {
-                assert_eq!(part(again)(&mut question), Heard::More);
-                assert_eq!(part(again)(&mut question), Heard::More);
+                assert_eq!(part(again)(&mut question), SignatureProgress::Incomplete);
+                assert_eq!(part(again)(&mut question), SignatureProgress::Incomplete);
             }
-            assert_eq!(part(parts[0])(&mut question), Heard::All);
+            assert_eq!(part(parts[0])(&mut question), SignatureProgress::Complete);
             let shared = question.shared().unwrap().unwrap();
             let bytes: u64 = shared.copied.iter().map(|part| part.length).sum();
             assert!(bytes > 4_950_000 && shared.copied.len() == 2, "{:?}", shared.copied);
@@ -290,14 +299,14 @@ mod tests {
     fn parts_of_a_stream_are_compared_one_by_one() {
         let (there, mut signature) = (noise(6_000_000, 1), Vec::new());
         let held = Held { content: ContentId([0; 16]), length: there.len() as u64 };
-        let mut hearing = Hearing::new(held);
+        let mut hearing = SignatureAssembler::new(held);
         let mut cutter = Cutter::new(held.length, hearing.seed());
         let mut add = |chunk: SignedChunk| signature.extend_from_slice(&chunk.entry.to_le_bytes());
         cutter.push(&there, &mut add);
         cutter.finish(&mut add);
         for (at, bytes) in signature.chunks(SIGNATURE_PART_BYTES).enumerate() {
             let (offset, total) = ((at * SIGNATURE_PART_BYTES) as u32, signature.len() as u32);
-            hearing.hear(&Signature { object: 1, baseline: held, offset, total, bytes });
+            hearing.add_part(&Signature { object: 1, baseline: held, offset, total, bytes });
         }
         let mut signed = hearing.into_signed();
         for start in [3_000_000, 0, 1_234_567] {
@@ -314,20 +323,20 @@ mod tests {
         let total = (SIGNATURE_PART_BYTES + 8) as u32;
         let right =
             Signature { object: 1, baseline: held, offset: 0, total, bytes: &[1; SIGNATURE_PART_BYTES] };
-        let hear = |part: Signature<'_>| {
+        let add_part = |part: Signature<'_>| {
             let mut question = question(space.path(), b"own", held);
-            assert_eq!(question.hear(&right), Heard::More);
-            question.hear(&part)
+            assert_eq!(question.add_part(&right), SignatureProgress::Incomplete);
+            question.add_part(&part)
         };
         let last = Signature { offset: SIGNATURE_PART_BYTES as u32, bytes: &[1; 8], ..right };
-        assert_eq!(hear(last), Heard::All);
-        assert_eq!(hear(Signature { total: 0, ..right }), Heard::Nothing);
-        assert_eq!(hear(Signature { total: u32::MAX, ..right }), Heard::Nothing);
-        assert_eq!(hear(Signature { total: total + 8, ..right }), Heard::Nothing);
-        assert_eq!(hear(Signature { offset: 8, ..right }), Heard::Nothing);
-        assert_eq!(hear(Signature { offset: u32::MAX, ..right }), Heard::Nothing);
-        assert_eq!(hear(Signature { bytes: &[1; 8], ..right }), Heard::Nothing);
-        assert_eq!(hear(Signature { bytes: b"", ..last }), Heard::Nothing);
-        assert_eq!(hear(Signature { baseline: Held::NOTHING, ..right }), Heard::Nothing);
+        assert_eq!(add_part(last), SignatureProgress::Complete);
+        assert_eq!(add_part(Signature { total: 0, ..right }), SignatureProgress::Unavailable);
+        assert_eq!(add_part(Signature { total: u32::MAX, ..right }), SignatureProgress::Unavailable);
+        assert_eq!(add_part(Signature { total: total + 8, ..right }), SignatureProgress::Unavailable);
+        assert_eq!(add_part(Signature { offset: 8, ..right }), SignatureProgress::Unavailable);
+        assert_eq!(add_part(Signature { offset: u32::MAX, ..right }), SignatureProgress::Unavailable);
+        assert_eq!(add_part(Signature { bytes: &[1; 8], ..right }), SignatureProgress::Unavailable);
+        assert_eq!(add_part(Signature { bytes: b"", ..last }), SignatureProgress::Unavailable);
+        assert_eq!(add_part(Signature { baseline: Held::NOTHING, ..right }), SignatureProgress::Unavailable);
     }
 }

@@ -20,10 +20,10 @@ use dwcp_abi::wire::{ContentId, Extra, Held, extras};
 use dwcp_hde::PARTS_MAX;
 
 use super::sent::Tag;
-use super::{Naming, replace};
+use super::{PendingHash, replace};
 use crate::identity;
 use crate::tree::Fingerprint;
-use stored::{Mark, Stored, read, write};
+use stored::{FileIdentity, ReceivedFile, read, write};
 
 /// The most recently received files, newest last.
 #[derive(Debug, Default)]
@@ -34,7 +34,7 @@ pub struct Stock {
 
 #[derive(Debug, Default)]
 struct State {
-    files: VecDeque<Stored>,
+    files: VecDeque<ReceivedFile>,
     is_saved: bool,
 }
 
@@ -55,17 +55,17 @@ pub struct Coming<'a> {
 #[derive(Debug)]
 pub struct Candidate {
     /// How it was found.
-    pub likeness: Likeness,
+    pub match_kind: MatchKind,
     /// The requesting peer sent this file.
     pub is_own: bool,
-    stored: Stored,
+    stored: ReceivedFile,
 }
 
 /// How a candidate was found, most reliable first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Likeness {
+pub enum MatchKind {
     /// The sender listed its content ID.
-    Told,
+    Listed,
     /// It has the same size and mtime.
     Same,
     /// Its name differs only in its digits.
@@ -94,14 +94,14 @@ impl Stock {
 
     /// Records a committed file. Duplicate entries are dropped when the catalog is saved.
     pub fn note(&self, peer: identity::Fingerprint, file: &OwnedFd, content: Option<ContentId>) {
-        self.add(peer, file, Mark::of(file), content);
+        self.add(peer, file, FileIdentity::of(file), content);
     }
 
     fn add(
         &self,
         peer: identity::Fingerprint,
         file: &OwnedFd,
-        found: Option<(Mark, (i64, i64))>,
+        found: Option<(FileIdentity, (i64, i64))>,
         content: Option<ContentId>,
     ) {
         let Some((mark, changed)) = found else { return };
@@ -111,7 +111,7 @@ impl Stock {
             return;
         }
         let mut state = self.lock();
-        state.files.push_back(Stored { peer: Tag::of(&peer.0), mark, changed, content, path });
+        state.files.push_back(ReceivedFile { peer: Tag::of(&peer.0), mark, changed, content, path });
         if state.files.len() > FILES_MAX {
             state.files.pop_front();
         }
@@ -121,7 +121,7 @@ impl Stock {
     /// Records a stream's file, which other processes may have had time to modify. It is recorded only if it still has
     /// the received size and mtime (seconds and nanoseconds).
     pub fn note_unhashed(&self, peer: identity::Fingerprint, file: &OwnedFd, received: (u64, (i64, i64))) {
-        let found = Mark::of(file).filter(|(mark, _)| (mark.size, mark.modified) == received);
+        let found = FileIdentity::of(file).filter(|(mark, _)| (mark.size, mark.modified) == received);
         self.add(peer, file, found, None);
     }
 
@@ -136,24 +136,25 @@ impl Stock {
             size < incoming.size.saturating_mul(SERIES_SIZE_FACTOR)
                 && incoming.size < size.saturating_mul(SERIES_SIZE_FACTOR)
         };
-        let is_next = |stored: &Stored| {
+        let is_next = |stored: &ReceivedFile| {
             is_near(stored.mark.size) && self::series(&stored.path).eq(series.iter().copied())
         };
-        let is_same = |Mark { size, modified, .. }| (size, modified) == (incoming.size, incoming.modified);
+        let is_same =
+            |FileIdentity { size, modified, .. }| (size, modified) == (incoming.size, incoming.modified);
         let mut candidates = Vec::new();
         for is_own in [true, false] {
             let latest = || state.latest().filter(move |stored| (stored.peer == peer) == is_own);
             let with = |content: &ContentId| latest().find(|stored| stored.content == Some(*content));
-            let listed = like.iter().filter_map(with).map(|stored| (Likeness::Told, stored));
-            let same = latest().filter(|stored| is_same(stored.mark)).map(|stored| (Likeness::Same, stored));
-            let next = latest().filter(|stored| is_next(stored)).map(|stored| (Likeness::Series, stored));
+            let listed = like.iter().filter_map(with).map(|stored| (MatchKind::Listed, stored));
+            let same = latest().filter(|stored| is_same(stored.mark)).map(|stored| (MatchKind::Same, stored));
+            let next = latest().filter(|stored| is_next(stored)).map(|stored| (MatchKind::Series, stored));
             let found = listed.chain(same).chain(next).take(CANDIDATES_MAX);
             candidates.extend(found.map(|(likeness, stored)| {
                 let stored = stored.clone();
-                Candidate { likeness, is_own, stored }
+                Candidate { match_kind: likeness, is_own, stored }
             }));
         }
-        candidates.sort_by_key(|candidate| candidate.likeness);
+        candidates.sort_by_key(|candidate| candidate.match_kind);
         candidates
     }
 
@@ -163,7 +164,7 @@ impl Stock {
         let (peer, state, (_, parts)) = (Tag::of(&peer.0), self.lock(), incoming.named());
         let find = |content: ContentId, is_own: bool| {
             let stored = state.with(content).find(|stored| (stored.peer == peer) == is_own)?.clone();
-            Some(Candidate { likeness: Likeness::Told, is_own, stored })
+            Some(Candidate { match_kind: MatchKind::Listed, is_own, stored })
         };
         let both = |content| [find(content, true), find(content, false)].into_iter().flatten();
         parts.into_iter().map(|content| both(content).collect()).collect()
@@ -172,7 +173,7 @@ impl Stock {
     /// Returns the content ID of a file that this peer sent, if it appears unmodified. Hashing it later confirms that.
     #[must_use]
     pub fn content_from(&self, peer: identity::Fingerprint, file: &OwnedFd) -> Option<ContentId> {
-        let (peer, (mark, _)) = (Tag::of(&peer.0), Mark::of(file)?);
+        let (peer, (mark, _)) = (Tag::of(&peer.0), FileIdentity::of(file)?);
         self.lock().latest().find(|stored| (stored.peer, stored.mark) == (peer, mark))?.content
     }
 
@@ -180,8 +181,8 @@ impl Stock {
     #[must_use]
     pub fn untouched_from(&self, peer: identity::Fingerprint, file: &OwnedFd) -> Option<Fingerprint> {
         let seen = Fingerprint::of_file(file).ok()?;
-        let found = (Tag::of(&peer.0), Mark::of(file)?.0, seen.ctime);
-        let is_it = |stored: &Stored| (stored.peer, stored.mark, stored.changed) == found;
+        let found = (Tag::of(&peer.0), FileIdentity::of(file)?.0, seen.ctime);
+        let is_it = |stored: &ReceivedFile| (stored.peer, stored.mark, stored.changed) == found;
         self.lock().latest().any(is_it).then_some(seen)
     }
 
@@ -198,8 +199,9 @@ impl Stock {
         is_eligible: impl Fn(Held) -> bool,
     ) -> impl Iterator<Item = (Held, OwnedFd)> {
         let (peer, state) = (Tag::of(&peer.0), self.lock());
-        let eligible = |stored: &&Stored| stored.peer == peer && stored.held().is_some_and(&is_eligible);
-        let files: Vec<Stored> = state.latest().filter(eligible).take(FROM_PEER_MAX).cloned().collect();
+        let eligible =
+            |stored: &&ReceivedFile| stored.peer == peer && stored.held().is_some_and(&is_eligible);
+        let files: Vec<ReceivedFile> = state.latest().filter(eligible).take(FROM_PEER_MAX).cloned().collect();
         drop(state);
         files.into_iter().filter_map(|stored| Some((stored.held()?, stored.open()?)))
     }
@@ -212,7 +214,7 @@ impl Stock {
             return;
         }
         let mut known = HashSet::new();
-        let latest: Vec<Stored> = state
+        let latest: Vec<ReceivedFile> = state
             .files
             .drain(..)
             .rev()
@@ -270,20 +272,20 @@ impl Candidate {
     /// Opens the file if the requesting peer sent it and it appears unmodified. With `is_searched`, a moved file is
     /// searched for by inode.
     #[must_use]
-    pub fn open_own(&self, is_searched: bool) -> Option<Naming> {
+    pub fn open_own(&self, is_searched: bool) -> Option<PendingHash> {
         let content = self.stored.content.filter(|_| self.is_own)?;
         let moved = || if is_searched { self.stored.find() } else { None };
         let file = self.stored.open().or_else(moved)?;
-        Naming::new(file).ok().map(|naming| naming.only(content))
+        PendingHash::new(file).ok().map(|naming| naming.only(content))
     }
 }
 
 impl State {
-    fn latest(&self) -> impl Iterator<Item = &Stored> {
+    fn latest(&self) -> impl Iterator<Item = &ReceivedFile> {
         self.files.iter().rev()
     }
 
-    fn with(&self, content: ContentId) -> impl Iterator<Item = &Stored> {
+    fn with(&self, content: ContentId) -> impl Iterator<Item = &ReceivedFile> {
         self.latest().filter(move |stored| stored.content == Some(content))
     }
 }
@@ -329,7 +331,7 @@ mod tests {
             let like = stock.like(PEER, Coming { name: name.as_bytes(), size, modified, extra });
             let name =
                 |path: &[u8]| String::from_utf8_lossy(&path[directory.as_os_str().len() + 1..]).into_owned();
-            like.iter().map(|found| (found.likeness, name(found.path()))).collect::<Vec<_>>()
+            like.iter().map(|found| (found.match_kind, name(found.path()))).collect::<Vec<_>>()
         };
         let found = |stock: &Stock, name: &str, size, modified| found_with(stock, name, size, modified, b"");
         let stock = Stock::open(&directory);
@@ -338,13 +340,13 @@ mod tests {
         note(&stock, &path("photo"), &[1; 1000]);
         let other = (7, 7);
         let series = [
-            (Likeness::Series, "db-2024-02-01.dump".to_owned()),
-            (Likeness::Series, "db-2024-01-31.dump".to_owned()),
+            (MatchKind::Series, "db-2024-02-01.dump".to_owned()),
+            (MatchKind::Series, "db-2024-01-31.dump".to_owned()),
         ];
         assert_eq!(found(&stock, "there/db-2024-2-2.dump", 1050, other), series);
         assert_eq!(found(&stock, "db-2024-2-2.dump", 5000, other), []);
         assert_eq!(found(&stock, "renamed", 1000, other), []);
-        assert!(found(&stock, "renamed", 1000, modified).contains(&(Likeness::Same, series[1].1.clone())));
+        assert!(found(&stock, "renamed", 1000, modified).contains(&(MatchKind::Same, series[1].1.clone())));
         stock.save();
         let again = Stock::open(&directory);
         assert_eq!(found(&again, "db-2024-2-2.dump", 1050, other), series, "it survives a restart");
@@ -353,13 +355,16 @@ mod tests {
             Extra::Like(dwcp_hde::content_id(like)).encode(record).unwrap();
         }
         let listed = found_with(&again, "renamed", 7, other, &listed);
-        assert_eq!(listed, [(Likeness::Told, series[0].1.clone())]);
+        assert_eq!(listed, [(MatchKind::Listed, series[0].1.clone())]);
         let mode = std::os::unix::fs::MetadataExt::mode(&fs::metadata(path("received")).unwrap());
         assert_eq!(mode & 0o777, 0o600, "others may not read where files are");
         let saved = fs::read(path("received")).unwrap();
         each_damaged(&saved, |bytes| {
             let files = read(bytes).unwrap_or_default();
-            assert!(files.is_empty() || bytes.starts_with(&write(&files)), "parsed an entry that is not in the catalog");
+            assert!(
+                files.is_empty() || bytes.starts_with(&write(&files)),
+                "parsed an entry that is not in the catalog"
+            );
         });
     }
 
@@ -425,8 +430,8 @@ mod tests {
         let stock = Stock::default();
         for number in 0..FILES_MAX + 3 {
             let path = number.to_string().into_bytes();
-            let mark = Mark { inode: 1, born: 1, size: 1, modified: (0, 0) };
-            let stored = Stored { peer: Tag(1), mark, changed: (0, 0), content: None, path };
+            let mark = FileIdentity { inode: 1, born: 1, size: 1, modified: (0, 0) };
+            let stored = ReceivedFile { peer: Tag(1), mark, changed: (0, 0), content: None, path };
             stock.lock().files.push_back(stored);
         }
         note(&stock, &space.path().join("last"), b"1");

@@ -15,7 +15,7 @@ use dwcp_abi::wire::{ContentId, Held};
 use dwcp_hde::{ChainError, Discard, Relief, VersionRecord, VersionRules, Versions};
 use nix::sys::statvfs::{Statvfs, statvfs};
 
-use super::maps::Maps;
+use super::maps::IndexCache;
 use super::notes::{Note, Notes, content_of, name, since_epoch};
 use super::{FileBaseline, Map};
 use crate::tree::Fingerprint;
@@ -26,7 +26,7 @@ pub(super) struct Store {
     versions: Mutex<Versions>,
     /// Serialises copying, delta-encoding and expanding versions. Lock it before `versions`.
     writing: Mutex<()>,
-    pub(super) maps: Maps,
+    pub(super) maps: IndexCache,
 }
 
 /// Free space that is left on the state directory's file system.
@@ -91,7 +91,7 @@ impl Store {
             notes,
             versions: Mutex::new(versions),
             writing: Mutex::default(),
-            maps: Maps::default(),
+            maps: IndexCache::default(),
         };
         store.remove_broken();
         Ok(store)
@@ -132,7 +132,7 @@ impl Store {
             return self.rename(content, Arc::clone(object));
         }
         let is_copied = self.copy(file, seen, content, Arc::clone(object))?;
-        self.relieve();
+        self.enforce_limits();
         let (is_here, length) = (self.lock().record(content).is_some(), seen.size.unsigned_abs());
         // Index the version now, so that the next transfer need not wait for that.
         let is_other = is_here && self.open_version(Held { content, length })?.is_none();
@@ -155,7 +155,7 @@ impl Store {
         object: Arc<[u8]>,
     ) -> io::Result<bool> {
         let (_writing, size) = (self.begin_writing(), seen.size.unsigned_abs());
-        self.demand_room(size)?;
+        self.ensure_free_space(size)?;
         let mut from = File::from(file.try_clone()?);
         from.rewind()?;
         let copied = self.create().and_then(|mut to| io::copy(&mut from.take(size), &mut to));
@@ -252,7 +252,7 @@ impl Store {
     }
 
     /// Deletes versions or converts them to deltas until the store is within its limits.
-    pub(super) fn relieve(&self) {
+    pub(super) fn enforce_limits(&self) {
         loop {
             let step = self.lock().relief();
             match step {
@@ -312,7 +312,7 @@ impl Store {
         }
     }
 
-    fn demand_room(&self, bytes: u64) -> io::Result<()> {
+    fn ensure_free_space(&self, bytes: u64) -> io::Result<()> {
         // The directory may have been removed since startup.
         fs::create_dir_all(&self.directory)?;
         let is_present = has_room(&statvfs(&self.directory)?, bytes);

@@ -9,7 +9,7 @@ use std::time::SystemTime;
 use dwcp_abi::wire::ContentId;
 use dwcp_hde::{DICTIONARY_BYTES_MAX, Dictionary};
 
-use super::kind::{Class, Kind};
+use super::kind::{Class, DictionaryKey};
 
 /// The `dictionaries` directory.
 #[derive(Debug)]
@@ -23,7 +23,7 @@ impl Files {
     }
 
     /// Loads all dictionaries, newest first, and deletes invalid files.
-    pub(super) fn all(&self) -> io::Result<Vec<(SystemTime, Kind, Dictionary)>> {
+    pub(super) fn all(&self) -> io::Result<Vec<(SystemTime, DictionaryKey, Dictionary)>> {
         let mut all = Vec::new();
         for entry in fs::read_dir(&self.0)?.filter_map(Result::ok) {
             match read(&entry) {
@@ -35,7 +35,7 @@ impl Files {
         Ok(all)
     }
 
-    pub(super) fn keep(&self, kind: Kind, dictionary: &Dictionary) -> io::Result<()> {
+    pub(super) fn keep(&self, kind: DictionaryKey, dictionary: &Dictionary) -> io::Result<()> {
         let new = self.0.join("new");
         let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
         file.write_all(dictionary.bytes())?;
@@ -43,25 +43,25 @@ impl Files {
     }
 
     /// Updates the mtime after training found no better dictionary.
-    pub(super) fn renew(&self, kind: Kind, id: ContentId) -> io::Result<()> {
+    pub(super) fn renew(&self, kind: DictionaryKey, id: ContentId) -> io::Result<()> {
         File::open(self.path(kind, id))?.set_modified(SystemTime::now())
     }
 
-    pub(super) fn remove(&self, kind: Kind, id: ContentId) {
+    pub(super) fn remove(&self, kind: DictionaryKey, id: ContentId) {
         // It may be gone already.
         drop(fs::remove_file(self.path(kind, id)));
     }
 
-    fn path(&self, kind: Kind, id: ContentId) -> PathBuf {
+    fn path(&self, kind: DictionaryKey, id: ContentId) -> PathBuf {
         self.0.join(file_name(kind, id))
     }
 }
 
-fn read(entry: &DirEntry) -> Option<(SystemTime, Kind, Dictionary)> {
+fn read(entry: &DirEntry) -> Option<(SystemTime, DictionaryKey, Dictionary)> {
     let (name, metadata) = (entry.file_name(), entry.metadata().ok()?);
     let (peer, rest) = name.to_str()?.split_once('.')?;
     let (class, _) = rest.split_once('.')?;
-    let kind = Kind { peer: peer.parse().ok()?, class: Class::of_extension(class.as_bytes()) };
+    let kind = DictionaryKey { peer: peer.parse().ok()?, class: Class::of_extension(class.as_bytes()) };
     if metadata.len() > DICTIONARY_BYTES_MAX as u64 {
         return None;
     }
@@ -70,6 +70,6 @@ fn read(entry: &DirEntry) -> Option<(SystemTime, Kind, Dictionary)> {
     is_it.then_some((metadata.modified().ok()?, kind, dictionary))
 }
 
-fn file_name(kind: Kind, id: ContentId) -> String {
+fn file_name(kind: DictionaryKey, id: ContentId) -> String {
     format!("{}.{}.{:032x}", kind.peer, kind.class.text(), u128::from_be_bytes(id.0))
 }

@@ -6,7 +6,7 @@ use crate::identity::Fingerprint;
 /// One class of small files sent to one peer. Peers never share a dictionary, because it contains pieces of its
 /// training data. For the same reason the peer is identified by its certificate: its name may be reassigned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct Kind {
+pub(super) struct DictionaryKey {
     pub(super) peer: Fingerprint,
     pub(super) class: Class,
 }
@@ -18,13 +18,13 @@ pub(super) struct Class([u8; CLASS_BYTES]);
 /// Longer extensions are truncated.
 const CLASS_BYTES: usize = 8;
 /// How many entries are examined to find a pack's first file, which may follow directories.
-const LOOKED_AT_MAX: usize = 32;
+const ENTRIES_EXAMINED_MAX: usize = 32;
 
 impl Class {
     /// The class of a pack's first file, or `None` if it has no file.
     pub(super) fn of_pack(pack: &[u8]) -> Option<Self> {
         let (_, entries) = open_pack(pack).ok()?;
-        let mut entries = Pack::new(entries).map_while(Result::ok).take(LOOKED_AT_MAX);
+        let mut entries = Pack::new(entries).map_while(Result::ok).take(ENTRIES_EXAMINED_MAX);
         let file = entries.find(|entry| entry.header.kind == EntryKind::InlineFile)?;
         Some(Self::of_path(file.name))
     }

@@ -11,46 +11,46 @@ use dwcp_hde::{Dictionary, SAMPLE_BYTES_MAX, train};
 use dwcp_sys::scheduling::run_behind;
 
 use super::files::Files;
-use super::kind::Kind;
-use super::table::{Learned, Shared};
+use super::kind::DictionaryKey;
+use super::table::{Shared, TrainedDictionary};
 
 /// A small pack that was sent, as a training sample.
 #[derive(Debug)]
-pub(super) struct Lesson {
-    pub(super) kind: Kind,
+pub(super) struct TrainingSample {
+    pub(super) kind: DictionaryKey,
     pub(super) pack: Arc<Vec<u8>>,
 }
 
-pub(super) struct Learner {
+pub(super) struct Trainer {
     shared: Shared,
     files: Files,
-    notebooks: HashMap<Kind, Notebook>,
-    heard: u64,
+    sample_sets: HashMap<DictionaryKey, SampleSet>,
+    sequence: u64,
 }
 
 /// The samples collected for one key.
 #[derive(Default)]
-struct Notebook {
+struct SampleSet {
     samples: Vec<Vec<u8>>,
     bytes: usize,
     /// Sequence number of the latest sample.
-    heard: u64,
+    sequence: u64,
 }
 
 /// Sample bytes needed for training. A dictionary is a hundredth of this, so that it fits in one frame.
 const BYTES_ENOUGH: usize = 512 * 1024;
 const SAMPLES_ENOUGH: usize = 64;
 /// Keys that collect samples concurrently, at up to a megabyte each. The least recently updated is evicted first.
-const NOTEBOOKS_MAX: usize = 8;
+const SAMPLE_SETS_MAX: usize = 8;
 
-impl Learner {
+impl Trainer {
     pub(super) fn new(shared: Shared, files: Files) -> Self {
-        Self { shared, files, notebooks: HashMap::new(), heard: 0 }
+        Self { shared, files, sample_sets: HashMap::new(), sequence: 0 }
     }
 
     /// Runs until the channel closes.
-    pub(super) fn run(mut self, lessons: &Receiver<Lesson>) {
-        while let Ok(Lesson { kind, pack }) = lessons.recv() {
+    pub(super) fn run(mut self, lessons: &Receiver<TrainingSample>) {
+        while let Ok(TrainingSample { kind, pack }) = lessons.recv() {
             if let Some(samples) = self.note(kind, &pack) {
                 self.learn(kind, &samples);
             }
@@ -58,16 +58,16 @@ impl Learner {
     }
 
     /// Adds a pack as a sample. Returns all samples of its key once there are enough.
-    pub(super) fn note(&mut self, kind: Kind, pack: &[u8]) -> Option<Vec<Vec<u8>>> {
-        self.heard += 1;
-        if self.notebooks.len() >= NOTEBOOKS_MAX && !self.notebooks.contains_key(&kind) {
-            let stalest = self.notebooks.iter().min_by_key(|(_, notebook)| notebook.heard);
+    pub(super) fn note(&mut self, kind: DictionaryKey, pack: &[u8]) -> Option<Vec<Vec<u8>>> {
+        self.sequence += 1;
+        if self.sample_sets.len() >= SAMPLE_SETS_MAX && !self.sample_sets.contains_key(&kind) {
+            let stalest = self.sample_sets.iter().min_by_key(|(_, notebook)| notebook.sequence);
             if let Some(stalest) = stalest.map(|(kind, _)| *kind) {
-                self.notebooks.remove(&stalest);
+                self.sample_sets.remove(&stalest);
             }
         }
-        let notebook = self.notebooks.entry(kind).or_default();
-        notebook.heard = self.heard;
+        let notebook = self.sample_sets.entry(kind).or_default();
+        notebook.sequence = self.sequence;
         // Skip the digest, which is incompressible.
         let entries = pack.get(PACK_DIGEST_BYTES..).unwrap_or_default();
         let sample = &entries[..entries.len().min(SAMPLE_BYTES_MAX)];
@@ -76,17 +76,22 @@ impl Learner {
         if notebook.bytes < BYTES_ENOUGH || notebook.samples.len() < SAMPLES_ENOUGH {
             return None;
         }
-        Some(self.notebooks.remove(&kind)?.samples)
+        Some(self.sample_sets.remove(&kind)?.samples)
     }
 
-    fn learn(&self, kind: Kind, samples: &[Vec<u8>]) {
+    fn learn(&self, kind: DictionaryKey, samples: &[Vec<u8>]) {
         let previous = self.shared.learned(kind);
-        let better = train_behind(samples, previous.as_deref().map(Learned::dictionary));
-        self.keep(kind, better.and_then(Learned::new), previous);
+        let better = train_at_low_priority(samples, previous.as_deref().map(TrainedDictionary::dictionary));
+        self.keep(kind, better.and_then(TrainedDictionary::new), previous);
     }
 
     /// Replaces the previous dictionary with `better`. If there is no better one, resets the previous one's age.
-    pub(super) fn keep(&self, kind: Kind, better: Option<Learned>, previous: Option<Arc<Learned>>) {
+    pub(super) fn keep(
+        &self,
+        kind: DictionaryKey,
+        better: Option<TrainedDictionary>,
+        previous: Option<Arc<TrainedDictionary>>,
+    ) {
         let kept = match (&better, &previous) {
             (Some(better), _) => self.files.keep(kind, better.dictionary()),
             (None, Some(previous)) => self.files.renew(kind, previous.dictionary().id()),
@@ -109,7 +114,7 @@ impl Learner {
 
 /// Trains on a separate low-priority thread. The calling thread must keep its priority, because it takes locks that
 /// workers wait for.
-fn train_behind(samples: &[Vec<u8>], previous: Option<&Dictionary>) -> Option<Dictionary> {
+fn train_at_low_priority(samples: &[Vec<u8>], previous: Option<&Dictionary>) -> Option<Dictionary> {
     let samples: Vec<&[u8]> = samples.iter().map(Vec::as_slice).collect();
     let learn = || {
         if let Err(error) = run_behind() {

@@ -22,18 +22,18 @@ use crossbeam_channel::{Sender, bounded};
 use dwcp_abi::wire::{ContentId, DICTIONARIES_KEPT_MAX, GivenDictionary};
 use dwcp_hde::{Dictionary, DictionaryError};
 
-pub use table::Learned;
+pub use table::TrainedDictionary;
 
 use crate::identity::Fingerprint;
 use files::Files;
-use kind::{Class, Kind};
-use learner::{Learner, Lesson};
+use kind::{Class, DictionaryKey};
+use learner::{Trainer, TrainingSample};
 use table::Shared;
 
 /// The process's dictionaries: those trained here for peers, and those received from peers.
 pub struct Dictionaries {
     shared: Shared,
-    lessons: Sender<Lesson>,
+    samples: Sender<TrainingSample>,
     received: Mutex<HashMap<Fingerprint, VecDeque<Arc<Dictionary>>>>,
 }
 
@@ -45,12 +45,12 @@ pub struct Holder {
 }
 
 /// The dictionary selected for a pack.
-pub struct Suited {
+pub struct SelectedDictionary {
     /// The dictionary.
-    pub learned: Arc<Learned>,
+    pub learned: Arc<TrainedDictionary>,
     /// Whether the peer has it.
     pub is_there: bool,
-    kind: Kind,
+    kind: DictionaryKey,
 }
 
 /// Why a peer's dictionary is rejected.
@@ -67,7 +67,7 @@ pub enum RefusedDictionary {
 /// Largest pack for which a dictionary is tried. Larger packs contain enough repetition of their own.
 pub const PACK_BYTES_MAX: usize = 64 * 1024;
 /// Capacity of the sample queue; each entry may pin a pack buffer. Excess samples are dropped.
-const LESSONS_MAX: usize = 8;
+const SAMPLE_QUEUE_MAX: usize = 8;
 
 impl Holder {
     /// Identifies the peer process at the other side of a lane.
@@ -86,7 +86,7 @@ impl Dictionaries {
         let (files, shared) = (Files::open(state)?, Shared::default());
         for (at, kind, dictionary) in files.all()? {
             let id = dictionary.id();
-            match Learned::new(dictionary).filter(|_| shared.has_room_for(kind)) {
+            match TrainedDictionary::new(dictionary).filter(|_| shared.has_room_for(kind)) {
                 Some(learned) => {
                     // The table has space, so nothing is evicted.
                     shared.put(kind, Some(Arc::new(learned)), at);
@@ -94,21 +94,26 @@ impl Dictionaries {
                 None => files.remove(kind, id),
             }
         }
-        let (lessons, received) = bounded(LESSONS_MAX);
-        let learner = Learner::new(shared.clone(), files);
+        let (samples, received) = bounded(SAMPLE_QUEUE_MAX);
+        let learner = Trainer::new(shared.clone(), files);
         thread::Builder::new().name("dictionaries".into()).spawn(move || learner.run(&received))?;
-        Ok(Self { shared, lessons, received: Mutex::default() })
+        Ok(Self { shared, samples, received: Mutex::default() })
     }
 
     /// Returns the dictionary for a small pack to a peer, or `None` if none is trained yet. A dictionary older than
     /// `interval` is retrained.
     #[must_use]
-    pub fn suited(&self, holder: Holder, pack: &Arc<Vec<u8>>, interval: Duration) -> Option<Suited> {
-        let kind = Kind { peer: holder.peer, class: Class::of_pack(pack)? };
-        let (suited, is_due) = self.shared.look(kind, holder, interval);
+    pub fn suited(
+        &self,
+        holder: Holder,
+        pack: &Arc<Vec<u8>>,
+        interval: Duration,
+    ) -> Option<SelectedDictionary> {
+        let kind = DictionaryKey { peer: holder.peer, class: Class::of_pack(pack)? };
+        let (suited, is_due) = self.shared.lookup(kind, holder, interval);
         if is_due {
             // If the queue is full, later packs will provide similar samples.
-            drop(self.lessons.try_send(Lesson { kind, pack: Arc::clone(pack) }));
+            drop(self.samples.try_send(TrainingSample { kind, pack: Arc::clone(pack) }));
         }
         suited
     }
@@ -116,7 +121,7 @@ impl Dictionaries {
     /// Records that a pack was `bytes` longer because the peer lacks its dictionary. Returns whether to send the
     /// dictionary now.
     #[must_use]
-    pub fn miss(&self, suited: &Suited, bytes: usize) -> bool {
+    pub fn miss(&self, suited: &SelectedDictionary, bytes: usize) -> bool {
         self.shared.miss(suited.kind, bytes)
     }
 
@@ -127,7 +132,7 @@ impl Dictionaries {
 
     /// Discards a peer's acknowledgements, because a pack did not arrive.
     pub fn doubt(&self, holder: Holder) {
-        self.shared.doubt(holder);
+        self.shared.reset_peer(holder);
     }
 
     /// Stores a dictionary that a peer has sent.

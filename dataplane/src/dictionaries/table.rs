@@ -8,12 +8,12 @@ use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::wire::{CONTROL_PAYLOAD_MAX, ContentId, DICTIONARIES_KEPT_MAX, GivenDictionary};
 use dwcp_hde::{Dictionary, PreparedDictionary};
 
-use super::kind::Kind;
-use super::{Holder, Suited};
+use super::kind::DictionaryKey;
+use super::{Holder, SelectedDictionary};
 use crate::identity::Fingerprint;
 
 /// A locally trained dictionary, prepared for encoding and for sending to the peer.
-pub struct Learned {
+pub struct TrainedDictionary {
     dictionary: Dictionary,
     prepared: PreparedDictionary,
     message: Vec<u8>,
@@ -25,21 +25,21 @@ pub(super) struct Shared(Arc<Mutex<Table>>);
 
 #[derive(Default)]
 struct Table {
-    kinds: HashMap<Kind, Found>,
-    given: HashMap<Fingerprint, Given>,
+    kinds: HashMap<DictionaryKey, TrainingResult>,
+    given: HashMap<Fingerprint, Acknowledged>,
 }
 
 /// The result of the last training.
-struct Found {
+struct TrainingResult {
     /// `None` if training produced no useful dictionary.
-    learned: Option<Arc<Learned>>,
+    learned: Option<Arc<TrainedDictionary>>,
     at: SystemTime,
     /// Bytes that packs would have saved if the peer had the dictionary.
     missed: usize,
 }
 
 /// The dictionaries that a peer process has acknowledged, newest last.
-struct Given {
+struct Acknowledged {
     instance: u64,
     latest: VecDeque<ContentId>,
 }
@@ -49,7 +49,7 @@ const KINDS_MAX: usize = 64;
 /// Zstandard level. A small pack on a slow path is worth a millisecond of CPU time.
 const LEVEL: u8 = 9;
 
-impl Learned {
+impl TrainedDictionary {
     /// Returns `None` if allocation fails or the dictionary does not fit in a frame.
     pub(super) fn new(dictionary: Dictionary) -> Option<Self> {
         let prepared = PreparedDictionary::new(&dictionary, LEVEL)?;
@@ -84,13 +84,18 @@ impl Learned {
 
 impl Shared {
     /// Returns the dictionary for a key, and whether retraining is due.
-    pub(super) fn look(&self, kind: Kind, holder: Holder, interval: Duration) -> (Option<Suited>, bool) {
+    pub(super) fn lookup(
+        &self,
+        kind: DictionaryKey,
+        holder: Holder,
+        interval: Duration,
+    ) -> (Option<SelectedDictionary>, bool) {
         let table = self.lock();
         let Some(found) = table.kinds.get(&kind) else { return (None, true) };
         // If the clock was set back, the age is unknown and the dictionary counts as old.
         let is_new = found.at.elapsed().is_ok_and(|age| age < interval);
         let given = table.given.get(&holder.peer).filter(|given| given.instance == holder.instance);
-        let suited = found.learned.as_ref().map(|learned| Suited {
+        let suited = found.learned.as_ref().map(|learned| SelectedDictionary {
             kind,
             is_there: given.is_some_and(|given| given.latest.contains(&learned.dictionary.id())),
             learned: Arc::clone(learned),
@@ -98,12 +103,12 @@ impl Shared {
         (suited, !is_new)
     }
 
-    pub(super) fn learned(&self, kind: Kind) -> Option<Arc<Learned>> {
+    pub(super) fn learned(&self, kind: DictionaryKey) -> Option<Arc<TrainedDictionary>> {
         self.lock().kinds.get(&kind)?.learned.clone()
     }
 
     /// Whether this key is absent and can be added without an eviction.
-    pub(super) fn has_room_for(&self, kind: Kind) -> bool {
+    pub(super) fn has_room_for(&self, kind: DictionaryKey) -> bool {
         let table = self.lock();
         table.kinds.len() < KINDS_MAX && !table.kinds.contains_key(&kind)
     }
@@ -111,21 +116,21 @@ impl Shared {
     /// Records a training result. Returns the evicted dictionary, whose file the caller should delete.
     pub(super) fn put(
         &self,
-        kind: Kind,
-        learned: Option<Arc<Learned>>,
+        kind: DictionaryKey,
+        learned: Option<Arc<TrainedDictionary>>,
         at: SystemTime,
-    ) -> Option<(Kind, ContentId)> {
+    ) -> Option<(DictionaryKey, ContentId)> {
         let mut table = self.lock();
         let is_full = table.kinds.len() >= KINDS_MAX && !table.kinds.contains_key(&kind);
         let oldest = table.kinds.iter().min_by_key(|(_, found)| found.at).map(|(kind, _)| *kind);
         let gone = oldest.filter(|_| is_full).and_then(|oldest| table.kinds.remove_entry(&oldest));
-        table.kinds.insert(kind, Found { learned, at, missed: 0 });
+        table.kinds.insert(kind, TrainingResult { learned, at, missed: 0 });
         gone.and_then(|(kind, found)| Some((kind, found.learned?.dictionary.id())))
     }
 
     /// Adds `bytes` to the savings missed because the peer lacks the dictionary. Returns true once they equal the cost
     /// of sending it.
-    pub(super) fn miss(&self, kind: Kind, bytes: usize) -> bool {
+    pub(super) fn miss(&self, kind: DictionaryKey, bytes: usize) -> bool {
         let mut table = self.lock();
         let Some(found) = table.kinds.get_mut(&kind) else { return false };
         found.missed += bytes;
@@ -140,7 +145,7 @@ impl Shared {
     /// Records an acknowledgement. Only the most recently acknowledged dictionaries are assumed to be still at the
     /// peer.
     pub(super) fn confirm(&self, holder: Holder, id: ContentId) {
-        let new = || Given { instance: holder.instance, latest: VecDeque::new() };
+        let new = || Acknowledged { instance: holder.instance, latest: VecDeque::new() };
         let mut table = self.lock();
         let given = table.given.entry(holder.peer).or_insert_with(new);
         if given.instance != holder.instance {
@@ -153,7 +158,7 @@ impl Shared {
         }
     }
 
-    pub(super) fn doubt(&self, holder: Holder) {
+    pub(super) fn reset_peer(&self, holder: Holder) {
         self.lock().given.remove(&holder.peer);
     }
 

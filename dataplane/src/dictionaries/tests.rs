@@ -32,21 +32,21 @@ fn paris(instance: u64) -> Holder {
     Holder::new(Fingerprint([1; 32]), instance)
 }
 
-fn documents_for(holder: Holder) -> Kind {
-    Kind { peer: holder.peer, class: Class::of_extension(b"json") }
+fn documents_for(holder: Holder) -> DictionaryKey {
+    DictionaryKey { peer: holder.peer, class: Class::of_extension(b"json") }
 }
 
 /// Trains as the training thread does, but on the calling thread.
 fn learn(space: &TempDir) -> ContentId {
     let shared = Shared::default();
-    let mut learner = Learner::new(shared.clone(), Files::open(space.path()).unwrap());
+    let mut learner = Trainer::new(shared.clone(), Files::open(space.path()).unwrap());
     let kind = documents_for(paris(1));
     let packs = (0..).map(|number| pack("a.json", document(number).as_bytes()));
     let samples = packs.take(1000).find_map(|pack| learner.note(kind, &pack)).expect("that is enough");
     let samples: Vec<&[u8]> = samples.iter().map(Vec::as_slice).collect();
     let better = dwcp_hde::train(&samples, None).unwrap();
     let id = better.id();
-    learner.keep(kind, Learned::new(better), None);
+    learner.keep(kind, TrainedDictionary::new(better), None);
     let previous = shared.learned(kind);
     assert_eq!(previous.as_ref().map(|previous| previous.dictionary().id()), Some(id));
     learner.keep(kind, None, previous);
@@ -136,11 +136,11 @@ fn evicted_dictionary_leaves_no_file() {
     let bytes = fs::read(&file).unwrap();
     fs::remove_file(file).unwrap();
     let shared = Shared::default();
-    let learner = Learner::new(shared.clone(), Files::open(space.path()).unwrap());
-    let kind = |peer| Kind { peer: Fingerprint([peer; 32]), class: Class::default() };
-    let kinds: Vec<Kind> = (0..100).map(kind).collect();
+    let learner = Trainer::new(shared.clone(), Files::open(space.path()).unwrap());
+    let kind = |peer| DictionaryKey { peer: Fingerprint([peer; 32]), class: Class::default() };
+    let kinds: Vec<DictionaryKey> = (0..100).map(kind).collect();
     for &kind in &kinds {
-        learner.keep(kind, Learned::new(Dictionary::new(&bytes).unwrap()), None);
+        learner.keep(kind, TrainedDictionary::new(Dictionary::new(&bytes).unwrap()), None);
     }
     let known = kinds.iter().filter(|kind| shared.learned(**kind).is_some()).count();
     assert!(known < kinds.len());
@@ -151,9 +151,9 @@ fn evicted_dictionary_leaves_no_file() {
 fn retraining_is_due_after_the_interval() {
     let shared = Shared::default();
     let kind = documents_for(paris(1));
-    assert!(shared.look(kind, paris(1), DAY).1, "nothing is known yet");
+    assert!(shared.lookup(kind, paris(1), DAY).1, "nothing is known yet");
     shared.put(kind, None, SystemTime::now());
-    assert!(!shared.look(kind, paris(1), DAY).1, "nothing was of use");
+    assert!(!shared.lookup(kind, paris(1), DAY).1, "nothing was of use");
     shared.put(kind, None, SystemTime::now() - 2 * DAY);
-    assert!(shared.look(kind, paris(1), DAY).1);
+    assert!(shared.lookup(kind, paris(1), DAY).1);
 }

@@ -5,12 +5,12 @@ use std::os::fd::OwnedFd;
 
 use dwcp_engine::JobKey;
 
-use crate::baselines::{Candidate, Coming, FileBaseline, Likeness, Naming};
+use crate::baselines::{Candidate, Coming, FileBaseline, MatchKind, PendingHash};
 use crate::node::Node;
 
 /// One job's access to baselines, and its budgets for guesses and searches.
 #[derive(Debug)]
-pub(super) struct Here {
+pub(super) struct BaselineAccess {
     job: JobKey,
     /// The peer may read the job's destination.
     may_read: bool,
@@ -26,14 +26,14 @@ const GUESSES_MAX: u32 = 16;
 /// wasteful.
 const SEARCHES_MAX: u32 = 64;
 
-impl Here {
+impl BaselineAccess {
     pub(super) const fn new(job: JobKey, may_read: bool) -> Self {
         Self { job, may_read, guesses: 0, searches: 0 }
     }
 
     /// Returns the file that an object will replace, if the peer may use it.
-    pub(super) fn replaced(&self, node: &Node, file: &OwnedFd) -> Option<Naming> {
-        let naming = Naming::new(file.try_clone().ok()?).ok()?;
+    pub(super) fn replaced(&self, node: &Node, file: &OwnedFd) -> Option<PendingHash> {
+        let naming = PendingHash::new(file.try_clone().ok()?).ok()?;
         if self.may_read {
             return Some(naming);
         }
@@ -45,16 +45,16 @@ impl Here {
     /// peer its metadata must prove that it is unmodified.
     pub(super) fn replaced_by_stream(&self, node: &Node, file: OwnedFd) -> Option<FileBaseline> {
         if self.may_read {
-            return FileBaseline::unnamed(file).ok();
+            return FileBaseline::unhashed(file).ok();
         }
         let seen = node.stock.untouched_from(node.identity(self.job.peer)?, &file)?;
-        Some(FileBaseline::unnamed(file).ok()?.while_it_is(seen))
+        Some(FileBaseline::unhashed(file).ok()?.while_unmodified(seen))
     }
 
     /// Finds a similar file for an object that replaces none.
-    pub(super) fn alike(&mut self, node: &Node, incoming: Coming<'_>) -> Option<Naming> {
+    pub(super) fn find_similar(&mut self, node: &Node, incoming: Coming<'_>) -> Option<PendingHash> {
         for candidate in node.stock.like(node.identity(self.job.peer)?, incoming) {
-            let is_guess = candidate.likeness == Likeness::Series;
+            let is_guess = candidate.match_kind == MatchKind::Series;
             if is_guess && self.guesses >= GUESSES_MAX {
                 return None;
             }
@@ -69,7 +69,7 @@ impl Here {
 
     /// Opens the files that the sender listed as containing parts of an object. A different file at the same path is
     /// not used, because the sender could not identify the resulting concatenation.
-    pub(super) fn parts(&mut self, node: &Node, incoming: Coming<'_>) -> Vec<Naming> {
+    pub(super) fn parts(&mut self, node: &Node, incoming: Coming<'_>) -> Vec<PendingHash> {
         let Some(peer) = node.identity(self.job.peer) else { return Vec::new() };
         let mut parts = Vec::new();
         for candidates in node.stock.parts(peer, incoming) {
@@ -85,9 +85,9 @@ impl Here {
         node: &Node,
         candidate: &Candidate,
         accepts: impl Fn(&OwnedFd) -> bool,
-    ) -> Option<Naming> {
+    ) -> Option<PendingHash> {
         let (plan, peer) = (node.plan(), node.peer_name(self.job.peer));
-        let is_listed = candidate.is_own && candidate.likeness == Likeness::Told;
+        let is_listed = candidate.is_own && candidate.match_kind == MatchKind::Listed;
         let is_searched = is_listed && self.searches < SEARCHES_MAX;
         let may_read_it = || plan.source(&peer, candidate.path()).is_ok();
         let own = candidate.open_own(is_searched);
@@ -95,7 +95,7 @@ impl Here {
         self.searches += u32::from(is_searched && own.is_none());
         let readable = || {
             let file = plan.source(&peer, candidate.path()).ok()?.open_if_file()?;
-            if accepts(&file) { Naming::new(file).ok() } else { None }
+            if accepts(&file) { PendingHash::new(file).ok() } else { None }
         };
         own.or_else(readable)
     }

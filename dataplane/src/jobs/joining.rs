@@ -15,14 +15,14 @@ use dwcp_engine::{FileId, Hash, JobKey, OpenedObject, Place, TaskId};
 use nix::errno::Errno;
 use nix::sys::uio::pread;
 
-use super::own_log::OwnLog;
+use super::own_log::FailureLog;
 use super::parts::Parts;
 use super::sink::Sink;
-use super::there::{Brought, Checking, There};
+use super::there::{CheckpointVerifier, CommittedParts, StreamCheckpoint};
 use super::{ArrivedPack, Destination, ReceiveOrder, Refusal, TreeReply, nothing_unpacked};
-use crate::baselines::{FileBaseline, Signing};
+use crate::baselines::{FileBaseline, SignatureBuilder};
 use crate::node::{Inbox, Node};
-use crate::streams::Gone;
+use crate::streams::WriteEvent;
 use crate::tree::{Changes, Notes, Proof, Zeros, refusal};
 use crate::worker::part_of;
 
@@ -47,17 +47,17 @@ pub fn start_joiner(
     let thread = thread::Builder::new().name(format!("join-{}", job.id)).spawn(move || {
         // The previous attempt's thread may remove a file of the same name. If it panicked, that is already logged.
         former.map(thread::JoinHandle::join);
-        let log = OwnLog::new(&shared, job, &path);
+        let log = FailureLog::new(&shared, job, &path);
         let reply = |result| {
             let reply = TreeReply::ReceiverOpened { job, result };
-            log.hear(&reply);
+            log.on_reply(&reply);
             shared.post(worker, Inbox::Tree { serial, reply });
         };
         let (sink, former) = match Sink::open(&shared, (job, attempt), destination) {
             Ok(opened) => opened,
             Err(refusal) => {
                 reply(Err(refusal));
-                return answer_what_came_ahead(&shared, serial, &received);
+                return answer_early_packs(&shared, serial, &received);
             }
         };
         reply(Ok(()));
@@ -65,9 +65,10 @@ pub fn start_joiner(
         let (file, node) = (Arc::clone(sink.file()), Arc::clone(&shared));
         let target = (Arc::clone(&file), Proof::Blake3, Zeros::Written);
         let id = node.files.insert_target(target, b"stream", None, former.clone());
-        let (parts, former) = (Parts::new(sink.parts_max()), former.map_or(Former::None, Former::Unsigned));
-        let (sink, asked, left, ends) = (Some(sink), None, Left::Untold, false);
-        let mut thread = Joining {
+        let (parts, former) =
+            (Parts::new(sink.parts_max()), former.map_or(ReplacedFile::None, ReplacedFile::Unsigned));
+        let (sink, asked, left, ends) = (Some(sink), None, ResumeState::NoCheckpoint, false);
+        let mut thread = StreamReceiver {
             node,
             worker,
             job,
@@ -81,7 +82,7 @@ pub fn start_joiner(
             former,
             asked,
             parts,
-            left,
+            resume_state: left,
             ends,
             log,
         };
@@ -93,7 +94,7 @@ pub fn start_joiner(
 
 /// Answers packs that were sent before the sender learned of the refusal, so that their buffers are freed. Returns when
 /// the job ends.
-fn answer_what_came_ahead(node: &Node, serial: u64, orders: &Receiver<ReceiveOrder>) {
+fn answer_early_packs(node: &Node, serial: u64, orders: &Receiver<ReceiveOrder>) {
     for order in orders {
         if let ReceiveOrder::Unpack { worker, task, pack, .. } = order {
             drop(pack);
@@ -103,16 +104,16 @@ fn answer_what_came_ahead(node: &Node, serial: u64, orders: &Receiver<ReceiveOrd
 }
 
 /// The file that the stream will replace, if the sender asked for a baseline.
-enum Former {
+enum ReplacedFile {
     None,
     Unsigned(Arc<FileBaseline>),
     /// The signature is computed between commands.
-    Signing(Held, Signing),
+    Signing(Held, SignatureBuilder),
     /// The signature is kept, because a sender that timed out will request it again.
     Signed(Held, Vec<u8>),
 }
 
-impl Former {
+impl ReplacedFile {
     fn held(&self) -> Held {
         match self {
             Self::None => Held::NOTHING,
@@ -123,16 +124,16 @@ impl Former {
 }
 
 /// Verification of the data that earlier attempts have written.
-enum Left {
+enum ResumeState {
     /// The sender has not sent a checkpoint.
-    Untold,
+    NoCheckpoint,
     /// The data is read back between commands.
-    Checking(Checking),
+    Checking(CheckpointVerifier),
     /// The data is correct, or no longer matters.
     Checked,
 }
 
-struct Joining {
+struct StreamReceiver {
     node: Arc<Node>,
     worker: u16,
     job: JobKey,
@@ -146,30 +147,31 @@ struct Joining {
     id: FileId,
     /// The peer may learn about the existing file at the destination.
     may_know: bool,
-    former: Former,
+    former: ReplacedFile,
     /// The part that is waiting for the signature at the sender.
     asked: Option<u64>,
     parts: Parts,
-    left: Left,
+    resume_state: ResumeState,
     /// The sender has finished, and only verification of the earlier data remains.
     ends: bool,
-    log: OwnLog,
+    log: FailureLog,
 }
 
-impl Joining {
+impl StreamReceiver {
     fn run(&mut self, orders: &Receiver<ReceiveOrder>) {
         loop {
             let (gone, settled) = match &self.sink {
-                Some(Sink::Program { outlet, .. }) => (outlet.gone.clone(), never()),
-                Some(Sink::File(_, settling)) => (never(), settling.settled.clone()),
+                Some(Sink::Program { outlet, .. }) => (outlet.events.clone(), never()),
+                Some(Sink::File(_, settling)) => (never(), settling.flushed.clone()),
                 None => (never(), never()),
             };
-            let reads = matches!(self.former, Former::Signing(..)) || matches!(self.left, Left::Checking(_));
+            let reads = matches!(self.former, ReplacedFile::Signing(..))
+                || matches!(self.resume_state, ResumeState::Checking(_));
             let at_once = if reads { after(Duration::ZERO) } else { never() };
             select! {
                 recv(orders) -> order => match order {
                     Ok(ReceiveOrder::Abandon) => return,
-                    Ok(order) => self.obey(order),
+                    Ok(order) => self.handle(order),
                     Err(_) => return self.leave(),
                 },
                 recv(settled) -> settled => match settled {
@@ -178,13 +180,13 @@ impl Joining {
                     Err(_) => self.give_up((Code::Io, LOST.to_owned())),
                 },
                 recv(gone) -> gone => match gone {
-                    Ok(gone) => self.program_has(gone),
+                    Ok(gone) => self.on_write_event(gone),
                     // The writer has sent its final event, which ended the job.
                     Err(_) => self.sink = None,
                 },
                 recv(at_once) -> _ => match &self.former {
-                    Former::Signing(..) => self.sign_on(),
-                    Former::None | Former::Unsigned(_) | Former::Signed(..) => self.check_on(),
+                    ReplacedFile::Signing(..) => self.advance_signature(),
+                    ReplacedFile::None | ReplacedFile::Unsigned(_) | ReplacedFile::Signed(..) => self.advance_verification(),
                 },
             }
         }
@@ -203,7 +205,7 @@ impl Joining {
             // Keep the partial file until there is space for the rest.
             self.leave();
         }
-        (self.sink, self.left) = (None, Left::Checked);
+        (self.sink, self.resume_state) = (None, ResumeState::Checked);
         self.abort(refusal);
     }
 
@@ -214,11 +216,11 @@ impl Joining {
     }
 
     fn reply(&self, worker: u16, reply: TreeReply) {
-        self.log.hear(&reply);
+        self.log.on_reply(&reply);
         self.node.post(worker, Inbox::Tree { serial: self.serial, reply });
     }
 
-    fn obey(&mut self, order: ReceiveOrder) {
+    fn handle(&mut self, order: ReceiveOrder) {
         match order {
             ReceiveOrder::Unpack { worker, task, attempt, pack } => {
                 let pack = Some(pack).filter(|_| attempt == self.attempt);
@@ -239,33 +241,34 @@ impl Joining {
             ReceiveOrder::Finish => self.finish(),
             ReceiveOrder::Sign { object, seed } => {
                 self.asked = Some(object);
-                if let Former::Unsigned(former) = &self.former {
-                    self.former = Former::Signing(former.held(), Signing::new(Arc::clone(former), seed));
+                if let ReplacedFile::Unsigned(former) = &self.former {
+                    self.former =
+                        ReplacedFile::Signing(former.held(), SignatureBuilder::new(Arc::clone(former), seed));
                 }
-                self.tell_signature();
+                self.send_signature();
             }
             ReceiveOrder::Abandon => {}
         }
     }
 
     /// Continues the signature of the file being replaced.
-    fn sign_on(&mut self) {
-        self.former = match std::mem::replace(&mut self.former, Former::None) {
-            Former::Signing(held, mut signing) => match signing.go_on() {
-                Ok(true) => Former::Signing(held, signing),
-                Ok(false) => Former::Signed(held, signing.finish()),
+    fn advance_signature(&mut self) {
+        self.former = match std::mem::replace(&mut self.former, ReplacedFile::None) {
+            ReplacedFile::Signing(held, mut signing) => match signing.advance() {
+                Ok(true) => ReplacedFile::Signing(held, signing),
+                Ok(false) => ReplacedFile::Signed(held, signing.finish()),
                 Err(error) => {
                     tracing::debug!(%error, "cannot compute the signature of the file being replaced");
-                    Former::Signed(held, Vec::new())
+                    ReplacedFile::Signed(held, Vec::new())
                 }
             },
             other => other,
         };
-        self.tell_signature();
+        self.send_signature();
     }
 
-    fn tell_signature(&mut self) {
-        if let Former::Signed(_, signature) = &self.former
+    fn send_signature(&mut self) {
+        if let ReplacedFile::Signed(_, signature) = &self.former
             && let Some(object) = self.asked.take()
         {
             let signature = signature.clone();
@@ -274,18 +277,20 @@ impl Joining {
     }
 
     /// Continues verifying the data of earlier attempts.
-    fn check_on(&mut self) {
-        let Left::Checking(checking) = &mut self.left else { return };
-        match checking.go_on() {
+    fn advance_verification(&mut self) {
+        let ResumeState::Checking(checking) = &mut self.resume_state else { return };
+        match checking.advance() {
             Ok(true) => {}
             Ok(false) if checking.is_right() => {
-                self.left = Left::Checked;
+                self.resume_state = ResumeState::Checked;
                 if self.ends {
                     self.finish();
                 }
             }
             Ok(false) => {
-                self.give_up(self.lost(Code::Integrity, "the partial file differs from the data that was sent"));
+                self.give_up(
+                    self.lost(Code::Integrity, "the partial file differs from the data that was sent"),
+                );
             }
             Err(error) => {
                 let why = format!("cannot read back the partial file ({error})");
@@ -301,8 +306,9 @@ impl Joining {
     }
 
     /// Resumes from the checkpoint `there`. This attempt resends the parts in `again`.
-    fn go_on(&mut self, there: There, again: BTreeSet<StreamPart>) -> Result<(), Refusal> {
-        let (Some(Sink::File(joined, _)), Left::Untold) = (&mut self.sink, &self.left) else {
+    fn resume(&mut self, there: StreamCheckpoint, again: BTreeSet<StreamPart>) -> Result<(), Refusal> {
+        let (Some(Sink::File(joined, _)), ResumeState::NoCheckpoint) = (&mut self.sink, &self.resume_state)
+        else {
             // The pack is a duplicate, or the sink is a process, which gets the whole stream from one attempt.
             return Ok(());
         };
@@ -317,9 +323,9 @@ impl Joining {
             self.sink = None;
             Arc::new(placed)
         };
-        let brought = Brought::new(there.bytes, again);
-        self.parts.go_on(brought.clone())?;
-        self.left = Left::Checking(Checking::new(file, brought, there));
+        let brought = CommittedParts::new(there.bytes, again);
+        self.parts.resume(brought.clone())?;
+        self.resume_state = ResumeState::Checking(CheckpointVerifier::new(file, brought, there));
         Ok(())
     }
 
@@ -335,7 +341,7 @@ impl Joining {
                 let entry = entry.map_err(damaged)?;
                 let (size, held) = (entry.header.size, Vec::new());
                 if entry.header.object == STREAM_THERE {
-                    there = There::of(&entry);
+                    there = StreamCheckpoint::of(&entry);
                     let (object, place, baseline) = (STREAM_THERE, Place::Held, Held::NOTHING);
                     opened.push(OpenedObject { object, place, size, held, baseline });
                 } else if let Some((part, is_wanted)) = self.parts.announce(&entry)? {
@@ -344,7 +350,7 @@ impl Joining {
                     opened.push(OpenedObject { object: part.number(), place, size, held, baseline });
                 }
             }
-            there.map_or(Ok(()), |there| self.go_on(there, again))
+            there.map_or(Ok(()), |there| self.resume(there, again))
         });
         let entries = opened.len() as u64;
         TreeReply::Unpacked { task, entries, bytes: 0, opened, failures: 0, fatal: result.err() }
@@ -379,16 +385,16 @@ impl Joining {
         self.reply(self.worker, TreeReply::Committed { job, object, result });
     }
 
-    fn program_has(&mut self, gone: Gone) {
+    fn on_write_event(&mut self, gone: WriteEvent) {
         match gone {
-            Gone::Part(part) => {
+            WriteEvent::Part(part) => {
                 if let Some(Sink::Program { spool, .. }) = &self.sink {
                     spool.release(part);
                 }
                 self.committed(part);
             }
-            Gone::End => self.finished(Ok(Notes::default())),
-            Gone::Broken(text) => {
+            WriteEvent::End => self.finished(Ok(Notes::default())),
+            WriteEvent::Broken(text) => {
                 self.abort((Code::Io, format!("the stream was not read to its end: {text}")));
             }
         }
@@ -396,7 +402,7 @@ impl Joining {
 
     fn finish(&mut self) {
         self.ends = true;
-        if matches!(self.left, Left::Checking(_)) {
+        if matches!(self.resume_state, ResumeState::Checking(_)) {
             return;
         }
         match (self.parts.whole(), &mut self.sink) {
@@ -438,7 +444,7 @@ impl Joining {
     }
 }
 
-impl Drop for Joining {
+impl Drop for StreamReceiver {
     fn drop(&mut self) {
         if let Some(reason) = self.node.files.lacks_room(self.id) {
             self.log.ends(Code::NoSpace, &reason);

@@ -31,7 +31,7 @@ impl Streamers {
     }
 
     /// Passes an attempt to the job's thread, or returns it if there is no thread.
-    pub(super) fn go_on(&self, job: u64, attempt: Attempt) -> Result<(), Attempt> {
+    pub(super) fn resume(&self, job: u64, attempt: Attempt) -> Result<(), Attempt> {
         let threads = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
         match threads.get(&job) {
             Some(thread) => thread.send(attempt).map_err(|SendError(attempt)| attempt),
@@ -72,13 +72,13 @@ mod tests {
     #[test]
     fn thread_receives_attempts_until_its_job_ends() {
         let streamers = Streamers::default();
-        assert_eq!(streamers.go_on(1, attempt(7)).unwrap_err().serial, 7, "it has no thread yet");
+        assert_eq!(streamers.resume(1, attempt(7)).unwrap_err().serial, 7, "it has no thread yet");
         let attempts = streamers.begin(1);
-        streamers.go_on(1, attempt(8)).unwrap();
+        streamers.resume(1, attempt(8)).unwrap();
         assert_eq!(streamers.next(1, &attempts).unwrap().serial, 8);
         streamers.forget(1);
         assert!(streamers.next(1, &attempts).is_none());
         drop(streamers.begin(2));
-        assert!(streamers.go_on(2, attempt(9)).is_err(), "its thread has ended");
+        assert!(streamers.resume(2, attempt(9)).is_err(), "its thread has ended");
     }
 }

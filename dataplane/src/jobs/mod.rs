@@ -160,7 +160,7 @@ pub enum Taken {
 /// The receiving threads of the process. They are shared because a pack may arrive on any worker.
 #[derive(Debug, Default)]
 pub struct ReceiveTrees {
-    trees: Mutex<HashMap<JobKey, Running>>,
+    trees: Mutex<HashMap<JobKey, ReceiverThread>>,
     /// Packs that arrived before their job, with their arrival times.
     early: Mutex<Vec<(JobKey, Instant, ReceiveOrder)>>,
     /// Recently ended jobs, whose packs are not queued as early.
@@ -170,7 +170,7 @@ pub struct ReceiveTrees {
 }
 
 #[derive(Debug)]
-struct Running {
+struct ReceiverThread {
     serial: u64,
     orders: Sender<ReceiveOrder>,
     thread: JoinHandle<()>,
@@ -187,7 +187,7 @@ impl ReceiveTrees {
             drop(orders.send(order));
         }
         self.over.lock().unwrap_or_else(PoisonError::into_inner).retain(|other| *other != job);
-        trees.insert(job, Running { serial, orders, thread });
+        trees.insert(job, ReceiverThread { serial, orders, thread });
     }
 
     /// Passes a pack to its job's thread. If the job has not started and `early` gives the arrival time, the pack is

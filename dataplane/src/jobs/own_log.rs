@@ -10,9 +10,9 @@ use crate::door::PeerName;
 use crate::node::Node;
 
 /// Logs at most one line per attempt, with the peer and its destination.
-pub(super) struct OwnLog(Cell<Option<(PeerName, String)>>);
+pub(super) struct FailureLog(Cell<Option<(PeerName, String)>>);
 
-impl OwnLog {
+impl FailureLog {
     /// Creates the log for a job that receives at `path`. Local jobs are not logged, since they report their errors
     /// here anyway.
     pub(super) fn new(node: &Node, job: JobKey, path: &[u8]) -> Self {
@@ -22,7 +22,7 @@ impl OwnLog {
     }
 
     /// Logs the reply if it is a fatal error.
-    pub(super) fn hear(&self, reply: &TreeReply) {
+    pub(super) fn on_reply(&self, reply: &TreeReply) {
         if let TreeReply::ReceiverOpened { result: Err((code, reason)), .. }
         | TreeReply::Unpacked { fatal: Some((code, reason)), .. }
         | TreeReply::Committed { result: Err((code @ Code::NoSpace, reason)), .. }

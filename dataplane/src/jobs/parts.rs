@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use dwcp_abi::wire::{Code, Entry, EntryHeader, EntryKind, PART_BYTES, StreamPart};
 
 use super::Refusal;
-use super::there::Brought;
+use super::there::CommittedParts;
 
 /// The reordering state of one stream.
 pub(super) struct Parts {
     /// Limit on the entries of `open` and `ahead` together.
-    most: usize,
+    capacity: usize,
     /// Sizes of the parts that are announced but incomplete.
     pub(super) open: BTreeMap<StreamPart, u64>,
     /// Complete parts beyond the first gap, with their sizes.
@@ -22,9 +22,9 @@ pub(super) struct Parts {
 }
 
 impl Parts {
-    pub(super) fn new(most: usize) -> Self {
+    pub(super) fn new(capacity: usize) -> Self {
         let (open, ahead) = (BTreeMap::new(), BTreeMap::new());
-        Self { most, open, ahead, joined: 0, end: None }
+        Self { capacity, open, ahead, joined: 0, end: None }
     }
 
     /// Handles an announced entry. For a part, returns whether its data is needed.
@@ -46,7 +46,7 @@ impl Parts {
         if part.start() < self.joined || self.ahead.contains_key(&part) {
             return Ok(Some((part, false)));
         }
-        if self.open.len() >= PARTS_OPEN_MAX || self.open.len() + self.ahead.len() >= self.most {
+        if self.open.len() >= PARTS_OPEN_MAX || self.open.len() + self.ahead.len() >= self.capacity {
             return Err((Code::Busy, "the peer has too many stream parts in flight".to_owned()));
         }
         match self.open.insert(part, size) {
@@ -64,11 +64,11 @@ impl Parts {
     }
 
     /// Adds the parts that earlier attempts delivered. Parts of this attempt may have arrived already.
-    pub(super) fn go_on(&mut self, brought: Brought) -> Result<(), Refusal> {
+    pub(super) fn resume(&mut self, brought: CommittedParts) -> Result<(), Refusal> {
         for (part, size) in brought {
             if part.start() == self.joined {
                 self.joined += size;
-            } else if self.ahead.len() < self.most {
+            } else if self.ahead.len() < self.capacity {
                 self.ahead.insert(part, size);
             } else {
                 return Err((Code::Protocol, "the peer resumed a stream with too many gaps".to_owned()));
@@ -142,7 +142,7 @@ mod tests {
         assert!(announce(&mut parts, 6));
         assert!(parts.complete(part(6)).is_empty());
         assert!(announce(&mut parts, 2) && announce(&mut parts, 4));
-        parts.go_on(Brought::new(3 * PART_BYTES, [2, 4].map(part).into())).unwrap();
+        parts.resume(CommittedParts::new(3 * PART_BYTES, [2, 4].map(part).into())).unwrap();
         assert!(!announce(&mut parts, 1) && !announce(&mut parts, 5), "they are there");
         assert_eq!(parts.complete(part(2)), [(part(2), PART_BYTES), (part(3), PART_BYTES)]);
         parts.announce(&entry(EntryKind::StreamEnd, 0, 6 * PART_BYTES)).unwrap();
@@ -151,11 +151,11 @@ mod tests {
         assert!(parts.whole().is_ok());
 
         let mut all = Parts::new(PARTS_OPEN_MAX);
-        all.go_on(Brought::new(PART_BYTES + 5, Default::default())).unwrap();
+        all.resume(CommittedParts::new(PART_BYTES + 5, Default::default())).unwrap();
         all.announce(&entry(EntryKind::StreamEnd, 0, PART_BYTES + 5)).unwrap();
         assert!(all.whole().is_ok());
-        let wild = Brought::new(u64::MAX, [part(1)].into());
-        assert!(Parts::new(PARTS_OPEN_MAX).go_on(wild).is_err());
+        let wild = CommittedParts::new(u64::MAX, [part(1)].into());
+        assert!(Parts::new(PARTS_OPEN_MAX).resume(wild).is_err());
     }
 
     #[test]

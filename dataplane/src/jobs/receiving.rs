@@ -13,8 +13,8 @@ use dwcp_engine::{FileId, Hash, JobKey, OpenedObject, Place, TaskId};
 use dwcp_hde::id_of_digest;
 
 use super::backup_dir::BackupRequest;
-use super::here::Here;
-use super::own_log::OwnLog;
+use super::here::BaselineAccess;
+use super::own_log::FailureLog;
 use super::pins::{Attempt, destination_root, release_destination};
 use super::{ArrivedPack, FAILURE_LINES_MAX, ReceiveOrder, Refusal, TreeReply, add_line};
 use crate::node::{Inbox, Node};
@@ -23,7 +23,7 @@ use crate::tree::{
     AskedNames, BYTES_PER_FLUSH_MAX, Failure, Filters, Offered, Options, Proof, Receiver, Root, TreeError,
     Unpacked, failure_line, line_of,
 };
-use objects::Reading;
+use objects::PendingRead;
 
 /// Where a job's entries go.
 #[derive(Debug)]
@@ -59,7 +59,8 @@ pub struct ReceiveTree {
 /// Fails if the thread cannot be spawned.
 pub fn start_receiver(node: &Arc<Node>, worker: u16, tree: ReceiveTree) -> std::io::Result<()> {
     let (orders, received) = unbounded();
-    let (job, attempt, tells_changes) = (tree.job, tree.attempt, tree.options.delete || tree.options.dry_run);
+    let (job, attempt, reports_changes) =
+        (tree.job, tree.attempt, tree.options.delete || tree.options.dry_run);
     let (serial, proof) = (node.next_serial(), tree.options.proof);
     let former = node.receive_trees.take_ending(job);
     let shared = Arc::clone(node);
@@ -69,7 +70,7 @@ pub fn start_receiver(node: &Arc<Node>, worker: u16, tree: ReceiveTree) -> std::
         former.map(thread::JoinHandle::join);
         let watch = shared.stalls.watch_thread(job);
         let (Destination::Exported(path) | Destination::Local(path)) = &tree.destination;
-        let log = OwnLog::new(&shared, job, path);
+        let log = FailureLog::new(&shared, job, path);
         let (receiver, may_read, result) = match open(&shared, tree) {
             Ok((receiver, may_read)) => (Some(receiver), may_read, Ok(())),
             Err(refusal) => (None, false, Err(refusal)),
@@ -81,8 +82,8 @@ pub fn start_receiver(node: &Arc<Node>, worker: u16, tree: ReceiveTree) -> std::
             attempt,
             serial,
             receiver,
-            here: Here::new(job, may_read),
-            tells_changes,
+            baseline_access: BaselineAccess::new(job, may_read),
+            reports_changes,
             proof,
             files: HashMap::new(),
             readings: Vec::new(),
@@ -162,17 +163,17 @@ struct Store {
     attempt: u32,
     serial: u64,
     receiver: Option<Receiver>,
-    here: Here,
+    baseline_access: BaselineAccess,
     /// The final reply includes the changes.
-    tells_changes: bool,
+    reports_changes: bool,
     proof: Proof,
     files: HashMap<u64, (FileId, Arc<OwnedFd>, u64)>,
     /// Pending reads for unfinished objects. Objects that wait for a baseline hash count towards the receiver's limit
     /// on open objects.
-    readings: Vec<Reading>,
+    readings: Vec<PendingRead>,
     lines: Vec<String>,
     failures: u64,
-    log: OwnLog,
+    log: FailureLog,
     watch: ThreadWatch,
 }
 
@@ -223,7 +224,7 @@ impl Store {
     /// While the queue is empty, all reads proceed.
     fn next(&mut self, orders: &Orders<ReceiveOrder>) -> Option<ReceiveOrder> {
         while !self.readings.is_empty() {
-            self.read_on();
+            self.advance_reads();
             match orders.try_recv() {
                 Ok(order) => return Some(order),
                 Err(TryRecvError::Disconnected) => return None,
@@ -234,7 +235,7 @@ impl Store {
     }
 
     fn reply(&self, worker: u16, reply: TreeReply) {
-        self.log.hear(&reply);
+        self.log.on_reply(&reply);
         self.node.post(worker, Inbox::Tree { serial: self.serial, reply });
     }
 
@@ -378,7 +379,7 @@ impl Store {
         let (result, failed) = match receiver.finish() {
             Ok(totals) => {
                 let failed = totals.failed_at_end;
-                if self.tells_changes || !totals.changes.notes.as_str().is_empty() {
+                if self.reports_changes || !totals.changes.notes.as_str().is_empty() {
                     changes = totals.changes.to_bytes();
                 }
                 // These may explain why nothing was deleted, so earlier lines make room for some of them.

@@ -12,7 +12,7 @@ use dwcp_hde::{id_of_digest, parts_of};
 
 use super::pins::{Attempt, SourcePins};
 use super::{ScanOrder, SourcePaths, TreeReply, add_line};
-use crate::baselines::{Against, Heard, Question, Worth, weigh};
+use crate::baselines::{Against, DeltaEstimate, SignatureProgress, SignatureRequest, estimate_delta};
 use crate::node::{Inbox, Node};
 use crate::stalls::ThreadWatch;
 use crate::tree::{Filled, Filters, Limits, OpenedVersion, Proof, Scanner, holes};
@@ -72,10 +72,10 @@ pub fn start_scanner(
             serial,
             sources: HashMap::new(),
             parts: HashMap::new(),
-            questions: HashMap::new(),
-            unasked: VecDeque::new(),
+            signature_requests: HashMap::new(),
+            queued_requests: VecDeque::new(),
             proof: Proof::of(tree),
-            goes_ahead: attempt == 1
+            is_speculative: attempt == 1
                 && !tree.has(TreeOptions::SKIP_UNCHANGED)
                 && !tree.has(TreeOptions::CHECKSUM),
             scanner: scanner.treating(tree).at_attempt(attempt),
@@ -99,15 +99,15 @@ struct Scan {
     room: Option<Vec<u8>>,
     proof: Proof,
     /// Every file is sent regardless of the receiver's reply, so chunks may be sent speculatively.
-    goes_ahead: bool,
+    is_speculative: bool,
     /// Objects that were found and have not ended.
     sources: HashMap<u64, (Arc<OwnedFd>, OpenedVersion)>,
     /// For some objects, the sent files that contain parts of them.
     parts: HashMap<u64, Vec<Held>>,
     /// Objects with a signature request in flight.
-    questions: HashMap<u64, (FileId, Question)>,
+    signature_requests: HashMap<u64, (FileId, SignatureRequest)>,
     /// Objects that wait for a free request slot.
-    unasked: VecDeque<(u64, FileId, Held)>,
+    queued_requests: VecDeque<(u64, FileId, Held)>,
 }
 
 /// Maximum number of signature requests in flight, at up to three megabytes each. It covers all objects of a pack, so
@@ -132,7 +132,7 @@ impl Scan {
                 ScanOrder::Finals(room) => self.finals(room),
                 ScanOrder::Check { object, digest } => self.check(object, digest),
                 ScanOrder::Prepare { object, file, baseline } => self.prepare(object, file, baseline),
-                ScanOrder::HearSignature { object, part } => self.hear_signature(object, &part),
+                ScanOrder::HearSignature { object, part } => self.on_signature(object, &part),
                 ScanOrder::Forget { object, keep } => self.forget(object, keep),
             }
         }
@@ -188,11 +188,13 @@ impl Scan {
         // Before the first handshake the peer's features are unknown, so only files without a baseline are sent
         // speculatively.
         let may_take = |former: &Held| former.length == 0 || self.node.takes_ahead(self.job.peer);
-        let mut ahead = found.former.filter(|former| self.goes_ahead && may_take(former));
+        let mut ahead = found.former.filter(|former| self.is_speculative && may_take(former));
         let mut whole = false;
         if let Some(former) = ahead.filter(|former| former.length > 0) {
             match self.node.kept.find_expected(former) {
-                Some(against) => whole = self.use_against(id, &file, found.size, against) == Worth::Most,
+                Some(against) => {
+                    whole = self.use_against(id, &file, found.size, against) == DeltaEstimate::Most
+                }
                 // The baseline is not stored, so a signature may be needed.
                 None => ahead = None,
             }
@@ -201,9 +203,9 @@ impl Scan {
     }
 
     /// Enables delta encoding for a file if that is worthwhile.
-    fn use_against(&self, id: FileId, file: &OwnedFd, size: u64, against: Against) -> Worth {
-        let worth = weigh(file, size, &against);
-        if worth != Worth::Nothing {
+    fn use_against(&self, id: FileId, file: &OwnedFd, size: u64, against: Against) -> DeltaEstimate {
+        let worth = estimate_delta(file, size, &against);
+        if worth != DeltaEstimate::Nothing {
             self.node.files.set_against(id, Arc::new(against));
         }
         worth
@@ -223,14 +225,14 @@ impl Scan {
         if let Some(against) = self.node.kept.find_all(&parts.unwrap_or_else(|| vec![baseline])) {
             return self.prepared(object, Some((file, against)));
         }
-        if self.questions.len() >= QUESTIONS_MAX {
-            return self.unasked.push_back((object, file, baseline));
+        if self.signature_requests.len() >= QUESTIONS_MAX {
+            return self.queued_requests.push_back((object, file, baseline));
         }
         let Some((source, seen)) = self.sources.get(&object) else { return self.prepared(object, None) };
-        let mut question = Question::new(Arc::clone(source), seen.size(), baseline);
+        let mut question = SignatureRequest::new(Arc::clone(source), seen.size(), baseline);
         self.reply(TreeReply::Unknown { job: self.job, object, seed: question.seed() });
         match question.read_ahead() {
-            Ok(()) => drop(self.questions.insert(object, (file, question))),
+            Ok(()) => drop(self.signature_requests.insert(object, (file, question))),
             // The worker that reads the chunks will report the error.
             Err(_) => self.prepared(object, None),
         }
@@ -241,35 +243,37 @@ impl Scan {
         if let Some((file, against)) = found
             && let Some((source, seen)) = self.sources.get(&object)
         {
-            whole = self.use_against(file, source, seen.size(), against) == Worth::Most;
+            whole = self.use_against(file, source, seen.size(), against) == DeltaEstimate::Most;
         }
         self.reply(TreeReply::Prepared { job: self.job, object, whole });
     }
 
-    fn hear_signature(&mut self, object: u64, part: &[u8]) {
-        let Some((_, question)) = self.questions.get_mut(&object) else { return };
-        let progress = Signature::decode(part).map_or(Heard::Nothing, |part| question.hear(&part));
-        if progress == Heard::More {
+    fn on_signature(&mut self, object: u64, part: &[u8]) {
+        let Some((_, question)) = self.signature_requests.get_mut(&object) else { return };
+        let progress =
+            Signature::decode(part).map_or(SignatureProgress::Unavailable, |part| question.add_part(&part));
+        if progress == SignatureProgress::Incomplete {
             return;
         }
-        let Some((file, question)) = self.questions.remove(&object) else { return };
-        let shared = if progress == Heard::All { question.shared().ok().flatten() } else { None };
-        self.prepared(object, shared.map(|shared| (file, Against::there(shared))));
-        self.ask_next();
+        let Some((file, question)) = self.signature_requests.remove(&object) else { return };
+        let shared =
+            if progress == SignatureProgress::Complete { question.shared().ok().flatten() } else { None };
+        self.prepared(object, shared.map(|shared| (file, Against::remote(shared))));
+        self.request_next_signatures();
     }
 
     /// Fills free request slots. A waiting object may no longer need a signature, in which case the next one is tried.
-    fn ask_next(&mut self) {
-        while self.questions.len() < QUESTIONS_MAX
-            && let Some((object, file, baseline)) = self.unasked.pop_front()
+    fn request_next_signatures(&mut self) {
+        while self.signature_requests.len() < QUESTIONS_MAX
+            && let Some((object, file, baseline)) = self.queued_requests.pop_front()
         {
             self.prepare(object, file, baseline);
         }
     }
 
     fn forget(&mut self, object: u64, keep: Option<Hash>) {
-        if self.questions.remove(&object).is_some() {
-            self.ask_next();
+        if self.signature_requests.remove(&object).is_some() {
+            self.request_next_signatures();
         }
         self.parts.remove(&object);
         let Some((file, seen)) = self.sources.remove(&object) else { return };

@@ -12,20 +12,20 @@ use nix::errno::Errno;
 use nix::unistd::fdatasync;
 
 /// A handle to the fsync thread. Dropping it stops the thread.
-pub(super) struct Settling {
+pub(super) struct FsyncThread {
     parts: Sender<StreamPart>,
     /// Each batch of flushed parts, with the result of its flush.
-    pub(super) settled: Receiver<(Vec<StreamPart>, Result<(), Errno>)>,
+    pub(super) flushed: Receiver<(Vec<StreamPart>, Result<(), Errno>)>,
 }
 
-impl Settling {
+impl FsyncThread {
     /// Starts the thread for one file.
     ///
     /// # Errors
     /// Fails if the thread cannot be spawned.
     pub(super) fn start(job: u64, file: &Arc<OwnedFd>) -> io::Result<Self> {
         let (parts, complete) = unbounded::<StreamPart>();
-        let (results, settled) = unbounded();
+        let (results, flushed) = unbounded();
         let file = Arc::clone(file);
         thread::Builder::new().name(format!("settle-{job}")).spawn(move || {
             while let Ok(first) = complete.recv() {
@@ -38,7 +38,7 @@ impl Settling {
                 }
             }
         })?;
-        Ok(Self { parts, settled })
+        Ok(Self { parts, flushed })
     }
 
     /// Queues a complete part for the next flush.

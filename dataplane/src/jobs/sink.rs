@@ -5,10 +5,10 @@ use std::sync::Arc;
 use dwcp_abi::wire::Code;
 use dwcp_engine::JobKey;
 
-use super::here::Here;
+use super::here::BaselineAccess;
 use super::parts::{PARTS_IN_FILE_MAX, PARTS_OPEN_MAX};
 use super::pins::{Attempt, destination_root};
-use super::settling::Settling;
+use super::settling::FsyncThread;
 use super::{Destination, Refusal};
 use crate::baselines::FileBaseline;
 use crate::node::Node;
@@ -17,7 +17,7 @@ use crate::tree::{Joined, StreamOptions};
 
 /// The destination of one stream.
 pub(super) enum Sink {
-    File(Joined, Settling),
+    File(Joined, FsyncThread),
     Program { spool: Spool, outlet: Outlet },
 }
 
@@ -45,9 +45,10 @@ impl Sink {
                 };
                 let joined = Joined::open(root, &path, options);
                 let joined = joined.map_err(|error| (error.code(), error.to_string()))?;
-                let settling = Settling::start(job.id, joined.file())
-                    .map_err(|error| (Code::Busy, format!("cannot start a thread for the stream: {error}")))?;
-                let here = Here::new(job, may_read);
+                let settling = FsyncThread::start(job.id, joined.file()).map_err(|error| {
+                    (Code::Busy, format!("cannot start a thread for the stream: {error}"))
+                })?;
+                let here = BaselineAccess::new(job, may_read);
                 let former = joined.former().and_then(|former| here.replaced_by_stream(node, former));
                 Ok((Self::File(joined, settling), former.map(Arc::new)))
             }

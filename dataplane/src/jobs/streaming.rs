@@ -18,11 +18,11 @@ use dwcp_engine::{FileId, FinalCheck, FoundObject, Hash, JobKey};
 
 use super::joining::read_at;
 use super::lasting::Attempt;
-use super::there::There;
+use super::there::StreamCheckpoint;
 use super::{Refusal, ScanOrder, SendTree, SourcePaths, TreeReply};
-use crate::baselines::{Against, Heard, Hearing, Signed};
+use crate::baselines::{Against, RemoteSignature, SignatureAssembler, SignatureProgress};
 use crate::node::{Inbox, Node};
-use crate::streams::{Came, Intake};
+use crate::streams::{Intake, ReadEvent};
 use crate::tree::{Proof, Source, StreamedVersion};
 use crate::worker::part_of;
 
@@ -42,7 +42,7 @@ pub fn start_streamer(
     let mut first = Attempt { worker, serial, orders: received };
     let mut next = None;
     if let SourcePaths::Local(_) = sources {
-        match node.streamers.go_on(job.id, first) {
+        match node.streamers.resume(job.id, first) {
             Ok(()) => return Ok(SendTree { serial, orders }),
             Err(attempt) => first = attempt,
         }
@@ -61,7 +61,7 @@ pub fn start_streamer(
         let id = node.files.insert_source(Arc::clone(&file), Proof::Blake3);
         // From here on the thread also waits for its program, which is no stall.
         drop(watch);
-        let thread = Streaming {
+        let thread = StreamSender {
             node,
             worker,
             job,
@@ -72,9 +72,9 @@ pub fn start_streamer(
             origin,
             has_ended: false,
             open: BTreeSet::new(),
-            there: There::default(),
-            goes_on: false,
-            former: Former::Unknown,
+            checkpoint: StreamCheckpoint::default(),
+            is_resuming: false,
+            signature: SignatureState::Unknown,
             room: None,
         };
         thread.serve(&first.orders, next.as_ref());
@@ -91,7 +91,7 @@ fn open(
     if let SourcePaths::Local(_) = sources {
         let intake = Intake::start(&node.streams, job.id, PARTS_KEPT_MAX)
             .map_err(|error| (Code::Io, format!("cannot spool a stream: {error}")))?;
-        return Ok((Arc::clone(intake.spool.file()), made_now(), Origin::Program(intake)));
+        return Ok((Arc::clone(intake.spool.file()), new_stream_header(), Origin::Program(intake)));
     }
     let Ok([source]) = <[Source; 1]>::try_from(sources.open(node, job)?) else {
         return Err((Code::Forbidden, "only one file can be fetched as a stream".to_owned()));
@@ -113,24 +113,24 @@ enum Origin {
 }
 
 /// The state of the signature of the file that the stream replaces.
-enum Former {
+enum SignatureState {
     /// The receiver has not reported a baseline.
     Unknown,
     /// The signature was requested for the first waiting part. If an earlier request timed out, other parts are sent
     /// without waiting.
-    Asked {
-        hearing: Hearing,
+    Requested {
+        hearing: SignatureAssembler,
         waiting: Vec<StreamPart>,
         was_late: bool,
     },
     /// The request timed out, and is repeated for the next part.
-    Late(Hearing),
-    Signed(Signed),
+    TimedOut(SignatureAssembler),
+    Signed(RemoteSignature),
     /// No signature is available.
-    Untold,
+    Unavailable,
 }
 
-struct Streaming {
+struct StreamSender {
     node: Arc<Node>,
     worker: u16,
     job: JobKey,
@@ -145,15 +145,15 @@ struct Streaming {
     /// Parts that are announced and not yet acknowledged.
     open: BTreeSet<StreamPart>,
     /// The checkpoint of the client's data that is durable at the receiver.
-    there: There,
+    checkpoint: StreamCheckpoint,
     /// The next pack is the first of a new attempt.
-    goes_on: bool,
-    former: Former,
+    is_resuming: bool,
+    signature: SignatureState,
     /// The buffer of a requested pack that is waiting for data.
     room: Option<Vec<u8>>,
 }
 
-impl Streaming {
+impl StreamSender {
     /// Serves attempts until no further one can come.
     fn serve(mut self, first: &Receiver<ScanOrder>, next: Option<&Receiver<Attempt>>) {
         self.reply(TreeReply::ScannerOpened { job: self.job, result: Ok(()) });
@@ -166,37 +166,37 @@ impl Streaming {
 
     fn begin_again(&mut self, attempt: &Attempt) {
         (self.worker, self.serial) = (attempt.worker, attempt.serial);
-        (self.former, self.room, self.goes_on) = (Former::Unknown, None, true);
-        let may_go_on = self.there.bytes == 0 || self.node.goes_on_with_streams(self.job.peer);
-        let result = if may_go_on { Ok(()) } else { Err((Code::Io, FORGOTTEN.to_owned())) };
+        (self.signature, self.room, self.is_resuming) = (SignatureState::Unknown, None, true);
+        let may_go_on = self.checkpoint.bytes == 0 || self.node.goes_on_with_streams(self.job.peer);
+        let result = if may_go_on { Ok(()) } else { Err((Code::Io, CANNOT_RESUME.to_owned())) };
         self.reply(TreeReply::ScannerOpened { job: self.job, result });
     }
 
     fn run(&mut self, orders: &Receiver<ScanOrder>) {
         loop {
             let came = match &self.origin {
-                Origin::Program(intake) if self.room.is_some() => intake.came.clone(),
+                Origin::Program(intake) if self.room.is_some() => intake.events.clone(),
                 Origin::Program(_) | Origin::File { .. } => never(),
             };
             select! {
                 recv(orders) -> order => match order {
-                    Ok(order) => self.obey(order),
+                    Ok(order) => self.handle(order),
                     Err(_) => return,
                 },
-                recv(came) -> first => self.take(first.unwrap_or_else(|_| Came::Broken(LOST.to_owned()))),
+                recv(came) -> first => self.take(first.unwrap_or_else(|_| ReadEvent::Broken(LOST.to_owned()))),
             }
             self.take_from_file();
         }
     }
 
-    fn obey(&mut self, order: ScanOrder) {
+    fn handle(&mut self, order: ScanOrder) {
         let job = self.job;
         match order {
             ScanOrder::Fill { room, .. } => {
                 self.room = Some(room);
-                if std::mem::take(&mut self.goes_on) && (self.header.size > 0 || self.has_ended) {
+                if std::mem::take(&mut self.is_resuming) && (self.header.size > 0 || self.has_ended) {
                     let parts: Vec<StreamPart> = self.open.iter().copied().collect();
-                    self.fill(self.there, &parts, self.has_ended);
+                    self.fill(self.checkpoint, &parts, self.has_ended);
                 }
             }
             ScanOrder::Finals(_) => {
@@ -211,7 +211,7 @@ impl Streaming {
             }
             // Parts are not offered.
             ScanOrder::HearWanted { .. } => {}
-            ScanOrder::HearSignature { part, .. } => self.hear_signature(&part),
+            ScanOrder::HearSignature { part, .. } => self.on_signature(&part),
             ScanOrder::Prepare { object, baseline, .. } => {
                 if let Some(part) = StreamPart::new(object) {
                     self.prepare(part, baseline);
@@ -227,35 +227,41 @@ impl Streaming {
 
     /// Finds the ranges of a part that the receiver already has.
     fn prepare(&mut self, part: StreamPart, baseline: Held) {
-        let (hearing, was_late) = match std::mem::replace(&mut self.former, Former::Untold) {
-            Former::Unknown => (Hearing::new(baseline), false),
-            Former::Late(hearing) => (hearing, true),
-            former @ (Former::Asked { .. } | Former::Signed(_) | Former::Untold) => {
-                self.former = former;
-                if let Former::Asked { waiting, was_late: false, .. } = &mut self.former {
+        let (hearing, was_late) = match std::mem::replace(&mut self.signature, SignatureState::Unavailable) {
+            SignatureState::Unknown => (SignatureAssembler::new(baseline), false),
+            SignatureState::TimedOut(hearing) => (hearing, true),
+            signature @ (SignatureState::Requested { .. }
+            | SignatureState::Signed(_)
+            | SignatureState::Unavailable) => {
+                self.signature = signature;
+                if let SignatureState::Requested { waiting, was_late: false, .. } = &mut self.signature {
                     return waiting.push(part);
                 }
                 return self.compare(part);
             }
         };
         let (job, object, seed) = (self.job, part.number(), hearing.seed());
-        self.former = Former::Asked { hearing, waiting: vec![part], was_late };
+        self.signature = SignatureState::Requested { hearing, waiting: vec![part], was_late };
         self.reply(TreeReply::Unknown { job, object, seed });
     }
 
-    fn hear_signature(&mut self, part: &[u8]) {
-        let Former::Asked { hearing, .. } = &mut self.former else { return };
-        match Signature::decode(part).map_or(Heard::Nothing, |part| hearing.hear(&part)) {
-            Heard::More => {}
-            Heard::All => self.answered(|hearing| Former::Signed(hearing.into_signed())),
-            Heard::Nothing => self.answered(|_| Former::Untold),
+    fn on_signature(&mut self, part: &[u8]) {
+        let SignatureState::Requested { hearing, .. } = &mut self.signature else { return };
+        match Signature::decode(part).map_or(SignatureProgress::Unavailable, |part| hearing.add_part(&part)) {
+            SignatureProgress::Incomplete => {}
+            SignatureProgress::Complete => {
+                self.answered(|hearing| SignatureState::Signed(hearing.into_signed()))
+            }
+            SignatureProgress::Unavailable => self.answered(|_| SignatureState::Unavailable),
         }
     }
 
     /// Ends the signature request, successfully or not, and releases the waiting parts.
-    fn answered(&mut self, former: impl FnOnce(Hearing) -> Former) {
-        if let Former::Asked { hearing, waiting, .. } = std::mem::replace(&mut self.former, Former::Untold) {
-            self.former = former(hearing);
+    fn answered(&mut self, signature: impl FnOnce(SignatureAssembler) -> SignatureState) {
+        if let SignatureState::Requested { hearing, waiting, .. } =
+            std::mem::replace(&mut self.signature, SignatureState::Unavailable)
+        {
+            self.signature = signature(hearing);
             waiting.into_iter().for_each(|part| self.compare(part));
         }
     }
@@ -263,63 +269,66 @@ impl Streaming {
     /// Enables delta encoding for a part if that is worthwhile.
     fn compare(&mut self, part: StreamPart) {
         let mut bytes = vec![0; part.length(self.header.size) as usize];
-        let shared = match &mut self.former {
-            Former::Signed(signed) => {
+        let shared = match &mut self.signature {
+            SignatureState::Signed(signed) => {
                 // The worker that sends the part will report a read error.
                 let read = read_at(&self.file, &mut bytes, part.start());
                 read.ok().and_then(|()| signed.shared(&bytes))
             }
-            Former::Unknown | Former::Asked { .. } | Former::Late(_) | Former::Untold => None,
+            SignatureState::Unknown
+            | SignatureState::Requested { .. }
+            | SignatureState::TimedOut(_)
+            | SignatureState::Unavailable => None,
         };
         // Nearly all of the part matches.
         let whole = shared.as_ref().is_some_and(|shared| shared.bytes() * 16 >= bytes.len() as u64 * 15);
         if let Some(shared) = shared {
-            self.node.files.set_against(part_of(self.id, part), Arc::new(Against::there(shared)));
+            self.node.files.set_against(part_of(self.id, part), Arc::new(Against::remote(shared)));
         }
         self.reply(TreeReply::Prepared { job: self.job, object: part.number(), whole });
     }
 
     /// Ends a part. `digest` is set if the part is durable at the receiver.
     fn forget(&mut self, part: StreamPart, digest: Option<Hash>) {
-        if let Former::Asked { waiting, .. } = &mut self.former {
+        if let SignatureState::Requested { waiting, .. } = &mut self.signature {
             let was_asked_about = waiting.first() == Some(&part);
             waiting.retain(|other| *other != part);
             if was_asked_about {
-                self.answered(Former::Late);
+                self.answered(SignatureState::TimedOut);
             }
         }
         self.node.files.remove(part_of(self.id, part));
         if let Origin::Program(intake) = &self.origin {
             // Otherwise the attempt is ending, and the next one resends the part.
             let Some(digest) = digest else { return };
-            self.there.add(part, part.length(self.header.size), &digest);
+            self.checkpoint.add(part, part.length(self.header.size), &digest);
             intake.release(part);
         }
         self.open.remove(&part);
     }
 
     /// Announces `first` and any further parts that the client has written since.
-    fn take(&mut self, first: Came) {
+    fn take(&mut self, first: ReadEvent) {
         let mut all = vec![first];
         if let Origin::Program(intake) = &self.origin {
-            all.extend(intake.came.try_iter().take(PARTS_PER_PACK_MAX - 1));
+            all.extend(intake.events.try_iter().take(PARTS_PER_PACK_MAX - 1));
         }
         let mut parts = Vec::new();
         for came in all {
             match came {
-                Came::Part(length) => {
+                ReadEvent::Part(length) => {
                     parts.extend(StreamPart::new(self.header.size / PART_BYTES + 1));
                     self.header.size += length;
                 }
-                Came::End => self.has_ended = true,
-                Came::Broken(text) => {
+                ReadEvent::End => self.has_ended = true,
+                ReadEvent::Broken(text) => {
                     let text = format!("the stream was aborted: {text}; the peer keeps none of it");
                     return self
                         .reply(TreeReply::ScannerOpened { job: self.job, result: Err((Code::Io, text)) });
                 }
             }
         }
-        self.fill(There::default(), &parts, self.has_ended);
+        self.fill(StreamCheckpoint::default(), &parts, self.has_ended);
     }
 
     /// Announces the file's next parts, unless too many are in flight.
@@ -336,20 +345,20 @@ impl Streaming {
             *next = StreamPart::new(part.number() + 1);
         }
         let is_end = next.is_none_or(|next| next.length(self.header.size) == 0);
-        self.fill(There::default(), &parts, is_end);
+        self.fill(StreamCheckpoint::default(), &parts, is_end);
     }
 
     /// Fills a pack with the checkpoint of earlier attempts, followed by `parts`.
-    fn fill(&mut self, there: There, parts: &[StreamPart], end: bool) {
+    fn fill(&mut self, checkpoint: StreamCheckpoint, parts: &[StreamPart], end: bool) {
         let Some(mut room) = self.room.take() else { return };
         room.resize(PACK_BYTES, 0);
         let mut pack = PackWriter::new(&mut room);
         let mut objects = Vec::new();
         let whole = self.header;
-        if there.bytes > 0 {
-            let (object, size) = (STREAM_THERE, there.bytes);
+        if checkpoint.bytes > 0 {
+            let (object, size) = (STREAM_THERE, checkpoint.bytes);
             let header = EntryHeader { kind: EntryKind::Object, object, size, ..whole };
-            let appended = pack.append_with(header, (NAME, &there.records()[..]), &[]);
+            let appended = pack.append_with(header, (NAME, &checkpoint.records()[..]), &[]);
             debug_assert!(appended.is_ok(), "a pack has room for the checkpoint");
             let extents = Vec::new();
             objects.push(FoundObject { object, file: NO_FILE, size, extents, ahead: None, whole: true });
@@ -365,9 +374,12 @@ impl Streaming {
         if end {
             let appended = pack.append(whole, NAME, &[]);
             debug_assert!(appended.is_ok(), "a pack has room for the end");
-            if matches!(self.former, Former::Late(_) | Former::Asked { was_late: true, .. }) {
+            if matches!(
+                self.signature,
+                SignatureState::TimedOut(_) | SignatureState::Requested { was_late: true, .. }
+            ) {
                 // No other data is left to send, so waiting for the signature would only delay the end.
-                self.answered(|_| Former::Untold);
+                self.answered(|_| SignatureState::Unavailable);
             }
         }
         self.open.extend(parts);
@@ -383,14 +395,14 @@ impl Streaming {
     }
 }
 
-impl Drop for Streaming {
+impl Drop for StreamSender {
     fn drop(&mut self) {
         self.node.files.remove(self.id);
     }
 }
 
 /// The header for a client's stream, with the current time as its mtime.
-fn made_now() -> EntryHeader {
+fn new_stream_header() -> EntryHeader {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     EntryHeader {
         flags: FLAG_SOLE,
@@ -408,7 +420,7 @@ const NAME: &[u8] = b"stream";
 /// The file ID of the checkpoint entry, which has no data to read. No file has this ID.
 const NO_FILE: FileId = FileId(0);
 /// The error for a peer that cannot resume a stream.
-const FORGOTTEN: &str = "the peer's version cannot resume an interrupted stream, and a stream can be read only once: start it again from \
+const CANNOT_RESUME: &str = "the peer's version cannot resume an interrupted stream, and a stream can be read only once: start it again from \
  its beginning";
 /// Parts in flight: 128 MiB, the bandwidth-delay product of 10 Gbit/s at an RTT of 100 ms.
 const PARTS_OPEN_MAX: usize = 32;

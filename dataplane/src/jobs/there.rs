@@ -13,13 +13,13 @@ use super::joining::read_at;
 
 /// An order-independent digest of a set of parts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct There {
+pub(super) struct StreamCheckpoint {
     /// Total size of the parts.
     pub(super) bytes: u64,
     digest: Hash,
 }
 
-impl There {
+impl StreamCheckpoint {
     /// Parses the checkpoint in an entry, if it has one.
     pub(super) fn of(entry: &Entry<'_>) -> Option<Self> {
         let digest = extras(entry.extra).find_map(|extra| match extra {
@@ -49,19 +49,19 @@ impl There {
 /// Iterates in order over the parts that earlier attempts delivered, with their sizes. They are the first parts that
 /// are not announced again, up to the checkpoint's total size.
 #[derive(Debug, Clone)]
-pub(super) struct Brought {
+pub(super) struct CommittedParts {
     next: u64,
     left: u64,
     again: BTreeSet<StreamPart>,
 }
 
-impl Brought {
+impl CommittedParts {
     pub(super) const fn new(bytes: u64, again: BTreeSet<StreamPart>) -> Self {
         Self { next: 1, left: bytes, again }
     }
 }
 
-impl Iterator for Brought {
+impl Iterator for CommittedParts {
     type Item = (StreamPart, u64);
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -80,20 +80,20 @@ impl Iterator for Brought {
 }
 
 /// Verifies the data of earlier attempts against a checkpoint.
-pub(super) struct Checking {
+pub(super) struct CheckpointVerifier {
     file: Arc<OwnedFd>,
-    parts: Brought,
-    expected: There,
-    found: There,
+    parts: CommittedParts,
+    expected: StreamCheckpoint,
+    found: StreamCheckpoint,
 }
 
-impl Checking {
-    pub(super) fn new(file: Arc<OwnedFd>, parts: Brought, expected: There) -> Self {
-        Self { file, parts, expected, found: There::default() }
+impl CheckpointVerifier {
+    pub(super) fn new(file: Arc<OwnedFd>, parts: CommittedParts, expected: StreamCheckpoint) -> Self {
+        Self { file, parts, expected, found: StreamCheckpoint::default() }
     }
 
     /// Reads the next part. Returns false if none is left.
-    pub(super) fn go_on(&mut self) -> std::io::Result<bool> {
+    pub(super) fn advance(&mut self) -> std::io::Result<bool> {
         let Some((part, length)) = self.parts.next() else { return Ok(false) };
         let mut bytes = vec![0; length as usize];
         read_at(&self.file, &mut bytes, part.start())?;
@@ -122,7 +122,7 @@ mod tests {
     #[test]
     fn digest_depends_on_part_numbers_but_not_arrival_order() {
         let sum = |parts: &[(u64, u8)]| {
-            let mut there = There::default();
+            let mut there = StreamCheckpoint::default();
             parts.iter().for_each(|&(number, byte)| there.add(part(number), 5, &[byte; 32]));
             there
         };
@@ -141,14 +141,14 @@ mod tests {
             ..EntryHeader::bare(EntryKind::Object)
         };
         let entry = Entry { header, name: b"stream", extra: &there.records(), content: &[] };
-        assert_eq!(There::of(&entry), Some(there));
-        assert_eq!(There::of(&Entry { extra: &[], ..entry }), None);
+        assert_eq!(StreamCheckpoint::of(&entry), Some(there));
+        assert_eq!(StreamCheckpoint::of(&Entry { extra: &[], ..entry }), None);
     }
 
     #[test]
     fn committed_parts_exclude_resent_ones() {
         let brought = |bytes, again: &[u64]| {
-            let parts = Brought::new(bytes, again.iter().map(|&number| part(number)).collect());
+            let parts = CommittedParts::new(bytes, again.iter().map(|&number| part(number)).collect());
             parts.map(|(part, bytes)| (part.number(), bytes)).collect::<Vec<_>>()
         };
         assert_eq!(brought(2 * PART_BYTES + 7, &[2, 4]), [(1, PART_BYTES), (3, PART_BYTES), (5, 7)]);
@@ -160,16 +160,16 @@ mod tests {
     fn partial_file_must_match_the_checkpoint() {
         let file = tempfile::tempfile().unwrap();
         let bytes = vec![5; PART_BYTES as usize];
-        let mut there = There::default();
+        let mut there = StreamCheckpoint::default();
         for number in [3, 1] {
             file.write_all_at(&bytes, part(number).start()).unwrap();
             there.add(part(number), PART_BYTES, blake3::hash(&bytes).as_bytes());
         }
         let handle = Arc::new(OwnedFd::from(file.try_clone().unwrap()));
         let check = || {
-            let parts = Brought::new(there.bytes, BTreeSet::from([part(2)]));
-            let mut checking = Checking::new(Arc::clone(&handle), parts, there);
-            while checking.go_on().ok()? {}
+            let parts = CommittedParts::new(there.bytes, BTreeSet::from([part(2)]));
+            let mut checking = CheckpointVerifier::new(Arc::clone(&handle), parts, there);
+            while checking.advance().ok()? {}
             Some(checking.is_right())
         };
         assert_eq!(check(), Some(true));

@@ -10,11 +10,11 @@ use dwcp_abi::link::{STREAM_FRAME_BYTES_MAX, StreamWay};
 use dwcp_abi::wire::{PART_BYTES, PARTS_MAX, StreamPart};
 
 use super::spool::{Spool, write_at};
-use super::{NOBODY_CAME, Streams, patiently};
+use super::{NO_CLIENT, Streams, retry_until_over};
 
 /// An event from the reader thread.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Came {
+pub enum ReadEvent {
     /// The next part, with its size. Only the last is shorter than [`PART_BYTES`].
     Part(u64),
     /// The client has sent its end marker.
@@ -27,7 +27,7 @@ pub enum Came {
 #[derive(Debug)]
 pub struct Intake {
     /// The reader's events, in order.
-    pub came: Receiver<Came>,
+    pub events: Receiver<ReadEvent>,
     /// The spool that holds the parts.
     pub spool: Spool,
     room: Sender<()>,
@@ -41,17 +41,18 @@ impl Intake {
     /// Fails if the spool or the thread cannot be created.
     pub fn start(streams: &Arc<Streams>, job: u64, parts_max: usize) -> io::Result<Self> {
         let spool = Spool::new(streams)?;
-        let (said, came) = unbounded();
+        let (said, events) = unbounded();
         let (room, free) = bounded(parts_max);
         for _ in 0..parts_max {
             // The channel has exactly this capacity.
             let _ = room.try_send(());
         }
         let is_over = Arc::new(AtomicBool::new(false));
-        let taking = Taking { file: spool.handle()?, said, free, is_over: Arc::clone(&is_over) };
+        let taking =
+            ReaderThread { file: spool.handle()?, events: said, free, is_over: Arc::clone(&is_over) };
         let streams = Arc::clone(streams);
         thread::Builder::new().name(format!("intake-{job}")).spawn(move || taking.run(&streams, job))?;
-        Ok(Self { came, spool, room, is_over })
+        Ok(Self { events, spool, room, is_over })
     }
 
     /// Frees the spool space of a delivered part.
@@ -68,25 +69,25 @@ impl Drop for Intake {
     }
 }
 
-struct Taking {
+struct ReaderThread {
     file: std::fs::File,
-    said: Sender<Came>,
+    events: Sender<ReadEvent>,
     free: Receiver<()>,
     is_over: Arc<AtomicBool>,
 }
 
-impl Taking {
+impl ReaderThread {
     fn run(&self, streams: &Streams, job: u64) {
-        let taken = match streams.meet(job, StreamWay::In, &self.is_over) {
+        let taken = match streams.wait_for_client(job, StreamWay::In, &self.is_over) {
             Some(connection) => self.take(Frames { connection, left: 0, is_over: &self.is_over }),
-            None => Err(io::Error::other(NOBODY_CAME)),
+            None => Err(io::Error::other(NO_CLIENT)),
         };
         let last = match taken {
-            Ok(()) => Came::End,
-            Err(error) => Came::Broken(error.to_string()),
+            Ok(()) => ReadEvent::End,
+            Err(error) => ReadEvent::Broken(error.to_string()),
         };
         // If the job has ended, the channel is closed.
-        drop(self.said.send(last));
+        drop(self.events.send(last));
     }
 
     fn take(&self, mut frames: Frames<'_>) -> io::Result<()> {
@@ -108,7 +109,7 @@ impl Taking {
                 })?;
                 length += count;
             }
-            if length > 0 && self.said.send(Came::Part(length as u64)).is_err()
+            if length > 0 && self.events.send(ReadEvent::Part(length as u64)).is_err()
                 || length < PART_BYTES as usize
             {
                 return Ok(());
@@ -128,7 +129,7 @@ struct Frames<'a> {
 
 impl Frames<'_> {
     fn read_some(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = patiently(self.is_over, || self.connection.read(buffer))?;
+        let count = retry_until_over(self.is_over, || self.connection.read(buffer))?;
         if count == 0 {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, ENDED_EARLY));
         }
@@ -142,7 +143,10 @@ impl Frames<'_> {
         }
         let length = u32::from_le_bytes(bytes) as usize;
         if length > STREAM_FRAME_BYTES_MAX {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the client sent an invalid stream frame"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the client sent an invalid stream frame",
+            ));
         }
         Ok(length)
     }

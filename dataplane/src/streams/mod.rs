@@ -21,15 +21,15 @@ use dwcp_abi::codec::Encoded;
 use dwcp_abi::link::{STREAM_HELLO_BYTES, STREAM_SOCKET, StreamHello, StreamWay};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-pub use intake::{Came, Intake};
-pub use outlet::{Gone, Outlet};
+pub use intake::{Intake, ReadEvent};
+pub use outlet::{Outlet, WriteEvent};
 pub use spool::Spool;
 
 /// Pairs client connections with their jobs.
 #[derive(Debug)]
 pub struct Streams {
     waiting: Mutex<HashMap<(u64, StreamWay), UnixStream>>,
-    came: Condvar,
+    connected: Condvar,
     /// The state directory, which holds the spools.
     state: PathBuf,
     spools: AtomicU64,
@@ -41,7 +41,7 @@ impl Streams {
     pub fn new(state: &Path) -> Self {
         Self {
             waiting: Mutex::default(),
-            came: Condvar::new(),
+            connected: Condvar::new(),
             state: state.to_owned(),
             spools: AtomicU64::new(0),
         }
@@ -70,7 +70,7 @@ impl Streams {
         let streams = Arc::clone(self);
         thread::Builder::new().name("streams".to_owned()).spawn(move || {
             for connection in listener.incoming() {
-                match connection.and_then(|connection| streams.welcome(connection)) {
+                match connection.and_then(|connection| streams.register_client(connection)) {
                     Ok(()) => {}
                     Err(error) => {
                         tracing::warn!(%error, "cannot accept a stream connection");
@@ -83,7 +83,7 @@ impl Streams {
         Ok(())
     }
 
-    fn welcome(&self, mut connection: UnixStream) -> io::Result<()> {
+    fn register_client(&self, mut connection: UnixStream) -> io::Result<()> {
         connection.set_read_timeout(Some(HELLO_TIMEOUT))?;
         let mut bytes = [0; STREAM_HELLO_BYTES];
         connection.read_exact(&mut bytes)?;
@@ -92,8 +92,8 @@ impl Streams {
         if hello.magic != StreamHello::MAGIC {
             return Err(invalid("the client does not use the stream protocol".to_owned()));
         }
-        connection.set_read_timeout(Some(LOOK_INTERVAL))?;
-        connection.set_write_timeout(Some(LOOK_INTERVAL))?;
+        connection.set_read_timeout(Some(POLL_INTERVAL))?;
+        connection.set_write_timeout(Some(POLL_INTERVAL))?;
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         waiting.retain(|_, connection| !has_hung_up(connection));
         if waiting.len() >= WAITING_MAX {
@@ -102,7 +102,7 @@ impl Streams {
             )));
         }
         waiting.entry((hello.job, hello.way)).or_insert(connection);
-        self.came.notify_all();
+        self.connected.notify_all();
         Ok(())
     }
 
@@ -112,22 +112,22 @@ impl Streams {
     }
 
     /// Waits for the job's client to connect. Returns `None` on timeout or if the job ends.
-    fn meet(&self, job: u64, way: StreamWay, is_over: &AtomicBool) -> Option<UnixStream> {
+    fn wait_for_client(&self, job: u64, way: StreamWay, is_over: &AtomicBool) -> Option<UnixStream> {
         let deadline = Instant::now() + PROGRAM_TIMEOUT;
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         while !is_over.load(Ordering::Relaxed) && Instant::now() < deadline {
             if let Some(connection) = waiting.remove(&(job, way)) {
                 return Some(connection);
             }
-            let waited = self.came.wait_timeout(waiting, LOOK_INTERVAL);
+            let waited = self.connected.wait_timeout(waiting, POLL_INTERVAL);
             waiting = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
         None
     }
 }
 
-/// Retries a call that times out after [`LOOK_INTERVAL`] until the job ends, since a client may be arbitrarily slow.
-fn patiently<T>(is_over: &AtomicBool, mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+/// Retries a call that times out after [`POLL_INTERVAL`] until the job ends, since a client may be arbitrarily slow.
+fn retry_until_over<T>(is_over: &AtomicBool, mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {
             Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {
@@ -147,11 +147,11 @@ fn has_hung_up(connection: &UnixStream) -> bool {
 }
 
 /// How often a thread that waits for a client checks whether its job has ended.
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A client sends its hello immediately.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 /// A client connects as soon as its transfer is accepted.
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);
 const WAITING_MAX: usize = 256;
-const NOBODY_CAME: &str = "no client connected for the stream; it was killed or could not reach the dataplane";
+const NO_CLIENT: &str = "no client connected for the stream; it was killed or could not reach the dataplane";

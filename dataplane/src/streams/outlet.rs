@@ -11,11 +11,11 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 use dwcp_abi::link::{STREAM_FRAME_BYTES_MAX, StreamWay};
 use dwcp_abi::wire::StreamPart;
 
-use super::{NOBODY_CAME, Spool, Streams, patiently};
+use super::{NO_CLIENT, Spool, Streams, retry_until_over};
 
 /// An event from the writer thread.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Gone {
+pub enum WriteEvent {
     /// This part was written to the client.
     Part(StreamPart),
     /// All parts and the end marker were written.
@@ -28,7 +28,7 @@ pub enum Gone {
 #[derive(Debug)]
 pub struct Outlet {
     /// The writer's events, in order.
-    pub gone: Receiver<Gone>,
+    pub events: Receiver<WriteEvent>,
     parts: Option<Sender<(StreamPart, u64)>>,
     is_over: Arc<AtomicBool>,
 }
@@ -40,12 +40,13 @@ impl Outlet {
     /// Fails if the thread cannot be spawned.
     pub fn start(streams: &Arc<Streams>, job: u64, spool: &Spool) -> io::Result<Self> {
         let (parts, wanted) = unbounded();
-        let (said, gone) = unbounded();
+        let (said, events) = unbounded();
         let is_over = Arc::new(AtomicBool::new(false));
-        let giving = Giving { file: spool.handle()?, wanted, said, is_over: Arc::clone(&is_over) };
+        let giving =
+            WriterThread { file: spool.handle()?, wanted, events: said, is_over: Arc::clone(&is_over) };
         let streams = Arc::clone(streams);
         thread::Builder::new().name(format!("outlet-{job}")).spawn(move || giving.run(&streams, job))?;
-        Ok(Self { gone, parts: Some(parts), is_over })
+        Ok(Self { events, parts: Some(parts), is_over })
     }
 
     /// Queues the next part, of `length` bytes.
@@ -68,26 +69,28 @@ impl Drop for Outlet {
     }
 }
 
-struct Giving {
+struct WriterThread {
     file: File,
     wanted: Receiver<(StreamPart, u64)>,
-    said: Sender<Gone>,
+    events: Sender<WriteEvent>,
     is_over: Arc<AtomicBool>,
 }
 
-impl Giving {
+impl WriterThread {
     fn run(&self, streams: &Streams, job: u64) {
-        let given = match streams.meet(job, StreamWay::Out, &self.is_over) {
+        let given = match streams.wait_for_client(job, StreamWay::Out, &self.is_over) {
             Some(connection) => self.give(&connection),
-            None => Err(io::Error::other(NOBODY_CAME)),
+            None => Err(io::Error::other(NO_CLIENT)),
         };
         let last = match given {
-            Ok(()) => Gone::End,
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Gone::Broken(WENT_AWAY.to_owned()),
-            Err(error) => Gone::Broken(error.to_string()),
+            Ok(()) => WriteEvent::End,
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
+                WriteEvent::Broken(WENT_AWAY.to_owned())
+            }
+            Err(error) => WriteEvent::Broken(error.to_string()),
         };
         // If the job has ended, the channel is closed.
-        drop(self.said.send(last));
+        drop(self.events.send(last));
     }
 
     fn give(&self, connection: &UnixStream) -> io::Result<()> {
@@ -101,7 +104,7 @@ impl Giving {
                 self.write_all(connection, &buffer[..4 + count])?;
                 at += count as u64;
             }
-            if self.said.send(Gone::Part(part)).is_err() {
+            if self.events.send(WriteEvent::Part(part)).is_err() {
                 return Ok(());
             }
         }
@@ -114,11 +117,11 @@ impl Giving {
 
     fn write_all(&self, mut connection: &UnixStream, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
-            let count = patiently(&self.is_over, || connection.write(bytes))?;
+            let count = retry_until_over(&self.is_over, || connection.write(bytes))?;
             bytes = &bytes[count..];
         }
         Ok(())
     }
 }
 
-const WENT_AWAY: &str = "the reading process exited or closed the connection";
+const WENT_AWAY: &str = "the reading process exited or closed its end of the connection";

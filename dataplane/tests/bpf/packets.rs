@@ -315,7 +315,10 @@ fn a_class_has_its_priority() {
     loaded.policy(Class::Bulk, &ClassPolicy { priority: 6, ..ClassPolicy::default() }, 0);
     let egress = Direction::Egress.program();
     let priority = |port| {
-        loaded.pass(egress, &frame(&[], port), &SkbMetadata { priority: 2, ..SkbMetadata::default() }).1.priority
+        loaded
+            .pass(egress, &frame(&[], port), &SkbMetadata { priority: 2, ..SkbMetadata::default() })
+            .1
+            .priority
     };
     assert_eq!((priority(7000), priority(7001)), (6, 2));
 }

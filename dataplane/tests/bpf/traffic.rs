@@ -238,7 +238,6 @@ fn report_includes_the_verifier_log() {
     assert!(matches!(&error, Unavailable::Refused { verifier, .. } if !verifier.is_empty()), "{error:?}");
     assert_eq!(error.to_string().lines().count(), 1, "{error}");
     let report = error.report();
-    let log: Vec<&str> =
-        report.text().lines().filter_map(|line| line.strip_prefix("verifier\t\t")).collect();
+    let log: Vec<&str> = report.text().lines().filter_map(|line| line.strip_prefix("verifier\t\t")).collect();
     assert!(log.iter().any(|line| line.contains("processed")), "{}", report.text());
 }

@@ -281,7 +281,10 @@ fn stream_fails_if_its_partial_file_is_lost_or_changed() {
         fs::write(path, found).unwrap();
     };
     let (end, _, there) = killed_in_mid_stream(change_all);
-    end.assert_says(Outcome::Failed, &["data/stream", "differs from the data that was sent", "start it again"]);
+    end.assert_says(
+        Outcome::Failed,
+        &["data/stream", "differs from the data that was sent", "start it again"],
+    );
     assert!(there.is_empty());
     let (end, _, there) = killed_in_mid_stream(|path| fs::remove_file(path).unwrap());
     end.assert_says(Outcome::Failed, &["data/stream", "partial file is missing", "start it again"]);

@@ -203,7 +203,8 @@ fn a_hundred_connections_arrive_whole_while_their_lanes_are_cut() {
             is_over.store(true, Ordering::Relaxed);
             assert!(results.iter().all(Result::is_ok));
         });
-        let condition = |heard: &Heard| matches!(heard, Heard::TunnelPeer { lanes_lost, .. } if *lanes_lost > 0);
+        let condition =
+            |heard: &Heard| matches!(heard, Heard::TunnelPeer { lanes_lost, .. } if *lanes_lost > 0);
         scene.near.hear("lanes were lost", condition);
     }
 }

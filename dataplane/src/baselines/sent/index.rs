@@ -61,7 +61,7 @@ impl State {
             is_known = true;
         }
         if let Some(sent) = moved {
-            self.add(SentFile { source, node, former: Vec::new(), ..sent });
+            self.add(SentFile { source, node, history: Vec::new(), ..sent });
         }
         is_known
     }
@@ -124,7 +124,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::baselines::sent::FORMER_MAX;
+    use crate::baselines::sent::HISTORY_MAX;
 
     #[test]
     fn oldest_entries_are_evicted() {
@@ -132,17 +132,17 @@ mod tests {
         for number in 0..FILES_MAX as u64 + 5 {
             let (peer, source, content) = (Tag(1), Tag(number), ContentId([1; 16]));
             let (features, former) = (vec![u32::MAX, number as u32], Vec::new());
-            state.add(SentFile { peer, source, node: Tag(1), length: 1, content, features, former });
+            state.add(SentFile { peer, source, node: Tag(1), length: 1, content, features, history: former });
         }
         assert_eq!((state.files.len(), state.features.len()), (FILES_MAX, 2 * FILES_MAX));
         assert_eq!(state.files.first_key_value().map(|(_, file)| file.source), Some(Tag(5)));
         for number in 0..=u8::MAX {
             let (peer, source, content) = (Tag(1), Tag(9), ContentId([number; 16]));
             let (features, former) = (Vec::new(), Vec::new());
-            state.add(SentFile { peer, source, node: Tag(1), length: 1, content, features, former });
+            state.add(SentFile { peer, source, node: Tag(1), length: 1, content, features, history: former });
         }
-        let former = &state.files.last_key_value().unwrap().1.former;
-        assert_eq!(former.len(), FORMER_MAX);
-        assert_eq!(former[0].content, ContentId([u8::MAX - FORMER_MAX as u8; 16]));
+        let former = &state.files.last_key_value().unwrap().1.history;
+        assert_eq!(former.len(), HISTORY_MAX);
+        assert_eq!(former[0].content, ContentId([u8::MAX - HISTORY_MAX as u8; 16]));
     }
 }

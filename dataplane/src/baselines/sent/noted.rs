@@ -2,7 +2,7 @@
 use dwcp_abi::codec::{CodecError, Encoded as _, Reader};
 use dwcp_abi::wire::{ContentId, Held};
 
-use super::{FILES_MAX, FORMER_MAX, Tag};
+use super::{FILES_MAX, HISTORY_MAX, Tag};
 
 /// One sent file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub(super) struct SentFile {
     pub(super) content: ContentId,
     pub(super) features: Vec<u32>,
     /// Earlier versions from the same path, newest last. The peer may still have them under other names.
-    pub(super) former: Vec<Held>,
+    pub(super) history: Vec<Held>,
 }
 
 impl SentFile {
@@ -27,25 +27,25 @@ impl SentFile {
     /// Inherits the version history of the entry that this one replaces.
     pub(super) fn follow(&mut self, file: &Self) {
         let own = self.held();
-        let before = file.former.iter().copied().chain([file.held()]);
-        self.former = before.filter(|held| *held != own).collect();
-        let forgotten = self.former.len().saturating_sub(FORMER_MAX);
-        self.former.drain(..forgotten);
+        let before = file.history.iter().copied().chain([file.held()]);
+        self.history = before.filter(|held| *held != own).collect();
+        let forgotten = self.history.len().saturating_sub(HISTORY_MAX);
+        self.history.drain(..forgotten);
     }
 }
 
 /// Encodes the catalog. Numbers are little-endian, and the file never leaves this machine.
 pub(super) fn write<'a>(files: impl Iterator<Item = &'a SentFile>) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
-    for SentFile { peer, source, node, length, content, features, former } in files {
+    for SentFile { peer, source, node, length, content, features, history } in files {
         for number in [peer.0, source.0, node.0, *length] {
             bytes.extend_from_slice(&number.to_le_bytes());
         }
         bytes.extend_from_slice(&content.0);
         bytes.extend_from_slice(&(features.len() as u16).to_le_bytes());
         features.iter().for_each(|feature| bytes.extend_from_slice(&feature.to_le_bytes()));
-        bytes.push(former.len() as u8);
-        for Held { content, length } in former {
+        bytes.push(history.len() as u8);
+        for Held { content, length } in history {
             bytes.extend_from_slice(&content.0);
             bytes.extend_from_slice(&length.to_le_bytes());
         }
@@ -63,7 +63,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<Vec<SentFile>, CodecError> {
         let features = (0..count).map(|_| reader.u32()).collect::<Result<Vec<u32>, CodecError>>()?;
         let count = reader.u8()?;
         let former = (0..count).map(|_| Held::read(&mut reader)).collect::<Result<_, CodecError>>()?;
-        files.push(SentFile { peer, source, node, length, content, features, former });
+        files.push(SentFile { peer, source, node, length, content, features, history: former });
     }
     Ok(files)
 }

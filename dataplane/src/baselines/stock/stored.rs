@@ -13,10 +13,10 @@ use crate::tree::{find_moved, open_placed};
 
 /// One received file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Stored {
+pub(super) struct ReceivedFile {
     /// The peer that sent it.
     pub(super) peer: Tag,
-    pub(super) mark: Mark,
+    pub(super) mark: FileIdentity,
     /// The ctime, which a rename also updates and which users cannot set.
     pub(super) changed: (i64, i64),
     /// `None` if the file was not hashed.
@@ -26,7 +26,7 @@ pub(super) struct Stored {
 
 /// Identifies an unmodified file under any name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Mark {
+pub(super) struct FileIdentity {
     pub(super) inode: u64,
     /// Birth time in nanoseconds since the Unix epoch, or 0 if the file system has none. It detects inode reuse.
     pub(super) born: u64,
@@ -35,7 +35,7 @@ pub(super) struct Mark {
     pub(super) modified: (i64, i64),
 }
 
-impl Mark {
+impl FileIdentity {
     /// Returns the identity and ctime of an open file.
     pub(super) fn of(file: &OwnedFd) -> Option<(Self, (i64, i64))> {
         let found = File::from(file.try_clone().ok()?).metadata().ok()?;
@@ -47,7 +47,7 @@ impl Mark {
     }
 }
 
-impl Stored {
+impl ReceivedFile {
     pub(super) fn held(&self) -> Option<Held> {
         Some(Held { content: self.content?, length: self.mark.size })
     }
@@ -63,14 +63,14 @@ impl Stored {
     }
 
     pub(super) fn is(&self, file: &OwnedFd) -> bool {
-        Mark::of(file).is_some_and(|(mark, _)| mark == self.mark)
+        FileIdentity::of(file).is_some_and(|(mark, _)| mark == self.mark)
     }
 }
 
 /// Encodes the catalog. Numbers are little-endian, and the file never leaves this machine.
-pub(super) fn write(files: &VecDeque<Stored>) -> Vec<u8> {
+pub(super) fn write(files: &VecDeque<ReceivedFile>) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
-    for Stored { peer, mark, changed, content, path } in files {
+    for ReceivedFile { peer, mark, changed, content, path } in files {
         for number in [peer.0, mark.inode, mark.born, mark.size] {
             bytes.extend_from_slice(&number.to_le_bytes());
         }
@@ -84,7 +84,7 @@ pub(super) fn write(files: &VecDeque<Stored>) -> Vec<u8> {
     bytes
 }
 
-pub(super) fn read(bytes: &[u8]) -> Option<VecDeque<Stored>> {
+pub(super) fn read(bytes: &[u8]) -> Option<VecDeque<ReceivedFile>> {
     let mut rest = bytes.strip_prefix(MAGIC)?;
     let mut files = VecDeque::new();
     while !rest.is_empty() && files.len() < FILES_MAX {
@@ -95,13 +95,13 @@ pub(super) fn read(bytes: &[u8]) -> Option<VecDeque<Stored>> {
         };
         let (peer, inode, born) = (Tag(number()? as u64), number()? as u64, number()? as u64);
         let (size, modified, changed) = (number()? as u64, (number()?, number()?), (number()?, number()?));
-        let mark = Mark { inode, born, size, modified };
+        let mark = FileIdentity { inode, born, size, modified };
         let (content, after) = rest.split_first_chunk::<CONTENT_ID_BYTES>()?;
         let content = (*content != UNNAMED).then_some(ContentId(*content));
         let (length, after) = after.split_first_chunk::<2>()?;
         let (path, after) = after.split_at_checked(usize::from(u16::from_le_bytes(*length)))?;
         rest = after;
-        files.push_back(Stored { peer, mark, changed, content, path: path.to_vec() });
+        files.push_back(ReceivedFile { peer, mark, changed, content, path: path.to_vec() });
     }
     Some(files)
 }

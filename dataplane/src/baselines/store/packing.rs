@@ -74,7 +74,7 @@ impl Store {
             self.remove_unusable(held.content, &error);
             io::ErrorKind::NotFound
         })?;
-        let is_whole = self.put_together(&chain, held);
+        let is_whole = self.expand_chain(&chain, held);
         if !matches!(is_whole, Ok(true)) {
             drop(fs::remove_file(self.new_path()));
             return is_whole;
@@ -84,7 +84,7 @@ impl Store {
     }
 
     /// Writes the last version of a delta chain that begins with a full version.
-    fn put_together(&self, chain: &[ContentId], held: Held) -> io::Result<bool> {
+    fn expand_chain(&self, chain: &[ContentId], held: Held) -> io::Result<bool> {
         let [whole, packed @ ..] = chain else { return Ok(false) };
         let file = File::open(self.path(*whole))?;
         let length = file.metadata()?.len();
@@ -94,7 +94,7 @@ impl Store {
             if *content == held.content && note.length != held.length {
                 return Err(io::ErrorKind::NotFound.into());
             }
-            self.demand_room(note.length)?;
+            self.ensure_free_space(note.length)?;
             // The previous version is open, so its name can be reused.
             drop(fs::remove_file(self.new_path()));
             let mut out = BufWriter::new(self.create()?);
@@ -138,7 +138,7 @@ mod tests {
             });
             fs::write(store.path(versions[2]), damaged).unwrap();
             store.lock().set_rules(VersionRules { chain_max: 1, bytes_max: 120_000, ..EVERYTHING });
-            store.relieve();
+            store.enforce_limits();
             assert_eq!(versions.map(|content| store.has_file(content)), [true, true, false]);
         }
     }

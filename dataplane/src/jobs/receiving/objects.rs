@@ -7,28 +7,28 @@ use dwcp_abi::wire::Held;
 use dwcp_engine::{OpenedObject, Place};
 
 use super::Store;
-use crate::baselines::{FileBaseline, Formers, Signing};
+use crate::baselines::{BaselineParts, FileBaseline, SignatureBuilder};
 use crate::jobs::TreeReply;
 use crate::tree::{Opening, Partly};
 
 /// A file that is read between commands.
-pub(super) enum Reading {
+pub(super) enum PendingRead {
     /// An object's baseline files are being hashed. The object is opened when all are done.
-    Name { object: u64, size: u64, partly: Partly, formers: Formers },
+    Hash { object: u64, size: u64, partly: Partly, formers: BaselineParts },
     /// The sender has requested a signature.
-    Sign { object: u64, signing: Signing },
+    Sign { object: u64, signing: SignatureBuilder },
 }
 
-impl Reading {
+impl PendingRead {
     pub(super) const fn object(&self) -> u64 {
         match self {
-            Self::Name { object, .. } | Self::Sign { object, .. } => *object,
+            Self::Hash { object, .. } | Self::Sign { object, .. } => *object,
         }
     }
 
     fn left(&self) -> u64 {
         match self {
-            Self::Name { formers, .. } => formers.left(),
+            Self::Hash { formers, .. } => formers.left(),
             Self::Sign { signing, .. } => signing.left(),
         }
     }
@@ -48,41 +48,44 @@ impl Store {
             // cause the file to be read back.
             return Some(OpenedObject { held: partly.held, ..reply(Place::Open(*file)) });
         }
-        let is_it = |reading: &Reading| matches!(reading, Reading::Name { object: of, .. } if *of == object);
+        let is_it =
+            |reading: &PendingRead| matches!(reading, PendingRead::Hash { object: of, .. } if *of == object);
         if self.readings.iter().any(is_it) {
             return None;
         }
         let replaced = partly.former.take();
-        let formers = self.formers(object, replaced.as_deref());
-        self.name((object, size), partly, formers)
+        let choose_baseline = self.choose_baseline(object, replaced.as_deref());
+        self.hash_baseline((object, size), partly, choose_baseline)
     }
 
     /// Chooses an object's baseline: the parts that the sender listed, else the file that it replaces, else a similar
     /// file.
-    fn formers(&mut self, object: u64, replaced: Option<&OwnedFd>) -> Formers {
+    fn choose_baseline(&mut self, object: u64, replaced: Option<&OwnedFd>) -> BaselineParts {
         let incoming = self.receiver.as_ref().and_then(|receiver| receiver.coming(object));
         let made_of_parts = incoming.filter(|_| self.files.len() + self.readings.len() < WITH_PARTS_MAX);
-        let parts = made_of_parts.map(|incoming| self.here.parts(&self.node, incoming)).unwrap_or_default();
+        let parts = made_of_parts
+            .map(|incoming| self.baseline_access.parts(&self.node, incoming))
+            .unwrap_or_default();
         if !parts.is_empty() {
-            return Formers::new(parts);
+            return BaselineParts::new(parts);
         }
-        let replaced = replaced.and_then(|file| self.here.replaced(&self.node, file));
-        Formers::new(replaced.or_else(|| self.here.alike(&self.node, incoming?)))
+        let replaced = replaced.and_then(|file| self.baseline_access.replaced(&self.node, file));
+        BaselineParts::new(replaced.or_else(|| self.baseline_access.find_similar(&self.node, incoming?)))
     }
 
     /// Hashes the baseline files, and opens the object once they are done.
-    fn name(
+    fn hash_baseline(
         &mut self,
         (object, size): (u64, u64),
         partly: Partly,
-        mut formers: Formers,
+        mut choose_baseline: BaselineParts,
     ) -> Option<OpenedObject> {
         // Skip baselines that would take longer to hash than the whole object takes to arrive.
-        self.node.contents.leave_out(&mut formers, READ_ANYWAY_BYTES.max(size));
-        if self.node.contents.name_all(&mut formers) {
-            return Some(self.open((object, size), partly, formers.into_baseline()));
+        self.node.contents.apply_read_budget(&mut choose_baseline, READ_ANYWAY_BYTES.max(size));
+        if self.node.contents.hash_all(&mut choose_baseline) {
+            return Some(self.open((object, size), partly, choose_baseline.into_baseline()));
         }
-        self.readings.push(Reading::Name { object, size, partly, formers });
+        self.readings.push(PendingRead::Hash { object, size, partly, formers: choose_baseline });
         None
     }
 
@@ -112,7 +115,8 @@ impl Store {
         let file = self.files.get(&object).map(|(file, _, _)| *file);
         match file.and_then(|file| self.node.files.former(file)) {
             Some(former) => {
-                self.readings.push(Reading::Sign { object, signing: Signing::new(former, seed) });
+                self.readings
+                    .push(PendingRead::Sign { object, signing: SignatureBuilder::new(former, seed) });
             }
             None => self.signed(object, Vec::new()),
         }
@@ -123,17 +127,17 @@ impl Store {
     }
 
     /// Advances the read with the fewest bytes left, so that a large file cannot delay the others.
-    pub(super) fn read_on(&mut self) {
+    pub(super) fn advance_reads(&mut self) {
         let shortest = self.readings.iter().enumerate().min_by_key(|(_, reading)| reading.left());
         let Some((place, _)) = shortest else { return };
         match self.readings.swap_remove(place) {
-            Reading::Name { object, size, partly, formers } => {
-                if let Some(placed) = self.name((object, size), partly, formers) {
+            PendingRead::Hash { object, size, partly, formers: choose_baseline } => {
+                if let Some(placed) = self.hash_baseline((object, size), partly, choose_baseline) {
                     self.reply(self.worker, TreeReply::Placed { job: self.job, placed });
                 }
             }
-            Reading::Sign { object, mut signing } => match signing.go_on() {
-                Ok(true) => self.readings.push(Reading::Sign { object, signing }),
+            PendingRead::Sign { object, mut signing } => match signing.advance() {
+                Ok(true) => self.readings.push(PendingRead::Sign { object, signing }),
                 Ok(false) => self.signed(object, signing.finish()),
                 Err(error) => {
                     tracing::debug!(%error, "cannot compute the signature of the file being replaced");
@@ -159,16 +163,16 @@ mod tests {
     use dwcp_engine::{JobKey, Owner, PeerId};
 
     use super::*;
-    use crate::baselines::Naming;
-    use crate::jobs::here::Here;
-    use crate::jobs::own_log::OwnLog;
+    use crate::baselines::PendingHash;
+    use crate::jobs::here::BaselineAccess;
+    use crate::jobs::own_log::FailureLog;
     use crate::node::Node;
     use crate::tree::{Proof, Zeros};
 
     fn store(directory: &Path) -> Store {
         let job = JobKey { peer: PeerId(1), owner: Owner::Remote, id: 1 };
         let node = Node::alone(directory);
-        let log = OwnLog::new(&node, job, b"in");
+        let log = FailureLog::new(&node, job, b"in");
         Store {
             watch: crate::stalls::Stalls::default().watch_thread(job),
             node,
@@ -177,8 +181,8 @@ mod tests {
             attempt: 1,
             serial: 1,
             receiver: None,
-            here: Here::new(job, true),
-            tells_changes: false,
+            baseline_access: BaselineAccess::new(job, true),
+            reports_changes: false,
             proof: Proof::Blake3,
             files: HashMap::new(),
             readings: Vec::new(),
@@ -211,7 +215,7 @@ mod tests {
             store.sign(object, 7);
         }
         store.discard(1, "it changed while it was read", false);
-        let signed: Vec<u64> = store.readings.iter().map(Reading::object).collect();
+        let signed: Vec<u64> = store.readings.iter().map(PendingRead::object).collect();
         assert_eq!(signed, [2]);
     }
 
@@ -232,8 +236,8 @@ mod tests {
     fn baseline_includes_only_files_within_the_read_budget() {
         let space = tempfile::tempdir().unwrap();
         let mut store = store(space.path());
-        let formers = [READ_ANYWAY_BYTES + 1, 5].map(|length| Naming::new(hole(length)).unwrap());
-        let opened = store.name((1, 5), partly(), Formers::new(formers)).unwrap();
+        let formers = [READ_ANYWAY_BYTES + 1, 5].map(|length| PendingHash::new(hole(length)).unwrap());
+        let opened = store.hash_baseline((1, 5), partly(), BaselineParts::new(formers)).unwrap();
         assert_eq!(opened.baseline, Held { content: dwcp_hde::content_id(&[0; 5]), length: 5 });
     }
 }
