@@ -2,12 +2,12 @@
 mod support;
 
 use support::dataplane::FakeDataplane;
-use support::{Answer, Control, Site, wait_for};
+use support::{Control, Response, Site, wait_for};
 
 const BASELINES: &str = "/api/v1/dwcp/hde/baselines";
 
 /// Repeats the request until the dataplane responds.
-fn ask(control: &Control, dataplane: &mut FakeDataplane, method: &str, query: &str) -> Answer {
+fn ask(control: &Control, dataplane: &mut FakeDataplane, method: &str, query: &str) -> Response {
     let path = format!("{BASELINES}{query}");
     std::thread::scope(|scope| {
         let asking = scope.spawn(|| {

@@ -363,7 +363,7 @@ fn garbage_and_used_or_forged_tokens_are_rejected() {
 fn gossip_works_without_a_quorum() {
     let mut nodes = cluster(3);
     let all = [("node-1", "fresh"), ("node-2", "fresh"), ("node-3", "fresh")];
-    nodes.iter().for_each(|node| node.hears(&all));
+    nodes.iter().for_each(|node| node.wait_for_freshness(&all));
     let (_, state) = nodes[0].ask("GET", "/api/v1/dwcp/cluster/state", &Value::Null);
     assert_eq!(state["nodes"][2]["presence"]["version"], env!("CARGO_PKG_VERSION"), "{state}");
     assert!(state["nodes"][1]["report"]["health"].is_string(), "{state}");
@@ -377,19 +377,19 @@ fn gossip_works_without_a_quorum() {
 
     // One member is partitioned and one is killed. There is no quorum, and the gossip state shows why.
     nodes[1].control().signal(Signal::SIGSTOP);
-    nodes[0].hears(&[("node-1", "fresh"), ("node-2", "stale"), ("node-3", "fresh")]);
+    nodes[0].wait_for_freshness(&[("node-1", "fresh"), ("node-2", "stale"), ("node-3", "fresh")]);
     nodes[2].kill();
-    nodes[0].hears(&[("node-1", "fresh"), ("node-2", "stale"), ("node-3", "stale")]);
+    nodes[0].wait_for_freshness(&[("node-1", "fresh"), ("node-2", "stale"), ("node-3", "stale")]);
     let health = || nodes[0].ask("GET", "/health", &Value::Null).1["components"]["ass_sync"].clone();
     wait_for("health to say so", || (health()["status"] == "degraded").then_some(()));
     nodes[1].control().signal(Signal::SIGCONT);
     let begin = Instant::now();
-    nodes[0].hears(&[("node-1", "fresh"), ("node-2", "fresh"), ("node-3", "stale")]);
+    nodes[0].wait_for_freshness(&[("node-1", "fresh"), ("node-2", "fresh"), ("node-3", "stale")]);
     println!("fresh {:?} after it was back", begin.elapsed());
     // The partitioned member learns the dead member's last state.
-    nodes[1].hears(&[("node-1", "fresh"), ("node-2", "fresh"), ("node-3", "stale")]);
+    nodes[1].wait_for_freshness(&[("node-1", "fresh"), ("node-2", "fresh"), ("node-3", "stale")]);
     nodes[2].start();
-    nodes.iter().for_each(|node| node.hears(&all));
+    nodes.iter().for_each(|node| node.wait_for_freshness(&all));
     wait_for("health to be back", || {
         (nodes[0].ask("GET", "/health", &Value::Null).1["components"]["ass_sync"]["status"] == "healthy")
             .then_some(())
@@ -442,7 +442,7 @@ fn byzantine_member_does_not_stop_consensus() {
 fn malformed_messages_do_not_stop_the_cluster() {
     let mut nodes = cluster(3);
     let all = [("node-1", "fresh"), ("node-2", "fresh"), ("node-3", "fresh")];
-    nodes[0].hears(&all);
+    nodes[0].wait_for_freshness(&all);
     nodes[2].kill();
     let (_, list) = nodes[0].ask("GET", MEMBERS, &Value::Null);
     let address = list["members"][0]["address"].as_str().expect("an address").to_owned();
@@ -460,9 +460,9 @@ fn malformed_messages_do_not_stop_the_cluster() {
         state["exchange"]["refused"].as_u64().filter(|refused| *refused > 0)
     };
     println!("{} refused", wait_for("garbage to be refused", refused));
-    nodes[0].hears(&[("node-1", "fresh"), ("node-2", "fresh"), ("node-3", "stale")]);
+    nodes[0].wait_for_freshness(&[("node-1", "fresh"), ("node-2", "fresh"), ("node-3", "stale")]);
     nodes[1].put("through/garbage", "yes").expect("decided");
     drop(liar);
     nodes[2].start();
-    nodes.iter().for_each(|node| node.hears(&all));
+    nodes.iter().for_each(|node| node.wait_for_freshness(&all));
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use dwcp_abi::link::{Event, LogLevel, PathDecision, PathLimit, TunnelPeerFigures};
 use serde_json::Value;
-use support::dataplane::{FakeDataplane, Said};
+use support::dataplane::{FakeDataplane, Received};
 use support::{Site, wait_for};
 
 const CONFIG: &str = "/api/v1/dwcp/config";
@@ -72,7 +72,7 @@ fn added_peer_is_usable_immediately_and_after_a_restart() {
     let ordered = control.ask("POST", "/api/v1/dwcp/transfers", &order);
     assert_eq!(ordered.status, 201, "{}", ordered.text());
     let received = dataplane.next();
-    assert!(matches!(&received, Said::Start { peer, .. } if peer == "rome"), "{received:?}");
+    assert!(matches!(&received, Received::Start { peer, .. } if peer == "rome"), "{received:?}");
 
     let wrong = control.ask("PUT", &rome, r#"{"adress": "rome:9000"}"#);
     let finding = "peers.rome.adress: unknown key, did you mean `address`?";

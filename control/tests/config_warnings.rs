@@ -7,7 +7,7 @@ use support::{Control, Site};
 
 const CONFIG: &str = "/api/v1/dwcp/config";
 
-fn set(control: &Control, changes: &Value) -> support::Answer {
+fn set(control: &Control, changes: &Value) -> support::Response {
     control.ask("PATCH", CONFIG, &changes.to_string())
 }
 
@@ -65,7 +65,7 @@ fn a_top_level_authentication_section_requires_client_certificates() {
     ));
     let control = site.start();
     assert!(ask_as(&control, &trusted, None, "GET", "/health", "", "").is_err());
-    let node = authority.vouch("node-1.example", &[], 2100);
+    let node = authority.issue("node-1.example", &[], 2100);
     assert_eq!(ask_as(&control, &trusted, Some(&node), "GET", "/api/v1/dwcp/status", "", "").unwrap().0, 200);
 }
 

@@ -10,7 +10,7 @@ use std::process::Stdio;
 use dwcp_abi::link::{FOR_PEERS_DSCP, Outcome};
 use dwcp_abi::shm::{NodeCounter, NodeFigures};
 use nix::sys::socket::{setsockopt, sockopt};
-use support::dataplane::{FakeDataplane, Said};
+use support::dataplane::{FakeDataplane, Received};
 use support::{ORDER, Site, wait_for};
 
 const TRANSFERS: &str = "/api/v1/dwcp/transfers";
@@ -226,7 +226,7 @@ fn stalled_worker_is_reported() {
     let control = site.start();
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 2);
     wait_for("healthy", || (control.get("/health").json()["status"] == "healthy").then_some(()));
-    dataplane.stand_still();
+    dataplane.stop_heartbeats();
     let health = wait_for("degraded", || {
         Some(control.get("/health").json()).filter(|health| health["status"] != "healthy")
     });
@@ -296,7 +296,7 @@ fn an_open_breaker_holds_transfers_back_and_fails_none() {
     let reset = control.ask("POST", "/circuit-breaker/reset", "").json();
     assert_eq!((&reset["previous"], &reset["state"]), (&"open".into(), &"closed".into()));
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), 2, 1);
-    assert_eq!(dataplane.next(), Said::Start { job: id, attempt: 1, peer: "paris".into() });
+    assert_eq!(dataplane.next(), Received::Start { job: id, attempt: 1, peer: "paris".into() });
     dataplane.finish(id, 1, Outcome::Done);
     control.wait_for_state(id, "done");
     let metrics = control.get("/metrics").text();
@@ -366,7 +366,7 @@ fn a_transfer_can_be_followed_to_its_end() {
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     let control = site.start();
     let id = control.order();
-    assert!(matches!(dataplane.next(), Said::Start { .. }));
+    assert!(matches!(dataplane.next(), Received::Start { .. }));
     let mut stream = UnixStream::connect(site.path("run/control.sock")).unwrap();
     write!(stream, "GET {TRANSFERS}/{id}/events HTTP/1.1\r\nhost: x\r\n\r\n").unwrap();
     let mut lines = BufReader::new(stream).lines().map_while(Result::ok);

@@ -3,7 +3,7 @@ mod support;
 
 use dwcp_abi::link::{Event, Outcome};
 use serde_json::{Value, json};
-use support::dataplane::{FakeDataplane, Said};
+use support::dataplane::{FakeDataplane, Received};
 use support::incoming::{ended, running};
 use support::{Control, Site, wait_for};
 
@@ -22,7 +22,7 @@ fn running_attempts_lead_the_first_page_and_ended_ones_are_paged() {
     dataplane.emit(0, &Event::Incoming(running(10)));
     for (serial, outcome) in [(11, Outcome::Done), (12, Outcome::NoSpace), (13, Outcome::Done)] {
         dataplane.emit(0, &Event::IncomingEnded(ended(serial, outcome)));
-        assert_eq!(dataplane.next(), Said::ForgetIncoming(serial));
+        assert_eq!(dataplane.next(), Received::ForgetIncoming(serial));
     }
     let (first, cursor) = page(&control, "?limit=2");
     assert_eq!(first, ["in-1 running", "in-4 done", "in-3 interrupted"]);
@@ -57,7 +57,7 @@ fn an_end_that_is_repeated_after_a_crash_is_recorded_once() {
         let mut control = site.start();
         dataplane.wait_for_snapshots(snapshots + 1);
         dataplane.emit(0, &Event::IncomingEnded(ended(5, Outcome::Done)));
-        assert_eq!(dataplane.next(), Said::ForgetIncoming(5));
+        assert_eq!(dataplane.next(), Received::ForgetIncoming(5));
         assert_eq!(page(&control, "").0, ["in-1 done"]);
         let audit = wait_for("the audit log", || {
             control.get("/api/v1/dwcp/audit").json()["entries"].as_array().cloned()

@@ -8,14 +8,14 @@ use dwcp_abi::link::{Counts, Event, JobProgress, JobState, LaneChange, Outcome};
 use dwcp_abi::wire::{JobChanges, TreeOptions};
 use dwcp_sys::link::{Link, receive_message};
 use nix::sys::signal::Signal;
-use support::dataplane::{FakeDataplane, Said};
+use support::dataplane::{FakeDataplane, Received};
 use support::{ORDER, Site, wait_for};
 
 const FIRST: u64 = 0x1111;
 const SECOND: u64 = 0x2222;
 
-fn start(job: u64, attempt: u32) -> Said {
-    Said::Start { job, attempt, peer: "paris".into() }
+fn start(job: u64, attempt: u32) -> Received {
+    Received::Start { job, attempt, peer: "paris".into() }
 }
 
 #[test]
@@ -32,7 +32,7 @@ fn job_runs_from_submission_to_completion() {
     assert_eq!(running["counts"]["bytes_done"], 40);
     assert_eq!((running["lanes"].as_u64(), running["attempt"].as_u64()), (Some(3), Some(1)));
     dataplane.finish(id, 1, Outcome::Done);
-    assert_eq!(dataplane.next(), Said::Forget(id));
+    assert_eq!(dataplane.next(), Received::Forget(id));
     let done = control.transfer(id);
     assert_eq!(done["state"], "done");
     assert_eq!((done["counts"]["bytes_done"].as_u64(), done["ratio"].as_f64()), (Some(100), Some(2.0)));
@@ -112,7 +112,7 @@ fn kill_9_of_control_loses_nothing_at_any_step() {
     // The job ends while control is down. The result is repeated until it is stored.
     dataplane.finish(id, 1, Outcome::Done);
     let mut control = site.start();
-    assert_eq!(dataplane.next(), Said::Forget(id));
+    assert_eq!(dataplane.next(), Received::Forget(id));
     assert_eq!(control.wait_for_state(id, "done")["attempt"], 1);
     control.kill();
     drop(control);
@@ -173,7 +173,7 @@ fn a_new_dataplane_gets_unfinished_jobs_as_a_new_attempt() {
 
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), SECOND, 3);
     let received = wait_for("the second attempt", || {
-        Some(dataplane.next()).filter(|received| matches!(received, Said::Start { .. }))
+        Some(dataplane.next()).filter(|received| matches!(received, Received::Start { .. }))
     });
     assert_eq!(received, start(id, 2));
     dataplane.finish(id, 2, Outcome::Done);
@@ -211,14 +211,14 @@ fn cancelling_is_durable_and_reaches_the_dataplane() {
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), FIRST, 1);
     let id = control.order();
     let received = wait_for("the start", || {
-        Some(dataplane.next()).filter(|received| matches!(received, Said::Start { .. }))
+        Some(dataplane.next()).filter(|received| matches!(received, Received::Start { .. }))
     });
     assert_eq!(received, start(id, 1));
     assert_eq!(control.ask("DELETE", &path(id), "").status, 202);
     control.kill();
     drop(control);
     let control = site.start();
-    assert_eq!(dataplane.next(), Said::Cancel(id));
+    assert_eq!(dataplane.next(), Received::Cancel(id));
     dataplane.finish(id, 1, Outcome::Cancelled);
     control.wait_for_state(id, "cancelled");
     assert_eq!(control.ask("DELETE", &path(id), "").status, 409);
@@ -241,8 +241,8 @@ fn a_paused_job_stays_paused_through_kill_9_of_control() {
     drop(control);
     let mut control = site.start();
     let received =
-        wait_for("the pause", || Some(dataplane.next()).filter(|received| *received == Said::Pause(id)));
-    assert_eq!(received, Said::Pause(id));
+        wait_for("the pause", || Some(dataplane.next()).filter(|received| *received == Received::Pause(id)));
+    assert_eq!(received, Received::Pause(id));
     dataplane.finish(id, 1, Outcome::Interrupted);
     control.wait_for_state(id, "paused");
     control.kill();
@@ -262,7 +262,7 @@ fn a_paused_job_stays_paused_through_kill_9_of_control() {
     assert_eq!(order(&control, "pause"), 202);
     assert_eq!(order(&control, "resume"), 202);
     let received = wait_for("the second attempt", || {
-        Some(dataplane.next()).filter(|received| matches!(received, Said::Start { .. }))
+        Some(dataplane.next()).filter(|received| matches!(received, Received::Start { .. }))
     });
     assert_eq!(received, start(id, 2));
     dataplane.finish(id, 2, Outcome::Done);
@@ -281,10 +281,10 @@ fn priority_and_limit_changes_reach_every_attempt() {
     let path = |id: u64| format!("/api/v1/dwcp/transfers/{id}");
     let change = |body: &str| control.ask("PATCH", &path(id), body);
     assert_eq!(change(r#"{"priority":"low"}"#).status, 202);
-    assert_eq!(dataplane.next(), Said::Share(id, 1, 0));
+    assert_eq!(dataplane.next(), Received::Share(id, 1, 0));
     let answer = change(r#"{"bandwidth_limit":"8Mbps"}"#);
     assert_eq!((answer.status, &answer.json()["options"]["priority"]), (202, &"low".into()));
-    assert_eq!(dataplane.next(), Said::Share(id, 1, 1_000_000));
+    assert_eq!(dataplane.next(), Received::Share(id, 1, 1_000_000));
 
     // Invalid requests change nothing.
     for body in [r#"{"bandwidth_limit":"fast"}"#, r#"{"priority":"highest"}"#, r#"{"weight":4}"#] {
@@ -296,10 +296,10 @@ fn priority_and_limit_changes_reach_every_attempt() {
 
     dataplane.finish(id, 1, Outcome::Interrupted);
     let received = wait_for("the second attempt", || {
-        Some(dataplane.next()).filter(|received| matches!(received, Said::Start { .. }))
+        Some(dataplane.next()).filter(|received| matches!(received, Received::Start { .. }))
     });
     assert_eq!(received, start(id, 2));
-    assert_eq!(dataplane.next(), Said::Share(id, 1, 1_000_000));
+    assert_eq!(dataplane.next(), Received::Share(id, 1, 1_000_000));
     dataplane.finish(id, 2, Outcome::Done);
     control.wait_for_state(id, "done");
     assert_eq!(change(r#"{"priority":"high"}"#).status, 409);
@@ -315,11 +315,11 @@ fn interrupted_job_is_retried() {
     // A draining node starts nothing, which holds the job between attempts while the test inspects it.
     assert_eq!(control.ask("POST", "/api/v1/dwcp/drain", "").status, 202);
     dataplane.finish(id, 1, Outcome::Interrupted);
-    assert_eq!(dataplane.next(), Said::Forget(id));
+    assert_eq!(dataplane.next(), Received::Forget(id));
     assert_eq!(control.transfer(id)["state"], "interrupted");
     assert_eq!(control.ask("DELETE", "/api/v1/dwcp/drain", "").status, 200);
     let received = wait_for("the second attempt", || {
-        Some(dataplane.next()).filter(|received| matches!(received, Said::Start { .. }))
+        Some(dataplane.next()).filter(|received| matches!(received, Received::Start { .. }))
     });
     assert_eq!(received, start(id, 2));
     dataplane.finish(id, 2, Outcome::Failed);
@@ -373,7 +373,7 @@ fn a_reload_sends_a_new_plan_and_a_wrong_one_changes_nothing() {
     control.signal(Signal::SIGHUP);
     assert_eq!(dataplane.plans.recv().unwrap(), ["berlin"]);
     // The running job's peer was removed, so the job waits for it.
-    assert_eq!(dataplane.next(), Said::Pause(id));
+    assert_eq!(dataplane.next(), Received::Pause(id));
     dataplane.finish(id, 1, Outcome::Interrupted);
     wait_for("the job to say what it waits for", || {
         let error = control.transfer(id)["error"].as_str().unwrap_or_default().to_owned();

@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use dwcp_api::client::{Client, Endpoint, Https, Login, Trust};
 use dwcp_sys::identity::Fingerprint;
 use rustls::pki_types::CertificateDer;
-use support::https::{Authority, Shown, ask_as, secure};
+use support::https::{Authority, ClientIdentity, ask_as, secure};
 use support::{Control, DEADLINE, Site, wait_for};
 
 const STATUS: &str = "/api/v1/dwcp/status";
@@ -32,7 +32,7 @@ fn mutual(site: &Site, authority: &Authority, more: &str) -> CertificateDer<'sta
 fn code(
     control: &Control,
     trusted: &CertificateDer<'static>,
-    shown: Option<&Shown>,
+    shown: Option<&ClientIdentity>,
     request: (&str, &str, &str),
     bearer: &str,
 ) -> Option<u16> {
@@ -40,7 +40,7 @@ fn code(
     ask_as(control, trusted, shown, method, path, bearer, body).ok().map(|answer| answer.0)
 }
 
-fn asks_with(control: &Control, trusted: &CertificateDer<'static>, (chain, key): &Shown) -> bool {
+fn asks_with(control: &Control, trusted: &CertificateDer<'static>, (chain, key): &ClientIdentity) -> bool {
     let pem = |what: &str, der: &[u8]| {
         format!("-----BEGIN {what}-----\n{}\n-----END {what}-----\n", STANDARD.encode(der))
     };
@@ -62,7 +62,7 @@ fn cross_origin_requests_cannot_use_a_client_certificate() {
     let authority = Authority::new();
     let trusted = mutual(&site, &authority, "");
     let control = site.start();
-    let ops = authority.vouch("ops.example", &[], 2100);
+    let ops = authority.issue("ops.example", &[], 2100);
     let drain = |header: &str| {
         // Turn the rest of the request line into a header too.
         let path = format!("/api/v1/dwcp/drain HTTP/1.1\r\n{header}\r\nx-rest:");
@@ -79,24 +79,25 @@ fn client_certificates_are_required_and_map_to_roles() {
     let authority = Authority::new();
     let trusted = mutual(&site, &authority, "");
     let control = site.start();
-    let code =
-        |shown: Option<&Shown>, request, bearer: &str| code(&control, &trusted, shown, request, bearer);
+    let code = |shown: Option<&ClientIdentity>, request, bearer: &str| {
+        code(&control, &trusted, shown, request, bearer)
+    };
     let (get, put) = (("GET", STATUS, ""), ("PUT", MODE, r#"{"mode": "internet"}"#));
-    let node = authority.vouch("node-1.example", &["node-1.example"], 2100);
-    let ops = authority.vouch("ops.example", &[], 2100);
+    let node = authority.issue("node-1.example", &["node-1.example"], 2100);
+    let ops = authority.issue("ops.example", &[], 2100);
     assert_eq!(code(Some(&node), get, ""), Some(200));
     assert_eq!(code(Some(&node), put, ""), Some(403));
     assert_eq!(code(Some(&ops), put, ""), Some(200));
 
     assert_eq!(code(None, ("GET", "/live", ""), ""), None, "no certificate, and served");
-    let foreign = Authority::new().vouch("ops.example", &[], 2100);
+    let foreign = Authority::new().issue("ops.example", &[], 2100);
     assert_eq!(code(Some(&foreign), get, ""), None, "a foreign authority");
-    let expired = authority.vouch("ops.example", &[], 2001);
+    let expired = authority.issue("ops.example", &[], 2001);
     assert_eq!(code(Some(&expired), get, ""), None, "an expired certificate");
     for (name, dns) in
         [("guest.example", &[][..]), ("node-1.evil.example", &[]), ("node-1.example", &["other.example"])]
     {
-        let stranger = authority.vouch(name, dns, 2100);
+        let stranger = authority.issue(name, dns, 2100);
         assert_eq!(code(Some(&stranger), get, ""), Some(401), "{name} {dns:?}");
     }
     assert!(asks_with(&control, &trusted, &node), "the typed client, with the same certificate");
@@ -120,8 +121,8 @@ fn subjects_and_ca_change_without_a_restart() {
     let trusted = mutual(&site, &authority, ", client_cert_required: false");
     let control = site.start();
     let get = ("GET", STATUS, "");
-    let code = |shown: Option<&Shown>| code(&control, &trusted, shown, get, "");
-    let node = authority.vouch("node-1.example", &[], 2100);
+    let code = |shown: Option<&ClientIdentity>| code(&control, &trusted, shown, get, "");
+    let node = authority.issue("node-1.example", &[], 2100);
     assert_eq!(code(Some(&node)), Some(200));
     assert_eq!(code(None), Some(401), "no certificate is needed, but something is");
     let nobody = r#"{"security.authentication.allowed_subjects": []}"#;
@@ -135,7 +136,7 @@ fn subjects_and_ca_change_without_a_restart() {
     let next = Authority::new();
     std::fs::write(site.path("ca.crt"), &next.pem).unwrap();
     wait_for("the old CA to be rejected", || code(Some(&node)).is_none().then_some(()));
-    assert_eq!(code(Some(&next.vouch("node-1.example", &[], 2100))), Some(200));
+    assert_eq!(code(Some(&next.issue("node-1.example", &[], 2100))), Some(200));
     let list = control.get("/api/v1/dwcp/certificates").json();
     let names: Vec<_> = list["certificates"].as_array().unwrap().iter().map(|one| &one["name"]).collect();
     assert_eq!(names, ["server", "ca"]);

@@ -76,7 +76,7 @@ fn invalid_dataplane_is_reported_and_the_real_one_attached() {
         (control.get("/api/v1/dwcp/status").json()["dataplane"]["connected"] == true).then_some(())
     });
     let received = dataplane.next();
-    assert!(matches!(received, support::dataplane::Said::Start { job, .. } if job == id), "{received:?}");
+    assert!(matches!(received, support::dataplane::Received::Start { job, .. } if job == id), "{received:?}");
     let errors = control.get("/health?verbose=true").json()["recent_errors"].to_string();
     assert!(errors.contains("\"link\""), "{errors}");
 }

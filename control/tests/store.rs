@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use dwcp_abi::link::Outcome;
-use support::dataplane::{FakeDataplane, Said};
+use support::dataplane::{FakeDataplane, Received};
 use support::{Control, ORDER, Site, wait_for};
 
 const INSTANCE: u64 = 0x2222;
@@ -33,8 +33,8 @@ fn recovered(control: &Control) {
     wait_for("the store", || (control.part("store").0 == "healthy").then_some(()));
 }
 
-fn start(job: u64, attempt: u32) -> Said {
-    Said::Start { job, attempt, peer: "paris".into() }
+fn start(job: u64, attempt: u32) -> Received {
+    Received::Start { job, attempt, peer: "paris".into() }
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn full_disk_refuses_transfers_until_space_is_freed() {
     let taken = wait_for("an order to be refused", || {
         let answer = control.ask("POST", "/api/v1/dwcp/transfers", ORDER);
         if answer.status == 201 {
-            assert!(matches!(dataplane.next(), Said::Start { .. }), "an accepted job is started");
+            assert!(matches!(dataplane.next(), Received::Start { .. }), "an accepted job is started");
         }
         (answer.status != 201).then_some(answer)
     });
@@ -72,7 +72,7 @@ fn full_disk_refuses_transfers_until_space_is_freed() {
 
     std::fs::remove_file(&filler).unwrap();
     drop(file);
-    assert_eq!(dataplane.next(), Said::Forget(first));
+    assert_eq!(dataplane.next(), Received::Forget(first));
     recovered(&control);
     control.wait_for_state(first, "done");
     let next = control.order();
@@ -113,7 +113,7 @@ fn read_only_state_directory_does_not_stop_running_jobs() {
     dataplane.wait_for_more(snapshots);
     control.wait_for_state(id, "running");
     dataplane.finish(id, 1, Outcome::Done);
-    assert_eq!(dataplane.next(), Said::Forget(id));
+    assert_eq!(dataplane.next(), Received::Forget(id));
     control.wait_for_state(id, "done");
     assert_eq!(control.order(), id + 1);
 }

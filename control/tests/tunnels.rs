@@ -4,7 +4,7 @@ mod support;
 
 use dwcp_abi::link::{Event, TunnelFigures, TunnelPeerFigures, TunnelState};
 use support::dataplane::FakeDataplane;
-use support::{Answer, Control, Site, wait_for};
+use support::{Control, Response, Site, wait_for};
 
 const TUNNELS: &str = "/api/v1/dwcp/tunnels";
 const DATABASE: &str = r#"{"listen":"15432","peer":"paris","target":"127.0.0.1:5432"}"#;
@@ -91,7 +91,7 @@ fn added_tunnel_persists_and_reaches_the_dataplane() {
 }
 
 /// Adds a tunnel whose address the dataplane finds in use, and returns the error response.
-fn add_with_address_in_use(control: &Control, dataplane: &mut FakeDataplane) -> Answer {
+fn add_with_address_in_use(control: &Control, dataplane: &mut FakeDataplane) -> Response {
     assert_eq!(dataplane.plans.recv().unwrap(), ["paris"]);
     let answer = std::thread::scope(|scope| {
         let asking = scope.spawn(|| control.ask("POST", TUNNELS, DATABASE));
@@ -153,7 +153,7 @@ fn ping_reports_the_rtt_or_an_error() {
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     dataplane.plans.recv().unwrap();
     // Retry pings that time out.
-    let is_answer = |answer: &Answer| answer.status == 200 && answer.json()["rtt_ns"].is_u64();
+    let is_answer = |answer: &Response| answer.status == 200 && answer.json()["rtt_ns"].is_u64();
     let answer = std::thread::scope(|scope| {
         let asking = scope.spawn(|| wait_for("a dataplane", || Some(ping("paris")).filter(is_answer)));
         while !asking.is_finished() {

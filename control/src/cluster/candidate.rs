@@ -88,7 +88,7 @@ impl Candidate {
     }
 
     /// Whether this request can be reused. Approvals add up only if all members submit the identical request.
-    pub(super) fn may_ask_again(&self, about: &[u8]) -> bool {
+    pub(super) fn is_reusable(&self, about: &[u8]) -> bool {
         self.about == about && is_recent(self.asked_at, REQUEST_LIFETIME / 2)
     }
 
@@ -101,7 +101,7 @@ impl Candidate {
     /// Sends the request to the member that issued the token, and returns its response. Both sides first check
     /// reachability at the addresses that all members will use: this node connects to the member's advertised address,
     /// and the member dials back before it responds.
-    pub(super) async fn ask(
+    pub(super) async fn request_join(
         &self,
         tls: &Tls,
         listener: TcpListener,
@@ -116,7 +116,7 @@ impl Candidate {
         };
         let stream = links::connect(tls, token.fingerprint, peer).await.map_err(failed)?;
         let address_query = ClusterJoin { about: &[], ..join };
-        let answer = answer_to(&address_query, stream).await.map_err(failed)?;
+        let answer = exchange(&address_query, stream).await.map_err(failed)?;
         if answer.0 != ClusterFrameKind::Admitted {
             return Ok(answer);
         }
@@ -128,10 +128,10 @@ impl Candidate {
                  cluster init` or `join` with --address HOST:PORT"
             ))
         })?;
-        let mut answer = std::pin::pin!(answer_to(&join, stream));
+        let mut answer = std::pin::pin!(exchange(&join, stream));
         let answer = tokio::select! {
             answer = &mut answer => answer,
-            () = answer_dial(listener, acceptor, token.fingerprint) => answer.await,
+            () = accept_dial_back(listener, acceptor, token.fingerprint) => answer.await,
         };
         answer.map_err(failed)
     }
@@ -147,7 +147,7 @@ fn is_foreign(error: &std::io::Error) -> bool {
     )
 }
 
-async fn answer_to(
+async fn exchange(
     join: &ClusterJoin<'_>,
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
 ) -> std::io::Result<(ClusterFrameKind, Vec<u8>)> {
@@ -162,7 +162,7 @@ async fn answer_to(
 
 /// Accepts connections until the member has dialled back once, then closes the listener. Messages for the admitted node
 /// then stay queued at their senders until its replica starts.
-async fn answer_dial(listener: TcpListener, acceptor: TlsAcceptor, member: Fingerprint) {
+async fn accept_dial_back(listener: TcpListener, acceptor: TlsAcceptor, member: Fingerprint) {
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             // Probably out of file descriptors; closing connections will free some.

@@ -68,7 +68,7 @@ pub(super) async fn serve(listener: TcpListener, acceptor: TlsAcceptor, running:
             continue;
         };
         let (acceptor, running) = (acceptor.clone(), Arc::clone(&running));
-        let evicted = running.inlets.knock();
+        let evicted = running.inlets.connect_unauthenticated();
         tokio::spawn(async move {
             if let Err(error) = serve_connection(stream, acceptor, &running, evicted).await {
                 tracing::debug!(component = "acp", %error, "member connection closed");
@@ -106,8 +106,8 @@ async fn serve_connection(
             _ if running.links.member(&fingerprint) != Some(member) => break,
             ClusterFrameKind::Message => forward_to_driver(running, member, body).await,
             ClusterFrameKind::State => {
-                if let Some(place) = running.inlets.enter_news(member) {
-                    running.states.take((member, body, place));
+                if let Some(place) = running.inlets.try_acquire_gossip(member) {
+                    running.states.deliver((member, body, place));
                 }
             }
             ClusterFrameKind::Join => return admit(&mut stream, running, &shown, &body).await,
@@ -157,8 +157,8 @@ async fn authenticate(
 /// Passes a message to the driver.
 async fn forward_to_driver(running: &Running, from: ReplicaId, bytes: Vec<u8>) {
     running.links.counters.received.fetch_add(1, Ordering::Relaxed);
-    let place = running.inlets.enter(from, bytes.len()).await;
-    if running.inbox.try_send(Request::Message { from, bytes: bytes.into(), place }).is_err() {
+    let place = running.inlets.acquire(from, bytes.len()).await;
+    if running.inbox.try_send(Request::Message { from, bytes: bytes.into(), permit: place }).is_err() {
         // The driver has stopped.
         running.links.counters.dropped.fetch_add(1, Ordering::Relaxed);
     }

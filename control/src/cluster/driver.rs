@@ -17,22 +17,22 @@ use dwcp_consensus::{
 };
 use tokio::sync::{oneshot, watch};
 
-use super::inlets::Place;
+use super::inlets::Permit;
 use super::links::Links;
-use super::sessions::{Sessions, Submission};
-use super::state::{Outcome, ROLLOUT_PERCENT, Said, State, is_common_value};
+use super::sessions::{PendingCommands, Submission};
+use super::state::{OrderedCommand, Outcome, ROLLOUT_PERCENT, State, is_common_value};
 use super::store::{Change, Identity, Store, StoreError};
 use super::view::View;
-use super::wishes::{Voters, Wish};
+use super::wishes::{Proposal, Voters};
 use super::{Answer, SubmitError, names};
 
 /// A request to the driver thread.
 #[derive(Debug)]
 pub(super) enum Request {
     /// A message from a member, with its queue permit.
-    Message { from: ReplicaId, bytes: Bytes, place: Place },
+    Message { from: ReplicaId, bytes: Bytes, permit: Permit },
     /// A command to be ordered.
-    Submit { submission: Submission, place: Place },
+    Submit { submission: Submission, permit: Permit },
     /// Stops the thread.
     Stop,
 }
@@ -46,7 +46,7 @@ pub(super) struct Driver {
     pub(super) view: Arc<Mutex<View>>,
     pub(super) anchor: watch::Sender<Anchor>,
     /// Proposals that still lack approvals.
-    pub(super) wishes: watch::Sender<Vec<Wish>>,
+    pub(super) proposals: watch::Sender<Vec<Proposal>>,
     /// The cluster-wide settings; `None` until this member has caught up.
     pub(super) settings: watch::Sender<Option<Overrides>>,
     /// The client ID of this process. Each incarnation has a different one.
@@ -66,7 +66,7 @@ impl Maker for EpochFactory {
 
     fn crypto(&self, plan: &Plan) -> Box<dyn Crypto> {
         let Identity { signing, random, .. } = &self.identity;
-        let keys = Ed25519::new(signing, random, &plan.members, names::are_sound);
+        let keys = Ed25519::new(signing, random, &plan.members, names::are_authorized);
         Box::new(keys.expect("keys are checked before their member is admitted"))
     }
 }
@@ -77,17 +77,17 @@ struct Incarnation {
     state: State,
     /// The voters of the epoch that is being applied.
     voters: Voters,
-    sessions: Sessions,
-    wish: Option<Plan>,
+    sessions: PendingCommands,
+    requested_plan: Option<Plan>,
     probe: Option<Probe>,
     next_probe: Instant,
     /// Whether a write has succeeded since the replica started, which shows that the disk works.
     has_written: bool,
     /// Whether the cluster-wide settings may have changed since they were last published.
-    is_common_new: bool,
+    settings_changed: bool,
     /// When the current fault was first seen.
     fault: Option<Instant>,
-    given_up: u64,
+    view_changes: u64,
 }
 
 /// A pending no-op command.
@@ -102,9 +102,9 @@ impl Driver {
     /// Runs until it is asked to stop or all senders are dropped.
     pub(super) fn run(mut self) {
         let start = Instant::now();
-        let mut sessions = Sessions::new(self.client);
+        let mut sessions = PendingCommands::new(self.client);
         loop {
-            match self.live(start, &mut sessions) {
+            match self.run_replica(start, &mut sessions) {
                 Ok(()) => return,
                 Err(error) => {
                     let mut view = self.view();
@@ -142,7 +142,7 @@ impl Driver {
     }
 
     /// Runs one incarnation of the replica.
-    fn live(&mut self, start: Instant, sessions: &mut Sessions) -> Result<(), StoreError> {
+    fn run_replica(&mut self, start: Instant, sessions: &mut PendingCommands) -> Result<(), StoreError> {
         let Some((store, identity)) = Store::open(&self.file)? else { return Ok(()) };
         let records = store.records()?;
         let found = if records.is_empty() { Start::Fresh } else { Start::Resume(records) };
@@ -162,13 +162,13 @@ impl Driver {
             state,
             voters,
             sessions: std::mem::take(sessions),
-            wish: None,
+            requested_plan: None,
             probe: None,
             next_probe: Instant::now(),
             has_written: false,
-            is_common_new: true,
+            settings_changed: true,
             fault: None,
-            given_up: 0,
+            view_changes: 0,
         };
         let ended = self.work(&mut incarnation, start);
         *sessions = incarnation.sessions;
@@ -177,7 +177,7 @@ impl Driver {
 
     /// Runs the event loop until the thread must stop or the disk fails.
     fn work(&mut self, incarnation: &mut Incarnation, start: Instant) -> Result<(), StoreError> {
-        self.carry_out(incarnation, start)?;
+        self.dispatch_outputs(incarnation, start)?;
         loop {
             let now = time(start);
             let due = incarnation.epochs.poll_timeout().min(now + 50 * MILLISECOND);
@@ -197,20 +197,20 @@ impl Driver {
                 incarnation.epochs.handle(time(start), Input::Tick);
             }
             incarnation.probe(&self.view, time(start));
-            incarnation.submit_again(time(start));
+            incarnation.resubmit_overdue(time(start));
             // Bring the state up to date with the epoch first. A stale state would propose removed members again.
-            self.carry_out(incarnation, start)?;
-            self.wish(incarnation, time(start));
-            self.carry_out(incarnation, start)?;
+            self.dispatch_outputs(incarnation, start)?;
+            self.request_next_epoch(incarnation, time(start));
+            self.dispatch_outputs(incarnation, start)?;
             self.publish(incarnation);
         }
     }
 
     /// Requests the next epoch that the state calls for, which is the same on every member.
-    fn wish(&self, incarnation: &mut Incarnation, now: Time) {
-        let wanted = incarnation.state.wanted(incarnation.epochs.plan());
-        if wanted.is_some() && wanted != incarnation.wish {
-            incarnation.wish.clone_from(&wanted);
+    fn request_next_epoch(&self, incarnation: &mut Incarnation, now: Time) {
+        let wanted = incarnation.state.next_plan(incarnation.epochs.plan());
+        if wanted.is_some() && wanted != incarnation.requested_plan {
+            incarnation.requested_plan.clone_from(&wanted);
             if let Some(plan) = wanted {
                 incarnation.epochs.handle(now, Input::Succeed(plan));
             }
@@ -218,7 +218,7 @@ impl Driver {
     }
 
     /// Persists records and then performs the other outputs, until none are left.
-    fn carry_out(&self, incarnation: &mut Incarnation, start: Instant) -> Result<(), StoreError> {
+    fn dispatch_outputs(&self, incarnation: &mut Incarnation, start: Instant) -> Result<(), StoreError> {
         loop {
             let mut changes = Vec::new();
             let mut rest = Vec::new();
@@ -261,7 +261,7 @@ impl Driver {
                     Some(state) => State::from_snapshot(&state)
                         .map_err(|_| incarnation.store.damaged("invalid checkpoint"))?,
                 };
-                incarnation.is_common_new = true;
+                incarnation.settings_changed = true;
                 tracing::info!(component = "acp", position, "state restored from a checkpoint");
             }
             Output::Refused { transaction, refusal } => {
@@ -298,7 +298,7 @@ impl Driver {
         view.switches += u64::from(view.plan.as_ref().is_some_and(|plan| plan.epoch < epoch));
         view.began(began);
         drop(view);
-        incarnation.wish = None;
+        incarnation.requested_plan = None;
         if let Some(voters) = Voters::of(&began.plan) {
             incarnation.voters = voters;
         }
@@ -306,7 +306,7 @@ impl Driver {
     }
 
     fn publish(&self, incarnation: &mut Incarnation) {
-        let [sent, received, dropped] = self.links.counters.so_far();
+        let [sent, received, dropped] = self.links.counters.load();
         let mut view = self.view();
         view.figures = incarnation.epochs.figures();
         let refused = view.figures.refused;
@@ -317,28 +317,28 @@ impl Driver {
         if incarnation.has_written {
             view.trouble = None;
         }
-        if view.figures.leaders_given_up > incarnation.given_up {
-            incarnation.given_up = view.figures.leaders_given_up;
+        if view.figures.leaders_given_up > incarnation.view_changes {
+            incarnation.view_changes = view.figures.leaders_given_up;
             incarnation.fault.get_or_insert_with(Instant::now);
         }
         let is_deciding = view.is_deciding;
         drop(view);
-        self.wishes.send_if_modified(|wishes| {
-            let is_new = *wishes != incarnation.state.wishes.standing();
+        self.proposals.send_if_modified(|proposals| {
+            let is_new = *proposals != incarnation.state.proposals.open();
             if is_new {
-                *wishes = incarnation.state.wishes.standing().to_vec();
+                *proposals = incarnation.state.proposals.open().to_vec();
             }
             is_new
         });
         // Until a probe succeeds, this member may be catching up and its settings may be long out of date.
-        if is_deciding && incarnation.is_common_new {
-            incarnation.is_common_new = false;
-            self.publish_common(&incarnation.state);
+        if is_deciding && incarnation.settings_changed {
+            incarnation.settings_changed = false;
+            self.publish_settings(&incarnation.state);
         }
     }
 
     /// Publishes the cluster-wide settings and the rollout percentage.
-    fn publish_common(&self, state: &State) {
+    fn publish_settings(&self, state: &State) {
         self.settings.send_replace(Some(state.values.settings()));
         let percent = state.values.get(ROLLOUT_PERCENT);
         let percent = percent.and_then(|value| std::str::from_utf8(&value.bytes).ok()?.parse().ok());
@@ -349,13 +349,13 @@ impl Driver {
 /// Handles one request. Returns false if asked to stop.
 fn take(incarnation: &mut Incarnation, request: Request, now: Time) -> bool {
     match request {
-        Request::Message { from, bytes, place } => {
+        Request::Message { from, bytes, permit } => {
             incarnation.epochs.handle(now, Input::Message { from, bytes: &bytes });
-            drop(place);
+            drop(permit);
         }
-        Request::Submit { submission, place } => {
+        Request::Submit { submission, permit } => {
             incarnation.submit(submission, now);
-            drop(place);
+            drop(permit);
         }
         Request::Stop => return false,
     }
@@ -365,18 +365,18 @@ fn take(incarnation: &mut Incarnation, request: Request, now: Time) -> bool {
 impl Incarnation {
     fn submit(&mut self, submission: Submission, now: Time) -> Option<TransactionId> {
         let name = self.sessions.add(submission, now)?;
-        self.say(name, now);
+        self.propose(name, now);
         Some(name)
     }
 
-    fn say(&mut self, name: TransactionId, now: Time) {
+    fn propose(&mut self, name: TransactionId, now: Time) {
         let payload = self.sessions.command(&name);
         self.epochs.handle(now, Input::Submit { transaction: name, payload });
     }
 
-    fn submit_again(&mut self, now: Time) {
-        for name in self.sessions.take_late(now) {
-            self.say(name, now);
+    fn resubmit_overdue(&mut self, now: Time) {
+        for name in self.sessions.take_overdue(now) {
+            self.propose(name, now);
         }
     }
 
@@ -384,10 +384,10 @@ impl Incarnation {
         let author = apply.batch.name().author;
         let (mut count, mut waited) = (0, Vec::new());
         for (name, command) in apply.transactions() {
-            let ordered = Said { position: apply.position, author, voters: &self.voters, command };
+            let ordered = OrderedCommand { position: apply.position, author, voters: &self.voters, command };
             let outcome = self.state.apply(&ordered);
             count += 1;
-            self.is_common_new |= matches!(outcome, Outcome::Done(_)) && is_common_value(command);
+            self.settings_changed |= matches!(outcome, Outcome::Done(_)) && is_common_value(command);
             waited.extend(self.sessions.handle_applied(&name, command, &outcome, &self.state));
         }
         let protocol = self.epochs.plan().protocol as usize;

@@ -7,58 +7,58 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 /// A share of a queue's capacity, released on drop.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct Permit {
     _permit: Option<OwnedSemaphorePermit>,
 }
 
 /// The quotas of all senders.
 #[derive(Debug)]
-pub(super) struct Inlets {
-    members: Mutex<BTreeMap<ReplicaId, Inlet>>,
+pub(super) struct IngressQuotas {
+    members: Mutex<BTreeMap<ReplicaId, MemberQuota>>,
     /// For this node's own commands.
     own: Arc<Semaphore>,
     /// Connections that have not authenticated yet.
-    strangers: Mutex<Connections>,
+    unauthenticated: Mutex<Connections>,
 }
 
 /// Open connections, oldest first. Dropping a sender closes its connection.
 type Connections = VecDeque<oneshot::Sender<()>>;
 
 #[derive(Debug)]
-struct Inlet {
-    places: Arc<Semaphore>,
+struct MemberQuota {
+    permits: Arc<Semaphore>,
     /// For gossip messages.
-    news: Arc<Semaphore>,
+    gossip: Arc<Semaphore>,
     connections: Connections,
 }
 
-impl Default for Inlets {
+impl Default for IngressQuotas {
     fn default() -> Self {
-        let (members, strangers) = Default::default();
-        Self { members, own: Arc::new(Semaphore::new(OWN_PERMITS)), strangers }
+        let (members, unauthenticated) = Default::default();
+        Self { members, own: Arc::new(Semaphore::new(OWN_PERMITS)), unauthenticated }
     }
 }
 
-impl Inlets {
+impl IngressQuotas {
     /// Acquires permits for a member's message, in proportion to its length. If the member's quota is used up, its
     /// connection waits and TCP applies backpressure.
-    pub(super) async fn enter(&self, member: ReplicaId, length: usize) -> Place {
-        let places = self.with(member, |inlet| Arc::clone(&inlet.places));
+    pub(super) async fn acquire(&self, member: ReplicaId, length: usize) -> Permit {
+        let permits = self.with(member, |inlet| Arc::clone(&inlet.permits));
         let needed = (1 + length / PERMIT_BYTES).min(MEMBER_PERMITS);
         // The semaphore is never closed.
-        Place { _permit: places.acquire_many_owned(needed as u32).await.ok() }
+        Permit { _permit: permits.acquire_many_owned(needed as u32).await.ok() }
     }
 
     /// Acquires a permit for a gossip message, if the member has one left.
-    pub(super) fn enter_news(&self, member: ReplicaId) -> Option<Place> {
-        let places = self.with(member, |inlet| Arc::clone(&inlet.news));
-        Some(Place { _permit: Some(places.try_acquire_owned().ok()?) })
+    pub(super) fn try_acquire_gossip(&self, member: ReplicaId) -> Option<Permit> {
+        let permits = self.with(member, |inlet| Arc::clone(&inlet.gossip));
+        Some(Permit { _permit: Some(permits.try_acquire_owned().ok()?) })
     }
 
     /// Acquires a permit for one of this node's commands, if one is left.
-    pub(super) fn enter_own(&self) -> Option<Place> {
+    pub(super) fn try_acquire_own(&self) -> Option<Permit> {
         let permit = Arc::clone(&self.own).try_acquire_owned().ok()?;
-        Some(Place { _permit: Some(permit) })
+        Some(Permit { _permit: Some(permit) })
     }
 
     /// Registers a member's connection, and closes its oldest if it has too many. The oldest goes because a peer that
@@ -69,15 +69,15 @@ impl Inlets {
 
     /// Registers an unauthenticated connection, and closes the oldest if there are too many, so that silent clients
     /// cannot lock members out.
-    pub(super) fn knock(&self) -> oneshot::Receiver<()> {
-        add(&mut self.strangers.lock().unwrap_or_else(PoisonError::into_inner), UNAUTHENTICATED_MAX)
+    pub(super) fn connect_unauthenticated(&self) -> oneshot::Receiver<()> {
+        add(&mut self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner), UNAUTHENTICATED_MAX)
     }
 
-    fn with<T>(&self, member: ReplicaId, work: impl FnOnce(&mut Inlet) -> T) -> T {
+    fn with<T>(&self, member: ReplicaId, work: impl FnOnce(&mut MemberQuota) -> T) -> T {
         let mut members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
-        let new = || Inlet {
-            places: Arc::new(Semaphore::new(MEMBER_PERMITS)),
-            news: Arc::new(Semaphore::new(GOSSIP_PERMITS)),
+        let new = || MemberQuota {
+            permits: Arc::new(Semaphore::new(MEMBER_PERMITS)),
+            gossip: Arc::new(Semaphore::new(GOSSIP_PERMITS)),
             connections: Connections::new(),
         };
         work(members.entry(member).or_insert_with(new))
@@ -100,7 +100,7 @@ const MEMBER_PERMITS: usize = 64;
 const PERMIT_BYTES: usize = 256 << 10;
 const GOSSIP_PERMITS: usize = 16;
 /// The capacity for the gossip messages of all members.
-pub(super) const NEWS_MAX: usize = REPLICAS_MAX * GOSSIP_PERMITS;
+pub(super) const GOSSIP_QUEUE_MAX: usize = REPLICAS_MAX * GOSSIP_PERMITS;
 const OWN_PERMITS: usize = 256;
 const CONNECTIONS_PER_MEMBER_MAX: usize = 3;
 const UNAUTHENTICATED_MAX: usize = 256;
@@ -116,29 +116,29 @@ mod tests {
 
     #[tokio::test]
     async fn flooding_member_blocks_only_itself() {
-        let inlets = Inlets::default();
+        let inlets = IngressQuotas::default();
         let (flooder, other) = (ReplicaId(1), ReplicaId(2));
         let mut held = Vec::new();
-        while let Ok(place) = tokio::time::timeout(SHORT, inlets.enter(flooder, 0)).await {
+        while let Ok(place) = tokio::time::timeout(SHORT, inlets.acquire(flooder, 0)).await {
             held.push(place);
         }
         assert_eq!(held.len(), MEMBER_PERMITS);
-        inlets.enter(other, 0).await;
-        assert!(inlets.enter_own().is_some());
+        inlets.acquire(other, 0).await;
+        assert!(inlets.try_acquire_own().is_some());
         held.pop();
-        inlets.enter(flooder, 0).await;
+        inlets.acquire(flooder, 0).await;
         // A few long messages use the same quota as many short ones, and no message is too long to be accepted.
-        let long = inlets.enter(other, usize::MAX).await;
-        assert!(tokio::time::timeout(SHORT, inlets.enter(other, 0)).await.is_err());
+        let long = inlets.acquire(other, usize::MAX).await;
+        assert!(tokio::time::timeout(SHORT, inlets.acquire(other, 0)).await.is_err());
         drop(long);
-        let news: Vec<_> = std::iter::from_fn(|| inlets.enter_news(flooder)).collect();
-        assert_eq!(news.len(), GOSSIP_PERMITS);
-        assert!(inlets.enter_news(other).is_some());
+        let gossip: Vec<_> = std::iter::from_fn(|| inlets.try_acquire_gossip(flooder)).collect();
+        assert_eq!(gossip.len(), GOSSIP_PERMITS);
+        assert!(inlets.try_acquire_gossip(other).is_some());
     }
 
     #[tokio::test]
     async fn oldest_connection_is_evicted() {
-        let inlets = Inlets::default();
+        let inlets = IngressQuotas::default();
         let mut connections: Vec<_> =
             (0..=CONNECTIONS_PER_MEMBER_MAX).map(|_| inlets.connect(ReplicaId(1))).collect();
         let other = inlets.connect(ReplicaId(2));

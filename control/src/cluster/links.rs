@@ -39,7 +39,7 @@ pub(super) struct Counters {
 
 impl Counters {
     /// Returns `[sent, received, dropped]`.
-    pub(super) fn so_far(&self) -> [u64; 3] {
+    pub(super) fn load(&self) -> [u64; 3] {
         [&self.sent, &self.received, &self.dropped].map(|count| count.load(Ordering::Relaxed))
     }
 }
@@ -54,7 +54,7 @@ struct Outgoing {
     queue: mpsc::Sender<Frame>,
     queued_bytes: Arc<AtomicUsize>,
     /// `DOWN`, `UP` or `REFUSED`.
-    way: Arc<AtomicU8>,
+    status: Arc<AtomicU8>,
     task: JoinHandle<()>,
     runtime: tokio::runtime::Handle,
 }
@@ -123,17 +123,17 @@ impl Links {
 
     /// Members with an established connection.
     pub(super) fn reached(&self) -> Vec<ReplicaId> {
-        self.which_are(UP)
+        self.with_status(UP)
     }
 
     /// Members that report that this node is not a member.
     pub(super) fn refusing(&self) -> Vec<ReplicaId> {
-        self.which_are(REFUSED)
+        self.with_status(REFUSED)
     }
 
-    fn which_are(&self, way: u8) -> Vec<ReplicaId> {
+    fn with_status(&self, status: u8) -> Vec<ReplicaId> {
         let outgoing = self.outgoing.lock().unwrap_or_else(PoisonError::into_inner);
-        let matching = outgoing.iter().filter(|(_, link)| link.way.load(Ordering::Relaxed) == way);
+        let matching = outgoing.iter().filter(|(_, link)| link.status.load(Ordering::Relaxed) == status);
         matching.map(|(replica, _)| *replica).collect()
     }
 
@@ -158,18 +158,18 @@ impl Links {
     fn dial(&self, fingerprint: [u8; 32], address: String) -> Outgoing {
         let (queue, inbox) = mpsc::channel(QUEUE_MAX);
         let queued_bytes = Arc::new(AtomicUsize::new(0));
-        let way = Arc::new(AtomicU8::new(DOWN));
+        let status = Arc::new(AtomicU8::new(DOWN));
         let dialler = Dialler {
             tls: self.tls.clone(),
             fingerprint: Fingerprint(fingerprint),
             address: address.clone(),
             queued_bytes: Arc::clone(&queued_bytes),
             counters: Arc::clone(&self.counters),
-            way: Arc::clone(&way),
+            status: Arc::clone(&status),
         };
         let runtime = self.runtime.clone();
         let task = runtime.spawn(dialler.run(inbox));
-        Outgoing { fingerprint, address, queue, queued_bytes, way, task, runtime }
+        Outgoing { fingerprint, address, queue, queued_bytes, status, task, runtime }
     }
 }
 
@@ -180,20 +180,20 @@ struct Dialler {
     address: String,
     queued_bytes: Arc<AtomicUsize>,
     counters: Arc<Counters>,
-    way: Arc<AtomicU8>,
+    status: Arc<AtomicU8>,
 }
 
 impl Dialler {
     async fn run(self, mut inbox: mpsc::Receiver<Frame>) {
         let (mut pause, mut last_error) = (PAUSE_MIN, String::new());
         loop {
-            let (way, error) = match connect(&self.tls, self.fingerprint, &self.address).await {
+            let (status, error) = match connect(&self.tls, self.fingerprint, &self.address).await {
                 Ok(stream) => {
-                    if self.way.swap(UP, Ordering::Relaxed) != REFUSED {
+                    if self.status.swap(UP, Ordering::Relaxed) != REFUSED {
                         tracing::info!(component = "acp", address = self.address, "connected to member");
                         last_error.clear();
                     }
-                    match self.carry(stream, &mut inbox).await {
+                    match self.send_queued(stream, &mut inbox).await {
                         Ok(()) => return,
                         Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
                             (REFUSED, error)
@@ -206,7 +206,7 @@ impl Dialler {
                 }
                 Err(error) => (DOWN, error),
             };
-            self.way.store(way, Ordering::Relaxed);
+            self.status.store(status, Ordering::Relaxed);
             // Log each error once, not on every attempt.
             let text = error.to_string();
             if text != last_error {
@@ -219,12 +219,12 @@ impl Dialler {
                 last_error = text;
             }
             tokio::time::sleep(pause).await;
-            pause = (2 * pause).min(if way == REFUSED { PAUSE_REFUSED_MAX } else { PAUSE_MAX });
+            pause = (2 * pause).min(if status == REFUSED { PAUSE_REFUSED_MAX } else { PAUSE_MAX });
         }
     }
 
     /// Sends queued frames. Returns `Ok` once the queue is closed and empty.
-    async fn carry(
+    async fn send_queued(
         &self,
         stream: TlsStream<TcpStream>,
         inbox: &mut mpsc::Receiver<Frame>,

@@ -5,24 +5,24 @@ use std::sync::{Mutex, PoisonError};
 use dwcp_consensus::ReplicaId;
 use tokio::sync::mpsc;
 
-use super::inlets::{NEWS_MAX, Place};
+use super::inlets::{GOSSIP_QUEUE_MAX, Permit};
 
 /// The sender, the message and its queue permit.
-pub(crate) type Letter = (ReplicaId, Vec<u8>, Place);
+pub(crate) type GossipMessage = (ReplicaId, Vec<u8>, Permit);
 
 /// The channel to the current subscriber.
 #[derive(Debug, Default)]
-pub(crate) struct Mailbox(Mutex<Option<mpsc::Sender<Letter>>>);
+pub(crate) struct GossipInbox(Mutex<Option<mpsc::Sender<GossipMessage>>>);
 
-impl Mailbox {
+impl GossipInbox {
     /// Subscribes to gossip, replacing any previous subscriber.
-    pub(crate) fn listen(&self) -> mpsc::Receiver<Letter> {
-        let (sender, receiver) = mpsc::channel(NEWS_MAX);
+    pub(crate) fn listen(&self) -> mpsc::Receiver<GossipMessage> {
+        let (sender, receiver) = mpsc::channel(GOSSIP_QUEUE_MAX);
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
         receiver
     }
 
-    pub(super) fn take(&self, message: Letter) {
+    pub(super) fn deliver(&self, message: GossipMessage) {
         let slot = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(sender) = slot.as_ref()
             && message.1.len() <= MESSAGE_BYTES_MAX

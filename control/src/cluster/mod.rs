@@ -53,7 +53,7 @@ pub(crate) struct Cluster {
     directory: PathBuf,
     running: Mutex<Option<Arc<Running>>>,
     /// The last join request, until it is accepted.
-    asked: Mutex<Option<Candidate>>,
+    join_request: Mutex<Option<Candidate>>,
     /// The error that currently prevents this member from starting.
     obstacle: Mutex<Option<String>>,
     /// Serialises init, join and leave.
@@ -119,16 +119,17 @@ pub(crate) enum SubmitError {
     #[error("the command is too large: a key is limited to 128 bytes and a value to 8192 bytes")]
     TooLarge,
     #[error(
-        "the cluster did not decide in time: more than a third of its members may be down. The command may still be applied"
+        "the cluster did not decide in time: more than a third of its members may be down. The command may \
+         still be applied"
     )]
-    Late,
+    Timeout,
     #[error(
         "the cluster has no quorum: {needed} of {voters} members must respond in time. Reachable: {reached}; \
          unreachable: {missing}. The command may still be applied"
     )]
-    Apart { needed: usize, voters: usize, reached: String, missing: String },
+    NoQuorum { needed: usize, voters: usize, reached: String, missing: String },
     #[error("this node was removed from the cluster; run `dwcp cluster leave`, then join again")]
-    LetGo,
+    Removed,
 }
 
 /// The result of a command.
@@ -147,7 +148,7 @@ impl Cluster {
         Self {
             directory: directory.to_owned(),
             running: Mutex::default(),
-            asked: Mutex::default(),
+            join_request: Mutex::default(),
             obstacle: Mutex::default(),
             changing: tokio::sync::Mutex::default(),
         }
@@ -183,7 +184,7 @@ impl Cluster {
         rotation: Option<Rotation>,
     ) -> Result<(), ClusterError> {
         let _one_at_a_time = self.changing.lock().await;
-        self.is_alone()?;
+        self.ensure_not_member()?;
         let node = Identity::load_or_create(&self.directory)?;
         let (Keys { signing, random, public }, cluster) = (Keys::generate()?, candidate::secret()?);
         let about = about.encoded(node.fingerprint())?;
@@ -211,11 +212,12 @@ impl Cluster {
         token: &Token,
     ) -> Result<(), ClusterError> {
         let _one_at_a_time = self.changing.lock().await;
-        self.is_alone()?;
+        self.ensure_not_member()?;
         let node = Identity::load_or_create(&self.directory)?;
         let candidate = self.candidate(&node, about.encoded(node.fingerprint())?)?;
         let listener = doorkeeper::bind(listen).await?;
-        let (admitted, anchor) = match candidate.ask(&Tls::new(&node), listener, peer, token).await? {
+        let (admitted, anchor) = match candidate.request_join(&Tls::new(&node), listener, peer, token).await?
+        {
             (ClusterFrameKind::Admitted, body) => candidate::read_admitted(&body)?,
             (_, reason) => return Err(ClusterError::Refused(String::from_utf8_lossy(&reason).into_owned())),
         };
@@ -227,17 +229,17 @@ impl Cluster {
         let ClusterAdmitted { cluster, replica } = admitted;
         let identity = store::Identity { replica, cluster, signing, random, anchor };
         store::Store::create(&self.file(), &identity)?;
-        self.asked.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.join_request.lock().unwrap_or_else(PoisonError::into_inner).take();
         self.run(identity, listen).await
     }
 
     /// Returns the join request. A recent request that lacked approvals is reused, so that the approvals add up.
     fn candidate(&self, node: &Identity, about: Vec<u8>) -> Result<Candidate, ClusterError> {
-        let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(candidate) = asked.as_ref().filter(|candidate| candidate.may_ask_again(&about)) {
+        let mut join_request = self.join_request.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(candidate) = join_request.as_ref().filter(|candidate| candidate.is_reusable(&about)) {
             return Ok(candidate.clone());
         }
-        Ok(asked.insert(Candidate::new(node, about)?).clone())
+        Ok(join_request.insert(Candidate::new(node, about)?).clone())
     }
 
     /// Asks the other members to remove this node, and leaves if they do so in time. The last member simply deletes the
@@ -255,7 +257,7 @@ impl Cluster {
                 Ok(Answer::Outcome(Outcome::Wanted(support))) => {
                     return Err(ClusterError::Impossible(support.to_string()));
                 }
-                Ok(Answer::Outcome(_) | Answer::Value(_) | Answer::Repeated) | Err(SubmitError::LetGo) => {}
+                Ok(Answer::Outcome(_) | Answer::Value(_) | Answer::Repeated) | Err(SubmitError::Removed) => {}
                 Err(error) => return Err(ClusterError::Unheard(error)),
             }
             // The others may still need this member's last messages of the epoch.
@@ -298,7 +300,7 @@ impl Cluster {
             (Some(error), ..) => Agreement::Fails(error),
             (None, true, _) => Agreement::Decides,
             (None, false, 0) => Agreement::Starts,
-            (None, false, _) if running.is_let_go() => Agreement::Fails(SubmitError::LetGo.to_string()),
+            (None, false, _) if running.is_let_go() => Agreement::Fails(SubmitError::Removed.to_string()),
             (None, false, _) => Agreement::Fails(
                 "a probe was not decided within 15 s: too many members are unreachable".into(),
             ),
@@ -307,7 +309,7 @@ impl Cluster {
 
     /// Fails if this node has member records, even if the member is not running. They are never overwritten, because
     /// they hold the keys that the others know it by.
-    fn is_alone(&self) -> Result<(), ClusterError> {
+    fn ensure_not_member(&self) -> Result<(), ClusterError> {
         if self.slot().is_some() {
             return Err(ClusterError::Member);
         }

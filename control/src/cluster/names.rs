@@ -9,7 +9,7 @@
 use dwcp_consensus::{Batch, ReplicaId, TransactionId};
 
 /// The client ID for one incarnation of a member.
-pub(super) fn of_life(replica: ReplicaId, random: u64) -> u64 {
+pub(super) fn of_incarnation(replica: ReplicaId, random: u64) -> u64 {
     u64::from(replica.0) << INCARNATION_BITS | random >> (64 - INCARNATION_BITS)
 }
 
@@ -21,7 +21,7 @@ pub(super) fn of_command(command: &[u8]) -> TransactionId {
 
 /// Whether a batch uses only IDs that its author may use. This is checked before the member acknowledges the batch, so
 /// an invalid batch is never ordered.
-pub(super) fn are_sound(batch: &Batch) -> bool {
+pub(super) fn are_authorized(batch: &Batch) -> bool {
     let author = batch.name().author;
     batch.transactions().all(|(name, command)| may_use(author, name, command))
 }
@@ -40,7 +40,7 @@ mod tests {
     #[test]
     fn member_cannot_use_the_command_ids_of_another() {
         let (victim, attacker) = (ReplicaId(3), ReplicaId(0));
-        let own = TransactionId { client: of_life(victim, u64::MAX), sequence: 7 };
+        let own = TransactionId { client: of_incarnation(victim, u64::MAX), sequence: 7 };
         assert!(may_use(victim, own, b"command"));
         assert!(!may_use(attacker, TransactionId { sequence: u64::MAX, ..own }, b""));
         let named = of_command(b"command");

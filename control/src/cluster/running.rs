@@ -15,14 +15,14 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 use super::driver::{Driver, Request};
-use super::inlets::{Inlets, QUEUE_MAX};
+use super::inlets::{IngressQuotas, QUEUE_MAX};
 use super::links::Links;
 use super::sessions::Submission;
-use super::state::concerns_all;
+use super::state::needs_approval;
 use super::tls::Tls;
 use super::token::Token;
 use super::view::View;
-use super::wishes::Wish;
+use super::wishes::Proposal;
 use super::{
     Answer, Cluster, ClusterError, Outcome, SubmitError, Value, candidate, doorkeeper, mailbox, names, store,
 };
@@ -33,17 +33,17 @@ pub(crate) struct Running {
     pub(crate) me: ReplicaId,
     pub(super) cluster: [u8; 32],
     pub(super) inbox: SyncSender<Request>,
-    pub(super) inlets: Inlets,
+    pub(super) inlets: IngressQuotas,
     pub(super) links: Arc<Links>,
     view: Arc<Mutex<View>>,
     anchor: watch::Receiver<Anchor>,
     /// Proposals that still lack approvals.
-    pub(super) wishes: watch::Receiver<Vec<Wish>>,
+    pub(super) proposals: watch::Receiver<Vec<Proposal>>,
     /// The cluster-wide settings; `None` until this member has caught up.
     pub(super) settings: watch::Receiver<Option<Overrides>>,
     pub(super) tokens: doorkeeper::Tokens,
     /// Incoming gossip.
-    pub(crate) states: mailbox::Mailbox,
+    pub(crate) states: mailbox::GossipInbox,
     doorkeeper: Mutex<Option<JoinHandle<()>>>,
     thread: Mutex<Option<std::thread::JoinHandle<()>>>,
 }
@@ -62,7 +62,7 @@ impl Running {
         let links = Arc::new(Links::new(tls, tokio::runtime::Handle::current()));
         let (inbox, requests) = std::sync::mpsc::sync_channel(QUEUE_MAX);
         let (anchor_sender, anchor) = watch::channel(identity.anchor.clone());
-        let (wishes_sender, wishes) = watch::channel(Vec::new());
+        let (wishes_sender, proposals) = watch::channel(Vec::new());
         let (settings_sender, settings) = watch::channel(None);
         let plan = Some(identity.anchor.plan.clone());
         let view = Arc::new(Mutex::new(View { plan, ..View::default() }));
@@ -75,9 +75,9 @@ impl Running {
             links: Arc::clone(&links),
             view: Arc::clone(&view),
             anchor: anchor_sender,
-            wishes: wishes_sender,
+            proposals: wishes_sender,
             settings: settings_sender,
-            client: names::of_life(me, u64::from_le_bytes([a, b, c, d, e, f, g, h])),
+            client: names::of_incarnation(me, u64::from_le_bytes([a, b, c, d, e, f, g, h])),
         };
         let thread = std::thread::Builder::new().name("cluster".into()).spawn(move || driver.run());
         let thread = thread
@@ -86,14 +86,14 @@ impl Running {
             me,
             cluster,
             inbox,
-            inlets: Inlets::default(),
+            inlets: IngressQuotas::default(),
             links,
             view,
             anchor,
-            wishes,
+            proposals,
             settings,
             tokens: doorkeeper::Tokens::default(),
-            states: mailbox::Mailbox::default(),
+            states: mailbox::GossipInbox::default(),
             doorkeeper: Mutex::default(),
             thread: Mutex::new(Some(thread)),
         });
@@ -169,33 +169,33 @@ impl Running {
         name: Option<[u8; 16]>,
     ) -> Result<Answer, SubmitError> {
         let bytes = encoded(command)?;
-        let Some(name) = name.filter(|_| !concerns_all(command)) else {
-            return self.ask(bytes, None, None).await;
+        let Some(name) = name.filter(|_| !needs_approval(command)) else {
+            return self.request(bytes, None, None).await;
         };
         let named = encoded(&ReplicatedCommand::Named(ReplicatedNamed { name, command: &bytes }))?;
         let name = names::of_command(&named);
-        self.ask(named, Some(name), None).await
+        self.request(named, Some(name), None).await
     }
 
     /// Reads a value linearisably: the read is ordered like a write, so it sees every command that any member has
     /// acknowledged.
     pub(crate) async fn read(&self, key: &str) -> Result<Option<Value>, SubmitError> {
-        match self.ask(vec![0, 0], None, Some(key.to_owned())).await? {
+        match self.request(vec![0, 0], None, Some(key.to_owned())).await? {
             Answer::Value(value) => Ok(value),
-            Answer::Outcome(_) | Answer::Repeated => Err(SubmitError::Late),
+            Answer::Outcome(_) | Answer::Repeated => Err(SubmitError::Timeout),
         }
     }
 
-    async fn ask(
+    async fn request(
         &self,
         command: Vec<u8>,
         name: Option<TransactionId>,
         then: Option<String>,
     ) -> Result<Answer, SubmitError> {
         let (reply, answer) = oneshot::channel();
-        let place = self.inlets.enter_own().ok_or(SubmitError::Busy)?;
+        let place = self.inlets.try_acquire_own().ok_or(SubmitError::Busy)?;
         let submission = Submission { command, name, then, reply };
-        let request = Request::Submit { submission, place };
+        let request = Request::Submit { submission, permit: place };
         self.inbox.try_send(request).map_err(|error| match error {
             TrySendError::Full(_) | TrySendError::Disconnected(_) => SubmitError::Busy,
         })?;
@@ -209,18 +209,18 @@ impl Running {
     /// Returns the error for a timeout. If there is no quorum, it lists the reachable and unreachable members.
     pub(crate) fn late(&self) -> SubmitError {
         if self.is_let_go() {
-            return SubmitError::LetGo;
+            return SubmitError::Removed;
         }
-        let Some(plan) = self.view().plan else { return SubmitError::Late };
-        let Some(voters) = plan.voters() else { return SubmitError::Late };
+        let Some(plan) = self.view().plan else { return SubmitError::Timeout };
+        let Some(voters) = plan.voters() else { return SubmitError::Timeout };
         let reached = self.reached();
         let is_reachable = |member: &&Member| member.replica == self.me || reached.contains(&member.replica);
         let voting = plan.members.iter().filter(|member| voters.contains(member.replica));
         let (reachable, unreachable): (Vec<&Member>, Vec<&Member>) = voting.partition(is_reachable);
         if reachable.len() >= voters.quorum() {
-            return SubmitError::Late;
+            return SubmitError::Timeout;
         }
-        SubmitError::Apart {
+        SubmitError::NoQuorum {
             needed: voters.quorum(),
             voters: reachable.len() + unreachable.len(),
             reached: listed(&reachable),
@@ -243,7 +243,7 @@ impl Running {
         let is_over = is_refused || self.epoch(|anchor| !anchor.plan.contains(replica)).await.is_some();
         // A member that asked to leave and is now rejected by the others has only missed the end of the epoch.
         let has_gone = || replica == self.me && self.view().plan.is_some_and(|plan| self.is_refused(&plan));
-        if is_over || has_gone() { Ok(answer) } else { Err(SubmitError::Late) }
+        if is_over || has_gone() { Ok(answer) } else { Err(SubmitError::Timeout) }
     }
 
     async fn epoch(&self, wanted: impl Fn(&Anchor) -> bool) -> Option<Anchor> {

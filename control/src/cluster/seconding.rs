@@ -23,13 +23,13 @@ pub(crate) async fn run(app: Arc<App>) {
             tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         };
-        let mut wishes = running.wishes.clone();
+        let mut wishes = running.proposals.clone();
         let open = wishes.borrow_and_update().clone();
         let view = running.view();
         approver.handle_reached(Instant::now(), &view, running.me, &running.reached());
         for wish in open.iter().filter(|wish| !wish.members.contains(&running.me)) {
             let Ok(command) = ReplicatedCommand::decode(&wish.command) else { continue };
-            if approver.seconds(&command, &app.settings().config, &view) {
+            if approver.approves(&command, &app.settings().config, &view) {
                 approve(&running, &command).await;
             }
         }
@@ -63,35 +63,37 @@ async fn approve(running: &Running, command: &ReplicatedCommand<'_>) {
 struct Approver {
     now: Instant,
     /// When each unreachable member was first seen to be unreachable.
-    away: BTreeMap<ReplicaId, Instant>,
+    unreachable_since: BTreeMap<ReplicaId, Instant>,
     /// When a protocol change was last approved.
     changed: Option<Instant>,
 }
 
 impl Approver {
     fn new(now: Instant) -> Self {
-        Self { now, away: BTreeMap::new(), changed: None }
+        Self { now, unreachable_since: BTreeMap::new(), changed: None }
     }
 
     fn handle_reached(&mut self, now: Instant, view: &View, me: ReplicaId, reached: &[ReplicaId]) {
         self.now = now;
         let members = view.plan.iter().flat_map(|plan| &plan.members).map(|member| member.replica);
-        let before = std::mem::take(&mut self.away);
-        let away = members.filter(|member| *member != me && !reached.contains(member));
-        self.away = away.map(|member| (member, before.get(&member).copied().unwrap_or(now))).collect();
+        let before = std::mem::take(&mut self.unreachable_since);
+        let unreachable_since = members.filter(|member| *member != me && !reached.contains(member));
+        self.unreachable_since =
+            unreachable_since.map(|member| (member, before.get(&member).copied().unwrap_or(now))).collect();
     }
 
-    fn seconds(&mut self, command: &ReplicatedCommand<'_>, config: &Config, view: &View) -> bool {
+    fn approves(&mut self, command: &ReplicatedCommand<'_>, config: &Config, view: &View) -> bool {
         // Datacenter mode assumes crash faults only, as `consensus.adaptive_mode` does.
         if config.mode == Mode::Datacenter {
             return true;
         }
         match command {
-            ReplicatedCommand::Admit(candidate) => self.knows(candidate, config, view),
+            ReplicatedCommand::Admit(candidate) => self.may_admit(candidate, config, view),
             ReplicatedCommand::Remove(replica) => {
                 let member = ReplicaId(*replica);
                 let is_dispensable = || keeps_fault_tolerance_without(view, member).unwrap_or(false);
-                view.suspects.contains(replica) || (self.is_away(member, REMOVABLE_AFTER) && is_dispensable())
+                view.suspects.contains(replica)
+                    || (self.is_unreachable(member, REMOVABLE_AFTER) && is_dispensable())
             }
             ReplicatedCommand::Protocol(wanted) => self.may_change_to(*wanted, config),
             ReplicatedCommand::Put(_)
@@ -101,20 +103,20 @@ impl Approver {
         }
     }
 
-    fn is_away(&self, member: ReplicaId, duration: Duration) -> bool {
-        self.away.get(&member).is_some_and(|since| self.now - *since >= duration)
+    fn is_unreachable(&self, member: ReplicaId, duration: Duration) -> bool {
+        self.unreachable_since.get(&member).is_some_and(|since| self.now - *since >= duration)
     }
 
     /// Whether the candidate is a configured peer, or an unreachable member that rejoins after losing its records. The
     /// state machine verified the request's signature before it became a proposal.
-    fn knows(&self, request: &ReplicatedCandidate<'_>, config: &Config, view: &View) -> bool {
+    fn may_admit(&self, request: &ReplicatedCandidate<'_>, config: &Config, view: &View) -> bool {
         let Ok(about) = ClusterAbout::decode(request.node.about) else { return false };
         let is_peer = config.peers.iter().any(|peer| peer.identity.0 == about.fingerprint);
         let mut members = view.plan.iter().flat_map(|plan| &plan.members);
         let member = members.find(|member| {
             ClusterAbout::decode(&member.about).is_ok_and(|known| known.fingerprint == about.fingerprint)
         });
-        let may_join = member.map_or(is_peer, |member| self.is_away(member.replica, Duration::ZERO));
+        let may_join = member.map_or(is_peer, |member| self.is_unreachable(member.replica, Duration::ZERO));
         may_join && candidate::is_fresh(request)
     }
 
@@ -131,11 +133,11 @@ impl Approver {
             Some(ProtocolKind::Raft) | None => false,
         };
         let is_too_soon = self.changed.is_some_and(|changed| self.now - changed < CHANGE_INTERVAL);
-        let seconds = is_tolerant && !is_too_soon;
-        if seconds {
+        let approves = is_tolerant && !is_too_soon;
+        if approves {
             self.changed = Some(self.now);
         }
-        seconds
+        approves
     }
 }
 
@@ -190,13 +192,13 @@ mod tests {
             protocol(ProtocolKind::TPbft, 1, 10),
             ReplicatedCommand::Delete(b"config/mode"),
         ] {
-            assert!(!approver.seconds(&command, &config, &view), "{command:?}");
+            assert!(!approver.approves(&command, &config, &view), "{command:?}");
             let datacenter = Config { mode: Mode::Datacenter, ..Config::default() };
-            assert!(approver.seconds(&command, &datacenter, &view), "{command:?}");
+            assert!(approver.approves(&command, &datacenter, &view), "{command:?}");
         }
-        assert!(approver.seconds(&protocol(ProtocolKind::Bullshark, 0, 0), &config, &view));
+        assert!(approver.approves(&protocol(ProtocolKind::Bullshark, 0, 0), &config, &view));
         assert!(
-            !approver.seconds(&protocol(ProtocolKind::Pbft, 0, 0), &config, &view),
+            !approver.approves(&protocol(ProtocolKind::Pbft, 0, 0), &config, &view),
             "too soon after the last change"
         );
     }
@@ -207,13 +209,13 @@ mod tests {
         let mut approver = Approver::new(now);
         let mut view = view(&[0, 1].map(|byte| Fingerprint([byte; 32])));
         approver.handle_reached(now, &view, ReplicaId(0), &[]);
-        assert!(!approver.seconds(&ReplicatedCommand::Remove(1), &config, &view), "it may be restarting");
+        assert!(!approver.approves(&ReplicatedCommand::Remove(1), &config, &view), "it may be restarting");
         approver.handle_reached(now + REMOVABLE_AFTER, &view, ReplicaId(0), &[]);
-        assert!(approver.seconds(&ReplicatedCommand::Remove(1), &config, &view));
+        assert!(approver.approves(&ReplicatedCommand::Remove(1), &config, &view));
         approver.handle_reached(now + REMOVABLE_AFTER, &view, ReplicaId(0), &[ReplicaId(1)]);
-        assert!(!approver.seconds(&ReplicatedCommand::Remove(1), &config, &view));
+        assert!(!approver.approves(&ReplicatedCommand::Remove(1), &config, &view));
         view.suspects.insert(1);
-        assert!(approver.seconds(&ReplicatedCommand::Remove(1), &config, &view));
+        assert!(approver.approves(&ReplicatedCommand::Remove(1), &config, &view));
     }
 
     #[test]
@@ -226,7 +228,7 @@ mod tests {
             approver.handle_reached(now, &view, ReplicaId(0), &[]);
             approver.handle_reached(now + REMOVABLE_AFTER, &view, ReplicaId(0), &[]);
             assert_eq!(
-                approver.seconds(&ReplicatedCommand::Remove(1), &config, &view),
+                approver.approves(&ReplicatedCommand::Remove(1), &config, &view),
                 expected,
                 "{members}"
             );
@@ -243,15 +245,15 @@ mod tests {
         let strangers = view(&[Fingerprint([0; 32]), Fingerprint([1; 32])]);
         let (mut config, now) = (Config::default(), Instant::now());
         let mut approver = Approver::new(now);
-        assert!(!approver.seconds(&command, &config, &strangers));
+        assert!(!approver.approves(&command, &config, &strangers));
         let identity = dwcp_config::Identity(node.fingerprint().0);
         config.peers.push(dwcp_config::Peer { identity, ..Default::default() });
-        assert!(approver.seconds(&command, &config, &strangers));
+        assert!(approver.approves(&command, &config, &strangers));
 
         let members = view(&[Fingerprint([0; 32]), node.fingerprint()]);
         approver.handle_reached(now, &members, ReplicaId(0), &[ReplicaId(1)]);
-        assert!(!approver.seconds(&command, &config, &members), "it is still connected with its old keys");
+        assert!(!approver.approves(&command, &config, &members), "it is still connected with its old keys");
         approver.handle_reached(now, &members, ReplicaId(0), &[]);
-        assert!(approver.seconds(&command, &Config::default(), &members));
+        assert!(approver.approves(&command, &Config::default(), &members));
     }
 }

@@ -25,12 +25,12 @@ pub(super) type Reply = oneshot::Sender<Result<Answer, SubmitError>>;
 
 /// All pending commands.
 #[derive(Debug, Default)]
-pub(super) struct Sessions {
+pub(super) struct PendingCommands {
     /// The client ID of this process.
     client: u64,
     used: u64,
     waiting: BTreeMap<TransactionId, Waiting>,
-    wanted: Vec<Wanted>,
+    wanted: Vec<AwaitingApproval>,
 }
 
 #[derive(Debug)]
@@ -38,19 +38,19 @@ struct Waiting {
     command: Vec<u8>,
     replies: Vec<(Option<String>, Reply)>,
     since: Instant,
-    said: Time,
+    submitted_at: Time,
 }
 
 /// A command that is waiting for approvals.
 #[derive(Debug)]
-struct Wanted {
+struct AwaitingApproval {
     command: Vec<u8>,
     replies: Vec<(Option<String>, Reply)>,
     since: Instant,
     outcome: Outcome,
 }
 
-impl Sessions {
+impl PendingCommands {
     pub(super) fn new(client: u64) -> Self {
         Self { client, ..Self::default() }
     }
@@ -81,7 +81,7 @@ impl Sessions {
             command,
             replies: Vec::new(),
             since: Instant::now(),
-            said: now,
+            submitted_at: now,
         });
         waiting.replies.push((then, reply));
         (waiting.replies.len() == 1).then_some(name)
@@ -107,7 +107,7 @@ impl Sessions {
 
     /// Returns the IDs of overdue commands, to be resubmitted. Also drops commands without a waiter, and responds to
     /// those whose wait for approvals has timed out.
-    pub(super) fn take_late(&mut self, now: Time) -> Vec<TransactionId> {
+    pub(super) fn take_overdue(&mut self, now: Time) -> Vec<TransactionId> {
         self.waiting.retain(|_, waiting| {
             waiting.replies.retain(|(_, reply)| !reply.is_closed());
             !waiting.replies.is_empty()
@@ -117,9 +117,10 @@ impl Sessions {
                 drop(reply.send(Ok(Answer::Outcome(wanted.outcome.clone()))));
             });
         }
-        let late = self.waiting.iter_mut().filter(|(_, waiting)| waiting.said + RESUBMIT_INTERVAL <= now);
+        let late =
+            self.waiting.iter_mut().filter(|(_, waiting)| waiting.submitted_at + RESUBMIT_INTERVAL <= now);
         late.map(|(name, waiting)| {
-            waiting.said = now;
+            waiting.submitted_at = now;
             *name
         })
         .collect()
@@ -139,7 +140,7 @@ impl Sessions {
         if let Outcome::Wanted(_) = outcome {
             if !replies.is_empty() {
                 let (command, since, outcome) = (command.to_vec(), Instant::now(), outcome.clone());
-                self.wanted.push(Wanted { command, replies, since, outcome });
+                self.wanted.push(AwaitingApproval { command, replies, since, outcome });
             }
             return took;
         }
@@ -192,14 +193,14 @@ mod tests {
 
     #[test]
     fn pending_command_stays_in_the_deduplication_window() {
-        let mut sessions = Sessions::new(7);
+        let mut sessions = PendingCommands::new(7);
         let (first, _waits) = submission(None);
         let first = sessions.add(first, 0).unwrap();
         for sequence in first.sequence + 1..first.sequence + CLIENT_WINDOW {
             let (next, answer) = submission(None);
             assert_eq!(sessions.add(next, 0).map(|name| name.sequence), Some(sequence));
             drop(answer);
-            sessions.take_late(0);
+            sessions.take_overdue(0);
         }
         let (last, mut answer) = submission(None);
         assert_eq!(sessions.add(last, 0), None);
@@ -210,7 +211,7 @@ mod tests {
 
     #[test]
     fn duplicates_of_a_named_command_share_its_result() {
-        let mut sessions = Sessions::new(7);
+        let mut sessions = PendingCommands::new(7);
         let name = TransactionId { client: 9, sequence: 1 };
         let [(first, mut one), (second, mut other)] = [0, 1].map(|_| submission(Some(name)));
         assert_eq!([first, second].map(|submission| sessions.add(submission, 0)), [Some(name), None]);

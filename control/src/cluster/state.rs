@@ -15,8 +15,8 @@ use dwcp_abi::wire::{
 use dwcp_consensus::{Ed25519, Member, Plan, ProtocolKind, REPLICAS_MAX, ReplicaId, Rotation};
 
 use super::candidate::is_proven;
-use super::values::{Room, Value, Values};
-use super::wishes::{Support, Voters, Wishes};
+use super::values::{Limits, Value, Values};
+use super::wishes::{Approvals, Proposals, Voters};
 
 /// The state after some position in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,12 +25,12 @@ pub(super) struct State {
     pub(super) rotation: Option<Rotation>,
     pub(super) members: BTreeMap<ReplicaId, Member>,
     pub(super) values: Values,
-    pub(super) wishes: Wishes,
+    pub(super) proposals: Proposals,
 }
 
 /// A command and its position in the log.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Said<'a> {
+pub(super) struct OrderedCommand<'a> {
     pub(super) position: u64,
     /// The member that submitted it.
     pub(super) author: ReplicaId,
@@ -51,7 +51,7 @@ pub(crate) enum Outcome {
     /// Rejected, for this reason.
     Impossible(&'static str),
     /// The command needs more approvals.
-    Wanted(Support),
+    Wanted(Approvals),
 }
 
 /// The effect of a valid command.
@@ -70,7 +70,7 @@ pub(crate) const SETTINGS: &str = "config/";
 pub(crate) const ROLLOUT_PERCENT: &str = "rollout/percent";
 
 /// Whether a command is a cluster-wide change, which needs approvals.
-pub(super) fn concerns_all(command: &ReplicatedCommand<'_>) -> bool {
+pub(super) fn needs_approval(command: &ReplicatedCommand<'_>) -> bool {
     match command {
         ReplicatedCommand::Admit(_) | ReplicatedCommand::Remove(_) | ReplicatedCommand::Protocol(_) => true,
         ReplicatedCommand::Put(ReplicatedPut { key, .. }) | ReplicatedCommand::Delete(key) => is_common(key),
@@ -99,49 +99,49 @@ fn read(bytes: &[u8]) -> Option<ReplicatedCommand<'_>> {
         return ReplicatedCommand::decode(bytes).ok();
     };
     let inner = ReplicatedCommand::decode(named.command).ok()?;
-    (!concerns_all(&inner) && !matches!(inner, ReplicatedCommand::Named(_))).then_some(inner)
+    (!needs_approval(&inner) && !matches!(inner, ReplicatedCommand::Named(_))).then_some(inner)
 }
 
 impl State {
     /// The initial state of a cluster.
     pub(super) fn of_plan(plan: &Plan) -> Self {
         let members = plan.members.iter().map(|member| (member.replica, member.clone())).collect();
-        let (values, wishes) = Default::default();
-        Self { protocol: plan.protocol, rotation: plan.rotation, members, values, wishes }
+        let (values, proposals) = Default::default();
+        Self { protocol: plan.protocol, rotation: plan.rotation, members, values, proposals }
     }
 
     /// Applies a command.
-    pub(super) fn apply(&mut self, ordered: &Said<'_>) -> Outcome {
+    pub(super) fn apply(&mut self, ordered: &OrderedCommand<'_>) -> Outcome {
         let Some(command) = read(ordered.command) else {
             return Outcome::Impossible("unknown command");
         };
-        let change = match self.judge(ordered.position, &command) {
+        let change = match self.validate(ordered.position, &command) {
             Ok(change) => change,
             Err(outcome) => return outcome,
         };
         let leaves = matches!(change, Change::Remove(replica) if replica == ordered.author);
-        if concerns_all(&command) && !leaves {
+        if needs_approval(&command) && !leaves {
             if ordered.command.len() > PROPOSAL_BYTES_MAX {
                 return Outcome::Impossible("the proposal exceeds the limit of 9216 bytes");
             }
-            let support = self.wishes.say(ordered.author, ordered.voters, ordered.command);
+            let support = self.proposals.approve(ordered.author, ordered.voters, ordered.command);
             if !support.is_enough() {
                 return Outcome::Wanted(support);
             }
         }
-        self.make(ordered.position, change)
+        self.commit(ordered.position, change)
     }
 
     /// Returns the change that a command would make, or its outcome if it changes nothing.
-    fn judge<'a>(&self, position: u64, command: &ReplicatedCommand<'a>) -> Result<Change<'a>, Outcome> {
+    fn validate<'a>(&self, position: u64, command: &ReplicatedCommand<'a>) -> Result<Change<'a>, Outcome> {
         match command {
             ReplicatedCommand::Pass(_) => Ok(Change::Nothing),
-            ReplicatedCommand::Put(put) => self.judge_put(put),
+            ReplicatedCommand::Put(put) => self.validate_put(put),
             ReplicatedCommand::Delete(name) => {
                 let known = key(name).filter(|key| self.values.get(key).is_some());
                 known.map(Change::Delete).ok_or(Outcome::Impossible("there is no such value"))
             }
-            ReplicatedCommand::Admit(candidate) => self.judge_candidate(candidate),
+            ReplicatedCommand::Admit(candidate) => self.validate_candidate(candidate),
             ReplicatedCommand::Remove(_) if self.members.len() == 1 => {
                 Err(Outcome::Impossible("the last member cannot be removed"))
             }
@@ -150,12 +150,12 @@ impl State {
                 let gone = known.map(|member| Change::Remove(member.replica));
                 gone.ok_or(Outcome::Impossible("there is no such member"))
             }
-            ReplicatedCommand::Protocol(wanted) => self.judge_protocol(position, *wanted),
+            ReplicatedCommand::Protocol(next_plan) => self.validate_protocol(position, *next_plan),
             ReplicatedCommand::Named(_) => Err(Outcome::Impossible("named commands cannot be nested")),
         }
     }
 
-    fn make(&mut self, position: u64, change: Change<'_>) -> Outcome {
+    fn commit(&mut self, position: u64, change: Change<'_>) -> Outcome {
         match change {
             Change::Nothing => {}
             Change::Put(key, value) => {
@@ -173,7 +173,7 @@ impl State {
         Outcome::Done(position)
     }
 
-    fn judge_put<'a>(&self, put: &ReplicatedPut<'a>) -> Result<Change<'a>, Outcome> {
+    fn validate_put<'a>(&self, put: &ReplicatedPut<'a>) -> Result<Change<'a>, Outcome> {
         let key = key(put.key).ok_or(Outcome::Impossible("invalid key"))?;
         if put.value.len() > REPLICATED_VALUE_BYTES_MAX {
             return Err(Outcome::Impossible("the value exceeds the limit of 8192 bytes"));
@@ -187,13 +187,13 @@ impl State {
         if is_common && present.is_some_and(|value| value.bytes == put.value) {
             return Err(Outcome::Done(version));
         }
-        let room = if is_common { Room::OF_ALL } else { Room::OF_EACH };
-        self.values.has_room(key, put.value.len(), room).map_err(Outcome::Impossible)?;
+        let room = if is_common { Limits::SETTINGS } else { Limits::ORDINARY };
+        self.values.check_capacity(key, put.value.len(), room).map_err(Outcome::Impossible)?;
         Ok(Change::Put(key, put.value))
     }
 
     /// An existing member that lost its keys keeps its replica ID and gets the new keys.
-    fn judge_candidate<'a>(&self, candidate: &ReplicatedCandidate<'_>) -> Result<Change<'a>, Outcome> {
+    fn validate_candidate<'a>(&self, candidate: &ReplicatedCandidate<'_>) -> Result<Change<'a>, Outcome> {
         let node = &candidate.node;
         let about = ClusterAbout::decode(node.about)
             .map_err(|_| Outcome::Impossible("the node's description is invalid"))?;
@@ -228,10 +228,14 @@ impl State {
         Ok(Change::Seat(member))
     }
 
-    fn judge_protocol<'a>(&self, position: u64, wanted: ReplicatedProtocol) -> Result<Change<'a>, Outcome> {
-        let protocol = ProtocolKind::ALL.into_iter().find(|kind| *kind as u8 == wanted.protocol);
+    fn validate_protocol<'a>(
+        &self,
+        position: u64,
+        next_plan: ReplicatedProtocol,
+    ) -> Result<Change<'a>, Outcome> {
+        let protocol = ProtocolKind::ALL.into_iter().find(|kind| *kind as u8 == next_plan.protocol);
         let protocol = protocol.ok_or(Outcome::Impossible("unknown protocol"))?;
-        let rotation = Rotation { positions: wanted.positions, seats: wanted.seats };
+        let rotation = Rotation { positions: next_plan.positions, seats: next_plan.seats };
         let rotation = (protocol == ProtocolKind::TPbft).then_some(rotation);
         if (protocol, rotation) == (self.protocol, self.rotation) {
             return Err(Outcome::Done(position));
@@ -244,7 +248,7 @@ impl State {
     }
 
     /// Returns the plan of the next epoch, if the current one does not match the state.
-    pub(super) fn wanted(&self, present: &Plan) -> Option<Plan> {
+    pub(super) fn next_plan(&self, present: &Plan) -> Option<Plan> {
         let members: Vec<Member> = self.members.values().cloned().collect();
         let is_current = present.protocol == self.protocol
             && present.rotation == self.rotation
@@ -274,7 +278,7 @@ impl State {
             let value = ReplicatedValue { key: key.as_bytes(), version: value.version, value: &value.bytes };
             bytes.extend(fact(&ReplicatedFact::Value(value)));
         }
-        for (member, epoch, command) in self.wishes.words() {
+        for (member, epoch, command) in self.proposals.approvals() {
             bytes.extend(fact(&ReplicatedFact::Wish(ReplicatedWish { replica: member.0, epoch, command })));
         }
         bytes
@@ -290,17 +294,17 @@ impl State {
             rotation: None,
             members: BTreeMap::new(),
             values: Values::default(),
-            wishes: Wishes::default(),
+            proposals: Proposals::default(),
         };
         let mut reader = Reader::new(bytes);
         while reader.remaining() > 0 {
             match ReplicatedFact::read(&mut reader)? {
-                ReplicatedFact::Protocol(wanted) => {
-                    let known = ProtocolKind::ALL.into_iter().find(|kind| *kind as u8 == wanted.protocol);
+                ReplicatedFact::Protocol(next_plan) => {
+                    let known = ProtocolKind::ALL.into_iter().find(|kind| *kind as u8 == next_plan.protocol);
                     let unknown =
-                        CodecError::Unknown { field: "protocol", value: u64::from(wanted.protocol) };
+                        CodecError::Unknown { field: "protocol", value: u64::from(next_plan.protocol) };
                     state.protocol = known.ok_or(unknown)?;
-                    let rotation = Rotation { positions: wanted.positions, seats: wanted.seats };
+                    let rotation = Rotation { positions: next_plan.positions, seats: next_plan.seats };
                     state.rotation = (state.protocol == ProtocolKind::TPbft).then_some(rotation);
                 }
                 ReplicatedFact::Seat(seat) => {
@@ -314,7 +318,7 @@ impl State {
                     state.values.put(key, value);
                 }
                 ReplicatedFact::Wish(wish) => {
-                    state.wishes.add(ReplicaId(wish.replica), wish.epoch, wish.command);
+                    state.proposals.add(ReplicaId(wish.replica), wish.epoch, wish.command);
                 }
             }
         }
@@ -393,7 +397,7 @@ mod tests {
 
         fn apply(&mut self, author: u16, position: u64, command: &[u8]) -> Outcome {
             let author = ReplicaId(author);
-            self.state.apply(&Said { position, author, voters: &self.voters, command })
+            self.state.apply(&OrderedCommand { position, author, voters: &self.voters, command })
         }
     }
 
@@ -413,14 +417,14 @@ mod tests {
         let mut one = Cluster::of(1);
         let [first, second, third] = [1, 2, 3].map(|_| Identity::generate().unwrap());
         let plan = Plan::composed(0, ProtocolKind::Pbft, one.state.members.values().cloned().collect(), None);
-        assert_eq!(one.state.wanted(&plan.clone().unwrap()), None);
+        assert_eq!(one.state.next_plan(&plan.clone().unwrap()), None);
         assert_eq!(one.apply(0, 1, &admission(&first, "first")), Outcome::Admitted(ReplicaId(1)));
         assert_eq!(one.apply(0, 1, &admission(&second, "second")), Outcome::Admitted(ReplicaId(2)));
         assert!(matches!(one.apply(0, 1, &admission(&third, "second")), Outcome::Impossible(_)));
         assert_eq!(one.apply(0, 1, &admission(&first, "first")), Outcome::Admitted(ReplicaId(1)));
         assert_eq!(one.apply(0, 3, &command(&ReplicatedCommand::Remove(1))), Outcome::Done(3));
         assert_eq!(one.apply(0, 4, &admission(&third, "third")), Outcome::Admitted(ReplicaId(1)));
-        let plan = one.state.wanted(&plan.unwrap()).unwrap();
+        let plan = one.state.next_plan(&plan.unwrap()).unwrap();
         assert_eq!((plan.epoch, plan.committee.len()), (1, 3));
     }
 
@@ -438,9 +442,9 @@ mod tests {
             let before = four.state.clone();
             for position in 1..4 {
                 let outcome = four.apply(3, position, &wanted);
-                assert_eq!(outcome, Outcome::Wanted(Support { said: 1, needed: 2 }));
+                assert_eq!(outcome, Outcome::Wanted(Approvals { given: 1, needed: 2 }));
             }
-            four.state.wishes = Wishes::default();
+            four.state.proposals = Proposals::default();
             assert_eq!(four.state, before);
             // Two members suffice, because one of them is honest.
             four.apply(3, 5, &wanted);
@@ -473,7 +477,7 @@ mod tests {
         }
         four.apply(1, 4, &put("config/mode", &[b'x'; REPLICATED_VALUE_BYTES_MAX], u64::MAX));
         let snapshot = four.state.snapshot();
-        assert_eq!(four.state.wishes.standing().len(), 1);
+        assert_eq!(four.state.proposals.open().len(), 1);
         assert_eq!(State::from_snapshot(&snapshot), Ok(four.state));
         assert!(State::from_snapshot(&snapshot[..snapshot.len() - 1]).is_err());
     }

@@ -25,18 +25,18 @@ pub(crate) struct Value {
 
 /// Limits on the whole map.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Room {
+pub(super) struct Limits {
     values: usize,
     bytes: usize,
 }
 
-impl Room {
+impl Limits {
     /// The limits for ordinary writes. The byte limit is half of the largest snapshot (`snapshot_bytes_max` in
     /// `crates/consensus`); the rest is for members, proposals and client deduplication state.
-    pub(super) const OF_EACH: Self = Self { values: 10_000, bytes: 32 << 20 };
+    pub(super) const ORDINARY: Self = Self { values: 10_000, bytes: 32 << 20 };
     /// The limits for cluster-wide settings. They are higher, so that a member that fills the map cannot block
     /// settings.
-    pub(super) const OF_ALL: Self = Self { values: 11_000, bytes: 34 << 20 };
+    pub(super) const SETTINGS: Self = Self { values: 11_000, bytes: 34 << 20 };
 }
 
 impl Values {
@@ -69,13 +69,18 @@ impl Values {
     ///
     /// # Errors
     /// Names the limit that would be exceeded.
-    pub(super) fn has_room(&self, key: &str, length: usize, room: Room) -> Result<(), &'static str> {
+    pub(super) fn check_capacity(
+        &self,
+        key: &str,
+        length: usize,
+        limits: Limits,
+    ) -> Result<(), &'static str> {
         let before = self.by_key.get(key);
-        if before.is_none() && self.by_key.len() >= room.values {
+        if before.is_none() && self.by_key.len() >= limits.values {
             return Err("the limit of 10000 values is reached; remove some");
         }
         let bytes = self.bytes - before.map_or(0, |value| size(key, value.bytes.len())) + size(key, length);
-        if bytes > room.bytes {
+        if bytes > limits.bytes {
             return Err("the values would exceed the total limit of 32 MiB; remove or shorten some");
         }
         Ok(())
@@ -113,15 +118,21 @@ mod tests {
     fn all_values_together_are_bounded() {
         let mut values = Values::default();
         let mut count = 0;
-        while values.has_room(&format!("{count:04}"), 8192, Room::OF_EACH).is_ok() {
+        while values.check_capacity(&format!("{count:04}"), 8192, Limits::ORDINARY).is_ok() {
             values.put(format!("{count:04}"), value(8192));
             count += 1;
         }
-        assert_eq!(count, Room::OF_EACH.bytes / (4 + 8192));
-        assert!(values.has_room("0000", 8192, Room::OF_EACH).is_ok(), "an overwrite needs no extra space");
-        assert!(values.has_room("more", 8192, Room::OF_ALL).is_ok(), "settings have a higher limit");
+        assert_eq!(count, Limits::ORDINARY.bytes / (4 + 8192));
+        assert!(
+            values.check_capacity("0000", 8192, Limits::ORDINARY).is_ok(),
+            "an overwrite needs no extra space"
+        );
+        assert!(
+            values.check_capacity("more", 8192, Limits::SETTINGS).is_ok(),
+            "settings have a higher limit"
+        );
         values.put("0000".into(), value(1));
-        assert!(values.has_room("more", 8000, Room::OF_EACH).is_ok());
+        assert!(values.check_capacity("more", 8000, Limits::ORDINARY).is_ok());
         values.remove("0001");
         values.remove("0001");
         assert_eq!(

@@ -18,39 +18,39 @@ impl Voters {
         Some(Self { epoch: plan.epoch, committee: plan.voters()? })
     }
 
-    fn support(&self, members: &BTreeSet<ReplicaId>) -> Support {
-        let said = members.iter().filter(|member| self.committee.contains(**member)).count();
-        Support { said, needed: self.committee.one_correct() }
+    fn support(&self, members: &BTreeSet<ReplicaId>) -> Approvals {
+        let given = members.iter().filter(|member| self.committee.contains(**member)).count();
+        Approvals { given, needed: self.committee.one_correct() }
     }
 }
 
 /// How many approvals a proposal has, and how many it needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Support {
-    pub(crate) said: usize,
+pub(crate) struct Approvals {
+    pub(crate) given: usize,
     pub(crate) needed: usize,
 }
 
-impl Support {
+impl Approvals {
     pub(super) fn is_enough(self) -> bool {
-        self.said >= self.needed
+        self.given >= self.needed
     }
 }
 
 /// Tells the operator how to proceed.
-impl fmt::Display for Support {
+impl fmt::Display for Approvals {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { said, needed } = self;
+        let Self { given, needed } = self;
         write!(
             formatter,
-            "change has {said} of {needed} required approvals; run the same command on another member"
+            "change has {given} of {needed} required approvals; run the same command on another member"
         )
     }
 }
 
 /// A proposed command and the members that approved it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Wish {
+pub(crate) struct Proposal {
     epoch: u64,
     pub(crate) command: Vec<u8>,
     pub(crate) members: BTreeSet<ReplicaId>,
@@ -58,53 +58,54 @@ pub(crate) struct Wish {
 
 /// The open proposals, oldest first.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Wishes(Vec<Wish>);
+pub(super) struct Proposals(Vec<Proposal>);
 
-impl Wishes {
-    pub(super) fn standing(&self) -> &[Wish] {
+impl Proposals {
+    pub(super) fn open(&self) -> &[Proposal] {
         &self.0
     }
 
     /// Records a member's approval. If that is enough, the proposal is removed and the caller applies the command.
-    pub(super) fn say(&mut self, member: ReplicaId, voters: &Voters, command: &[u8]) -> Support {
+    pub(super) fn approve(&mut self, member: ReplicaId, voters: &Voters, command: &[u8]) -> Approvals {
         // Approvals expire with their epoch; otherwise a year-old approval would still count.
-        self.0.retain(|wish| wish.epoch == voters.epoch);
+        self.0.retain(|proposal| proposal.epoch == voters.epoch);
         self.add(member, voters.epoch, command);
-        let at = self.0.iter().position(|wish| wish.command == command);
+        let at = self.0.iter().position(|proposal| proposal.command == command);
         let support = at.map(|at| voters.support(&self.0[at].members));
-        let support = support.unwrap_or(Support { said: 0, needed: voters.committee.one_correct() });
+        let support = support.unwrap_or(Approvals { given: 0, needed: voters.committee.one_correct() });
         if support.is_enough() {
-            self.0.retain(|wish| wish.command != command);
+            self.0.retain(|proposal| proposal.command != command);
         }
         support
     }
 
     /// Adds an approval, and evicts the member's oldest ones if it exceeds its quota.
     pub(super) fn add(&mut self, member: ReplicaId, epoch: u64, command: &[u8]) {
-        match self.0.iter_mut().find(|wish| wish.command == command) {
-            Some(wish) => drop(wish.members.insert(member)),
-            None => self.0.push(Wish { epoch, command: command.to_vec(), members: [member].into() }),
+        match self.0.iter_mut().find(|proposal| proposal.command == command) {
+            Some(proposal) => drop(proposal.members.insert(member)),
+            None => self.0.push(Proposal { epoch, command: command.to_vec(), members: [member].into() }),
         }
-        let is_other = |wish: &&mut Wish| wish.command != command && wish.members.contains(&member);
+        let is_other =
+            |proposal: &&mut Proposal| proposal.command != command && proposal.members.contains(&member);
         while self.cost_of(member) > COST_PER_MEMBER_MAX
             && let Some(oldest) = self.0.iter_mut().find(is_other)
         {
             oldest.members.remove(&member);
         }
-        self.0.retain(|wish| !wish.members.is_empty());
+        self.0.retain(|proposal| !proposal.members.is_empty());
     }
 
     /// The bytes of state that are charged to a member's approvals.
     fn cost_of(&self, member: ReplicaId) -> usize {
-        let own = self.0.iter().filter(|wish| wish.members.contains(&member));
-        own.map(|wish| wish.command.len() + APPROVAL_COST).sum()
+        let own = self.0.iter().filter(|proposal| proposal.members.contains(&member));
+        own.map(|proposal| proposal.command.len() + APPROVAL_COST).sum()
     }
 
     /// Each approval as (member, epoch, command), for a snapshot.
-    pub(super) fn words(&self) -> impl Iterator<Item = (ReplicaId, u64, &[u8])> {
-        self.0
-            .iter()
-            .flat_map(|wish| wish.members.iter().map(|member| (*member, wish.epoch, wish.command.as_slice())))
+    pub(super) fn approvals(&self) -> impl Iterator<Item = (ReplicaId, u64, &[u8])> {
+        self.0.iter().flat_map(|proposal| {
+            proposal.members.iter().map(|member| (*member, proposal.epoch, proposal.command.as_slice()))
+        })
     }
 }
 
@@ -127,28 +128,28 @@ mod tests {
 
     #[test]
     fn repeated_approvals_from_one_member_count_once() {
-        let (mut wishes, voters) = (Wishes::default(), voters(1));
+        let (mut wishes, voters) = (Proposals::default(), voters(1));
         for _ in 0..3 {
-            assert_eq!(wishes.say(ReplicaId(1), &voters, b"x"), Support { said: 1, needed: 2 });
+            assert_eq!(wishes.approve(ReplicaId(1), &voters, b"x"), Approvals { given: 1, needed: 2 });
         }
         assert!(
-            !wishes.say(ReplicaId(9), &voters, b"x").is_enough(),
+            !wishes.approve(ReplicaId(9), &voters, b"x").is_enough(),
             "a non-member's approval does not count"
         );
-        assert!(!wishes.say(ReplicaId(2), &voters, b"y").is_enough());
-        assert!(wishes.say(ReplicaId(2), &voters, b"x").is_enough());
-        assert_eq!(wishes.standing().len(), 1, "an approved proposal is removed");
+        assert!(!wishes.approve(ReplicaId(2), &voters, b"y").is_enough());
+        assert!(wishes.approve(ReplicaId(2), &voters, b"x").is_enough());
+        assert_eq!(wishes.open().len(), 1, "an approved proposal is removed");
     }
 
     #[test]
     fn approvals_expire_with_their_epoch_and_are_bounded() {
-        let mut wishes = Wishes::default();
-        wishes.say(ReplicaId(1), &voters(1), b"x");
-        assert!(!wishes.say(ReplicaId(2), &voters(2), b"x").is_enough());
+        let mut wishes = Proposals::default();
+        wishes.approve(ReplicaId(1), &voters(1), b"x");
+        assert!(!wishes.approve(ReplicaId(2), &voters(2), b"x").is_enough());
         for command in 0..100_u8 {
-            wishes.say(ReplicaId(3), &voters(2), &[command]);
+            wishes.approve(ReplicaId(3), &voters(2), &[command]);
         }
-        assert_eq!(wishes.standing().len(), 1 + COST_PER_MEMBER_MAX / (APPROVAL_COST + 1));
-        assert!(wishes.say(ReplicaId(3), &voters(2), b"x").is_enough());
+        assert_eq!(wishes.open().len(), 1 + COST_PER_MEMBER_MAX / (APPROVAL_COST + 1));
+        assert!(wishes.approve(ReplicaId(3), &voters(2), b"x").is_enough());
     }
 }

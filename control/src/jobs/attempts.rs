@@ -5,7 +5,7 @@ use dwcp_api::{Priority, TransferState};
 use dwcp_policy::RetryDecision;
 
 use super::durable::Then;
-use super::gate::Sign;
+use super::gate::PeerSignal;
 use super::live::Phase;
 use super::places::Full;
 use super::record::unmarked;
@@ -20,7 +20,7 @@ pub(super) enum Pause {
     /// Back off according to the retry policy.
     Policy,
     /// The local dataplane refused the attempt, which is not held against the peer.
-    PolicyAlone,
+    LocalRefusal,
     /// The peer is draining or has no free slot. This does not count as a failure.
     Peer,
 }
@@ -30,7 +30,7 @@ impl Pause {
     fn refused_by(self) -> Option<Full> {
         match self {
             Self::None | Self::Policy => None,
-            Self::PolicyAlone => Some(Full::Worker),
+            Self::LocalRefusal => Some(Full::Worker),
             Self::Peer => Some(Full::Peer),
         }
     }
@@ -39,7 +39,7 @@ impl Pause {
 impl Jobs {
     /// Starts the next attempt of every waiting job that may run, if a dataplane is attached.
     pub(super) fn submit_waiting(&mut self, now: Now) {
-        let Some(home) = &self.home else { return };
+        let Some(home) = &self.dataplane else { return };
         let instance = home.instance;
         for id in self.take_permitted(now) {
             let Some(live) = self.live.get_mut(&id) else { continue };
@@ -55,13 +55,13 @@ impl Jobs {
 
     /// Submits a durable attempt to the dataplane. If that instance is gone, the job is retried on its successor,
     /// immediately or when that attaches.
-    pub(super) fn hand_over(&mut self, id: u64, now: Now) {
+    pub(super) fn submit_attempt(&mut self, id: u64, now: Now) {
         let Some(live) = self.live.get_mut(&id) else { return };
         live.begun = now.uptime;
         let instance = live.record.instance;
         self.set_phase(id, Phase::Submitted);
-        if self.home.as_ref().is_some_and(|home| home.instance != instance) {
-            return self.interrupt(id, STARTED_ANEW, Pause::None, now);
+        if self.dataplane.as_ref().is_some_and(|home| home.instance != instance) {
+            return self.interrupt(id, DATAPLANE_RESTARTED, Pause::None, now);
         }
         self.command_start(id);
         if self.live.get(&id).is_some_and(|live| live.record.is_cancelled) {
@@ -72,23 +72,23 @@ impl Jobs {
 
     /// Handles an interrupted attempt: schedules a retry, or fails the job.
     pub(super) fn interrupt(&mut self, id: u64, reason: &str, backoff: Pause, now: Now) {
-        if self.is_the_last(id, reason, backoff, now) {
+        if self.stop_unless_retryable(id, reason, backoff, now) {
             return;
         }
         let Some(live) = self.live.get_mut(&id) else { return };
         let attempt = live.record.attempt;
-        live.room_pause = Duration::ZERO;
+        live.no_space_backoff = Duration::ZERO;
         live.excuse_progress();
         if backoff == Pause::Peer {
             live.excused = attempt;
             live.held_since.get_or_insert(now.uptime);
-        } else if backoff == Pause::PolicyAlone {
+        } else if backoff == Pause::LocalRefusal {
             // The local worker had no free slot. That may last, and does not count against the job.
             live.excused = attempt;
-            live.forget_held();
+            live.reset_blocked();
         }
         if backoff == Pause::Policy {
-            self.handle_sign(id, Sign::Fails, now);
+            self.handle_peer_signal(id, PeerSignal::Interrupted, now);
             let is_held_back = self.is_held_back(id, now);
             if let Some(live) = self.live.get_mut(&id).filter(|_| is_held_back) {
                 // The peer is failing, not the job, so the job waits for it.
@@ -111,7 +111,7 @@ impl Jobs {
                 let until = match backoff {
                     Pause::None => now.uptime,
                     Pause::Policy => until,
-                    Pause::PolicyAlone => now.uptime.saturating_add(slot_pause),
+                    Pause::LocalRefusal => now.uptime.saturating_add(slot_pause),
                     // The peer may only be short of slots for a moment.
                     Pause::Peer => now.uptime.saturating_add(slot_pause.min(POSTPONED_PAUSE)),
                 };
@@ -122,10 +122,10 @@ impl Jobs {
 
     /// Handles the cases without an automatic retry: the job is cancelled or paused, or is a stream that cannot be read
     /// again. Returns whether one applied.
-    pub(super) fn is_the_last(&mut self, id: u64, reason: &str, backoff: Pause, now: Now) -> bool {
+    pub(super) fn stop_unless_retryable(&mut self, id: u64, reason: &str, backoff: Pause, now: Now) -> bool {
         let Some(live) = self.live.get_mut(&id) else { return true };
         // Only the dataplane instance that read an outgoing stream has its data.
-        let is_kept = live.record.request.is_brought() && backoff != Pause::None;
+        let is_kept = live.record.request.is_outgoing_stream() && backoff != Pause::None;
         if live.record.is_cancelled {
             // No dataplane has the attempt, so the breakers must not count it as in flight.
             live.phase = Phase::Waiting;
@@ -135,8 +135,8 @@ impl Jobs {
                 self.end(id, TransferState::Cancelled, None, now);
             }
         } else if live.record.is_paused || live.is_halted {
-            self.rest(id);
-        } else if live.record.request.is_stream() && !is_kept && backoff != Pause::PolicyAlone {
+            self.handle_halted(id);
+        } else if live.record.request.is_stream() && !is_kept && backoff != Pause::LocalRefusal {
             let text = format!("{reason}; a stream can be read only once: start it again from its beginning");
             self.end(id, TransferState::Failed, Some(text), now);
         } else {
@@ -150,8 +150,8 @@ impl Jobs {
         live.pause_until(until, reason);
         let attempt = live.record.attempt;
         let pause_ms = until.saturating_sub(now.uptime).as_millis() as u64;
-        let refused_before = std::mem::replace(&mut live.lacks_place, backoff.refused_by());
-        if live.lacks_place.is_none() {
+        let refused_before = std::mem::replace(&mut live.refused_by, backoff.refused_by());
+        if live.refused_by.is_none() {
             tracing::warn!(
                 component = "jobs",
                 job = id,
@@ -222,7 +222,7 @@ fn has_failed(state: TransferState) -> bool {
 }
 
 /// The error of an attempt that belonged to a previous dataplane instance.
-pub(super) const STARTED_ANEW: &str = "the dataplane restarted";
+pub(super) const DATAPLANE_RESTARTED: &str = "the dataplane restarted";
 
 /// The backoff after a refusal for lack of slots. It grows so that many waiting jobs do not all retry every second.
 fn slot_backoff(attempt: u32) -> Duration {

@@ -10,7 +10,7 @@ impl Jobs {
     /// Handles an attempt that stopped because its root changed. This counts against neither the job nor its peer. The
     /// job times out like one that waits for its peer.
     pub(super) fn wait_for_root(&mut self, id: u64, reason: &str, now: Now) {
-        if self.is_the_last(id, reason, Pause::Policy, now) {
+        if self.stop_unless_retryable(id, reason, Pause::Policy, now) {
             return;
         }
         let Some(live) = self.live.get_mut(&id) else { return };

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::Now;
-use super::live::Live;
+use super::live::ActiveJob;
 
-impl Live {
+impl ActiveJob {
     /// Records that an attempt is running.
     pub(super) fn note_start(&mut self, now: Now) {
         if self.record.started_ms.is_none() {

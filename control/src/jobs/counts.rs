@@ -3,9 +3,9 @@
 use dwcp_abi::link;
 use dwcp_api::Counts;
 
-use super::live::Live;
+use super::live::ActiveJob;
 
-impl Live {
+impl ActiveJob {
     /// Updates the record from the current attempt's counters. Transferred bytes are added to those of earlier
     /// attempts. The earlier progress stays visible until this attempt reports any, because it first has to learn what
     /// the receiver has.

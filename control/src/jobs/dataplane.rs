@@ -10,15 +10,15 @@ use dwcp_abi::link::{
 use dwcp_abi::wire::{FailedEntry, JobShare, ROOT_CHANGED};
 use dwcp_api::TransferState;
 
-use super::attempts::{Pause, STARTED_ANEW};
+use super::attempts::{DATAPLANE_RESTARTED, Pause};
 use super::durable::Then;
-use super::gate::Sign;
+use super::gate::PeerSignal;
 use super::live::Phase;
 use super::record::unmarked;
 use super::{Jobs, Now, encode};
 
 /// The attached dataplane.
-pub(crate) struct Home {
+pub(crate) struct AttachedDataplane {
     pub(crate) instance: u64,
     workers: Vec<Worker>,
 }
@@ -42,7 +42,7 @@ struct PendingSnapshot {
 
 /// An invalid event, which is counted and ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Strange {
+pub(crate) enum InvalidEvent {
     /// The worker is not the job's home, or does not exist.
     WrongWorker,
     /// No snapshot with this token was requested.
@@ -59,17 +59,17 @@ impl Jobs {
             return;
         }
         let workers = (0..workers.max(1)).map(|_| Worker::default()).collect();
-        self.home = Some(Home { instance, workers });
+        self.dataplane = Some(AttachedDataplane { instance, workers });
         self.absence = None;
         let ids: Vec<u64> = self.live.keys().copied().collect();
         for id in ids {
             let Some(live) = self.live.get(&id) else { continue };
             let is_foreign = live.record.instance != instance;
             // A stream is tied to the dataplane that its client connected to, even between attempts.
-            let waits = matches!(live.phase, Phase::Waiting | Phase::Pausing(_)) && live.record.attempt > 0;
+            let waits = matches!(live.phase, Phase::Waiting | Phase::Backoff(_)) && live.record.attempt > 0;
             let is_lost = live.phase == Phase::Submitted || waits && live.record.request.is_stream();
             if is_lost && is_foreign {
-                self.interrupt(id, STARTED_ANEW, Pause::None, now);
+                self.interrupt(id, DATAPLANE_RESTARTED, Pause::None, now);
             }
         }
         // Responses to a previous control may still arrive, so tokens must be unique across restarts.
@@ -82,7 +82,7 @@ impl Jobs {
 
     /// Handles a lost IPC connection. The dataplane's jobs may still be running.
     pub(crate) fn handle_detached(&mut self) {
-        self.home = None;
+        self.dataplane = None;
         for live in self.live.values_mut().filter(|live| live.phase == Phase::Submitted) {
             live.record.state = TransferState::Interrupted;
             live.record.error =
@@ -102,7 +102,7 @@ impl Jobs {
 
     /// The next command for the worker's ring; [`Jobs::handle_command_taken`] removes it.
     pub(crate) fn next_command(&self, worker: usize) -> Option<&[u8]> {
-        self.home.as_ref()?.workers.get(worker)?.commands.front().map(Vec::as_slice)
+        self.dataplane.as_ref()?.workers.get(worker)?.commands.front().map(Vec::as_slice)
     }
 
     /// Removes the command that was written to the ring.
@@ -114,13 +114,20 @@ impl Jobs {
 
     /// Whether any command is queued for a ring.
     pub(crate) fn has_commands(&self) -> bool {
-        self.home.as_ref().is_some_and(|home| home.workers.iter().any(|worker| !worker.commands.is_empty()))
+        self.dataplane
+            .as_ref()
+            .is_some_and(|home| home.workers.iter().any(|worker| !worker.commands.is_empty()))
     }
 
     /// Handles one event from a worker. Events that do not concern jobs are ignored.
-    pub(crate) fn handle_event(&mut self, worker: usize, event: &Event<'_>, now: Now) -> Result<(), Strange> {
+    pub(crate) fn handle_event(
+        &mut self,
+        worker: usize,
+        event: &Event<'_>,
+        now: Now,
+    ) -> Result<(), InvalidEvent> {
         match event {
-            _ if self.home.is_none() => Ok(()),
+            _ if self.dataplane.is_none() => Ok(()),
             Event::Progress(progress) => self.handle_progress(worker, progress, now),
             Event::Finished(finished) => self.handle_finished(worker, finished, now),
             Event::SnapshotEnd(end) => self.handle_snapshot_end(worker, end.token, now),
@@ -157,7 +164,12 @@ impl Jobs {
         }
     }
 
-    fn handle_progress(&mut self, worker: usize, progress: &JobProgress, now: Now) -> Result<(), Strange> {
+    fn handle_progress(
+        &mut self,
+        worker: usize,
+        progress: &JobProgress,
+        now: Now,
+    ) -> Result<(), InvalidEvent> {
         self.note_reported(worker, progress.job)?;
         let Some(live) = self.live.get_mut(&progress.job) else {
             // The job was abandoned here, or belongs to a previous database.
@@ -186,14 +198,14 @@ impl Jobs {
         live.changed.send_replace(());
         if live.record.held_hours > 0 && live.has_moved() {
             // Store this immediately, or a restarted control would time the job out too early.
-            live.forget_held();
+            live.reset_blocked();
             self.store(progress.job, Then::Change(None));
         }
         if progress.state != JobState::Connecting {
             self.handle_taken(progress.job, now);
         }
         if has_moved && progress.state != JobState::Connecting && progress.lanes > 0 {
-            self.handle_sign(progress.job, Sign::Works, now);
+            self.handle_peer_signal(progress.job, PeerSignal::Progress, now);
         }
         Ok(())
     }
@@ -224,7 +236,7 @@ impl Jobs {
         worker: usize,
         finished: &JobFinished<'_>,
         now: Now,
-    ) -> Result<(), Strange> {
+    ) -> Result<(), InvalidEvent> {
         self.note_reported(worker, finished.job)?;
         let id = finished.job;
         let Some(live) = self.live.get_mut(&id) else {
@@ -237,7 +249,7 @@ impl Jobs {
         }
         if live.is_clearing {
             self.end(id, TransferState::Cancelled, None, now);
-            self.pass_place_on(id, now);
+            self.pass_slot_on(id, now);
             return Ok(());
         }
         let is_root_changed = finished.text.starts_with(ROOT_CHANGED.as_bytes());
@@ -258,7 +270,7 @@ impl Jobs {
         let text = unmarked(&reported);
         let error = Some(reported).filter(|reported| !reported.is_empty());
         if matches!(finished.outcome, Outcome::Done | Outcome::Partial) {
-            self.handle_sign(id, Sign::Arrived, now);
+            self.handle_peer_signal(id, PeerSignal::Completed, now);
         }
         match finished.outcome {
             Outcome::Done => self.end(id, TransferState::Done, None, now),
@@ -266,23 +278,23 @@ impl Jobs {
             Outcome::Partial => self.end(id, TransferState::Partial, error, now),
             Outcome::Failed => self.end(id, TransferState::Failed, error, now),
             Outcome::Cancelled => self.end(id, TransferState::Cancelled, error, now),
-            Outcome::Interrupted if is_refused => self.interrupt(id, &text, Pause::PolicyAlone, now),
+            Outcome::Interrupted if is_refused => self.interrupt(id, &text, Pause::LocalRefusal, now),
             Outcome::Interrupted => self.interrupt(id, &text, Pause::Policy, now),
             Outcome::Postponed if is_root_changed => self.wait_for_root(id, &text, now),
             Outcome::Postponed => self.interrupt(id, &text, Pause::Peer, now),
-            Outcome::NoSpace => self.wait_for_room(id, &text, now),
+            Outcome::NoSpace => self.wait_for_space(id, &text, now),
         }
         if !is_refused {
             self.handle_taken(id, now);
-            self.pass_place_on(id, now);
+            self.pass_slot_on(id, now);
         }
         Ok(())
     }
 
-    fn handle_snapshot_end(&mut self, worker: usize, token: u64, now: Now) -> Result<(), Strange> {
-        let slot = &mut self.worker(worker).ok_or(Strange::WrongWorker)?.snapshot;
+    fn handle_snapshot_end(&mut self, worker: usize, token: u64, now: Now) -> Result<(), InvalidEvent> {
+        let slot = &mut self.worker(worker).ok_or(InvalidEvent::WrongWorker)?.snapshot;
         let Some(taken) = slot.take_if(|pending| pending.token == token) else {
-            return Err(Strange::UnknownToken);
+            return Err(InvalidEvent::UnknownToken);
         };
         for id in taken.missing {
             let Some(live) = self.live.get(&id).filter(|live| live.phase == Phase::Submitted) else {
@@ -291,7 +303,7 @@ impl Jobs {
             if live.record.is_cancelled {
                 self.end(id, TransferState::Cancelled, None, now);
             } else if live.record.is_paused {
-                self.rest(id);
+                self.handle_halted(id);
             } else {
                 tracing::info!(
                     component = "jobs",
@@ -309,7 +321,7 @@ impl Jobs {
     fn begin_snapshot(&mut self, worker: usize) {
         self.tokens += 1;
         let (token, count) = (self.tokens, self.workers() as u64);
-        let Some(instance) = self.home.as_ref().map(|home| home.instance) else { return };
+        let Some(instance) = self.dataplane.as_ref().map(|home| home.instance) else { return };
         let submitted: Vec<(u64, bool)> = self
             .live
             .iter()
@@ -334,9 +346,9 @@ impl Jobs {
     }
 
     /// Checks that the worker is the job's home, and marks the job as reported in the snapshot.
-    fn note_reported(&mut self, worker: usize, job: u64) -> Result<(), Strange> {
+    fn note_reported(&mut self, worker: usize, job: u64) -> Result<(), InvalidEvent> {
         if job % self.workers().max(1) as u64 != worker as u64 {
-            return Err(Strange::WrongWorker);
+            return Err(InvalidEvent::WrongWorker);
         }
         if let Some(pending) = self.worker(worker).and_then(|worker| worker.snapshot.as_mut()) {
             pending.missing.remove(&job);
@@ -345,7 +357,7 @@ impl Jobs {
     }
 
     pub(super) fn command_start(&mut self, id: u64) {
-        let Some(home) = &self.home else { return };
+        let Some(home) = &self.dataplane else { return };
         let Some(live) = self.live.get(&id).filter(|live| live.record.instance == home.instance) else {
             return;
         };
@@ -414,11 +426,11 @@ impl Jobs {
     }
 
     pub(super) fn workers(&self) -> usize {
-        self.home.as_ref().map_or(0, |home| home.workers.len())
+        self.dataplane.as_ref().map_or(0, |home| home.workers.len())
     }
 
     fn worker(&mut self, worker: usize) -> Option<&mut Worker> {
-        self.home.as_mut()?.workers.get_mut(worker)
+        self.dataplane.as_mut()?.workers.get_mut(worker)
     }
 
     pub(super) fn home_of(&self, id: u64) -> usize {

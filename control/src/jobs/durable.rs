@@ -52,23 +52,23 @@ impl Jobs {
     pub(crate) fn handle_stored(&mut self, id: u64, then: Then, stored: Result<(), String>, now: Now) {
         self.unix_seconds = now.unix_ms / 1000;
         if let Err(reason) = stored {
-            return self.handle_refused(id, then, reason);
+            return self.handle_write_error(id, then, reason);
         }
         if let Some(live) = self.live.get_mut(&id) {
-            live.refusal = None;
+            live.write_error = None;
         }
         match then {
             Then::Created(done) => {
                 answer(Some(done), true);
                 let is_decided = self.live.get(&id).is_some_and(|live| live.record.attempt > 0);
                 if is_decided {
-                    self.hand_over(id, now);
+                    self.submit_attempt(id, now);
                 } else {
                     self.set_phase(id, Phase::Waiting);
                     self.submit_waiting(now);
                 }
             }
-            Then::Submit => self.hand_over(id, now),
+            Then::Submit => self.submit_attempt(id, now),
             Then::Cancel(done) => {
                 answer(done, true);
                 if self.live.get(&id).is_some_and(|live| live.phase == Phase::Submitted) {
@@ -85,12 +85,12 @@ impl Jobs {
             }
             Then::Change(done) => {
                 answer(done, true);
-                self.tell_share(id);
+                self.send_share(id);
             }
             Then::Forget => self.command_forget(id),
             Then::End => {
                 let ended = self.live.remove(&id);
-                if ended.is_some_and(|live| live.record.request.is_brought()) {
+                if ended.is_some_and(|live| live.record.request.is_outgoing_stream()) {
                     // Between attempts, only this makes the dataplane release the stream's buffered data.
                     self.command_cancel(id);
                 }
@@ -99,7 +99,7 @@ impl Jobs {
         }
     }
 
-    fn handle_refused(&mut self, id: u64, then: Then, reason: String) {
+    fn handle_write_error(&mut self, id: u64, then: Then, reason: String) {
         let (done, again) = match then {
             Then::Created(done) => {
                 self.live.remove(&id);
@@ -113,7 +113,7 @@ impl Jobs {
         };
         answer(done, false);
         let Some(live) = self.live.get_mut(&id) else { return };
-        live.refusal = Some(reason);
+        live.write_error = Some(reason);
         live.changed.send_replace(());
         let is_same = |then: &Then| std::mem::discriminant(then) == std::mem::discriminant(&again);
         if !live.unstored.iter().any(is_same) {

@@ -6,13 +6,13 @@ use std::time::Duration;
 use dwcp_policy::{Breaker, BreakerLimits, BreakerState, Breakers, Permit, Unproven};
 
 use super::durable::Then;
-use super::live::{Live, Phase};
+use super::live::{ActiveJob, Phase};
 use super::{Jobs, Now};
 
 /// The breakers, and the last logged state of each.
 pub(crate) struct Gate {
     breakers: Breakers,
-    said: BTreeMap<String, BreakerState>,
+    logged: BTreeMap<String, BreakerState>,
 }
 
 /// The status of one breaker.
@@ -26,14 +26,14 @@ pub(crate) struct BreakerFigures {
 
 impl Gate {
     pub(super) fn new(limits: BreakerLimits) -> Self {
-        Self { breakers: Breakers::new(limits), said: BTreeMap::new() }
+        Self { breakers: Breakers::new(limits), logged: BTreeMap::new() }
     }
 
     /// Applies the limits and peers of a configuration.
     pub(crate) fn handle_config(&mut self, config: &dwcp_config::Config) {
         self.breakers.set_limits(limits(config));
         self.breakers.set_peers(config.peers.iter().map(|peer| peer.name.as_str()));
-        self.said.retain(|name, _| name == NODE || config.peers.iter().any(|peer| peer.name == *name));
+        self.logged.retain(|name, _| name == NODE || config.peers.iter().any(|peer| peer.name == *name));
     }
 
     /// The node's breaker, which the dataplane's health checks drive.
@@ -43,12 +43,12 @@ impl Gate {
 
     /// The status of the node's breaker.
     pub(crate) fn node_figures(&mut self, now: Now) -> BreakerFigures {
-        figures(self.breakers.overall(), now)
+        stats(self.breakers.overall(), now)
     }
 
     /// The status of each peer's breaker, by name.
     pub(crate) fn peer_figures(&mut self, now: Now) -> BTreeMap<String, BreakerFigures> {
-        self.breakers.peers().map(|(name, breaker)| (name.to_owned(), figures(breaker, now))).collect()
+        self.breakers.peers().map(|(name, breaker)| (name.to_owned(), stats(breaker, now))).collect()
     }
 
     /// Closes all breakers, or that of one peer. Returns false if the peer is unknown.
@@ -60,7 +60,7 @@ impl Gate {
                 None => return false,
             },
         }
-        self.say_changes(now);
+        self.log_changes(now);
         true
     }
 
@@ -74,12 +74,12 @@ impl Gate {
     }
 
     /// Logs the state changes since the last call.
-    pub(super) fn say_changes(&mut self, now: Now) {
+    pub(super) fn log_changes(&mut self, now: Now) {
         let overall = (NODE.to_owned(), self.breakers.overall().state(now.uptime));
         let peers = self.breakers.peers().map(|(name, breaker)| (name.to_owned(), breaker.state(now.uptime)));
         let all: Vec<(String, BreakerState)> = std::iter::once(overall).chain(peers).collect();
         for (name, state) in all {
-            let before = self.said.insert(name.clone(), state).unwrap_or(BreakerState::Closed);
+            let before = self.logged.insert(name.clone(), state).unwrap_or(BreakerState::Closed);
             if before == state {
                 continue;
             }
@@ -97,7 +97,7 @@ impl Gate {
     }
 }
 
-fn figures(breaker: &mut Breaker, now: Now) -> BreakerFigures {
+fn stats(breaker: &mut Breaker, now: Now) -> BreakerFigures {
     let state = breaker.state(now.uptime);
     let left = breaker.open_until().map(|until| until.saturating_sub(now.uptime));
     BreakerFigures { state, failures_total: breaker.failures_total(), left }
@@ -118,10 +118,10 @@ struct InFlight {
 }
 
 impl InFlight {
-    fn count<'a>(live: impl Iterator<Item = &'a Live>) -> Self {
+    fn count<'a>(live: impl Iterator<Item = &'a ActiveJob>) -> Self {
         let mut in_flight = Self { all: 0, peers: BTreeMap::new() };
-        let is_running = |live: &&Live| matches!(live.phase, Phase::Storing | Phase::Submitted);
-        let starting = |live: &&Live| live.phase == Phase::Creating && live.record.attempt > 0;
+        let is_running = |live: &&ActiveJob| matches!(live.phase, Phase::Storing | Phase::Submitted);
+        let starting = |live: &&ActiveJob| live.phase == Phase::Creating && live.record.attempt > 0;
         for live in live.filter(|live| !live.is_proven && (is_running(live) || starting(live))) {
             in_flight.add(&live.record.request.peer);
         }
@@ -140,13 +140,13 @@ impl InFlight {
 
 /// What an attempt shows about its peer's health.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Sign {
+pub(super) enum PeerSignal {
     /// Data is flowing.
-    Works,
+    Progress,
     /// The attempt completed.
-    Arrived,
+    Completed,
     /// The attempt was interrupted.
-    Fails,
+    Interrupted,
 }
 
 impl Jobs {
@@ -213,13 +213,13 @@ impl Jobs {
     }
 
     /// Counts the hours for which jobs have been blocked, and fails those that exceed the limit.
-    pub(super) fn give_up_held(&mut self, now: Now) {
-        if self.is_draining || self.home.is_none() {
+    pub(super) fn time_out_blocked(&mut self, now: Now) {
+        if self.is_draining || self.dataplane.is_none() {
             // Time for which this node itself blocks the jobs does not count.
             let held = self.live.values_mut().filter_map(|live| live.held_since.as_mut());
             return held.for_each(|since| *since = now.uptime);
         }
-        let has_waited = |(id, live): (&u64, &mut Live)| live.count_held(now.uptime).then_some(*id);
+        let has_waited = |(id, live): (&u64, &mut ActiveJob)| live.count_held(now.uptime).then_some(*id);
         let counted: Vec<u64> = self.live.iter_mut().filter_map(has_waited).collect();
         for id in counted {
             let Some(live) = self.live.get(&id) else { continue };
@@ -238,31 +238,31 @@ impl Jobs {
         let Ok(peer) = std::str::from_utf8(peer) else { return };
         let Some(breaker) = self.gate.breakers.peer(peer) else { return };
         breaker.handle_replacement();
-        self.gate.say_changes(now);
+        self.gate.log_changes(now);
         self.retry_refused(peer);
         self.submit_waiting(now);
     }
 
     /// Feeds an attempt's result to its peer's breaker.
-    pub(super) fn handle_sign(&mut self, id: u64, sign: Sign, now: Now) {
+    pub(super) fn handle_peer_signal(&mut self, id: u64, sign: PeerSignal, now: Now) {
         let Some(live) = self.live.get_mut(&id) else { return };
         let was_proven = live.is_proven;
-        live.is_proven |= sign != Sign::Fails;
+        live.is_proven |= sign != PeerSignal::Interrupted;
         let Some(breaker) = self.gate.breakers.peer(&live.record.request.peer) else { return };
-        if sign == Sign::Works && was_proven && breaker.state(now.uptime) != BreakerState::Open {
+        if sign == PeerSignal::Progress && was_proven && breaker.state(now.uptime) != BreakerState::Open {
             // Count one success per attempt, however long it runs. The exception is an open breaker, because then no
             // other attempt can provide a success.
             return;
         }
         match sign {
-            Sign::Works => breaker.handle_success(now.uptime),
+            PeerSignal::Progress => breaker.handle_success(now.uptime),
             // A completed transfer closes the breaker. Otherwise the node would stay degraded until the next transfer,
             // possibly for days.
-            Sign::Arrived => breaker.reset(),
-            Sign::Fails => breaker.handle_failure_of(live.begun, now.uptime),
+            PeerSignal::Completed => breaker.reset(),
+            PeerSignal::Interrupted => breaker.handle_failure_of(live.begun, now.uptime),
         }
-        self.gate.say_changes(now);
-        if sign != Sign::Fails {
+        self.gate.log_changes(now);
+        if sign != PeerSignal::Interrupted {
             self.submit_waiting(now);
         }
     }
@@ -275,12 +275,12 @@ impl Jobs {
     }
 }
 
-impl Live {
+impl ActiveJob {
     /// Adds the whole hours that the job has been blocked to its record, and returns whether there were any. Attempts
     /// without progress do not reset the count, or a job that is always the probe would wait forever.
     fn count_held(&mut self, now: Duration) -> bool {
         let waits = match self.phase {
-            Phase::Pausing(_) => self.lacks_place.is_some(),
+            Phase::Backoff(_) => self.refused_by.is_some(),
             phase => phase == Phase::Waiting,
         };
         let Some(since) = self.held_since.filter(|_| waits) else { return false };
@@ -291,7 +291,7 @@ impl Live {
     }
 
     /// Resets the blocked time, because the job is not blocked or has made progress.
-    pub(super) fn forget_held(&mut self) {
+    pub(super) fn reset_blocked(&mut self) {
         (self.held_since, self.record.held_hours) = (None, 0);
         self.held_by.clear();
     }

@@ -10,7 +10,7 @@ use super::durable::Then;
 use super::places::Full;
 use super::{JobRecord, Pace, RateMeter};
 
-pub(super) struct Live {
+pub(super) struct ActiveJob {
     pub(super) record: JobRecord,
     pub(super) phase: Phase,
     pub(super) rate: RateMeter,
@@ -22,7 +22,7 @@ pub(super) struct Live {
     /// Failed writes to retry, at most one of each kind.
     pub(super) unstored: Vec<Then>,
     /// The error of the last write, if it failed.
-    pub(super) refusal: Option<String>,
+    pub(super) write_error: Option<String>,
     /// When the current attempt was submitted; zero if a previous control submitted it.
     pub(super) begun: Duration,
     /// The current attempt has transferred data or completed.
@@ -33,9 +33,9 @@ pub(super) struct Live {
     /// The most bytes that the receiver had after an interrupted attempt.
     reached: u64,
     /// Which side refused the last attempt before it started, if either did.
-    pub(super) lacks_place: Option<Full>,
+    pub(super) refused_by: Option<Full>,
     /// The current backoff if the last attempt found the receiver's disk full, otherwise zero.
-    pub(super) room_pause: Duration,
+    pub(super) no_space_backoff: Duration,
     /// The uptime at which the job first started; negative if that was under a previous control, `None` if unknown.
     pub(super) started_uptime_ms: Option<i64>,
     /// The start of the time blocked on the peer or a breaker that is not yet in `record.held_hours`. Only progress
@@ -44,7 +44,7 @@ pub(super) struct Live {
     /// Why the job may not start, for display; empty if it may.
     pub(super) held_by: String,
     /// The bandwidth share that was last sent to the dataplane.
-    pub(super) told: JobShare,
+    pub(super) sent_share: JobShare,
     /// Control stopped this attempt, so its interruption counts against neither the job nor the peer.
     pub(super) is_halted: bool,
     /// This attempt only makes the receiver delete the partial files of earlier attempts.
@@ -62,14 +62,14 @@ pub(super) enum Phase {
     /// Submitted to the dataplane `record.instance`.
     Submitted,
     /// Backing off until this uptime.
-    Pausing(Duration),
+    Backoff(Duration),
     /// Paused until an operator resumes it.
     Paused,
     /// The final state is being stored.
     Ending,
 }
 
-impl Live {
+impl ActiveJob {
     pub(super) fn new(record: JobRecord, phase: Phase) -> Self {
         Self {
             before: record.counts,
@@ -79,17 +79,17 @@ impl Live {
             changed: watch::Sender::new(()),
             counted: link::Counts::NOTHING,
             unstored: Vec::new(),
-            refusal: None,
+            write_error: None,
             begun: Duration::ZERO,
             is_proven: false,
             excused: 0,
             reached: 0,
-            lacks_place: None,
-            room_pause: Duration::ZERO,
+            refused_by: None,
+            no_space_backoff: Duration::ZERO,
             started_uptime_ms: None,
             held_since: None,
             held_by: String::new(),
-            told: JobShare::default(),
+            sent_share: JobShare::default(),
             is_halted: false,
             is_clearing: false,
         }
@@ -102,11 +102,11 @@ impl Live {
             // Do not report a final state before it is durable, because a crash could still undo it.
             (record.state, record.error, record.finished_ms) = (TransferState::Finishing, None, None);
         }
-        if self.is_unbegun() {
+        if self.is_only_refused() {
             // Refusals for lack of a slot are not shown as attempts.
             (record.state, record.attempt) = (TransferState::Queued, 0);
         }
-        if self.rests_out_of_reach() {
+        if self.is_pause_pending() {
             record.state = TransferState::Paused;
             record.error = Some(PAUSE_PENDING.to_owned());
         }
@@ -117,17 +117,17 @@ impl Live {
     }
 
     /// Whether the job has only ever been refused a slot.
-    fn is_unbegun(&self) -> bool {
+    fn is_only_refused(&self) -> bool {
         let is_retrying = match self.phase {
-            Phase::Waiting | Phase::Pausing(_) => true,
+            Phase::Waiting | Phase::Backoff(_) => true,
             Phase::Storing | Phase::Submitted => self.record.state == TransferState::Queued,
             Phase::Creating | Phase::Paused | Phase::Ending => false,
         };
-        is_retrying && self.lacks_place.is_some() && self.reached == 0
+        is_retrying && self.refused_by.is_some() && self.reached == 0
     }
 
     /// Whether a pause was requested but the job's dataplane is unreachable.
-    fn rests_out_of_reach(&self) -> bool {
+    fn is_pause_pending(&self) -> bool {
         let is_out_of_reach =
             self.phase == Phase::Submitted && self.record.state == TransferState::Interrupted;
         is_out_of_reach && self.record.is_paused && !self.record.is_cancelled
@@ -137,19 +137,19 @@ impl Live {
     /// last attempt's error.
     fn waits_for(&self) -> Option<String> {
         match self.phase {
-            Phase::Storing | Phase::Ending if self.refusal.is_some() => self.refusal.clone(),
+            Phase::Storing | Phase::Ending if self.write_error.is_some() => self.write_error.clone(),
             Phase::Waiting if !self.held_by.is_empty() => Some(match &self.record.error {
                 Some(last) => format!("{}; last error: {last}", self.held_by),
                 None => self.held_by.clone(),
             }),
-            Phase::Storing | Phase::Submitted | Phase::Pausing(_) if self.is_unbegun() => {
+            Phase::Storing | Phase::Submitted | Phase::Backoff(_) if self.is_only_refused() => {
                 self.record.error.as_ref().map(|last| format!("waiting for a free slot: {last}"))
             }
             Phase::Creating
             | Phase::Waiting
             | Phase::Storing
             | Phase::Submitted
-            | Phase::Pausing(_)
+            | Phase::Backoff(_)
             | Phase::Paused
             | Phase::Ending => None,
         }
@@ -166,8 +166,8 @@ impl Live {
     pub(super) fn excuse_progress(&mut self) {
         let bytes = self.counted.bytes_done;
         if self.has_moved() {
-            self.forget_held();
-            self.room_pause = Duration::ZERO;
+            self.reset_blocked();
+            self.no_space_backoff = Duration::ZERO;
         }
         if bytes > self.reached {
             self.reached = bytes;
@@ -177,7 +177,7 @@ impl Live {
 
     /// Whether the attempt made progress. After a full disk, data that had already arrived does not count.
     pub(super) fn has_moved(&self) -> bool {
-        let already_received = if self.room_pause.is_zero() { 0 } else { self.reached };
+        let already_received = if self.no_space_backoff.is_zero() { 0 } else { self.reached };
         self.counted.bytes_done > already_received
     }
 
@@ -186,7 +186,7 @@ impl Live {
         self.record.state = TransferState::Interrupted;
         self.record.error = Some(reason.to_owned());
         self.record.lanes = 0;
-        self.phase = Phase::Pausing(until);
+        self.phase = Phase::Backoff(until);
     }
 
     pub(super) fn begin_attempt(&mut self, instance: u64) {

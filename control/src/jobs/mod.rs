@@ -37,13 +37,13 @@ use tokio::sync::{oneshot, watch};
 
 pub(crate) use attempts::Ends;
 pub(crate) use counts::api_counts;
-pub(crate) use dataplane::{Home, clean};
+pub(crate) use dataplane::{AttachedDataplane, clean};
 pub(crate) use durable::{Effect, Then};
 pub(crate) use encode::{
     fits_the_ring, join_filters, join_paths, join_safeguards, transfer_options, tree_options,
 };
 pub(crate) use gate::{BreakerFigures, Gate};
-use live::{Live, Phase};
+use live::{ActiveJob, Phase};
 pub(crate) use orders::Order;
 pub(crate) use rate::RateMeter;
 pub(crate) use record::{JobRecord, JobRequest, Pace};
@@ -59,10 +59,10 @@ pub(crate) struct Now {
 
 /// All unfinished jobs.
 pub(crate) struct Jobs {
-    live: BTreeMap<u64, Live>,
+    live: BTreeMap<u64, ActiveJob>,
     /// Zero until the store has been read.
     next_id: u64,
-    home: Option<Home>,
+    dataplane: Option<AttachedDataplane>,
     effects: VecDeque<Effect>,
     retry: RetryPolicy,
     tokens: u64,
@@ -86,7 +86,7 @@ impl Jobs {
         Self {
             live: BTreeMap::new(),
             next_id: 0,
-            home: None,
+            dataplane: None,
             effects: VecDeque::new(),
             retry: RetryPolicy::default(),
             tokens: 0,
@@ -104,11 +104,11 @@ impl Jobs {
         for mut record in recovered.unfinished {
             let phase = orders::phase_after_restart(&mut record);
             record.lanes = 0;
-            let mut job = Live::new(record, phase);
+            let mut job = ActiveJob::new(record, phase);
             // Excused attempts are not stored, and the peer may have been down throughout, so restart the retry count.
             job.excused = job.record.attempt;
             // The dataplane's current share is unknown. No real share has weight zero, so this forces a resend.
-            job.told.weight = 0;
+            job.sent_share.weight = 0;
             job.is_clearing = phase == Phase::Submitted
                 && job.record.is_cancelled
                 && job.record.attempt > 1
@@ -135,7 +135,7 @@ impl Jobs {
 
     /// The IDs and peers of those jobs, oldest first.
     pub(crate) fn each_under_way(&self) -> impl Iterator<Item = (u64, &str)> {
-        let has = |live: &Live| matches!(live.phase, Phase::Storing | Phase::Submitted | Phase::Ending);
+        let has = |live: &ActiveJob| matches!(live.phase, Phase::Storing | Phase::Submitted | Phase::Ending);
         let jobs = self.live.iter().filter(move |(_, live)| has(live));
         jobs.map(|(id, live)| (*id, live.record.request.peer.as_str()))
     }
@@ -163,7 +163,7 @@ impl Jobs {
 
     /// The unfinished job with this idempotency key.
     pub(crate) fn find_key(&self, key: &str) -> Option<JobRecord> {
-        let has = |live: &&Live| live.record.key.as_deref() == Some(key);
+        let has = |live: &&ActiveJob| live.record.key.as_deref() == Some(key);
         self.live.values().find(has).map(|live| live.record.clone())
     }
 
@@ -189,7 +189,7 @@ impl Jobs {
     }
 
     /// Adds the reason to a job that is waiting because there is no dataplane.
-    fn show_live(&self, live: &Live) -> (JobRecord, Pace) {
+    fn show_live(&self, live: &ActiveJob) -> (JobRecord, Pace) {
         let (mut record, pace) = live.show();
         if let (Phase::Waiting, Some(absence)) = (live.phase, &self.absence) {
             let more = record.error.map_or_else(String::new, |error| format!("; {error}"));
@@ -215,12 +215,12 @@ impl Jobs {
         let mut record = JobRecord::new(id, request, now.unix_ms);
         record.key = key;
         let starts = self.would_start(&record.request.peer, now) && !self.queue(now).outranks(&record);
-        if let Some(home) = self.home.as_ref().filter(|_| starts) {
+        if let Some(dataplane) = self.dataplane.as_ref().filter(|_| starts) {
             // One write makes the job and its first attempt durable.
-            (record.attempt, record.instance) = (1, home.instance);
+            (record.attempt, record.instance) = (1, dataplane.instance);
         }
         let (done, stored) = oneshot::channel();
-        self.live.insert(id, Live::new(record, Phase::Creating));
+        self.live.insert(id, ActiveJob::new(record, Phase::Creating));
         self.store(id, Then::Created(done));
         (id, stored)
     }
@@ -228,13 +228,13 @@ impl Jobs {
     /// Runs once a second, to start due retries and to repeat failed writes.
     pub(crate) fn handle_tick(&mut self, now: Now) {
         self.unix_seconds = now.unix_ms / 1000;
-        self.tell_limits();
+        self.send_limits();
         for id in self.due(now) {
             self.set_phase(id, Phase::Waiting);
         }
-        self.give_up_held(now);
+        self.time_out_blocked(now);
         self.submit_waiting(now);
-        self.gate.say_changes(now);
+        self.gate.log_changes(now);
         self.catch_up();
         let unstored: Vec<(u64, Vec<Then>)> =
             self.live.iter_mut().map(|(id, live)| (*id, std::mem::take(&mut live.unstored))).collect();

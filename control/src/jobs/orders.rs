@@ -9,7 +9,7 @@ use dwcp_api::{Direction, TransferState};
 use tokio::sync::oneshot;
 
 use super::durable::Then;
-use super::live::{Live, Phase};
+use super::live::{ActiveJob, Phase};
 use super::{JobRecord, Jobs, Now};
 
 /// The result of an operator's command.
@@ -36,7 +36,7 @@ impl Jobs {
         live.record.is_cancelled = true;
         let (done, stored) = oneshot::channel();
         match live.phase {
-            Phase::Waiting | Phase::Pausing(_) | Phase::Paused => {
+            Phase::Waiting | Phase::Backoff(_) | Phase::Paused => {
                 if self.begin_clearing(id, now) {
                     self.store(id, Then::Cancel(Some(done)));
                     self.store(id, Then::Submit);
@@ -56,7 +56,7 @@ impl Jobs {
     /// Starts a cleanup attempt for a cancelled job that no dataplane has, so that the receiver deletes its partial
     /// files. Returns false if there are none or the receiver cannot be notified; they then expire by age.
     pub(super) fn begin_clearing(&mut self, id: u64, now: Now) -> bool {
-        let Some(instance) = self.home.as_ref().map(|home| home.instance) else { return false };
+        let Some(instance) = self.dataplane.as_ref().map(|home| home.instance) else { return false };
         let Some(live) = self.live.get(&id).filter(|live| live.record.attempt > 0) else { return false };
         let request = Arc::clone(&live.record.request);
         let needs_cleanup = match request.direction {
@@ -87,8 +87,8 @@ impl Jobs {
             return Order::Already;
         }
         live.record.is_paused = true;
-        if matches!(live.phase, Phase::Waiting | Phase::Pausing(_)) {
-            live.begin_rest();
+        if matches!(live.phase, Phase::Waiting | Phase::Backoff(_)) {
+            live.enter_paused();
         }
         let (done, stored) = oneshot::channel();
         self.store(id, Then::Pause(Some(done)));
@@ -102,7 +102,7 @@ impl Jobs {
             return Order::Late;
         }
         if !live.record.is_paused {
-            if let Phase::Pausing(_) = live.phase {
+            if let Phase::Backoff(_) = live.phase {
                 // The cause may have been fixed, so retry at the next tick.
                 live.phase = Phase::Waiting;
             }
@@ -110,7 +110,7 @@ impl Jobs {
         }
         live.record.is_paused = false;
         if live.phase == Phase::Paused {
-            live.end_rest();
+            live.leave_paused();
         }
         let (done, stored) = oneshot::channel();
         self.store(id, Then::Resume(Some(done)));
@@ -130,31 +130,31 @@ impl Jobs {
     }
 
     /// Handles an attempt that stopped on request. Unless an operator paused the job, it waits for its next attempt.
-    pub(super) fn rest(&mut self, id: u64) {
+    pub(super) fn handle_halted(&mut self, id: u64) {
         let Some(live) = self.live.get_mut(&id) else { return };
-        live.begin_rest();
+        live.enter_paused();
         if live.record.is_paused {
             tracing::info!(component = "jobs", job = id, "transfer paused");
         } else {
-            live.end_rest();
+            live.leave_paused();
         }
         self.store(id, Then::Forget);
     }
 }
 
-impl Live {
-    fn begin_rest(&mut self) {
+impl ActiveJob {
+    fn enter_paused(&mut self) {
         self.phase = Phase::Paused;
         self.record.state = TransferState::Paused;
         self.record.error = None;
         self.record.lanes = 0;
-        self.lacks_place = None;
-        self.forget_held();
+        self.refused_by = None;
+        self.reset_blocked();
         // A pause is not a failure, so restart the retry count.
         self.excused = self.record.attempt;
     }
 
-    fn end_rest(&mut self) {
+    fn leave_paused(&mut self) {
         let is_new = self.record.attempt == 0;
         self.record.state = if is_new { TransferState::Queued } else { TransferState::Interrupted };
         self.phase = Phase::Waiting;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dwcp_api::Priority;
 
-use super::live::{Live, Phase};
+use super::live::{ActiveJob, Phase};
 use super::{JobRecord, Jobs, Now};
 
 /// Which end had no slot for an attempt.
@@ -48,14 +48,14 @@ impl Jobs {
     /// only one per priority retries at a time: the one whose pause ended first, and none while another retries or
     /// pauses.
     pub(super) fn due(&self, now: Now) -> Vec<u64> {
-        let over = |live: &Live| match live.phase {
-            Phase::Pausing(until) if until <= now.uptime => Some(until),
+        let over = |live: &ActiveJob| match live.phase {
+            Phase::Backoff(until) if until <= now.uptime => Some(until),
             _ => None,
         };
         let mut due = Vec::new();
         let mut asking: BTreeMap<(&str, u8), (Option<Duration>, u64)> = BTreeMap::new();
         for (id, live) in &self.live {
-            if live.lacks_place == Some(Full::Peer) && !live.is_unanswered(now) {
+            if live.refused_by == Some(Full::Peer) && !live.is_unanswered(now) {
                 // `None` sorts before any time.
                 let (class, next) =
                     ((live.record.request.peer.as_str(), rank(&live.record)), (over(live), *id));
@@ -72,7 +72,7 @@ impl Jobs {
     /// slots: two other jobs retry immediately, and two for each of those that is accepted.
     pub(super) fn handle_taken(&mut self, id: u64, now: Now) {
         let Some(live) = self.live.get_mut(&id) else { return };
-        let Some(full) = live.lacks_place.take() else { return };
+        let Some(full) = live.refused_by.take() else { return };
         if full == Full::Peer {
             let request = Arc::clone(&live.record.request);
             for id in self.refused(&request.peer, Full::Peer).into_iter().take(2) {
@@ -92,22 +92,22 @@ impl Jobs {
     /// The jobs for `peer` that are backing off after a refusal by that side, in queue order.
     fn refused(&self, peer: &str, by: Full) -> Vec<u64> {
         let refused = self.live.values().filter(|live| {
-            live.lacks_place == Some(by)
-                && matches!(live.phase, Phase::Pausing(_))
+            live.refused_by == Some(by)
+                && matches!(live.phase, Phase::Backoff(_))
                 && live.record.request.peer == peer
         });
-        let mut positions: Vec<_> = refused.map(Live::queue_position).collect();
+        let mut positions: Vec<_> = refused.map(ActiveJob::queue_position).collect();
         positions.sort_unstable();
         positions.into_iter().map(|(_, id)| id).collect()
     }
 
     /// An attempt that held a slot has ended, and the next job retries. A refusal wakes no other job, so a full worker or
     /// peer is asked no more often than jobs end.
-    pub(super) fn pass_place_on(&mut self, id: u64, now: Now) {
+    pub(super) fn pass_slot_on(&mut self, id: u64, now: Now) {
         if self.is_draining {
             return;
         }
-        let next = self.next_for_place_of(id);
+        let next = self.next_for_slot_of(id);
         for &id in &next {
             self.set_phase(id, Phase::Waiting);
         }
@@ -118,7 +118,7 @@ impl Jobs {
 
     /// The best job that is certain to fit the freed slot: one for the same peer, or one that only our worker refused and
     /// whose peer has fewer jobs running. Another peer's job of still higher priority may fit too, and is submitted first.
-    fn next_for_place_of(&self, ended: u64) -> Vec<u64> {
+    fn next_for_slot_of(&self, ended: u64) -> Vec<u64> {
         let Some(peer) = self.live.get(&ended).map(|live| live.record.request.peer.as_str()) else {
             return Vec::new();
         };
@@ -128,9 +128,9 @@ impl Jobs {
         let mut heads: BTreeMap<&str, (u8, u64)> = BTreeMap::new();
         for (_, live) in self.live.iter().filter(|(id, _)| self.home_of(**id) == home) {
             let of = live.record.request.peer.as_str();
-            match (live.phase, live.lacks_place) {
+            match (live.phase, live.refused_by) {
                 (Phase::Storing | Phase::Submitted, _) => *running.entry(of).or_default() += 1,
-                (Phase::Pausing(_), Some(full)) if of == peer || full == Full::Worker => {
+                (Phase::Backoff(_), Some(full)) if of == peer || full == Full::Worker => {
                     let head = heads.entry(of).or_insert((u8::MAX, 0));
                     *head = live.queue_position().min(*head);
                 }
@@ -146,7 +146,7 @@ impl Jobs {
     }
 }
 
-impl Live {
+impl ActiveJob {
     /// Sorts jobs by priority, then by age.
     pub(super) fn queue_position(&self) -> (u8, u64) {
         (rank(&self.record), self.record.id)
@@ -154,8 +154,8 @@ impl Live {
 
     fn wants_slot(&self, now: Now) -> bool {
         let is_trying =
-            matches!(self.phase, Phase::Waiting | Phase::Storing | Phase::Submitted | Phase::Pausing(_));
-        self.lacks_place.is_some() && is_trying && !self.is_unanswered(now)
+            matches!(self.phase, Phase::Waiting | Phase::Storing | Phase::Submitted | Phase::Backoff(_));
+        self.refused_by.is_some() && is_trying && !self.is_unanswered(now)
     }
 
     /// The peer does not answer this job, perhaps because its destination hangs. It must not hold up others for ever.

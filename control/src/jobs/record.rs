@@ -68,7 +68,7 @@ impl JobRequest {
     }
 
     /// Whether the source is a local stream. The dataplane buffers its data until the receiver has it durably.
-    pub(crate) fn is_brought(&self) -> bool {
+    pub(crate) fn is_outgoing_stream(&self) -> bool {
         self.direction == Direction::Send && self.is_stream()
     }
 }
@@ -98,7 +98,7 @@ impl JobRecord {
     }
 
     /// Whether the response includes the change report.
-    fn tells_changes(&self) -> bool {
+    fn reports_changes(&self) -> bool {
         self.request.options.delete || self.request.options.dry_run
     }
 
@@ -164,7 +164,7 @@ impl JobRecord {
             elapsed_seconds,
             error,
             failures,
-            changes: self.tells_changes().then(|| super::encode::changes(&self.changes)).flatten(),
+            changes: self.reports_changes().then(|| super::encode::changes(&self.changes)).flatten(),
             notes: super::encode::notes(&self.changes),
         }
     }

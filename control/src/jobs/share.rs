@@ -8,7 +8,7 @@ use dwcp_config::Timetable;
 use tokio::sync::oneshot;
 
 use super::durable::Then;
-use super::live::{Live, Phase};
+use super::live::{ActiveJob, Phase};
 use super::{Jobs, Order};
 use crate::link::week_time;
 
@@ -25,7 +25,7 @@ impl Jobs {
         if let Some(limit) = bandwidth_limit {
             options.bandwidth_limit = limit;
         }
-        if priority.is_some() && live.lacks_place.is_some() && matches!(live.phase, Phase::Pausing(_)) {
+        if priority.is_some() && live.refused_by.is_some() && matches!(live.phase, Phase::Backoff(_)) {
             // Its new priority may entitle it to a slot.
             live.phase = Phase::Waiting;
         }
@@ -37,31 +37,31 @@ impl Jobs {
     /// Sends the share for a new attempt, which starts with the default share.
     pub(super) fn begin_share(&mut self, id: u64) {
         if let Some(live) = self.live.get_mut(&id) {
-            live.told = JobShare::default();
+            live.sent_share = JobShare::default();
         }
-        self.tell_share(id);
+        self.send_share(id);
     }
 
     /// Sends the job's current share to the dataplane if it has changed.
-    pub(super) fn tell_share(&mut self, id: u64) {
-        if self.home.is_none() {
+    pub(super) fn send_share(&mut self, id: u64) {
+        if self.dataplane.is_none() {
             return;
         }
         let unix_seconds = self.unix_seconds;
         let Some(live) = self.live.get_mut(&id).filter(|live| live.phase == Phase::Submitted) else { return };
         let share = share_at(&live.record.request.options, unix_seconds);
-        if std::mem::replace(&mut live.told, share) != share {
+        if std::mem::replace(&mut live.sent_share, share) != share {
             self.command_share(id, share);
         }
     }
 
     /// Re-evaluates the limits, which may depend on the time of day.
-    pub(super) fn tell_limits(&mut self) {
-        let has_limit = |live: &Live| !live.record.request.options.bandwidth_limit.is_empty();
+    pub(super) fn send_limits(&mut self) {
+        let has_limit = |live: &ActiveJob| !live.record.request.options.bandwidth_limit.is_empty();
         let limited: Vec<u64> =
             self.live.iter().filter(|(_, live)| has_limit(live)).map(|(id, _)| *id).collect();
         for id in limited {
-            self.tell_share(id);
+            self.send_share(id);
         }
     }
 }

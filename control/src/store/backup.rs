@@ -40,7 +40,7 @@ impl Drop for Aside {
 
 /// A summary of a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Facts {
+pub(crate) struct BackupSummary {
     /// The schema version.
     pub(crate) layout: i64,
     /// The number of transfers.
@@ -49,7 +49,7 @@ pub(crate) struct Facts {
     pub(crate) unfinished: u64,
 }
 
-impl Facts {
+impl BackupSummary {
     /// Converts the summary for the API.
     pub(crate) fn verdict(self, waits_for_restart: bool) -> BackupVerdict {
         let Self { layout, transfers, unfinished } = self;
@@ -60,7 +60,7 @@ impl Facts {
 
 /// Writes a consistent backup to `target`, which must not exist.
 pub(super) fn copy(database: &mut dyn Database, target: &Path) -> Result<(), StoreError> {
-    database.copy(target).map_err(operation)?;
+    database.backup(target).map_err(operation)?;
     // VACUUM INTO does not flush (SQLite documentation, lang_vacuum.html).
     let flushed = std::fs::File::open(target).and_then(|file| file.sync_all());
     flushed.map_err(|error| StoreError::Operation(error.to_string()))?;
@@ -73,7 +73,7 @@ pub(super) fn copy_rows(from: &mut dyn Database, to: &mut dyn Database) -> Resul
         for table in layout::TABLES {
             copy_table(from, to, table)?;
         }
-        to.settle()
+        to.sync_sequences()
     })
 }
 
@@ -129,14 +129,14 @@ fn replace_rows(from: &mut dyn Database, to: &mut dyn Database) -> Result<(), Fa
     for table in layout::TABLES {
         copy_table(from, to, table)?;
     }
-    to.settle()
+    to.sync_sequences()
 }
 
 /// Opens a backup read-only and verifies all of it.
 ///
 /// # Errors
 /// It is corrupt, from a later version, or not a job store.
-pub(crate) fn inspect(file: &Path) -> Result<Facts, StoreError> {
+pub(crate) fn inspect(file: &Path) -> Result<BackupSummary, StoreError> {
     let unusable = |error: rusqlite::Error| StoreError::Copy(error.to_string());
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Connection::open_with_flags(file, flags).map_err(unusable)?;
@@ -158,7 +158,7 @@ pub(crate) fn inspect(file: &Path) -> Result<Facts, StoreError> {
             .map(|count| count.unsigned_abs())
             .map_err(|error| StoreError::Copy(format!("it is not a job store: {error}")))
     };
-    Ok(Facts {
+    Ok(BackupSummary {
         layout,
         transfers: count("SELECT count(*) FROM jobs")?,
         unfinished: count("SELECT count(*) FROM jobs WHERE finished_ms IS NULL")?,
@@ -264,7 +264,7 @@ fn install_error(error: std::io::Error) -> StoreError {
 
 fn keep_revoked(store: &Path, copy: &Path) -> Result<(), StoreError> {
     let mut previous = match Sqlite::open(store) {
-        Err(StoreError::Newer { .. }) => Sqlite::open_as_it_is(store)?,
+        Err(StoreError::Newer { .. }) => Sqlite::open_without_migrating(store)?,
         opened => opened?,
     };
     let mut copy = Sqlite::open(copy)?;
@@ -308,7 +308,10 @@ mod tests {
         assert_eq!(inspect(&pending(&file)).unwrap().transfers, 1);
         let kept = adopt_pending(&file, 77).unwrap().unwrap();
         assert!(kept.ends_with("control.db.pre-restore-77") && kept.exists(), "{}", kept.display());
-        assert_eq!(inspect(&file).unwrap(), Facts { layout: layout::newest(), transfers: 1, unfinished: 1 });
+        assert_eq!(
+            inspect(&file).unwrap(),
+            BackupSummary { layout: layout::newest(), transfers: 1, unfinished: 1 }
+        );
         assert_eq!(inspect(&kept).unwrap().transfers, 0);
         assert_eq!(adopt_pending(&file, 78).unwrap(), None);
         store(&file);

@@ -11,7 +11,7 @@ pub(crate) enum Fault {
     Damaged(String),
     /// The database is temporarily unreachable.
     #[error("it cannot be reached: {0}")]
-    Away(String),
+    Unreachable(String),
     /// Another process has locked the database.
     #[error("another dwcp-control has it open")]
     Owned,
@@ -50,15 +50,15 @@ pub(super) trait Database: Send {
     /// Aborts the transaction.
     fn rollback(&mut self);
     /// The schema version, which is the number of applied migrations.
-    fn layout(&mut self) -> Result<i64, Fault>;
+    fn schema_version(&mut self) -> Result<i64, Fault>;
     /// Atomically applies one migration and records the new version.
     fn migrate(&mut self, step: &str, number: usize) -> Result<(), Fault>;
     /// Commits a no-op write, to test whether the database accepts writes.
     fn probe(&mut self) -> Result<(), Fault>;
     /// Writes a consistent backup to a new SQLite file.
-    fn copy(&mut self, target: &Path) -> Result<(), Fault>;
+    fn backup(&mut self, target: &Path) -> Result<(), Fault>;
     /// Advances the ID sequences past rows that were inserted with explicit IDs.
-    fn settle(&mut self) -> Result<(), Fault>;
+    fn sync_sequences(&mut self) -> Result<(), Fault>;
 }
 
 /// Runs `work` in a transaction.

@@ -14,26 +14,30 @@ use crate::tokens::replace;
 /// The ID and creation time of each in-doubt job. Writes are blocked while there are any, so there is at most one
 /// batch.
 #[derive(Debug)]
-pub(super) struct Doubts {
-    orders: Vec<(u64, u64)>,
+pub(super) struct InDoubt {
+    jobs: Vec<(u64, u64)>,
     file: PathBuf,
 }
 
-impl Doubts {
+impl InDoubt {
     /// An empty list. A previous control's list was resolved when the store was opened.
     pub(super) fn new(store_path: &Path) -> Self {
-        Self { orders: Vec::new(), file: store_path.with_extension("doubts") }
+        Self { jobs: Vec::new(), file: store_path.with_extension("doubts") }
     }
 
     /// Loads the list that the previous control left.
-    pub(super) fn left(store_path: &Path) -> Self {
+    pub(super) fn load(store_path: &Path) -> Self {
         let mut doubts = Self::new(store_path);
         match read(&doubts.file) {
-            Ok(orders) => doubts.orders = orders,
+            Ok(jobs) => doubts.jobs = jobs,
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => {
                 let next = "check `dwcp transfers` and cancel unwanted transfers";
-                tracing::warn!(component = "store", %error, next, "cannot read the in-doubt list; rejected transfers may run");
+                tracing::warn!(
+                    component = "store",
+                    %error,
+                    next, "cannot read the in-doubt list; rejected transfers may run"
+                );
                 doubts.forget();
             }
         }
@@ -42,26 +46,30 @@ impl Doubts {
 
     /// Records writes that failed with an unknown outcome. Only inserts matter, because updates are retried.
     pub(super) fn handle_refused(&mut self, writes: &[(JobRecord, Change)], fault: &Fault) {
-        if let Fault::Away(_) = fault {
+        if let Fault::Unreachable(_) = fault {
             let new = writes.iter().filter(|(_, change)| matches!(change, Change::Insert));
-            self.orders = new.map(|(record, _)| (record.id, record.created_ms)).collect();
-            self.keep();
+            self.jobs = new.map(|(record, _)| (record.id, record.created_ms)).collect();
+            self.save();
         }
     }
 
     /// Writes and flushes the list, because a remote server survives this host's power failure.
-    fn keep(&self) {
-        if self.orders.is_empty() {
+    fn save(&self) {
+        if self.jobs.is_empty() {
             return;
         }
-        let encoded = serde_json::to_vec(&self.orders).map_err(Into::into);
+        let encoded = serde_json::to_vec(&self.jobs).map_err(Into::into);
         if let Err(error) = encoded.and_then(|bytes| replace(&self.file, &bytes)) {
-            tracing::warn!(component = "store", %error, "cannot save the in-doubt list; rejected transfers may run if control exits now");
+            tracing::warn!(
+                component = "store",
+                %error,
+                "cannot save the in-doubt list; rejected transfers may run if control exits now"
+            );
         }
     }
 
     fn forget(&mut self) {
-        self.orders.clear();
+        self.jobs.clear();
         // A leftover file is harmless: it lists jobs that do not exist.
         if let Err(error) = std::fs::remove_file(&self.file) {
             tracing::debug!(component = "store", %error, "cannot remove the in-doubt list");
@@ -73,13 +81,13 @@ impl Doubts {
     ///
     /// # Errors
     /// The server is still unreachable. The store must not be used.
-    pub(super) fn settle(&mut self, database: &mut dyn Database) -> Result<(), Fault> {
-        if self.orders.is_empty() {
+    pub(super) fn resolve(&mut self, database: &mut dyn Database) -> Result<(), Fault> {
+        if self.jobs.is_empty() {
             return Ok(());
         }
         let removed = atomically(database, |database| {
             let mut removed = 0;
-            for (id, created_ms) in &self.orders {
+            for (id, created_ms) in &self.jobs {
                 removed += database.execute(REMOVE, &[(*id).into(), (*created_ms).into()])?;
             }
             Ok(removed)

@@ -36,18 +36,18 @@ impl Store {
             done(write(database, batch, PER_PEER_MAX).map_err(super::thread::operation));
             Ok(())
         };
-        self.tell(work, drop);
+        self.run_detached(work, drop);
     }
 
     /// A page of ended attempts, newest first.
     pub(crate) async fn incoming_page(&self, query: PageQuery) -> Result<Vec<IncomingTransfer>, StoreError> {
-        self.ask(move |database| page(database, query)).await
+        self.run(move |database| page(database, query)).await
     }
 
     /// One attempt.
     pub(crate) async fn incoming(&self, id: IncomingId) -> Result<Option<IncomingTransfer>, StoreError> {
         let sql = "SELECT document FROM incoming WHERE id = $1";
-        self.ask(move |database| database.query(sql, &[id.0.into()])?.first().map(document).transpose()).await
+        self.run(move |database| database.query(sql, &[id.0.into()])?.first().map(document).transpose()).await
     }
 }
 

@@ -4,9 +4,9 @@ use super::StoreError;
 use super::database::{Database, Fault};
 
 /// Migrates a database to the newest schema. `name` is used in errors.
-pub(super) fn bring_up(database: &mut dyn Database, name: &str) -> Result<(), StoreError> {
+pub(super) fn migrate(database: &mut dyn Database, name: &str) -> Result<(), StoreError> {
     let unusable = |fault: Fault| StoreError::unusable(name, &fault);
-    let (found, known) = (database.layout().map_err(unusable)?, newest());
+    let (found, known) = (database.schema_version().map_err(unusable)?, newest());
     let Ok(from) = usize::try_from(found)
         .map_err(|_| ())
         .and_then(|from| if found > known { Err(()) } else { Ok(from) })

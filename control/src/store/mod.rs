@@ -204,7 +204,7 @@ impl Store {
 
     /// Removes expired rows in the background.
     pub(crate) fn prune(&self, horizon: Horizon) {
-        self.tell(
+        self.run_detached(
             move |database| {
                 let removed = jobs::prune(database, horizon.transfers_ms)?;
                 if removed > 0 {
@@ -229,7 +229,7 @@ impl Store {
         done: impl FnOnce(Result<(), Sample>) + Send + 'static,
     ) {
         let kept = sample.clone();
-        self.tell(
+        self.run_detached(
             move |database| database::atomically(database, |database| performance::insert(database, &sample)),
             |result| done(result.map_err(|_| kept)),
         );
@@ -243,7 +243,7 @@ impl Store {
         done: impl FnOnce(Result<(), Vec<Allocation>>) + Send + 'static,
     ) {
         let kept = given.clone();
-        self.tell(
+        self.run_detached(
             move |database| allocations::record(database, at_ms, &given),
             |result| done(result.map_err(|_| kept)),
         );
@@ -257,7 +257,7 @@ impl Store {
         width_ms: u64,
     ) -> Result<Vec<Sample>, StoreError> {
         let samples = move |database: &mut dyn Database| performance::between(database, from_ms, until_ms);
-        Ok(crate::history::merge(self.ask(samples).await?, width_ms))
+        Ok(crate::history::merge(self.run(samples).await?, width_ms))
     }
 
     /// The allocation changes since `from_ms`, newest first.
@@ -266,27 +266,27 @@ impl Store {
         from_ms: u64,
         limit: u16,
     ) -> Result<Vec<(u64, Allocation)>, StoreError> {
-        self.ask(move |database| allocations::since(database, from_ms, limit)).await
+        self.run(move |database| allocations::since(database, from_ms, limit)).await
     }
 
     /// Stores an API key.
     pub(crate) async fn insert_key(&self, key: ApiKey) -> Result<(), StoreError> {
-        self.ask(move |database| access::insert_key(database, &key)).await
+        self.run(move |database| access::insert_key(database, &key)).await
     }
 
     /// Deletes an API key.
     pub(crate) async fn delete_key(&self, id: String) -> Result<(), StoreError> {
-        self.ask(move |database| access::delete_key(database, &id)).await
+        self.run(move |database| access::delete_key(database, &id)).await
     }
 
     /// Stores a tunnel.
     pub(crate) async fn insert_tunnel(&self, tunnel: dwcp_config::Tunnel) -> Result<(), StoreError> {
-        self.ask(move |database| tunnels::insert(database, &tunnel)).await
+        self.run(move |database| tunnels::insert(database, &tunnel)).await
     }
 
     /// Deletes the tunnel with this listen address.
     pub(crate) async fn delete_tunnel(&self, listen: String) -> Result<(), StoreError> {
-        self.ask(move |database| tunnels::delete(database, &listen)).await
+        self.run(move |database| tunnels::delete(database, &listen)).await
     }
 
     /// Audit entries numbered below `below`, newest first.
@@ -295,7 +295,7 @@ impl Store {
         below: Option<u64>,
         limit: u16,
     ) -> Result<Vec<AuditRecord>, StoreError> {
-        self.ask(move |database| access::audited(database, below, limit)).await
+        self.run(move |database| access::audited(database, below, limit)).await
     }
 
     /// Adds an audit entry. `done` receives the result of the write.
@@ -304,11 +304,11 @@ impl Store {
         record: AuditRecord,
         done: impl FnOnce(Result<(), StoreError>) + Send + 'static,
     ) {
-        self.tell(move |database| access::audit(database, &record), done);
+        self.run_detached(move |database| access::audit(database, &record), done);
     }
 
     /// Runs `work` on the store's thread, and calls `done` there with the result.
-    fn tell(
+    fn run_detached(
         &self,
         work: impl FnOnce(&mut dyn Database) -> Result<(), Fault> + Send + 'static,
         done: impl FnOnce(Result<(), StoreError>) + Send + 'static,
@@ -320,7 +320,7 @@ impl Store {
     }
 
     /// Runs `work` on the store's thread, and returns the result.
-    async fn ask<T: Send + 'static>(
+    async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut dyn Database) -> Result<T, Fault> + Send + 'static,
     ) -> Result<T, StoreError> {

@@ -10,12 +10,12 @@ use super::opening::Place;
 
 /// The last ID and its file, which is `None` if it cannot be opened.
 #[derive(Debug)]
-pub(super) struct LastNumber {
+pub(super) struct LastId {
     file: Option<File>,
     last: u64,
 }
 
-impl LastNumber {
+impl LastId {
     /// Opens and reads the file.
     pub(super) fn open(place: &Place) -> Self {
         let (Place::File(store_path) | Place::Server { copies: store_path, .. }) = place;
@@ -68,15 +68,15 @@ mod tests {
     fn ids_are_not_reused_after_the_store_is_lost() {
         let directory = tempfile::tempdir().unwrap();
         let place = Place::File(directory.path().join("control.db"));
-        let mut numbers = LastNumber::open(&place);
+        let mut numbers = LastId::open(&place);
         assert_eq!(numbers.next(1), 1);
         numbers.note(1234);
         numbers.note(7);
-        assert_eq!(LastNumber::open(&place).next(1), 1235);
-        assert_eq!(LastNumber::open(&place).next(2000), 2000);
+        assert_eq!(LastId::open(&place).next(1), 1235);
+        assert_eq!(LastId::open(&place).next(2000), 2000);
         for invalid in ["", "x", "-1", "99999999999999999999", "\u{0}\u{0}", "9007199254740993 "] {
             std::fs::write(directory.path().join("control.last"), invalid).unwrap();
-            assert_eq!(LastNumber::open(&place).next(5), 5, "{invalid:?}");
+            assert_eq!(LastId::open(&place).next(5), 5, "{invalid:?}");
         }
     }
 }

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use super::database::{Database, Fault, Row, Value};
-use super::doubts::Doubts;
-use super::numbers::LastNumber;
+use super::doubts::InDoubt;
+use super::numbers::LastId;
 use super::{Recovered, Server, StoreError, backup, jobs, now_ms, postgres, sqlite, thread};
 
 /// The location of the store.
@@ -19,7 +19,7 @@ pub(crate) enum Place {
 /// The database, or a placeholder until it can be opened.
 pub(super) struct Opening {
     pub(super) database: Box<dyn Database>,
-    pub(super) numbers: LastNumber,
+    pub(super) numbers: LastId,
     place: Place,
     is_open: bool,
 }
@@ -35,7 +35,7 @@ impl Opening {
             Err(error @ (StoreError::Owned { .. } | StoreError::Newer { .. })) => return Err(error),
             Err(error) => (Box::new(Unavailable(error.to_string())), Err(error)),
         };
-        let numbers = LastNumber::open(&place);
+        let numbers = LastId::open(&place);
         let found = found.map(|recovered| numbered(recovered, &numbers));
         Ok((Self { database, numbers, place, is_open: found.is_ok() }, found))
     }
@@ -48,7 +48,7 @@ impl Opening {
         match open(&self.place) {
             Ok((database, recovered)) => {
                 (self.database, self.is_open) = (database, true);
-                self.numbers = LastNumber::open(&self.place);
+                self.numbers = LastId::open(&self.place);
                 tracing::info!(component = "store", "the store is open now");
                 Ok(Some(numbered(recovered, &self.numbers)))
             }
@@ -60,9 +60,9 @@ impl Opening {
     }
 
     /// An empty in-doubt list for this store.
-    pub(super) fn doubts(&self) -> Doubts {
+    pub(super) fn doubts(&self) -> InDoubt {
         let (Place::File(store_path) | Place::Server { copies: store_path, .. }) = &self.place;
-        Doubts::new(store_path)
+        InDoubt::new(store_path)
     }
 
     /// Runs `work` with a database on which every operation fails with `fault`.
@@ -73,7 +73,7 @@ impl Opening {
     }
 }
 
-fn numbered(recovered: Recovered, numbers: &LastNumber) -> Recovered {
+fn numbered(recovered: Recovered, numbers: &LastId) -> Recovered {
     Recovered { next_id: numbers.next(recovered.next_id), ..recovered }
 }
 
@@ -91,7 +91,7 @@ fn open(place: &Place) -> Result<(Box<dyn Database>, Recovered), StoreError> {
             let mut database = postgres::Postgres::open(server.clone())?;
             let unusable =
                 |fault: Fault| StoreError::Server { server: server.name(), reason: fault.to_string() };
-            Doubts::left(copies).settle(&mut database).map_err(unusable)?;
+            InDoubt::load(copies).resolve(&mut database).map_err(unusable)?;
             report(backup::import_pending(&mut database, copies, now_ms()));
             (Box::new(database), server.name())
         }
@@ -149,7 +149,7 @@ impl Database for Unavailable {
 
     fn rollback(&mut self) {}
 
-    fn layout(&mut self) -> Result<i64, Fault> {
+    fn schema_version(&mut self) -> Result<i64, Fault> {
         self.fail()
     }
 
@@ -161,11 +161,11 @@ impl Database for Unavailable {
         self.fail()
     }
 
-    fn copy(&mut self, _: &Path) -> Result<(), Fault> {
+    fn backup(&mut self, _: &Path) -> Result<(), Fault> {
         self.fail()
     }
 
-    fn settle(&mut self) -> Result<(), Fault> {
+    fn sync_sequences(&mut self) -> Result<(), Fault> {
         self.fail()
     }
 }

@@ -21,13 +21,13 @@ impl Sqlite {
     /// # Errors
     /// The file is unusable; the message says what to do.
     pub(super) fn open(file: &Path) -> Result<Self, StoreError> {
-        let mut database = Self::open_as_it_is(file)?;
-        layout::bring_up(&mut database, &file.display().to_string())?;
+        let mut database = Self::open_without_migrating(file)?;
+        layout::migrate(&mut database, &file.display().to_string())?;
         Ok(database)
     }
 
     /// Opens the file without migrating it, in order to read a database with a later schema.
-    pub(super) fn open_as_it_is(file: &Path) -> Result<Self, StoreError> {
+    pub(super) fn open_without_migrating(file: &Path) -> Result<Self, StoreError> {
         let name = file.display().to_string();
         let unusable = |fault: Fault| StoreError::unusable(&name, &fault);
         let connection = Connection::open(file).map_err(|error| unusable(error.into()))?;
@@ -100,7 +100,7 @@ impl Database for Sqlite {
         drop(self.connection.execute_batch("ROLLBACK"));
     }
 
-    fn layout(&mut self) -> Result<i64, Fault> {
+    fn schema_version(&mut self) -> Result<i64, Fault> {
         Ok(self.connection.pragma_query_value(None, "user_version", |row| row.get(0))?)
     }
 
@@ -121,13 +121,13 @@ impl Database for Sqlite {
         })
     }
 
-    fn copy(&mut self, target: &Path) -> Result<(), Fault> {
+    fn backup(&mut self, target: &Path) -> Result<(), Fault> {
         let path = target.to_str().ok_or_else(|| Fault::Refused("the backup path is not UTF-8".into()))?;
         self.connection.execute("VACUUM INTO ?1", [path])?;
         Ok(())
     }
 
-    fn settle(&mut self) -> Result<(), Fault> {
+    fn sync_sequences(&mut self) -> Result<(), Fault> {
         // AUTOINCREMENT already accounts for existing rows.
         Ok(())
     }

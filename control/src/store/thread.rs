@@ -3,7 +3,7 @@
 use std::sync::mpsc::Receiver;
 
 use super::database::{Database, Fault, atomically};
-use super::doubts::Doubts;
+use super::doubts::InDoubt;
 use super::opening::Opening;
 use super::{Change, Done, Request, StoreError, backup, jobs};
 use crate::jobs::JobRecord;
@@ -14,14 +14,14 @@ pub(super) fn run(mut store: Opening, inbox: Receiver<Request>) {
     while let Ok(first) = inbox.recv() {
         let mut batch = vec![first];
         batch.extend(inbox.try_iter().take(BATCH_MAX - 1));
-        match doubts.settle(&mut *store.database) {
+        match doubts.resolve(&mut *store.database) {
             Ok(()) => serve(&mut store, &mut doubts, batch),
             Err(fault) => store.refusing(&fault, |store| serve(store, &mut doubts, batch)),
         }
     }
 }
 
-fn serve(store: &mut Opening, doubts: &mut Doubts, batch: Vec<Request>) {
+fn serve(store: &mut Opening, doubts: &mut InDoubt, batch: Vec<Request>) {
     let mut waiting: Vec<Done> = Vec::new();
     let mut reads = Vec::new();
     let mut writes = Vec::new();

@@ -9,7 +9,7 @@ use dwcp_api::{NodePresence, NodeReport, Timestamp};
 use dwcp_crdt::{NodeId, Store};
 use serde::Serialize;
 
-use super::live::{Live, now};
+use super::live::{GossipState, now};
 use crate::app::App;
 
 /// The counter of original bytes that all nodes have sent since the gossip state was created.
@@ -17,16 +17,16 @@ pub(super) const CARRIED: &[u8] = b"carried";
 
 /// The state that one node has published.
 #[derive(Debug, Default)]
-pub(super) struct Said {
+pub(super) struct PublishedState {
     pub(super) presence: Option<NodePresence>,
     pub(super) report: Option<NodeReport>,
     pub(super) baselines: Vec<String>,
 }
 
 /// Reads a node's published state. Entries that other nodes wrote under its prefix are ignored.
-pub(super) fn said_by(store: &Store, node: NodeId) -> Said {
+pub(super) fn published_by(store: &Store, node: NodeId) -> PublishedState {
     let prefix = prefix(node);
-    let mut published = Said::default();
+    let mut published = PublishedState::default();
     for (key, dot, value) in store.under(prefix.as_bytes()) {
         if dot.node != node {
             continue;
@@ -53,7 +53,7 @@ pub(super) struct Publisher {
     directory: PathBuf,
     since: Timestamp,
     baselines: Vec<String>,
-    looked: Option<Instant>,
+    listed_at: Option<Instant>,
     /// The dataplane's count of sent bytes at the last sample. Bytes sent before the first sample are skipped, because
     /// a previous control has published them.
     carried: Option<u64>,
@@ -66,15 +66,15 @@ impl Publisher {
             directory: state.join("baselines"),
             since: Timestamp::from(SystemTime::now()),
             baselines: Vec::new(),
-            looked: None,
+            listed_at: None,
             carried: None,
         }
     }
 
     /// Samples this node's status. Occasionally lists the baselines, on a blocking thread.
-    pub(super) async fn look(&mut self, app: &App) -> (NodeReport, u64) {
-        if self.looked.is_none_or(|looked| looked.elapsed() > BASELINES_INTERVAL) {
-            self.looked = Some(Instant::now());
+    pub(super) async fn sample(&mut self, app: &App) -> (NodeReport, u64) {
+        if self.listed_at.is_none_or(|listed_at| listed_at.elapsed() > BASELINES_INTERVAL) {
+            self.listed_at = Some(Instant::now());
             let directory = self.directory.clone();
             let stored_baselines = tokio::task::spawn_blocking(move || stored_baselines(&directory)).await;
             self.baselines = stored_baselines.unwrap_or_default();
@@ -95,7 +95,7 @@ impl Publisher {
     }
 
     /// Writes the sample to the map. The report is rewritten every time, so that it also serves as a heartbeat.
-    pub(super) fn publish(&mut self, live: &mut Live, (report, carried): (NodeReport, u64)) {
+    pub(super) fn publish(&mut self, live: &mut GossipState, (report, carried): (NodeReport, u64)) {
         let prefix = prefix(live.me);
         let version = env!("CARGO_PKG_VERSION").into();
         let presence = NodePresence { version, since: self.since };

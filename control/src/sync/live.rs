@@ -10,13 +10,13 @@ use dwcp_config::Sync as Settings;
 use dwcp_consensus::{Member, ReplicaId};
 use dwcp_crdt::{Input, NodeId, Now, Refusal, Replica};
 
-use super::{News, SyncFigures, facts};
+use super::{News, SyncStats, facts};
 use crate::cluster::{Latency, Running};
 use crate::figures::monotonic_ns;
 
 /// One member.
 #[derive(Debug, Clone)]
-pub(super) struct Known {
+pub(super) struct GossipMember {
     pub(super) id: NodeId,
     replica: ReplicaId,
     name: String,
@@ -29,17 +29,17 @@ pub(super) struct Known {
 
 /// This node's gossip state.
 #[derive(Debug)]
-pub(super) struct Live {
+pub(super) struct GossipState {
     pub(super) replica: Replica,
     pub(super) me: NodeId,
     latency: Latency,
     /// The latest latencies, so that the reported quantiles reflect current conditions.
     recent: VecDeque<Duration>,
-    members: Vec<Known>,
+    members: Vec<GossipMember>,
     settings: Settings,
 }
 
-impl Live {
+impl GossipState {
     /// Returns `None` if the current epoch does not include this node.
     pub(super) fn new(running: &Running, settings: &Settings) -> Option<Self> {
         let plan = running.view().plan?;
@@ -75,7 +75,7 @@ impl Live {
             let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
             let id = id(member);
             let before = self.members.iter().find(|known| known.id == id);
-            Some(Known {
+            Some(GossipMember {
                 id,
                 replica: member.replica,
                 name: text(about.name),
@@ -85,7 +85,8 @@ impl Live {
                 refused_ns: before.and_then(|known| known.refused_ns),
             })
         };
-        let members: Vec<Known> = plan.iter().flat_map(|plan| &plan.members).filter_map(known).collect();
+        let members: Vec<GossipMember> =
+            plan.iter().flat_map(|plan| &plan.members).filter_map(known).collect();
         if !members.iter().map(|known| known.id).eq(self.members.iter().map(|known| known.id)) {
             let ids: Vec<NodeId> = members.iter().map(|known| known.id).collect();
             // This input never fails.
@@ -101,7 +102,7 @@ impl Live {
     }
 
     /// Handles a message from a member that was authenticated by its certificate.
-    pub(super) fn hear(&mut self, from: ReplicaId, bytes: &[u8]) {
+    pub(super) fn handle_message(&mut self, from: ReplicaId, bytes: &[u8]) {
         let Some(known) = self.members.iter_mut().find(|known| known.replica == from) else { return };
         let Err(error) = self.replica.handle(now(), Input::Message { from: known.id, bytes }) else { return };
         let member = &known.name;
@@ -113,20 +114,21 @@ impl Live {
     }
 
     /// The time since the last update from a member.
-    fn age(&self, known: &Known, now_ns: u64) -> Duration {
+    fn age(&self, known: &GossipMember, now_ns: u64) -> Duration {
         let last_seen_ns = self.replica.changed_ns(known.id).unwrap_or(known.since_ns);
         Duration::from_nanos(now_ns.saturating_sub(last_seen_ns))
     }
 
-    fn others(&self) -> impl Iterator<Item = &Known> {
+    fn others(&self) -> impl Iterator<Item = &GossipMember> {
         self.members.iter().filter(|known| known.id != self.me)
     }
 
     /// Evaluates gossip health. An unreachable member is not this node's fault. A connected but silent member counts as
     /// one, and so does silence from all members.
-    pub(super) fn news(&self, now_ns: u64) -> News {
+    pub(super) fn health(&self, now_ns: u64) -> News {
         let late_after = self.settings.max_staleness + self.settings.convergence_timeout;
-        let late: Vec<&Known> = self.others().filter(|known| self.age(known, now_ns) > late_after).collect();
+        let late: Vec<&GossipMember> =
+            self.others().filter(|known| self.age(known, now_ns) > late_after).collect();
         let is_recent = |at_ns: u64| Duration::from_nanos(now_ns.saturating_sub(at_ns)) <= late_after;
         let refused = late.iter().filter(|known| known.refused_ns.is_some_and(is_recent));
         let refused: Vec<&str> = refused.map(|known| known.name.as_str()).collect();
@@ -147,16 +149,16 @@ impl Live {
                 "{name} is connected but has sent no update for {seconds} s; check its clock"
             ));
         }
-        let was_seen = |known: &Known| self.replica.changed_ns(known.id).is_some();
+        let was_seen = |known: &GossipMember| self.replica.changed_ns(known.id).is_some();
         if late.is_empty() && self.others().next().is_some() && !self.others().any(was_seen) {
             return News::Starting;
         }
         News::Fresh
     }
 
-    pub(super) fn figures(&self, now_ns: u64) -> SyncFigures {
-        let age = |known: &Known| (known.name.clone(), self.age(known, now_ns).as_secs_f64());
-        SyncFigures {
+    pub(super) fn stats(&self, now_ns: u64) -> SyncStats {
+        let age = |known: &GossipMember| (known.name.clone(), self.age(known, now_ns).as_secs_f64());
+        SyncStats {
             latency: self.latency,
             quantiles: [("0.5", 500), ("0.9", 900), ("0.99", 990)]
                 .map(|(name, per_mille)| (name, self.quantile_s(per_mille))),
@@ -189,11 +191,11 @@ impl Live {
         }
     }
 
-    fn node(&self, known: &Known, now_ns: u64) -> ClusterNodeState {
+    fn node(&self, known: &GossipMember, now_ns: u64) -> ClusterNodeState {
         let is_own = known.id == self.me;
         let was_seen = is_own || self.replica.changed_ns(known.id).is_some();
         let age = if is_own { Duration::ZERO } else { self.age(known, now_ns) };
-        let published = facts::said_by(self.replica.store(), known.id);
+        let published = facts::published_by(self.replica.store(), known.id);
         ClusterNodeState {
             name: known.name.clone(),
             replica: known.replica.0,
@@ -231,10 +233,10 @@ mod tests {
 
     use super::*;
 
-    fn known(id: NodeId, name: &str) -> Known {
+    fn known(id: NodeId, name: &str) -> GossipMember {
         let (name, address) = (name.to_owned(), String::new());
         let replica = ReplicaId(id.0 as u16);
-        Known { id, replica, name, address, since_ns: 0, is_reached: true, refused_ns: None }
+        GossipMember { id, replica, name, address, since_ns: 0, is_reached: true, refused_ns: None }
     }
 
     #[test]
@@ -249,7 +251,7 @@ mod tests {
         let members = vec![known(me, "oslo"), known(other, "rome")];
         let settings = dwcp_config::Config::default().sync;
         let late_after = settings.max_staleness + settings.convergence_timeout;
-        let mut live = Live { replica: replica(me, now()), me, latency, recent, members, settings };
+        let mut live = GossipState { replica: replica(me, now()), me, latency, recent, members, settings };
 
         let ahead = Now { wall_ms: now().wall_ms + 120_000, ..now() };
         let mut wrong = replica(other, ahead);
@@ -257,8 +259,8 @@ mod tests {
         wrong.handle(ahead, Input::Timeout).unwrap();
         let Some(Output::Send { bytes, .. }) = wrong.poll_output() else { panic!("expected a request") };
         let later_ns = monotonic_ns() + late_after.as_nanos() as u64;
-        live.hear(ReplicaId(2), &bytes);
+        live.handle_message(ReplicaId(2), &bytes);
         let why = "messages are refused: compare the clocks of this node and rome";
-        assert_eq!(live.news(later_ns), News::Stale(why.into()));
+        assert_eq!(live.health(later_ns), News::Stale(why.into()));
     }
 }

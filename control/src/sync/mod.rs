@@ -16,11 +16,11 @@ use crate::app::App;
 use crate::cluster::{Latency, Running};
 use crate::figures::monotonic_ns;
 use facts::Publisher;
-use live::{Live, now};
+use live::{GossipState, now};
 
 /// This node's gossip state, if it participates.
 #[derive(Debug, Default)]
-pub(crate) struct Sync(Mutex<Option<Live>>);
+pub(crate) struct Sync(Mutex<Option<GossipState>>);
 
 /// The state of gossip, for health checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub(crate) enum News {
 
 /// Gossip statistics for metrics.
 #[derive(Debug)]
-pub(crate) struct SyncFigures {
+pub(crate) struct SyncStats {
     /// From a request to its complete response.
     pub(crate) latency: Latency,
     /// Quantiles of the recent latencies in seconds, with their labels.
@@ -48,13 +48,13 @@ pub(crate) struct SyncFigures {
 }
 
 impl Sync {
-    fn live(&self) -> MutexGuard<'_, Option<Live>> {
+    fn live(&self) -> MutexGuard<'_, Option<GossipState>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The health of gossip; `None` if this node does not participate.
     pub(crate) fn news(&self) -> Option<News> {
-        self.live().as_ref().map(|live| live.news(monotonic_ns()))
+        self.live().as_ref().map(|live| live.health(monotonic_ns()))
     }
 
     /// The known state of all members; `None` if this node does not participate.
@@ -63,8 +63,8 @@ impl Sync {
     }
 
     /// Statistics; `None` if this node does not participate.
-    pub(crate) fn figures(&self) -> Option<SyncFigures> {
-        self.live().as_ref().map(|live| live.figures(monotonic_ns()))
+    pub(crate) fn figures(&self) -> Option<SyncStats> {
+        self.live().as_ref().map(|live| live.stats(monotonic_ns()))
     }
 }
 
@@ -84,7 +84,7 @@ pub(crate) async fn run(app: Arc<App>) {
 /// Runs until this node leaves the cluster or gossip is disabled.
 async fn participate(app: &Arc<App>, running: &Arc<Running>) {
     let mut messages = running.states.listen();
-    let Some(live) = Live::new(running, &app.settings().config.sync) else {
+    let Some(live) = GossipState::new(running, &app.settings().config.sync) else {
         // The current epoch does not include this node yet; a later one will.
         return tokio::time::sleep(POLL_INTERVAL).await;
     };
@@ -97,7 +97,7 @@ async fn participate(app: &Arc<App>, running: &Arc<Running>) {
             message = messages.recv() => {
                 let Some((from, bytes, _permit)) = message else { return };
                 if let Some(live) = app.sync.live().as_mut() {
-                    live.hear(from, &bytes);
+                    live.handle_message(from, &bytes);
                 }
             }
             () = tokio::time::sleep(pause) => {
@@ -106,7 +106,7 @@ async fn participate(app: &Arc<App>, running: &Arc<Running>) {
                 if !is_member || !settings.config.sync.enabled {
                     return;
                 }
-                let report = publisher.look(app).await;
+                let report = publisher.sample(app).await;
                 let mut slot = app.sync.live();
                 let Some(live) = slot.as_mut() else { return };
                 live.follow(running, &settings.config.sync);
@@ -122,7 +122,7 @@ async fn participate(app: &Arc<App>, running: &Arc<Running>) {
     }
 }
 
-fn dispatch_outputs(live: &mut Live, running: &Running) {
+fn dispatch_outputs(live: &mut GossipState, running: &Running) {
     while let Some(output) = live.replica.poll_output() {
         match output {
             Output::Send { to, bytes } => {

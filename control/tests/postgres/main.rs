@@ -8,13 +8,13 @@ mod tls;
 
 use dwcp_abi::link::Outcome;
 use server::Server;
-use support::dataplane::{FakeDataplane, Said};
+use support::dataplane::{FakeDataplane, Received};
 use support::{Control, ORDER, Site, wait_for};
 
 const INSTANCE: u64 = 0x1111;
 
-fn start(job: u64, attempt: u32) -> Said {
-    Said::Start { job, attempt, peer: "paris".into() }
+fn start(job: u64, attempt: u32) -> Received {
+    Received::Start { job, attempt, peer: "paris".into() }
 }
 
 /// A site whose state is in this database.
@@ -57,7 +57,7 @@ fn incoming_transfers_are_recorded_once() {
     dataplane.emit(0, &Event::Incoming(running(5)));
     for _ in 0..2 {
         dataplane.emit(0, &Event::IncomingEnded(ended(5, Outcome::Done)));
-        assert_eq!(dataplane.next(), Said::ForgetIncoming(5));
+        assert_eq!(dataplane.next(), Received::ForgetIncoming(5));
     }
     let list = control.get("/api/v1/dwcp/incoming?peer=paris&state=done").json();
     assert_eq!(list["transfers"].as_array().map(Vec::len), Some(1), "{list}");
@@ -91,7 +91,7 @@ fn a_server_that_is_away_at_the_start_is_waited_for() {
     control.wait_for_state(first, "running");
     wait_for("health", || (store_state(&control) == "healthy").then_some(()));
     dataplane.finish(first, 1, Outcome::Done);
-    assert_eq!(dataplane.next(), Said::Forget(first));
+    assert_eq!(dataplane.next(), Received::Forget(first));
     assert_eq!(control.order(), first + 1);
 }
 
@@ -124,7 +124,7 @@ fn nothing_acknowledged_is_lost_when_control_or_the_server_dies() {
     assert!(dataplane.nothing_within(std::time::Duration::from_millis(600)), "forgotten too early");
 
     server.start();
-    assert_eq!(dataplane.next(), Said::Forget(first));
+    assert_eq!(dataplane.next(), Received::Forget(first));
     control.wait_for_state(first, "done");
     wait_for("health", || (store_state(&control) == "healthy").then_some(()));
     let second = control.order();

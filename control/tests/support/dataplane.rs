@@ -28,7 +28,7 @@ use super::DEADLINE;
 
 /// A command from control. Snapshot requests are answered automatically and not reported.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Said {
+pub(crate) enum Received {
     Start {
         job: u64,
         attempt: u32,
@@ -138,7 +138,7 @@ impl FakeDataplane {
     }
 
     /// Stops the workers' heartbeats.
-    pub(crate) fn stand_still(&mut self) {
+    pub(crate) fn stop_heartbeats(&mut self) {
         drop(self.stop_heartbeat.take());
     }
 
@@ -147,7 +147,7 @@ impl FakeDataplane {
     }
 
     /// Control's next command to any worker. Answers snapshot requests while it waits.
-    pub(crate) fn next(&mut self) -> Said {
+    pub(crate) fn next(&mut self) -> Received {
         let begin = Instant::now();
         while begin.elapsed() < DEADLINE {
             if let Some(command) = self.poll() {
@@ -173,7 +173,7 @@ impl FakeDataplane {
     pub(crate) fn nothing_starts_within(&mut self, time: Duration) -> bool {
         let begin = Instant::now();
         while begin.elapsed() < time {
-            if let Some(command @ Said::Start { .. }) = self.poll() {
+            if let Some(command @ Received::Start { .. }) = self.poll() {
                 println!("control sent {command:?}");
                 return false;
             }
@@ -204,7 +204,7 @@ impl FakeDataplane {
         }
     }
 
-    fn poll(&mut self) -> Option<Said> {
+    fn poll(&mut self) -> Option<Received> {
         for worker in 0..self.commands.len() {
             let mut buffer = vec![0; RECORD_BYTES_MAX];
             while let Some(length) = self.commands[worker].pop(&mut buffer).unwrap() {
@@ -221,16 +221,16 @@ impl FakeDataplane {
                         let pong = Pong { token: ping.token, rtt_ns: 1_500_000, text };
                         self.emit(worker, &Event::Pong(pong));
                     }
-                    Command::Baselines(ask) => self.say_baselines(worker, &ask),
-                    Command::ForgetIncoming(forget) => return Some(Said::ForgetIncoming(forget.serial)),
-                    Command::Cancel(cancel) => return Some(Said::Cancel(cancel.job)),
-                    Command::Pause(pause) => return Some(Said::Pause(pause.job)),
+                    Command::Baselines(ask) => self.report_baselines(worker, &ask),
+                    Command::ForgetIncoming(forget) => return Some(Received::ForgetIncoming(forget.serial)),
+                    Command::Cancel(cancel) => return Some(Received::Cancel(cancel.job)),
+                    Command::Pause(pause) => return Some(Received::Pause(pause.job)),
                     Command::Share(order) => {
-                        return Some(Said::Share(order.job, order.share.weight, order.share.bytes_per_s));
+                        return Some(Received::Share(order.job, order.share.weight, order.share.bytes_per_s));
                     }
                     Command::Forget(forget) => {
                         self.known.remove(&forget.job);
-                        return Some(Said::Forget(forget.job));
+                        return Some(Received::Forget(forget.job));
                     }
                 }
             }
@@ -248,7 +248,7 @@ impl FakeDataplane {
     }
 
     /// Reports two files in two parts. A small `keep_bytes` deletes one of them.
-    fn say_baselines(&mut self, worker: usize, ask: &AskBaselines<'_>) {
+    fn report_baselines(&mut self, worker: usize, ask: &AskBaselines<'_>) {
         let deleted = u32::from(ask.keep_bytes < 1000);
         let files = [&b"/srv/a"[..], b""];
         for (parts_left, path) in [(1, files[0]), (0, files[1])].into_iter().skip(deleted as usize) {
@@ -263,9 +263,9 @@ impl FakeDataplane {
         }
     }
 
-    fn started(&mut self, job: u64, attempt: u32, peer: &[u8]) -> Said {
+    fn started(&mut self, job: u64, attempt: u32, peer: &[u8]) -> Received {
         self.known.insert(job, Known::Running { attempt });
-        Said::Start { job, attempt, peer: String::from_utf8_lossy(peer).into_owned() }
+        Received::Start { job, attempt, peer: String::from_utf8_lossy(peer).into_owned() }
     }
 
     fn answer(&mut self, worker: usize, token: u64) {

@@ -45,7 +45,7 @@ pub(crate) fn ask(
 pub(crate) fn ask_as(
     control: &Control,
     trusted: &CertificateDer<'static>,
-    shown: Option<&Shown>,
+    shown: Option<&ClientIdentity>,
     method: &str,
     path: &str,
     bearer: &str,
@@ -83,7 +83,7 @@ pub(crate) fn ask_as(
 }
 
 /// A client's certificate with its chain, and its key.
-pub(crate) type Shown = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+pub(crate) type ClientIdentity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 /// A CA for client certificates.
 pub(crate) struct Authority {
@@ -102,7 +102,7 @@ impl Authority {
     }
 
     /// Issues a client certificate with these names, valid until `until_year`.
-    pub(crate) fn vouch(&self, common_name: &str, dns_names: &[&str], until_year: i32) -> Shown {
+    pub(crate) fn issue(&self, common_name: &str, dns_names: &[&str], until_year: i32) -> ClientIdentity {
         let names: Vec<String> = dns_names.iter().map(|name| (*name).to_owned()).collect();
         let mut params = CertificateParams::new(names).unwrap();
         params.distinguished_name.push(rcgen::DnType::CommonName, common_name);

@@ -127,13 +127,13 @@ impl Drop for Control {
 }
 
 /// An HTTP response.
-pub(crate) struct Answer {
+pub(crate) struct Response {
     pub(crate) status: u16,
     pub(crate) head: String,
     pub(crate) body: Vec<u8>,
 }
 
-impl Answer {
+impl Response {
     pub(crate) fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {}", self.text()))
     }
@@ -162,17 +162,17 @@ impl Control {
     }
 
     /// A request over the unix socket.
-    pub(crate) fn ask(&self, method: &str, path: &str, body: &str) -> Answer {
+    pub(crate) fn ask(&self, method: &str, path: &str, body: &str) -> Response {
         let head = format!("{method} {path} HTTP/1.1\r\nhost: localhost\r\n{}", body_headers(body));
         exchange(UnixStream::connect(&self.socket).unwrap(), &head, body)
     }
 
-    pub(crate) fn get(&self, path: &str) -> Answer {
+    pub(crate) fn get(&self, path: &str) -> Response {
         self.ask("GET", path, "")
     }
 
     /// A request over TCP with these header lines.
-    pub(crate) fn ask_tcp(&self, method: &str, path: &str, headers: &[&str], body: &str) -> Answer {
+    pub(crate) fn ask_tcp(&self, method: &str, path: &str, headers: &[&str], body: &str) -> Response {
         let lines: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
         let head = format!("{method} {path} HTTP/1.1\r\n{lines}{}", body_headers(body));
         exchange(TcpStream::connect(&self.address).unwrap(), &head, body)
@@ -225,7 +225,7 @@ fn body_headers(body: &str) -> String {
     format!("connection: close\r\ncontent-type: application/json\r\ncontent-length: {}\r\n", body.len())
 }
 
-fn exchange(mut stream: impl Read + Write, head: &str, body: &str) -> Answer {
+fn exchange(mut stream: impl Read + Write, head: &str, body: &str) -> Response {
     // A server that refuses a large body may close before it has read it.
     let _ = stream.write_all(format!("{head}\r\n{body}").as_bytes());
     let mut bytes = Vec::new();
@@ -233,7 +233,7 @@ fn exchange(mut stream: impl Read + Write, head: &str, body: &str) -> Answer {
     let end = bytes.windows(4).position(|window| window == b"\r\n\r\n").expect("an HTTP answer");
     let head = String::from_utf8_lossy(&bytes[..end]).into_owned();
     let status = head.split(' ').nth(1).unwrap().parse().unwrap();
-    Answer { status, head, body: bytes[end + 4..].to_vec() }
+    Response { status, head, body: bytes[end + 4..].to_vec() }
 }
 
 /// Polls until there is a result. Panics after [`DEADLINE`].

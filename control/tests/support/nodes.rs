@@ -97,7 +97,7 @@ impl Node {
     }
 
     /// The freshness of each member's gossip state on this node, by name.
-    pub(crate) fn news(&self) -> BTreeMap<String, String> {
+    pub(crate) fn freshness(&self) -> BTreeMap<String, String> {
         let (_, state) = self.ask("GET", "/api/v1/dwcp/cluster/state", &Value::Null);
         let nodes = state["nodes"].as_array().cloned().unwrap_or_default();
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -105,10 +105,10 @@ impl Node {
     }
 
     /// Waits until all members have the wanted freshness.
-    pub(crate) fn hears(&self, wanted: &[(&str, &str)]) {
+    pub(crate) fn wait_for_freshness(&self, wanted: &[(&str, &str)]) {
         let wanted: BTreeMap<String, String> =
-            wanted.iter().map(|(name, news)| ((*name).to_owned(), (*news).to_owned())).collect();
-        wait_for("the expected gossip state", || (self.news() == wanted).then_some(()));
+            wanted.iter().map(|(name, freshness)| ((*name).to_owned(), (*freshness).to_owned())).collect();
+        wait_for("the expected gossip state", || (self.freshness() == wanted).then_some(()));
     }
 
     pub(crate) fn epoch(&self) -> u64 {

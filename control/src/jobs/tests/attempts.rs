@@ -13,7 +13,7 @@ use crate::jobs::{JobRequest, Jobs, Pace};
 fn an_interrupted_job_is_tried_five_times_with_growing_pauses() {
     let mut bench = Bench::new();
     bench.attach(7);
-    let id = bench.order();
+    let id = bench.create_job();
     assert_eq!(bench.commands(), ["snapshot", "start 1"]);
     for (attempt, pause_s) in [(1, 1), (2, 2), (3, 4), (4, 8)] {
         bench.finish(id, attempt, Outcome::Interrupted);
@@ -25,7 +25,7 @@ fn an_interrupted_job_is_tried_five_times_with_growing_pauses() {
         assert_eq!(bench.commands(), ["forget".to_owned(), format!("start {}", attempt + 1)]);
     }
     // Another job reaches the peer, so the fault lies with this job.
-    let other = bench.order();
+    let other = bench.create_job();
     bench.finish(other, 1, Outcome::Done);
     bench.commands();
     bench.finish(id, 5, Outcome::Interrupted);
@@ -39,7 +39,7 @@ fn an_interrupted_job_is_tried_five_times_with_growing_pauses() {
 fn job_counts_as_failed_only_after_its_last_attempt() {
     let mut bench = Bench::new();
     bench.attach(7);
-    let (id, other, unwanted) = (bench.order(), bench.order(), bench.order());
+    let (id, other, unwanted) = (bench.create_job(), bench.create_job(), bench.create_job());
     for (attempt, pause_s) in [(1, 1), (2, 2), (3, 4), (4, 8)] {
         bench.finish(id, attempt, Outcome::Interrupted);
         bench.advance(pause_s);
@@ -56,7 +56,7 @@ fn job_counts_as_failed_only_after_its_last_attempt() {
 fn progress_resets_the_retry_count() {
     let mut bench = Bench::new();
     bench.attach(7);
-    let id = bench.order();
+    let id = bench.create_job();
     for attempt in 1..=30 {
         bench.progress(id, attempt);
         bench.bytes_done += 1_000_000;
@@ -81,7 +81,7 @@ fn progress_resets_the_retry_count() {
 fn restart_while_the_peer_is_down_fails_no_job() {
     let mut bench = Bench::new();
     bench.attach(7);
-    let id = bench.order();
+    let id = bench.create_job();
     for (attempt, pause_s) in [(1, 1), (2, 2), (3, 4)] {
         bench.finish(id, attempt, Outcome::Interrupted);
         bench.advance(pause_s);
@@ -108,7 +108,7 @@ fn restart_while_the_peer_is_down_fails_no_job() {
 fn clocks_of_the_host_may_jump() {
     let mut bench = Bench::new();
     bench.attach(7);
-    let id = bench.order();
+    let id = bench.create_job();
     bench.commands();
     bench.progress(id, 1);
     // The wall clock jumps to 1970 during an attempt. Backoff and rates use the monotonic clock.
@@ -141,7 +141,7 @@ fn clock_steps_do_not_affect_job_duration() {
             let mut bench = Bench::new();
             bench.now.unix_ms = before;
             bench.attach(7);
-            let id = bench.order();
+            let id = bench.create_job();
             bench.progress(id, 1);
             if attempts == 2 {
                 bench.finish(id, 1, Outcome::Interrupted);
@@ -158,7 +158,7 @@ fn clock_steps_do_not_affect_job_duration() {
 #[test]
 fn job_that_crashes_the_dataplane_is_tried_five_times() {
     let mut bench = Bench::new();
-    let id = bench.order();
+    let id = bench.create_job();
     for instance in 1..=10 {
         bench.attach(instance);
         bench.commands();
@@ -174,9 +174,9 @@ fn entries_that_failed_are_listed_once_each() {
     let mut bench = Bench::new();
     bench.attach(7);
     let text: &[u8] = b"a: cannot be read\nb: vanished\na: cannot be read";
-    let (some, none) = (bench.order(), bench.order());
-    bench.finish_saying(some, 1, Outcome::Partial, (3, text));
-    bench.finish_saying(none, 1, Outcome::Partial, (0, text));
+    let (some, none) = (bench.create_job(), bench.create_job());
+    bench.finish_with_text(some, 1, Outcome::Partial, (3, text));
+    bench.finish_with_text(none, 1, Outcome::Partial, (0, text));
     let shown = |id: u64| {
         let transfer = bench.stored[&id].document(Pace::default(), 0);
         let failures: Vec<String> = transfer.failures.into_iter().map(|failure| failure.error).collect();
@@ -196,7 +196,7 @@ fn entries_that_failed_are_listed_once_each() {
 fn failed_entries_are_split_into_path_and_cause() {
     let mut bench = Bench::new();
     bench.attach(7);
-    let id = bench.order();
+    let id = bench.create_job();
     let long = "d/".repeat(535);
     let entries = [
         ("a: b", false, "cannot be read"),
@@ -205,7 +205,7 @@ fn failed_entries_are_split_into_path_and_cause() {
         (long.as_str(), false, "full"),
     ];
     let line = |(path, is_left_out, why)| FailedEntry { path, is_left_out, why }.to_string();
-    bench.finish_saying(id, 1, Outcome::Partial, (3, entries.map(line).join("\n").as_bytes()));
+    bench.finish_with_text(id, 1, Outcome::Partial, (3, entries.map(line).join("\n").as_bytes()));
     let transfer = bench.stored[&id].document(Pace::default(), 0);
     assert_eq!(transfer.error.as_deref(), Some("a: b: cannot be read"));
     let failure = |path, error: &str, left_out| TransferFailure { path, error: error.to_owned(), left_out };
@@ -221,7 +221,7 @@ fn failed_entries_are_split_into_path_and_cause() {
 fn waiting_job_shows_the_connection_error() {
     let mut bench = Bench::new();
     bench.attach(7);
-    let id = bench.order();
+    let id = bench.create_job();
     let counts = Counts::NOTHING;
     let connecting =
         JobProgress { job: id, attempt: 1, state: JobState::Connecting, scanned: false, lanes: 0, counts };
@@ -239,7 +239,7 @@ fn waiting_job_shows_the_connection_error() {
 fn jobs_whose_peer_is_not_configured_wait_for_it() {
     let mut bench = Bench::new();
     bench.attach(7);
-    let (runs, waits) = (bench.order(), bench.order());
+    let (runs, waits) = (bench.create_job(), bench.create_job());
     for attempt in 1..5 {
         bench.finish(runs, attempt, Outcome::Interrupted);
         bench.advance(8);
@@ -252,7 +252,7 @@ fn jobs_whose_peer_is_not_configured_wait_for_it() {
     assert_eq!(bench.commands(), ["pause"]);
     // This is its last attempt, but the interruption does not count against it.
     bench.finish(runs, 5, Outcome::Interrupted);
-    let new = bench.order();
+    let new = bench.create_job();
     let day = Duration::from_secs(24 * 3600);
     bench.advance(2);
     bench.now.uptime += day - Duration::from_secs(9);
@@ -281,7 +281,7 @@ fn jobs_whose_peer_is_not_configured_wait_for_it() {
 fn job_retries_promptly_if_its_peer_is_removed_and_added_again() {
     let mut bench = Bench::new();
     bench.attach(7);
-    let id = bench.order();
+    let id = bench.create_job();
     bench.jobs.handle_config(&dwcp_config::Config::default(), bench.now);
     bench.jobs.handle_config(&config(), bench.now);
     bench.finish(id, 1, Outcome::Interrupted);

@@ -13,7 +13,7 @@ fn counts(bytes_done: u64, bytes_resumed: u64, bytes_wire: u64) -> Counts {
 #[test]
 fn progress_accumulates_across_attempts_and_restarts() {
     let mut bench = Bench::attached();
-    let id = bench.order();
+    let id = bench.create_job();
     bench.count(id, 1, counts(6, 0, 3));
     bench.finish_counted(id, 1, (Outcome::Interrupted, b"no route"), counts(6, 0, 3));
     bench.advance(1);

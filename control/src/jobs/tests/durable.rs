@@ -8,7 +8,7 @@ use super::Bench;
 fn failed_write_of_the_final_state_is_retried() {
     let mut bench = Bench::new();
     bench.attach(7);
-    let id = bench.order();
+    let id = bench.create_job();
     bench.commands();
     bench.store_works = false;
     bench.finish(id, 1, Outcome::Done);
@@ -26,7 +26,7 @@ fn failed_write_of_the_final_state_is_retried() {
 #[test]
 fn failed_cancel_write_does_not_replace_the_pending_start() {
     let mut bench = Bench::new();
-    let id = bench.order();
+    let id = bench.create_job();
     bench.store_works = false;
     bench.attach(7);
     bench.jobs.cancel(id, bench.now);
@@ -42,7 +42,7 @@ fn failed_cancel_write_does_not_replace_the_pending_start() {
 #[test]
 fn attempt_stored_late_goes_to_the_current_dataplane() {
     let mut bench = Bench::new();
-    let id = bench.order();
+    let id = bench.create_job();
     bench.store_works = false;
     bench.attach(7);
     bench.attach(8);
@@ -62,7 +62,7 @@ fn job_that_cannot_be_stored_is_not_created() {
     bench.attach(7);
     bench.commands();
     bench.store_works = false;
-    let id = bench.order();
+    let id = bench.create_job();
     assert!(bench.jobs.show(id).is_none());
     assert_eq!((bench.commands(), bench.jobs.active()), (Vec::new(), 0));
 }

@@ -16,7 +16,7 @@ fn state(bench: &mut Bench) -> dwcp_policy::BreakerState {
 #[test]
 fn jobs_wait_for_a_peer_whose_breaker_is_open_and_probes_go_one_by_one() {
     let mut bench = Bench::attached();
-    let first = bench.order();
+    let first = bench.create_job();
     bench.commands();
     for (attempt, pause_s) in [(1, 1), (2, 2), (3, 4), (4, 8)] {
         bench.finish(first, attempt, Outcome::Interrupted);
@@ -25,8 +25,8 @@ fn jobs_wait_for_a_peer_whose_breaker_is_open_and_probes_go_one_by_one() {
     }
     bench.finish(first, 5, Outcome::Interrupted);
     // The fifth failure opened the breaker. The job does not fail, and new jobs are accepted and wait.
-    let second = bench.order();
-    let third = bench.order();
+    let second = bench.create_job();
+    let third = bench.create_job();
     bench.advance(29);
     assert_eq!(bench.commands(), ["forget"]);
     let (shown, _) = bench.jobs.show(second).unwrap();
@@ -54,7 +54,7 @@ fn jobs_wait_for_a_peer_whose_breaker_is_open_and_probes_go_one_by_one() {
 #[test]
 fn one_completed_transfer_closes_the_breaker() {
     let mut bench = Bench::attached();
-    let id = bench.order();
+    let id = bench.create_job();
     for attempt in 1..=5 {
         bench.finish(id, attempt, Outcome::Interrupted);
         bench.advance(30);
@@ -69,7 +69,7 @@ fn one_completed_transfer_closes_the_breaker() {
 #[test]
 fn simultaneous_interruptions_count_as_one_failure() {
     let mut bench = Bench::attached();
-    let ids: Vec<u64> = (0..8).map(|_| bench.order()).collect();
+    let ids: Vec<u64> = (0..8).map(|_| bench.create_job()).collect();
     bench.now.uptime += Duration::from_secs(1);
     for id in ids {
         bench.finish(id, 1, Outcome::Interrupted);
@@ -83,11 +83,11 @@ fn simultaneous_interruptions_count_as_one_failure() {
 fn a_job_waits_for_a_peer_that_has_failed_before() {
     let mut bench = Bench::attached();
     bench.advance(1);
-    let before = bench.order();
+    let before = bench.create_job();
     bench.finish(before, 1, Outcome::Interrupted);
     bench.advance(1);
     bench.finish(before, 2, Outcome::Done);
-    let id = bench.order();
+    let id = bench.create_job();
     for (attempt, pause_s) in [(1, 1), (2, 2), (3, 4), (4, 8)] {
         bench.finish(id, attempt, Outcome::Interrupted);
         bench.advance(pause_s);
@@ -102,13 +102,13 @@ fn a_job_waits_for_a_peer_that_has_failed_before() {
 #[test]
 fn progress_of_a_running_job_unblocks_waiting_jobs() {
     let mut bench = Bench::attached();
-    let works = bench.order();
+    let works = bench.create_job();
     bench.progress(works, 1);
     for _ in 0..5 {
-        let fails = bench.order();
+        let fails = bench.create_job();
         bench.finish(fails, 1, Outcome::Interrupted);
     }
-    let waits = bench.order();
+    let waits = bench.create_job();
     assert_eq!(state(&mut bench), dwcp_policy::BreakerState::Open);
     assert!(bench.jobs.show(waits).unwrap().0.error.is_some());
     bench.commands();
@@ -125,7 +125,7 @@ fn progress_of_a_running_job_unblocks_waiting_jobs() {
 #[test]
 fn blocked_retry_keeps_its_last_error() {
     let mut bench = Bench::attached();
-    let ids: Vec<u64> = (0..5).map(|_| bench.order()).collect();
+    let ids: Vec<u64> = (0..5).map(|_| bench.create_job()).collect();
     for id in &ids {
         bench.finish(*id, 1, Outcome::Interrupted);
     }
@@ -140,7 +140,7 @@ fn blocked_retry_keeps_its_last_error() {
 #[test]
 fn failed_probe_reopens_the_breaker_and_reset_closes_it() {
     let mut bench = Bench::attached();
-    let ids: Vec<u64> = (0..5).map(|_| bench.order()).collect();
+    let ids: Vec<u64> = (0..5).map(|_| bench.create_job()).collect();
     for id in &ids {
         bench.finish(*id, 1, Outcome::Interrupted);
     }
@@ -164,7 +164,7 @@ fn local_refusals_do_not_affect_the_peer_breaker() {
     let mut bench = Bench::attached();
     bench.elapsed_ns = 0;
     for _ in 0..20 {
-        let id = bench.order();
+        let id = bench.create_job();
         bench.finish(id, 1, Outcome::Interrupted);
     }
     let state = bench.jobs.gate.peer_figures(bench.now)["paris"].state;
@@ -175,7 +175,7 @@ fn local_refusals_do_not_affect_the_peer_breaker() {
 #[test]
 fn job_waits_for_a_draining_peer_and_shows_why() {
     let mut bench = Bench::attached();
-    let id = bench.order();
+    let id = bench.create_job();
     for attempt in 1..=500 {
         assert!(bench.commands().contains(&format!("start {attempt}")));
         bench.finish(id, attempt, Outcome::Postponed);
@@ -192,7 +192,7 @@ fn job_waits_for_a_draining_peer_and_shows_why() {
 #[test]
 fn full_peer_is_retried_with_backoff() {
     let mut bench = Bench::attached();
-    let id = bench.order();
+    let id = bench.create_job();
     for (attempt, pause_s) in [(1, 1), (2, 2), (3, 4), (4, 8), (5, 15), (6, 15)] {
         bench.finish(id, attempt, Outcome::Postponed);
         bench.commands();
@@ -206,7 +206,7 @@ fn full_peer_is_retried_with_backoff() {
 #[test]
 fn job_times_out_if_its_peer_drains_forever() {
     let mut bench = Bench::attached();
-    let id = bench.order();
+    let id = bench.create_job();
     for attempt in 1..=3 {
         bench.finish(id, attempt, Outcome::Postponed);
         bench.now.uptime += Duration::from_secs(13 * 3600);
@@ -236,7 +236,7 @@ fn interrupt_all(bench: &mut Bench, ids: &[u64], hours: u64) {
 #[test]
 fn a_job_does_not_wait_for_ever() {
     let mut bench = Bench::attached();
-    let ids: Vec<u64> = (0..5).map(|_| bench.order()).collect();
+    let ids: Vec<u64> = (0..5).map(|_| bench.create_job()).collect();
     interrupt_all(&mut bench, &ids, 23);
     assert_eq!(bench.jobs.active(), 5);
     interrupt_all(&mut bench, &ids, 2);
@@ -250,7 +250,7 @@ fn a_job_does_not_wait_for_ever() {
 #[test]
 fn job_with_occasional_progress_does_not_time_out() {
     let mut bench = Bench::attached();
-    let id = bench.order();
+    let id = bench.create_job();
     for day in 1..=3 {
         interrupt_all(&mut bench, &[id], 20);
         bench.bytes_done = day * 1000;
@@ -265,7 +265,7 @@ fn job_with_occasional_progress_does_not_time_out() {
 fn blocked_time_survives_a_restart_and_is_reset_by_progress() {
     for (moves, active) in [(false, 0), (true, 1)] {
         let mut bench = Bench::attached();
-        let id = bench.order();
+        let id = bench.create_job();
         interrupt_all(&mut bench, &[id], 20);
         if moves {
             let attempt = bench.jobs.show(id).unwrap().0.attempt;
@@ -286,7 +286,7 @@ fn blocked_time_survives_a_restart_and_is_reset_by_progress() {
 #[test]
 fn local_drain_does_not_time_jobs_out() {
     let mut bench = Bench::attached();
-    let id = bench.order();
+    let id = bench.create_job();
     interrupt_all(&mut bench, &[id], 1);
     bench.jobs.set_draining(true, bench.now);
     interrupt_all(&mut bench, &[id], 30);
@@ -296,10 +296,10 @@ fn local_drain_does_not_time_jobs_out() {
 #[test]
 fn draining_node_finishes_running_jobs_and_starts_none() {
     let mut bench = Bench::attached();
-    let id = bench.order();
+    let id = bench.create_job();
     bench.commands();
     bench.jobs.set_draining(true, bench.now);
-    let later = bench.order();
+    let later = bench.create_job();
     bench.advance(5);
     assert_eq!((bench.commands(), bench.jobs.under_way()), (Vec::new(), 1));
     bench.finish(id, 1, Outcome::Done);
@@ -315,10 +315,10 @@ fn draining_node_finishes_running_jobs_and_starts_none() {
 fn reconnected_peer_is_retried_immediately() {
     let mut bench = Bench::attached();
     for _ in 0..5 {
-        let fails = bench.order();
+        let fails = bench.create_job();
         bench.finish(fails, 1, Outcome::Interrupted);
     }
-    bench.order();
+    bench.create_job();
     bench.commands();
     bench.jobs.handle_peer_back(b"another", bench.now);
     bench.settle();

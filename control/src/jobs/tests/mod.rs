@@ -63,7 +63,7 @@ impl Bench {
         }
     }
 
-    fn order(&mut self) -> u64 {
+    fn create_job(&mut self) -> u64 {
         let request = JobRequest {
             direction: Direction::Send,
             peer: "paris".into(),
@@ -100,7 +100,9 @@ impl Bench {
                 Command::Fetch(fetch) => format!("start {}", fetch.attempt),
                 Command::Cancel(_) => "cancel".into(),
                 Command::Pause(_) => "pause".into(),
-                Command::Share(order) => format!("share {} {}", order.share.weight, order.share.bytes_per_s),
+                Command::Share(create_job) => {
+                    format!("share {} {}", create_job.share.weight, create_job.share.bytes_per_s)
+                }
                 Command::Forget(_) => "forget".into(),
                 Command::ForgetIncoming(_) => "forget incoming".into(),
                 Command::Snapshot(_) => "snapshot".into(),
@@ -124,11 +126,11 @@ impl Bench {
     }
 
     fn finish(&mut self, job: u64, attempt: u32, outcome: Outcome) {
-        self.finish_saying(job, attempt, outcome, (0, b"no route"));
+        self.finish_with_text(job, attempt, outcome, (0, b"no route"));
     }
 
     /// Finishes an attempt with this count of entries done and this error text.
-    fn finish_saying(&mut self, job: u64, attempt: u32, outcome: Outcome, (entries, text): (u64, &[u8])) {
+    fn finish_with_text(&mut self, job: u64, attempt: u32, outcome: Outcome, (entries, text): (u64, &[u8])) {
         let counts = Counts { bytes_done: self.bytes_done, entries_done: entries, ..Counts::NOTHING };
         self.finish_counted(job, attempt, (outcome, text), counts);
     }

@@ -9,7 +9,7 @@ use crate::jobs::{Order, Pace};
 fn job_is_paused_from_the_end_of_its_attempt_until_resumed() {
     let mut bench = Bench::new();
     bench.attach(7);
-    let id = bench.order();
+    let id = bench.create_job();
     bench.progress(id, 1);
     bench.commands();
     assert!(matches!(bench.jobs.pause(id), Order::Accepted(_)));
@@ -31,7 +31,7 @@ fn job_is_paused_from_the_end_of_its_attempt_until_resumed() {
 fn pauses_do_not_count_against_the_retry_limit() {
     let mut bench = Bench::new();
     bench.attach(7);
-    let id = bench.order();
+    let id = bench.create_job();
     for attempt in 1..100 {
         bench.progress(id, attempt);
         bench.jobs.pause(id);
@@ -52,7 +52,7 @@ fn pauses_do_not_count_against_the_retry_limit() {
 fn resume_right_after_pause_continues_promptly() {
     let mut bench = Bench::new();
     bench.attach(7);
-    let id = bench.order();
+    let id = bench.create_job();
     bench.progress(id, 1);
     bench.commands();
     bench.jobs.pause(id);
@@ -72,7 +72,7 @@ fn resume_right_after_pause_continues_promptly() {
 #[test]
 fn waiting_job_pauses_immediately_and_can_be_cancelled() {
     let mut bench = Bench::new();
-    let id = bench.order();
+    let id = bench.create_job();
     bench.jobs.pause(id);
     bench.settle();
     assert_eq!(state(&bench, id), TransferState::Paused);
@@ -88,7 +88,7 @@ fn waiting_job_pauses_immediately_and_can_be_cancelled() {
 fn pause_survives_a_dataplane_crash() {
     let mut bench = Bench::new();
     bench.attach(7);
-    let id = bench.order();
+    let id = bench.create_job();
     bench.progress(id, 1);
     bench.jobs.handle_detached();
     assert_eq!(bench.jobs.show(id).unwrap().0.state, TransferState::Interrupted);
@@ -108,7 +108,7 @@ fn cancel_between_attempts_cleans_up_the_receiver() {
     for is_paused in [true, false] {
         let mut bench = Bench::new();
         bench.attach(7);
-        let id = bench.order();
+        let id = bench.create_job();
         bench.progress(id, 1);
         if is_paused {
             bench.jobs.pause(id);
@@ -134,7 +134,7 @@ fn cancel_while_a_dataplane_is_down_cleans_up_the_receiver() {
     for is_own in [true, false] {
         let mut bench = Bench::new();
         bench.attach(7);
-        let id = bench.order();
+        let id = bench.create_job();
         bench.progress(id, 1);
         bench.commands();
         if is_own {
@@ -158,7 +158,7 @@ fn cancel_while_a_dataplane_is_down_cleans_up_the_receiver() {
 fn cancel_is_immediate_if_the_peer_cannot_be_notified() {
     let mut bench = Bench::new();
     bench.attach(7);
-    let id = bench.order();
+    let id = bench.create_job();
     bench.finish(id, 1, Outcome::Interrupted);
     bench.commands();
     bench.jobs.set_draining(true, bench.now);
@@ -171,7 +171,7 @@ fn cancel_is_immediate_if_the_peer_cannot_be_notified() {
 #[test]
 fn cancel_is_acknowledged_only_once_durable() {
     let mut bench = Bench::new();
-    let id = bench.order();
+    let id = bench.create_job();
     bench.store_works = false;
     let Order::Accepted(mut durable) = bench.jobs.cancel(id, bench.now) else { panic!("it was refused") };
     assert!(durable.try_recv().is_err(), "nothing is written yet");
@@ -185,7 +185,7 @@ fn cancel_is_acknowledged_only_once_durable() {
 #[test]
 fn paused_job_has_no_rate_or_eta() {
     let mut bench = Bench::new();
-    let id = bench.order();
+    let id = bench.create_job();
     let mut record = bench.stored[&id].clone();
     (record.is_scanned, record.counts.bytes_total) = (true, 100);
     for (state, rate, eta) in [

@@ -26,8 +26,8 @@ fn attempts(bench: &Bench, ids: &[u64]) -> Vec<u32> {
 #[test]
 fn freed_slot_goes_to_the_oldest_job_immediately() {
     let mut bench = Bench::attached();
-    let running = [bench.order(), bench.order()];
-    let waiting = [bench.order(), bench.order(), bench.order()];
+    let running = [bench.create_job(), bench.create_job()];
+    let waiting = [bench.create_job(), bench.create_job(), bench.create_job()];
     refuse_here(&mut bench, waiting[0], 1);
     refuse(&mut bench, waiting[1], 1);
     refuse_here(&mut bench, waiting[2], 1);
@@ -51,7 +51,7 @@ fn slot_goes_to_another_peer_only_if_its_job_will_fit() {
     bench.jobs.handle_config(&config, bench.now);
     bench.attach(7);
     let to_berlin = |bench: &mut Bench| {
-        let like = bench.order();
+        let like = bench.create_job();
         let request = (*bench.jobs.live[&like].record.request).clone();
         let request = JobRequest { peer: "berlin".into(), ..request };
         bench.finish(like, 1, Outcome::Cancelled);
@@ -60,7 +60,7 @@ fn slot_goes_to_another_peer_only_if_its_job_will_fit() {
         id
     };
     let berlin = [to_berlin(&mut bench), to_berlin(&mut bench), to_berlin(&mut bench)];
-    let paris = [bench.order(), bench.order(), bench.order()];
+    let paris = [bench.create_job(), bench.create_job(), bench.create_job()];
     refuse(&mut bench, berlin[0], 1);
     refuse_here(&mut bench, berlin[1], 1);
     refuse_here(&mut bench, paris[2], 1);
@@ -78,7 +78,7 @@ fn slot_goes_to_another_peer_only_if_its_job_will_fit() {
 #[test]
 fn refused_job_is_shown_as_queued_for_a_slot() {
     let mut bench = Bench::attached();
-    let id = bench.order();
+    let id = bench.create_job();
     for attempt in 1..=5 {
         refuse_here(&mut bench, id, attempt);
         let (shown, pace) = bench.jobs.show(id).unwrap();
@@ -103,7 +103,7 @@ fn refused_job_is_shown_as_queued_for_a_slot() {
 #[test]
 fn only_one_refused_job_per_peer_retries_at_a_time() {
     let mut bench = Bench::attached();
-    let ids: Vec<u64> = (0..6).map(|_| bench.order()).collect();
+    let ids: Vec<u64> = (0..6).map(|_| bench.create_job()).collect();
     for id in &ids {
         refuse(&mut bench, *id, 1);
     }
@@ -126,7 +126,7 @@ fn only_one_refused_job_per_peer_retries_at_a_time() {
 #[test]
 fn jobs_queued_behind_others_time_out_with_them() {
     let mut bench = Bench::attached();
-    let ids = [bench.order(), bench.order()];
+    let ids = [bench.create_job(), bench.create_job()];
     ids.iter().for_each(|id| refuse(&mut bench, *id, 1));
     bench.now.uptime += std::time::Duration::from_secs(25 * 3600);
     bench.advance(1);
@@ -137,7 +137,7 @@ fn jobs_queued_behind_others_time_out_with_them() {
 #[test]
 fn unanswered_job_blocks_others_only_until_a_timeout() {
     let mut bench = Bench::attached();
-    let ids = [bench.order(), bench.order()];
+    let ids = [bench.create_job(), bench.create_job()];
     ids.iter().for_each(|id| refuse(&mut bench, *id, 1));
     bench.advance(100);
     assert_eq!(attempts(&bench, &ids), [2, 1]);

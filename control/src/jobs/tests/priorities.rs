@@ -56,7 +56,7 @@ fn started(bench: &mut Bench) -> Vec<u64> {
 fn a_freed_slot_goes_to_the_highest_priority_whichever_end_was_full() {
     for outcome in [Outcome::Interrupted, Outcome::Postponed] {
         let mut bench = Bench::attached();
-        let running = bench.order();
+        let running = bench.create_job();
         let [_, _, high] = [Priority::Low, Priority::Normal, Priority::High]
             .map(|priority| refused(&mut bench, "paris", priority, outcome));
         started(&mut bench);
@@ -100,7 +100,7 @@ fn an_urgent_job_for_a_busier_peer_is_offered_the_slot_first() {
     config.peers.push(dwcp_config::Peer { name: "berlin".into(), identity, ..dwcp_config::Peer::default() });
     bench.jobs.handle_config(&config, bench.now);
     bench.attach(7);
-    let running = bench.order();
+    let running = bench.create_job();
     order(&mut bench, "berlin", with(Priority::Normal));
     let low = refused(&mut bench, "paris", Priority::Low, Outcome::Interrupted);
     let high = refused(&mut bench, "berlin", Priority::High, Outcome::Interrupted);
@@ -139,7 +139,7 @@ fn dry_runs_are_not_counted_and_typos_are_counted_separately() {
     let typo = &b"/srv/a: cannot open: No such file or directory"[..];
     for (dry_run, text) in [(true, typo), (false, typo), (false, b"/srv/a: cannot read: I/O error")] {
         let id = order(&mut bench, "paris", TransferOptions { dry_run, ..TransferOptions::default() });
-        bench.finish_saying(id, 1, Outcome::Failed, (0, text));
+        bench.finish_with_text(id, 1, Outcome::Failed, (0, text));
     }
     let ends = bench.jobs.ends();
     assert_eq!((ends.all, ends.failed, bench.jobs.request_errors()), (2, 2, 1));

@@ -4,7 +4,7 @@ use dwcp_abi::link::{Command, Event, SnapshotEnd};
 
 use super::{Bench, config};
 use crate::jobs::Jobs;
-use crate::jobs::dataplane::Strange;
+use crate::jobs::dataplane::InvalidEvent;
 use crate::store::Recovered;
 
 /// The token of the first snapshot request to the only worker.
@@ -20,7 +20,7 @@ fn snapshot_for_a_previous_control_is_ignored() {
     let mut killed = Bench::new();
     killed.attach(7);
     let stale = snapshot_token(&killed);
-    let id = killed.order();
+    let id = killed.create_job();
 
     let mut bench = Bench::new();
     bench.now.unix_ms += 1;
@@ -31,7 +31,7 @@ fn snapshot_for_a_previous_control_is_ignored() {
     let own = snapshot_token(&bench);
     assert_eq!(bench.commands(), ["snapshot"]);
     let end = |token| Event::SnapshotEnd(SnapshotEnd { token });
-    assert_eq!(bench.jobs.handle_event(0, &end(stale), bench.now), Err(Strange::UnknownToken));
+    assert_eq!(bench.jobs.handle_event(0, &end(stale), bench.now), Err(InvalidEvent::UnknownToken));
     assert_eq!(bench.commands(), Vec::<String>::new());
     assert_eq!(bench.jobs.handle_event(0, &end(own), bench.now), Ok(()));
     assert_eq!(bench.commands(), ["start 1"], "the dataplane has lost it");
@@ -40,7 +40,7 @@ fn snapshot_for_a_previous_control_is_ignored() {
 #[test]
 fn waiting_job_shows_why_there_is_no_dataplane() {
     let mut bench = Bench::new();
-    let id = bench.order();
+    let id = bench.create_job();
     let error = |bench: &Bench| bench.jobs.show(id).unwrap().0.error;
     assert_eq!(error(&bench), None, "it may just be starting");
     let mut changes = bench.jobs.watch(id).unwrap();

@@ -22,7 +22,7 @@ fn seconds_to_next(bench: &mut Bench, id: u64, attempt: u32) -> u64 {
 #[test]
 fn full_disk_backs_off_exponentially_until_progress() {
     let mut bench = Bench::attached();
-    let id = bench.order();
+    let id = bench.create_job();
     // Each attempt reports the data that has already arrived.
     bench.bytes_done = 1000;
     let pauses: Vec<u64> = (1..=6).map(|attempt| seconds_to_next(&mut bench, id, attempt)).collect();
@@ -37,7 +37,7 @@ fn full_disk_backs_off_exponentially_until_progress() {
 #[test]
 fn slow_attempts_lengthen_the_full_disk_backoff() {
     let mut bench = Bench::attached();
-    let id = bench.order();
+    let id = bench.create_job();
     seconds_to_next(&mut bench, id, 1);
     bench.advance(600);
     assert_eq!(seconds_to_next(&mut bench, id, 2), 2400);
@@ -46,11 +46,12 @@ fn slow_attempts_lengthen_the_full_disk_backoff() {
 #[test]
 fn full_disk_is_reported_and_times_out() {
     let mut bench = Bench::attached();
-    let id = bench.order();
+    let id = bench.create_job();
     bench.bytes_done = 1000;
-    let waits = "waiting for disk space on paris; the partial files use space there until the transfer is cancelled: image: full";
+    let waits = "waiting for disk space on paris; the partial files use space there until the transfer is \
+                 cancelled: image: full";
     for attempt in 1..=2 {
-        bench.finish_saying(id, attempt, Outcome::NoSpace, (0, b"image: full"));
+        bench.finish_with_text(id, attempt, Outcome::NoSpace, (0, b"image: full"));
         let (shown, _) = bench.jobs.show(id).unwrap();
         assert_eq!((shown.state, shown.error.as_deref()), (TransferState::Interrupted, Some(waits)));
         bench.now.uptime += Duration::from_secs(13 * 3600);
@@ -64,7 +65,7 @@ fn full_disk_is_reported_and_times_out() {
 #[test]
 fn resume_skips_the_full_disk_backoff() {
     let mut bench = Bench::attached();
-    let id = bench.order();
+    let id = bench.create_job();
     bench.finish(id, 1, Outcome::NoSpace);
     bench.commands();
     assert!(matches!(bench.jobs.resume(id), Order::Already));

@@ -25,7 +25,7 @@ pub(super) struct Postgres {
     server: Server,
     session: Option<Session>,
     /// A transaction is open, so a lost connection must not be replaced until it ends.
-    is_within: bool,
+    in_transaction: bool,
 }
 
 struct Session {
@@ -41,9 +41,9 @@ impl Postgres {
     /// The database is unusable; the message says what to check.
     pub(super) fn open(server: Server) -> Result<Self, StoreError> {
         let name = server.name();
-        let mut database = Self { server, session: None, is_within: false };
+        let mut database = Self { server, session: None, in_transaction: false };
         database.session().map_err(|fault| StoreError::unusable(&name, &fault).on_server())?;
-        layout::bring_up(&mut database, &name).map_err(StoreError::on_server)?;
+        layout::migrate(&mut database, &name).map_err(StoreError::on_server)?;
         Ok(database)
     }
 
@@ -52,12 +52,12 @@ impl Postgres {
         let is_lost = self.session.as_ref().is_none_or(|session| session.client.is_closed());
         if is_lost {
             self.session = None;
-            if self.is_within {
-                return Err(Fault::Away("the connection was lost during a transaction".into()));
+            if self.in_transaction {
+                return Err(Fault::Unreachable("the connection was lost during a transaction".into()));
             }
             self.session = Some(Session::open(&self.server)?);
         }
-        self.session.as_mut().ok_or_else(|| Fault::Away("there is no connection".into()))
+        self.session.as_mut().ok_or_else(|| Fault::Unreachable("there is no connection".into()))
     }
 
     fn run(&mut self, sql: &str) -> Result<(), Fault> {
@@ -70,12 +70,12 @@ impl Session {
         let mut client = server.connect()?;
         client.batch_execute(SETTINGS)?;
         let mut session = Self { client, statements: HashMap::new() };
-        session.own()?;
+        session.lock()?;
         Ok(session)
     }
 
     /// Takes the advisory lock. Retries, because the session of a control that was just killed may still hold it.
-    fn own(&mut self) -> Result<(), Fault> {
+    fn lock(&mut self) -> Result<(), Fault> {
         let deadline = Instant::now() + LOCK_TIMEOUT;
         loop {
             let row = self.client.query_one("SELECT pg_try_advisory_lock($1)", &[&LOCK])?;
@@ -119,23 +119,23 @@ impl Database for Postgres {
 
     fn begin(&mut self) -> Result<(), Fault> {
         self.run("BEGIN")?;
-        self.is_within = true;
+        self.in_transaction = true;
         Ok(())
     }
 
     fn commit(&mut self) -> Result<(), Fault> {
         self.run("COMMIT")?;
-        self.is_within = false;
+        self.in_transaction = false;
         Ok(())
     }
 
     fn rollback(&mut self) {
         // If the connection is lost, the server has already rolled back.
         drop(self.run("ROLLBACK"));
-        self.is_within = false;
+        self.in_transaction = false;
     }
 
-    fn layout(&mut self) -> Result<i64, Fault> {
+    fn schema_version(&mut self) -> Result<i64, Fault> {
         self.run("CREATE TABLE IF NOT EXISTS dwcp_layout (number BIGINT NOT NULL)")?;
         let rows = self.query("SELECT coalesce(max(number), 0) AS number FROM dwcp_layout", &[])?;
         rows.first().map_or(Ok(0), |row| row.integer("number"))
@@ -151,32 +151,32 @@ impl Database for Postgres {
         self.execute("UPDATE dwcp_layout SET number = number", &[]).map(drop)
     }
 
-    fn copy(&mut self, target: &Path) -> Result<(), Fault> {
+    fn backup(&mut self, target: &Path) -> Result<(), Fault> {
         let mut file = Sqlite::open(target).map_err(|error| Fault::Refused(error.to_string()))?;
         self.run("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")?;
-        self.is_within = true;
+        self.in_transaction = true;
         let copied = backup::copy_rows(self, &mut file);
         self.rollback();
         copied.and_then(|()| file.into_one_file())
     }
 
-    fn settle(&mut self) -> Result<(), Fault> {
+    fn sync_sequences(&mut self) -> Result<(), Fault> {
         self.run(SYNC_SEQUENCES)
     }
 }
 
-/// All connection failures map to `Away`. Server errors are classified by SQLSTATE (PostgreSQL documentation, appendix
-/// A: class 57 is "operator intervention", 08 "connection exception", 53 "insufficient resources").
+/// All connection failures map to `Unreachable`. Server errors are classified by SQLSTATE (PostgreSQL documentation,
+/// appendix A: class 57 is "operator intervention", 08 "connection exception", 53 "insufficient resources").
 impl From<postgres::Error> for Fault {
     fn from(error: postgres::Error) -> Self {
-        let Some(db_error) = error.as_db_error() else { return Self::Away(explain(&error)) };
+        let Some(db_error) = error.as_db_error() else { return Self::Unreachable(explain(&error)) };
         let text = format!("{} ({})", db_error.message(), db_error.code().code());
         // Statements are prepared once per session, so these errors mean that a pooler swapped the session.
         if [SqlState::DUPLICATE_PSTATEMENT, SqlState::INVALID_SQL_STATEMENT_NAME].contains(db_error.code()) {
             return Self::Refused(format!("{}: {text}", pooler::SHARED_SESSION));
         }
         match &db_error.code().code()[..2] {
-            "57" | "08" | "53" => Self::Away(text),
+            "57" | "08" | "53" => Self::Unreachable(text),
             _ => Self::Refused(text),
         }
     }

@@ -58,7 +58,8 @@ impl Server {
     /// The `postgres` crate limits only the TCP handshake, so a server that accepts and then stays silent would keep
     /// control from starting. The attempt therefore runs on a thread, and only one such thread exists at a time.
     fn connect_within(&self, timeout: Duration) -> Result<Client, Fault> {
-        let silent = || Fault::Away(format!("the login did not complete within {} s", timeout.as_secs()));
+        let silent =
+            || Fault::Unreachable(format!("the login did not complete within {} s", timeout.as_secs()));
         let mut attempt = self.settings.attempt.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         if attempt.strong_count() > 0 {
             return Err(silent());
@@ -72,7 +73,7 @@ impl Server {
             // After a timeout there is no receiver, and dropping the client closes the connection.
             drop(sender.send(client));
         });
-        thread.map_err(|error| Fault::Away(format!("cannot start a thread: {error}")))?;
+        thread.map_err(|error| Fault::Unreachable(format!("cannot start a thread: {error}")))?;
         result.recv_timeout(timeout).map_err(|_| silent())?
     }
 }
@@ -127,7 +128,7 @@ impl Settings {
         config.connect_timeout(CONNECT_TIMEOUT).tcp_user_timeout(SILENCE_MAX).application_name("dwcp");
         if let Some(file) = &self.password_file {
             let password = std::fs::read_to_string(file)
-                .map_err(|error| Fault::Away(format!("{} cannot be read: {error}", file.display())))?;
+                .map_err(|error| Fault::Unreachable(format!("{} cannot be read: {error}", file.display())))?;
             config.password(password.trim_end_matches(['\r', '\n']));
         }
         Ok(config)

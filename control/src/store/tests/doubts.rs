@@ -4,7 +4,7 @@ use std::sync::mpsc;
 
 use super::job;
 use crate::store::database::{Database, Fault, Row, Value};
-use crate::store::doubts::Doubts;
+use crate::store::doubts::InDoubt;
 use crate::store::opening::{Opening, Place};
 use crate::store::sqlite::Sqlite;
 use crate::store::{Change, PageQuery, Store, thread};
@@ -31,15 +31,19 @@ impl Database for LostAcks {
 
     fn commit(&mut self) -> Result<(), Fault> {
         self.database.commit()?;
-        if self.answers.next().unwrap_or(true) { Ok(()) } else { Err(Fault::Away("reset by peer".into())) }
+        if self.answers.next().unwrap_or(true) {
+            Ok(())
+        } else {
+            Err(Fault::Unreachable("reset by peer".into()))
+        }
     }
 
     fn rollback(&mut self) {
         self.database.rollback();
     }
 
-    fn layout(&mut self) -> Result<i64, Fault> {
-        self.database.layout()
+    fn schema_version(&mut self) -> Result<i64, Fault> {
+        self.database.schema_version()
     }
 
     fn migrate(&mut self, step: &str, number: usize) -> Result<(), Fault> {
@@ -50,12 +54,12 @@ impl Database for LostAcks {
         self.database.probe()
     }
 
-    fn copy(&mut self, target: &Path) -> Result<(), Fault> {
-        self.database.copy(target)
+    fn backup(&mut self, target: &Path) -> Result<(), Fault> {
+        self.database.backup(target)
     }
 
-    fn settle(&mut self) -> Result<(), Fault> {
-        self.database.settle()
+    fn sync_sequences(&mut self) -> Result<(), Fault> {
+        self.database.sync_sequences()
     }
 }
 
@@ -99,11 +103,14 @@ fn job_of_another_control_with_the_same_id_is_kept() {
     let directory = tempfile::tempdir().unwrap();
     let mut database = Sqlite::open(&directory.path().join("server.db")).unwrap();
     super::insert(&mut database, 1..3).unwrap();
-    let mut doubts = Doubts::new(&directory.path().join("control.db"));
+    let mut doubts = InDoubt::new(&directory.path().join("control.db"));
     let mut ours = job(2, None);
     ours.created_ms += 1;
-    doubts.handle_refused(&[(ours, Change::Insert), (job(1, None), Change::Update)], &Fault::Away("".into()));
-    doubts.settle(&mut database).unwrap();
+    doubts.handle_refused(
+        &[(ours, Change::Insert), (job(1, None), Change::Update)],
+        &Fault::Unreachable("".into()),
+    );
+    doubts.resolve(&mut database).unwrap();
     assert_eq!(super::ids(&mut database), [1, 2]);
 }
 
@@ -113,13 +120,14 @@ fn next_control_deletes_in_doubt_jobs() {
     let (store_path, file) = (directory.path().join("control.db"), directory.path().join("control.doubts"));
     let mut database = Sqlite::open(&directory.path().join("server.db")).unwrap();
     super::insert(&mut database, 1..4).unwrap();
-    Doubts::new(&store_path).handle_refused(&[(job(2, None), Change::Insert)], &Fault::Away("".into()));
-    Doubts::left(&store_path).settle(&mut database).unwrap();
+    InDoubt::new(&store_path)
+        .handle_refused(&[(job(2, None), Change::Insert)], &Fault::Unreachable("".into()));
+    InDoubt::load(&store_path).resolve(&mut database).unwrap();
     assert_eq!(super::ids(&mut database), [1, 3]);
     assert!(!file.exists(), "the list is removed");
     for invalid in ["", "[[1,1", "[[-1,1]]", "{}"] {
         std::fs::write(&file, invalid).unwrap();
-        Doubts::left(&store_path).settle(&mut database).unwrap();
+        InDoubt::load(&store_path).resolve(&mut database).unwrap();
         assert!(super::ids(&mut database) == [1, 3] && !file.exists(), "{invalid:?}");
     }
 }
@@ -133,7 +141,7 @@ fn in_doubt_job_is_not_recovered_at_start() {
     let place = Place::Server { server: crate::store::Server::new(&state).unwrap(), copies };
     let (mut opening, _) = Opening::new(place.clone()).unwrap();
     super::insert(&mut *opening.database, 1..3).unwrap();
-    opening.doubts().handle_refused(&[(job(2, None), Change::Insert)], &Fault::Away("".into()));
+    opening.doubts().handle_refused(&[(job(2, None), Change::Insert)], &Fault::Unreachable("".into()));
     drop(opening);
     let (_opening, found) = Opening::new(place).unwrap();
     let unfinished: Vec<u64> = found.unwrap().unfinished.iter().map(|job| job.id).collect();
