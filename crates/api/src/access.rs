@@ -1,4 +1,4 @@
-//! Who may do what: roles, API keys, the audit log.
+//! Access control: roles, API keys, tokens and the audit log.
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -13,15 +13,15 @@ documents!(
     AuditList = "dwcp.audit/1",
 );
 
-/// What somebody may do; each role may what those before it may.
+/// A set of permissions. Each role includes those before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Look.
+    /// Read-only access.
     Read,
-    /// Order and cancel transfers, close circuit breakers, drain.
+    /// Also start and cancel transfers, reset circuit breakers, and drain.
     Operate,
-    /// Change the node: configuration, state, API keys.
+    /// Also change the configuration, the state and the API keys.
     Admin,
 }
 
@@ -29,7 +29,7 @@ impl Role {
     /// Every role.
     pub const ALL: [Self; 3] = [Self::Read, Self::Operate, Self::Admin];
 
-    /// The JSON text.
+    /// The name used in JSON.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -44,48 +44,48 @@ impl Role {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct KeyRequest {
-    /// For people: what uses it. At most 64 printable characters.
+    /// Name of the client that uses the key; at most 64 printable characters.
     pub name: String,
-    /// What it may do.
+    /// Role of the key.
     pub role: Role,
-    /// Seconds until it expires; never where it is absent.
+    /// Lifetime in seconds. If absent, the key never expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_seconds: Option<u64>,
 }
 
-/// One API key, without the key.
+/// An API key without its secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct KeyFigures {
-    /// The part of the key that is no secret.
+    /// The non-secret part of the key.
     pub id: String,
-    /// What uses it.
+    /// Name of the client that uses the key.
     pub name: String,
-    /// What it may do.
+    /// Role of the key.
     pub role: Role,
-    /// When it was made.
+    /// Creation time.
     pub created_at: Timestamp,
-    /// When it expires; null = never.
+    /// Expiry time; null if the key never expires.
     pub expires_at: Option<Timestamp>,
 }
 
-/// Answer of `POST /api/v1/auth/keys`.
+/// Response of `POST /api/v1/auth/keys`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct KeyCreated {
     /// `dwcp.api-key/1`.
     pub schema: SchemaName,
-    /// The key, for `Authorization: Bearer`. Nobody can show it again.
+    /// The key, for `Authorization: Bearer`. It cannot be retrieved again.
     pub key: String,
-    /// What is known of it.
+    /// Details of the key.
     #[serde(flatten)]
     pub figures: KeyFigures,
 }
 
-/// Answer of `GET /api/v1/auth/keys`.
+/// Response of `GET /api/v1/auth/keys`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct KeyList {
     /// `dwcp.api-keys/1`.
     pub schema: SchemaName,
-    /// By id.
+    /// Sorted by ID.
     pub keys: Vec<KeyFigures>,
 }
 
@@ -93,53 +93,53 @@ pub struct KeyList {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TokenRequest {
-    /// For people: who uses it. At most 64 printable characters.
+    /// Name of the client that uses the token; at most 64 printable characters.
     #[schema(min_length = 1, max_length = 64)]
     pub name: String,
-    /// What it may do: at most what the caller may.
+    /// Role of the token. It must not exceed the caller's.
     pub role: Role,
-    /// Seconds until it expires, `security.jwt_ttl` at most; as many where it is absent.
+    /// Lifetime in seconds. The default and the maximum are `security.jwt_ttl`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(minimum = 1)]
     pub ttl_seconds: Option<u64>,
 }
 
-/// Answer of `POST /api/v1/auth/token`.
+/// Response of `POST /api/v1/auth/token`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TokenIssued {
     /// `dwcp.token/1`.
     pub schema: SchemaName,
     /// The token, for `Authorization: Bearer`.
     pub token: String,
-    /// Its number; the audit log names it.
+    /// Token ID, as shown in the audit log.
     pub id: String,
-    /// Who uses it.
+    /// Name of the client that uses the token.
     pub name: String,
-    /// What it may do.
+    /// Role of the token.
     pub role: Role,
-    /// When it expires.
+    /// Expiry time.
     pub expires_at: Timestamp,
 }
 
-/// Answer of `GET` and `POST /api/v1/auth/token-keys`.
+/// Response of `GET` and `POST /api/v1/auth/token-keys`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TokenKeyList {
     /// `dwcp.token-keys/1`.
     pub schema: SchemaName,
-    /// The one that signs first; none before the first token.
+    /// The current signing key comes first. Empty until the first token is issued.
     pub keys: Vec<TokenKey>,
-    /// Why no token counts, where that is so.
+    /// If no token can be accepted, the reason.
     pub trouble: Option<String>,
 }
 
-/// One key that tokens are signed with; the key itself never leaves the node.
+/// A token signing key. Its secret never leaves the node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TokenKey {
     /// `kid` of its tokens.
     pub id: String,
-    /// When it was made.
+    /// Creation time.
     pub created_at: Timestamp,
-    /// Whether it signs, or only counts until its last tokens have expired.
+    /// Whether it signs new tokens. Otherwise it only verifies existing ones until they expire.
     pub signs: bool,
 }
 
@@ -148,46 +148,47 @@ pub struct TokenKey {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct AuditQuery {
-    /// At most so many, the newest; 100 where it is absent.
+    /// Maximum number of entries, newest first; the default is 100.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[param(minimum = 1, maximum = 1000)]
     pub limit: Option<u16>,
-    /// `next_cursor` of the page before.
+    /// `next_cursor` of the previous page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }
 
-/// Answer of `GET /api/v1/dwcp/audit`.
+/// Response of `GET /api/v1/dwcp/audit`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AuditList {
     /// `dwcp.audit/1`.
     pub schema: SchemaName,
     /// Newest first.
     pub entries: Vec<AuditEntry>,
-    /// For the next page; null on the last one.
+    /// Cursor for the next page; null on the last page.
     #[serde(default)]
     pub next_cursor: Option<String>,
 }
 
-/// Somebody changed something, or tried to.
+/// A successful or attempted change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AuditEntry {
-    /// When.
+    /// Time of the request.
     pub timestamp: Timestamp,
-    /// `uid N`, `loopback` where the user is not known, `key ID`, `token NAME ID`, `certificate NAME`, or the address
-    /// of a stranger.
+    /// The caller: `uid N`, `loopback` if the user is unknown, `key ID`, `token NAME ID`, `certificate NAME`, or the
+    /// address of an unauthenticated client.
     pub who: String,
-    /// The role that the caller has; empty for strangers.
+    /// The caller's role; empty if unauthenticated.
     pub role: String,
-    /// Such as `POST`.
+    /// HTTP method, such as `POST`.
     pub method: String,
-    /// Without the query.
+    /// Request path, without the query.
     pub path: String,
-    /// What was answered.
+    /// HTTP status of the response.
     pub status: u16,
     /// The request's id.
     pub request_id: String,
-    /// What was changed, such as `mode: hybrid -> internet`; empty where path and method say it all. Never a secret.
+    /// The change, such as `mode: hybrid -> internet`; empty if path and method describe it fully. Never contains a
+    /// secret.
     #[serde(default)]
     pub detail: String,
 }

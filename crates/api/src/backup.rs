@@ -1,4 +1,4 @@
-//! Copies of the state.
+//! Backups of the state database.
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -7,17 +7,17 @@ use crate::schema::documents;
 
 documents!(BackupVerdict = "dwcp.backup-verdict/1");
 
-/// Answer of `POST /api/v1/dwcp/restore`: the copy is whole and fits this version.
+/// Response of `POST /api/v1/dwcp/restore`: the backup is intact and compatible with this version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BackupVerdict {
     /// `dwcp.backup-verdict/1`.
     pub schema: SchemaName,
-    /// Version of its layout.
+    /// Version of its database schema.
     pub layout: u64,
-    /// Transfers in it.
+    /// Number of transfers in it.
     pub transfers: u64,
-    /// Of those, such that have not ended: they begin anew.
+    /// Number of unfinished transfers, which will be restarted.
     pub unfinished: u64,
-    /// Whether it is used after the next start of control; false where it was only judged.
+    /// Whether it takes effect at the next start of control; false if it was only verified.
     pub waits_for_restart: bool,
 }

@@ -1,4 +1,4 @@
-//! Versions of sent files that a node keeps, so that the next ones can be sent as their differences.
+//! Baselines: stored versions of sent files, against which later versions are sent as deltas.
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -7,49 +7,50 @@ use crate::{PathText, SchemaName, Timestamp};
 
 documents!(BaselineList = "dwcp.baselines/1");
 
-/// Answer of `GET` and `DELETE /api/v1/dwcp/hde/baselines`.
+/// Response of `GET` and `DELETE /api/v1/dwcp/hde/baselines`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BaselineList {
     /// `dwcp.baselines/1`.
     pub schema: SchemaName,
-    /// By file, what was of use last first.
+    /// One entry per file, most recently used first.
     pub objects: Vec<BaselineObject>,
-    /// Versions of all files.
+    /// Total number of versions.
     pub versions: u64,
-    /// Bytes that they take on disk.
+    /// Their size on disk.
     pub bytes: u64,
-    /// Versions that this request has deleted.
+    /// Number of versions that this request deleted.
     pub deleted_versions: u64,
-    /// Bytes of them.
+    /// Size of the deleted versions.
     pub deleted_bytes: u64,
 }
 
-/// Kept versions of one file.
+/// The stored versions of one file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BaselineObject {
-    /// Where it was sent from; null for all versions of which that is not known.
+    /// Source path; null for the group of versions whose path is unknown.
     pub path: Option<PathText>,
-    /// Versions.
+    /// Number of versions.
     pub versions: u32,
-    /// Those of them that are kept as differences to a newer one.
+    /// Number of versions stored as a delta against a newer one.
     pub packed: u32,
-    /// Bytes that they take on disk.
+    /// Their size on disk.
     pub bytes: u64,
-    /// When the newest was kept.
+    /// When the newest version was stored.
     pub kept: Timestamp,
-    /// When one was last of use.
+    /// When a version was last used.
     pub used: Timestamp,
 }
 
-/// Query of `DELETE /api/v1/dwcp/hde/baselines`: versions go that fit everything that is said, longest unused first.
+/// Query of `DELETE /api/v1/dwcp/hde/baselines`. Versions that match all conditions are deleted, least recently used
+/// first.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, utoipa::IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct BaselineQuery {
-    /// Bytes that may stay, of all versions together; 0 if this is not said.
+    /// Total size of the versions that may remain; the default is 0.
     pub keep_bytes: Option<u64>,
-    /// Only versions that were not of use for so long.
+    /// Only versions unused for this many seconds.
     pub unused_seconds: Option<u64>,
-    /// Only versions of this file, or of files below this directory, as the list has them.
+    /// Only versions of this file, or of files under this directory, using the paths in the list.
     pub path: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! The circuit breakers: that of the node, and one for each peer.
+//! Circuit breakers: one for the node and one for each peer.
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -7,14 +7,14 @@ use crate::{BreakerState, SchemaName};
 
 documents!(CircuitBreakers = "dwcp.circuit-breakers/1", BreakerReset = "dwcp.circuit-breaker-reset/1");
 
-/// Answer of `GET /api/v1/dwcp/circuit-breakers`.
+/// Response of `GET /api/v1/dwcp/circuit-breakers`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CircuitBreakers {
     /// `dwcp.circuit-breakers/1`.
     pub schema: SchemaName,
-    /// That of the node: every transfer passes it. It opens while the dataplane keeps failing.
+    /// The node's breaker, which applies to every transfer. It opens if the dataplane fails repeatedly.
     pub node: BreakerFigures,
-    /// That of each peer, by name. It opens while attempts to the peer keep being interrupted.
+    /// The peers' breakers, sorted by name. Each opens if attempts to its peer are interrupted repeatedly.
     pub peers: Vec<PeerBreaker>,
 }
 
@@ -25,7 +25,7 @@ pub struct BreakerFigures {
     pub state: BreakerState,
     /// Failures since control started.
     pub failures: u64,
-    /// Until a probe may pass; null unless open.
+    /// Seconds until a probe is allowed; null unless the breaker is open.
     pub probes_in_seconds: Option<u64>,
 }
 
@@ -44,18 +44,18 @@ pub struct PeerBreaker {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct BreakerResetQuery {
-    /// Only the breaker of this peer; all of them where it is absent.
+    /// Reset only this peer's breaker. If absent, all are reset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer: Option<String>,
 }
 
-/// Answer of `POST /circuit-breaker/reset`.
+/// Response of `POST /circuit-breaker/reset`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BreakerReset {
     /// `dwcp.circuit-breaker-reset/1`.
     pub schema: SchemaName,
-    /// State before: of the peer that was named, else of the node.
+    /// Previous state of the given peer's breaker, or else of the node's.
     pub previous: BreakerState,
-    /// State now.
+    /// Current state.
     pub state: BreakerState,
 }

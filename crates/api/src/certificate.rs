@@ -1,4 +1,4 @@
-//! Certificates of the HTTPS interface: what they say, and what is wrong with them.
+//! Certificates of the HTTPS interface, and the results of checking them.
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -7,16 +7,16 @@ use crate::{PathText, SchemaName, Timestamp};
 
 documents!(CertificateList = "dwcp.certificates/1");
 
-/// Answer of `GET /api/v1/dwcp/certificates`: the files as they are now, which may be newer than what is in use.
+/// Response of `GET /api/v1/dwcp/certificates`. It describes the current files, which may be newer than those in use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CertificateList {
     /// `dwcp.certificates/1`.
     pub schema: SchemaName,
     /// Whether HTTPS is served.
     pub serving: bool,
-    /// Of the interface, the first of its chain; then those whose signature makes a client's certificate count.
+    /// The server's leaf certificate, then the CAs that are trusted for client certificates.
     pub certificates: Vec<CertificateFigures>,
-    /// What was looked at, and what is wrong.
+    /// Results of the checks.
     pub findings: Vec<CertificateFinding>,
 }
 
@@ -25,50 +25,50 @@ pub struct CertificateList {
 pub struct CertificateFigures {
     /// `server` or `ca`.
     pub name: String,
-    /// Where it lies.
+    /// Path of its file.
     pub file: PathText,
     /// Its subject.
     pub subject: String,
-    /// Who signed it.
+    /// Its issuer.
     pub issuer: String,
-    /// DNS names and addresses that it is for.
+    /// DNS names and addresses that it is valid for.
     pub names: Vec<String>,
-    /// From when on it is valid.
+    /// Start of its validity.
     pub valid_from: Timestamp,
-    /// When it expires.
+    /// Expiry time.
     pub expires_at: Timestamp,
-    /// Whole days until then; negative afterwards.
+    /// Whole days until expiry; negative once expired.
     pub days_left: i64,
     /// `sha256:` and 64 hexadecimal digits.
     pub fingerprint: String,
-    /// Whether connections are served with it, or judged by it, now.
+    /// Whether it is currently used to serve or verify connections.
     pub in_use: bool,
 }
 
-/// One thing that was looked at.
+/// The result of one certificate check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CertificateFinding {
     /// Stable name, such as `certificate.expiry`.
     pub id: String,
-    /// How it is.
+    /// Outcome of the check.
     pub verdict: CertificateVerdict,
-    /// What was found.
+    /// The finding.
     pub detail: String,
-    /// What to do.
+    /// The suggested fix.
     pub next: Option<String>,
 }
 
-/// How something is.
+/// Outcome of a certificate check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum CertificateVerdict {
-    /// As it should be.
+    /// No problem.
     Ok,
-    /// Works, and will not for long, or not for everybody.
+    /// It works, but will stop soon or does not work for every client.
     Warn,
-    /// Keeps clients out, or lets others in.
+    /// It locks out clients or admits unauthorized ones.
     Fail,
 }
 
-/// From so many days before its expiry on, a certificate is warned of.
+/// A certificate gets a warning this many days before it expires.
 pub const CERTIFICATE_WARNING_DAYS: i64 = 14;

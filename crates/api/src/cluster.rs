@@ -1,4 +1,4 @@
-//! Clusters: members, what they agree on, and how well they do.
+//! Clusters: membership, replicated values, gossip and consensus status.
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -14,80 +14,80 @@ documents!(
     ConsensusSuspects = "dwcp.consensus-byzantine/1",
 );
 
-/// Answer of `GET /api/v1/dwcp/cluster/members`.
+/// Response of `GET /api/v1/dwcp/cluster/members`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterMembers {
     /// `dwcp.cluster-members/1`.
     pub schema: SchemaName,
-    /// The cluster's name, 64 hexadecimal digits.
+    /// Cluster ID, 64 hexadecimal digits.
     pub cluster: String,
-    /// Number of this node.
+    /// Replica number of this node.
     pub replica: u16,
-    /// Whether the others go on without this node, which was away when they let it go: it leaves and joins again.
+    /// Whether this node was removed from the cluster while it was unreachable. It must leave and join again.
     #[serde(default)]
     pub let_go: bool,
-    /// Which epoch it is: each change of members or protocol begins another.
+    /// Current epoch. Each change of membership or protocol starts a new one.
     pub epoch: u64,
     /// `raft`, `pbft`, `bullshark`, `tpbft` or `probft`.
     pub algorithm: String,
-    /// By number.
+    /// Sorted by replica number.
     pub members: Vec<ClusterMember>,
 }
 
 /// One member.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterMember {
-    /// Its number.
+    /// Its replica number.
     pub replica: u16,
     /// Its name.
     pub name: String,
-    /// Where its control listens for members.
+    /// Address at which its control daemon accepts other members.
     pub address: String,
-    /// Where it stands.
+    /// Its region.
     pub region: String,
     /// SHA-256 of its certificate.
     pub identity: String,
-    /// Whether its vote counts in this epoch.
+    /// Whether it votes in this epoch.
     pub votes: bool,
-    /// Share of all trust, from 0 to 1; null where trust decides nothing.
+    /// Its share of the total trust, from 0 to 1; null if the algorithm does not use trust.
     pub trust: Option<f64>,
-    /// Whether it was shown to have lied.
+    /// Whether it is proven Byzantine.
     pub suspect: bool,
-    /// Whether this node is connected to it; null for the node itself, and where members have just changed.
+    /// Whether this node is connected to it; null for this node itself, and just after a membership change.
     pub reached: Option<bool>,
 }
 
-/// Body of `POST /api/v1/dwcp/cluster/members`: this node asks to be one.
-// The last three fields are those of `ClusterNode`. Flattened, serde would take unknown ones.
+/// Body of `POST /api/v1/dwcp/cluster/members`: a request for this node to join a cluster.
+// The last three fields repeat `ClusterNode`, because with `flatten` serde would accept unknown fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterJoinRequest {
-    /// `host:port` where the member listens that made the token.
+    /// `host:port` of the member that issued the token.
     pub peer: String,
-    /// What `dwcp cluster token` printed there.
+    /// The token that `dwcp cluster token` printed on that member.
     pub token: String,
-    /// This node's name; the configured one where it is absent.
+    /// This node's name; the default is the configured one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_id: Option<String>,
-    /// `host:port` for the others; `consensus.address` where it is absent.
+    /// `host:port` to advertise; the default is `consensus.address`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
-    /// Where it stands.
+    /// This node's region.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub region: Option<String>,
 }
 
-/// How a node presents itself. Body of `POST /api/v1/dwcp/cluster`.
+/// A node's details as a member. Body of `POST /api/v1/dwcp/cluster`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterNode {
-    /// Its name; the configured one where it is absent.
+    /// Its name; the default is the configured one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_id: Option<String>,
-    /// `host:port` for the others; `consensus.address` where it is absent.
+    /// `host:port` to advertise; the default is `consensus.address`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
-    /// Where it stands.
+    /// Its region.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub region: Option<String>,
 }
@@ -97,124 +97,124 @@ pub struct ClusterNode {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct ClusterLeaveQuery {
-    /// Name of the member that is let go; this node where it is absent.
+    /// Name of the member to remove; the default is this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// This node goes without asking the others: for when they cannot decide any more. They count it until they remove
-    /// it.
+    /// Leave without consensus, for when the cluster has no quorum. The others count this node as a member until they
+    /// remove it.
     #[serde(default)]
     pub force: bool,
 }
 
-/// Answer of `POST /api/v1/dwcp/cluster/token`.
+/// Response of `POST /api/v1/dwcp/cluster/token`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterToken {
     /// `dwcp.cluster-token/1`.
     pub schema: SchemaName,
     /// Admits one node, at this member, until it expires.
     pub token: String,
-    /// Where it is to be used.
+    /// Address of the member that accepts it.
     pub peer: String,
-    /// Until it expires.
+    /// Seconds until it expires.
     pub expires_in_seconds: u64,
 }
 
-/// Answer of `GET /api/v1/dwcp/cluster/state`: what members have told each other of themselves.
+/// Response of `GET /api/v1/dwcp/cluster/state`: the state that members have exchanged by gossip.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterState {
     /// `dwcp.cluster-state/1`.
     pub schema: SchemaName,
-    /// Whether this node takes part (`sync.enabled`).
+    /// Whether gossip is enabled on this node (`sync.enabled`).
     pub enabled: bool,
-    /// Plain bytes that all nodes have sent, as far as any node remembers.
+    /// Uncompressed bytes sent by all nodes, as far as any node has a record.
     pub carried_bytes: u64,
-    /// How the exchange goes; null where this node does not take part.
+    /// Gossip statistics; null if gossip is disabled.
     pub exchange: Option<ExchangeFigures>,
     /// Every member.
     pub nodes: Vec<ClusterNodeState>,
 }
 
-/// Questions to other members and what came of them, since this node takes part.
+/// Statistics of gossip requests to other members since gossip started on this node.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ExchangeFigures {
-    /// From one question to the next.
+    /// Interval between requests.
     pub interval_seconds: f64,
-    /// From a question to its full answer, of the last 512; null before the first.
+    /// Median time from a request to its complete response, over the last 512; null before the first.
     pub latency_seconds_p50: Option<f64>,
-    /// The same for 99 of 100.
+    /// 99th percentile of the same.
     pub latency_seconds_p99: Option<f64>,
-    /// Answered in full.
+    /// Requests answered in full.
     pub answered: u64,
-    /// Not answered before the next one.
+    /// Requests not answered before the next one.
     pub unanswered: u64,
-    /// Nodes whose whole state was compared, because a sum differed.
+    /// Full state comparisons with a node, caused by a checksum mismatch.
     pub compared: u64,
-    /// Messages that were refused.
+    /// Messages rejected.
     pub refused: u64,
-    /// Keys that are held.
+    /// Number of keys stored.
     pub entries: u64,
     /// Bytes of keys and values.
     pub bytes: u64,
 }
 
-/// What is known of one member.
+/// The gossiped state of one member.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterNodeState {
     /// Its name.
     pub name: String,
-    /// Its number.
+    /// Its replica number.
     pub replica: u16,
-    /// Where its control listens for members.
+    /// Address at which its control daemon accepts other members.
     pub address: String,
-    /// Whether the news are new.
+    /// Whether its state is recent.
     pub freshness: NodeFreshness,
-    /// Since when nothing new was heard; null before the first.
+    /// Seconds since its last update; null before the first.
     pub age_seconds: Option<f64>,
-    /// That it is there; null before it was heard.
+    /// Its static details; null before its first update.
     pub presence: Option<NodePresence>,
-    /// How it does; null before it was heard.
+    /// Its current status; null before its first update.
     pub report: Option<NodeReport>,
-    /// Versions of sent files that it keeps, by content; the 64 newest.
+    /// Content IDs of its 64 newest baselines.
     pub baseline_names: Vec<String>,
 }
 
-/// Whether news of a member are new.
+/// Whether a member's state is recent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum NodeFreshness {
-    /// Within `sync.max_staleness`.
+    /// Updated within `sync.max_staleness`.
     Fresh,
-    /// Older.
+    /// Not updated within `sync.max_staleness`.
     Stale,
-    /// There were none yet.
+    /// No update has been received yet.
     Unheard,
 }
 
-/// What a node says of itself once.
+/// The details that a node announces once.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodePresence {
-    /// Version of its control.
+    /// Version of its control daemon.
     pub version: String,
-    /// Since when it takes part.
+    /// When it started to gossip.
     pub since: Timestamp,
 }
 
-/// What a node says of itself again and again.
+/// The status that a node announces periodically.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct NodeReport {
     /// Its health.
     pub health: HealthStatus,
     /// Its circuit breaker.
     pub circuit_breaker: BreakerState,
-    /// Its lanes.
+    /// Number of its lanes.
     pub streams: u64,
-    /// Transfers that have not ended.
+    /// Number of unfinished transfers.
     pub transfers: u64,
-    /// Plain bytes in both directions, over a minute; null while nothing moves.
+    /// Uncompressed bytes per second in both directions, over a minute; null while idle.
     pub throughput_bytes_per_s: Option<f64>,
-    /// Versions of sent files that it keeps.
+    /// Number of its baselines.
     pub baselines: u64,
-    /// Their bytes.
+    /// Total size of its baselines.
     pub baseline_bytes: u64,
 }
 
@@ -224,21 +224,21 @@ pub struct NodeReport {
 pub struct ClusterPut {
     /// The value.
     pub value: String,
-    /// Only where the present version is this; 0: only where there is no value.
+    /// Set the value only if its current version is this. 0 means only if the key is unset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expected_version: Option<u64>,
 }
 
-/// Answer of `GET`, `PUT` and `DELETE /api/v1/dwcp/cluster/values/{key}`.
+/// Response of `GET`, `PUT` and `DELETE /api/v1/dwcp/cluster/values/{key}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterValue {
     /// `dwcp.cluster-value/1`.
     pub schema: SchemaName,
     /// Its key.
     pub key: String,
-    /// The value; null where there is none.
+    /// The value; null if the key is unset.
     pub value: Option<String>,
-    /// The position that set it last; null where that is not known any more.
+    /// Log position of the last write; null if it is no longer known.
     pub version: Option<u64>,
     /// Whether the same request had been applied before.
     pub repeated: bool,
@@ -252,75 +252,75 @@ pub struct ConsensusChange {
     pub algorithm: String,
 }
 
-/// Answer of `GET /api/v1/dwcp/consensus/{group}`.
+/// Response of `GET /api/v1/dwcp/consensus/{group}`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ConsensusStatus {
     /// `dwcp.consensus/1`.
     pub schema: SchemaName,
     /// The group: `cluster`.
     pub group: String,
-    /// Which epoch it is.
+    /// Current epoch.
     pub epoch: u64,
     /// `raft`, `pbft`, `bullshark`, `tpbft` or `probft`.
     pub algorithm: String,
-    /// Whether a command came through lately.
+    /// Whether a command was committed recently.
     pub deciding: bool,
-    /// Whether this node has the state that the epoch began with.
+    /// Whether this node has the epoch's initial state.
     pub running: bool,
-    /// Last position applied here.
+    /// Last log position applied on this node.
     pub position: u64,
-    /// Last position that a quorum signed the state of.
+    /// Last position whose state a quorum has signed.
     pub stable: u64,
     /// View or round.
     pub mark: u64,
-    /// Members whose votes count.
+    /// Replica numbers of the voting members.
     pub committee: Vec<u16>,
     /// How many of them may be faulty.
     pub faulty_max: usize,
-    /// Other members that this node reaches.
+    /// Number of other members that this node is connected to.
     pub reached: u64,
-    /// Messages sent, received, lost in full queues, and refused as unsound.
+    /// Message counters.
     pub messages: ConsensusMessages,
-    /// Leaders that this node gave up.
+    /// Leaders that this node abandoned.
     pub leaders_given_up: u64,
-    /// States that it took from others.
+    /// State transfers received from other members.
     pub transfers: u64,
-    /// Certificates that exclude each other: more members are faulty than may be.
+    /// Conflicting certificates, which mean that more members are faulty than the protocol tolerates.
     pub conflicts: u64,
     /// Slots or rounds held.
     pub log_length: usize,
     /// Batches held.
     pub batches: usize,
-    /// Replicated values.
+    /// Number of replicated values.
     pub values: usize,
-    /// Commands of this node that wait.
+    /// Pending commands of this node.
     pub waiting: usize,
-    /// From submission to application at this node, as upper bounds; null before the first.
+    /// Upper bound of the median time from submitting a command to applying it on this node; null before the first.
     pub latency_ms_p50: Option<f64>,
-    /// The same for 99 of 100.
+    /// 99th percentile of the same.
     pub latency_ms_p99: Option<f64>,
-    /// Why this node takes no part; null where it does.
+    /// Why this node is not participating; null if it is.
     pub trouble: Option<String>,
 }
 
-/// Counted messages.
+/// Counters of consensus messages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ConsensusMessages {
     /// Sent to other members.
     pub sent: u64,
-    /// Received of them.
+    /// Received from other members.
     pub received: u64,
-    /// Lost because a queue was full.
+    /// Dropped because a queue was full.
     pub dropped: u64,
-    /// Refused: of another epoch, falsely signed, beyond a bound.
+    /// Rejected for a wrong epoch, a bad signature or an exceeded limit.
     pub refused: u64,
 }
 
-/// Answer of `GET /api/v1/dwcp/consensus/{group}/byzantine`.
+/// Response of `GET /api/v1/dwcp/consensus/{group}/byzantine`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ConsensusSuspects {
     /// `dwcp.consensus-byzantine/1`.
     pub schema: SchemaName,
-    /// Members that were shown to have signed two statements that exclude each other, since control started.
+    /// Members proven to have signed two conflicting statements since control started.
     pub suspects: Vec<ClusterMember>,
 }

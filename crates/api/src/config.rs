@@ -1,4 +1,4 @@
-//! The configuration: as control uses it, and changes of it.
+//! The effective configuration, and changes to it.
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -14,7 +14,7 @@ documents!(
     ConfigVerdict = "dwcp.config-verdict/1",
 );
 
-/// Answer of `GET /api/v1/dwcp/config`.
+/// Response of `GET /api/v1/dwcp/config`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ConfigDocument {
     /// `dwcp.config/1`.
@@ -23,21 +23,21 @@ pub struct ConfigDocument {
     pub source: Option<PathText>,
     /// When it was loaded.
     pub loaded_at: Timestamp,
-    /// Digest of the files' contents and of what was set, in hexadecimal digits.
+    /// Hexadecimal digest of the files' contents and the overrides.
     pub hash: String,
-    /// What is odd but accepted.
+    /// Problems that do not make the configuration invalid.
     pub warnings: Vec<String>,
-    /// Keys whose new values are used after a restart only.
+    /// Keys whose new values take effect only after a restart.
     pub restart_required: Vec<String>,
-    /// Every canonical key with its effective value; secrets are not in it.
+    /// Every canonical key with its effective value, without secrets.
     #[schema(value_type = Object)]
     pub config: serde_json::Value,
-    /// Where each value that is no default comes from; with `?origin=true`.
+    /// The source of each non-default value; only with `?origin=true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origins: Option<BTreeMap<String, String>>,
 }
 
-/// Answer of `GET /api/v1/dwcp/amst/config` and `GET /api/v1/dwcp/hde/config`.
+/// Response of `GET /api/v1/dwcp/amst/config` and `GET /api/v1/dwcp/hde/config`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ConfigSection {
     /// `dwcp.config-section/1`.
@@ -45,47 +45,47 @@ pub struct ConfigSection {
     /// Canonical keys of the section with their effective values.
     #[schema(value_type = Object)]
     pub config: serde_json::Value,
-    /// Where each value that is no default comes from; with `?origin=true`.
+    /// The source of each non-default value; only with `?origin=true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origins: Option<BTreeMap<String, String>>,
 }
 
-/// Query of everything that shows configuration.
+/// Query of the routes that show configuration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct ConfigQuery {
-    /// Say where each value comes from.
+    /// Include the source of each value.
     #[serde(default)]
     pub origin: bool,
 }
 
-/// Query of everything that changes configuration.
+/// Query of the routes that change configuration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct ConfigChangeQuery {
-    /// Only say what would change.
+    /// Report what would change without changing it.
     #[serde(default)]
     pub dry_run: bool,
 }
 
-/// Answer of everything that changes configuration.
+/// Response of the routes that change configuration.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ConfigChange {
     /// `dwcp.config-change/1`.
     pub schema: SchemaName,
-    /// Whether nothing was changed because only a look was asked for.
+    /// Whether this was a dry run, which changed nothing.
     pub dry_run: bool,
     /// Digest of the configuration afterwards.
     pub hash: String,
-    /// Every key that has another value now.
+    /// Every key whose value changed.
     pub changes: Vec<KeyChange>,
-    /// Keys that are in use with their new values.
+    /// Keys whose new values are in effect.
     pub applied: Vec<String>,
-    /// Keys whose new values are used after a restart only, from this change or an earlier one.
+    /// Keys whose new values, from this or an earlier change, take effect only after a restart.
     pub restart_required: Vec<String>,
-    /// What is odd but accepted.
+    /// Problems that do not make the configuration invalid.
     pub warnings: Vec<String>,
 }
 
@@ -108,14 +108,14 @@ pub struct ConfigText {
     pub text: String,
 }
 
-/// Answer of `POST /api/v1/dwcp/config/validate`.
+/// Response of `POST /api/v1/dwcp/config/validate`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ConfigVerdict {
     /// `dwcp.config-verdict/1`.
     pub schema: SchemaName,
-    /// Whether the daemon would take it.
+    /// Whether the daemon would accept it.
     pub valid: bool,
-    /// Every mistake, as `file:line:column key: message`.
+    /// Every error, as `file:line:column key: message`.
     pub findings: Vec<String>,
     /// Settings that are accepted but have no effect or another name, in the same form.
     #[serde(default)]

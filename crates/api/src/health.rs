@@ -1,45 +1,45 @@
-//! `/health`, `/ready` and `/live`. The health document carries every shape that existing probes look for.
+//! `/health`, `/ready` and `/live`. The health response includes every form that existing probes expect.
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::{PathText, Timestamp};
 
-/// Answer of `GET /health`: 200 while healthy or degraded, 503 when unhealthy.
+/// Response of `GET /health`: 200 while healthy or degraded, 503 when unhealthy.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Health {
-    /// Of the whole node.
+    /// Health of the whole node.
     pub status: HealthStatus,
     /// Version of the configuration's dialect.
     pub version: String,
-    /// Version of the programs.
+    /// Software version.
     pub build_version: String,
-    /// Whether new transfers are taken at all.
+    /// Whether the configuration allows new transfers.
     pub enabled: bool,
-    /// Since control started.
+    /// Seconds since control started.
     pub uptime_seconds: u64,
-    /// Whether no enabled component is degraded or worse.
+    /// Whether all enabled components are healthy.
     pub components_healthy: bool,
-    /// Short names of the components that are not.
+    /// Short names of the components that are not healthy.
     pub unhealthy_components: Vec<String>,
     /// Whether the node is trying to repair itself.
     pub recovery_in_progress: bool,
     /// The circuit breaker.
     pub circuit_breaker: BreakerState,
-    /// Component by component.
+    /// Health of each component.
     pub components: Components,
-    /// What failed; when the node is degraded, what troubles it first.
+    /// The failure; for a degraded node, its first problem.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// What the components are made of: store, dataplane, each worker; with `?verbose=true`.
+    /// Health of the store, the dataplane and each worker; only with `?verbose=true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parts: Option<Vec<PartHealth>>,
-    /// The last 20 at most; with `?verbose=true`.
+    /// Up to 20 recent errors; only with `?verbose=true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recent_errors: Option<Vec<RecentError>>,
-    /// With `?verbose=true`.
+    /// Configuration status; only with `?verbose=true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub configuration: Option<ConfigurationStatus>,
-    /// With `?verbose=true`.
+    /// Performance summary; only with `?verbose=true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub performance: Option<Performance>,
 }
@@ -48,16 +48,16 @@ pub struct Health {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum HealthStatus {
-    /// All that is enabled works.
+    /// Every enabled component works.
     Healthy,
-    /// Data moves, but something enabled does not work.
+    /// Transfers work, but an enabled component does not.
     Degraded,
-    /// Data does not move.
+    /// Transfers do not work.
     Unhealthy,
 }
 
 impl HealthStatus {
-    /// The JSON text.
+    /// The name used in JSON.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -80,7 +80,7 @@ pub enum ComponentState {
     Unhealthy,
     /// Is being repaired.
     Recovering,
-    /// Has not worked yet.
+    /// Has not finished starting.
     Starting,
     /// Turned off, or not part of this version.
     Disabled,
@@ -90,21 +90,21 @@ pub enum ComponentState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum BreakerState {
-    /// Work passes.
+    /// Work proceeds normally.
     Closed,
-    /// A little work is tried.
+    /// Only probes are allowed.
     HalfOpen,
     /// Work waits.
     Open,
 }
 
 impl BreakerState {
-    /// What a daemon that does not say it is taken to mean.
+    /// The default for a daemon that does not report the state.
     pub(crate) fn usual() -> Self {
         Self::Closed
     }
 
-    /// The JSON text.
+    /// The name used in JSON.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -143,7 +143,7 @@ pub struct Components {
 pub struct ComponentHealth {
     /// Its state.
     pub status: ComponentState,
-    /// Why, where there is something to say.
+    /// The reason for the state, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
 }
@@ -155,58 +155,58 @@ pub struct PartHealth {
     pub name: String,
     /// Its state.
     pub status: ComponentState,
-    /// Why, where there is something to say.
+    /// The reason for the state, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
 }
 
-/// One of the last errors.
+/// A recent error.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RecentError {
-    /// When.
+    /// When it occurred.
     pub timestamp: Timestamp,
-    /// Where.
+    /// The component in which it occurred.
     pub component: String,
-    /// What kind.
+    /// Kind of error.
     #[serde(rename = "type")]
     pub kind: String,
-    /// For people.
+    /// Human-readable description.
     pub message: String,
 }
 
-/// The configuration, as far as health goes.
+/// Status of the configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ConfigurationStatus {
     /// The file; null when defaults are used.
     pub source: Option<PathText>,
-    /// `canonical`, or `former` where keys have names of another dialect: `dwcp config migrate` rewrites them.
+    /// `canonical`, or `former` if keys use the names of another dialect, which `dwcp config migrate` converts.
     pub dialect: String,
     /// When it was loaded.
     pub loaded_at: Timestamp,
     /// Digest of its content in hexadecimal digits.
     pub hash: String,
-    /// What is odd but accepted.
+    /// Problems that do not make the configuration invalid.
     pub warnings: Vec<String>,
-    /// Keys whose new values are used after a restart only.
+    /// Keys whose new values take effect only after a restart.
     pub restart_required: Vec<String>,
 }
 
-/// A few figures.
+/// A performance summary.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Performance {
     /// Bytes per second, both directions.
     pub throughput_bytes: u64,
-    /// Of requests to control over the last five minutes, in milliseconds.
+    /// Latency of requests to control over the last five minutes, in milliseconds.
     pub latency_ms: LatencyMs,
-    /// Failed share of the transfers that ended, 0 to 1.
+    /// Fraction of finished transfers that failed, 0 to 1.
     pub error_rate: f64,
-    /// Plain bytes by wire bytes; null until known.
+    /// Uncompressed bytes divided by wire bytes; null until known.
     pub compression_ratio: Option<f64>,
-    /// Lanes that stand.
+    /// Number of established lanes.
     pub active_streams: u32,
-    /// Of one core, both processes.
+    /// CPU usage of both daemons, in percent of one core.
     pub cpu_percent: f64,
-    /// Resident, both processes.
+    /// Resident memory of both daemons.
     pub memory_bytes: u64,
 }
 
@@ -221,7 +221,7 @@ pub struct LatencyMs {
     pub p99: f64,
 }
 
-/// Answer of `GET /ready`: 200 when ready, else 503.
+/// Response of `GET /ready`: 200 when ready, else 503.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Ready {
     /// Whether work is accepted.
@@ -231,10 +231,10 @@ pub struct Ready {
     pub reasons: Vec<String>,
 }
 
-/// Answer of `GET /live`.
+/// Response of `GET /live`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Live {
-    /// True in every answer there is.
+    /// Always true.
     pub live: bool,
 }
 
@@ -242,7 +242,7 @@ pub struct Live {
 mod tests {
     use super::*;
 
-    /// What existing probes read, member by member.
+    /// The fields that existing probes read.
     const HEALTHY: &str = r#"{"status":"healthy","version":"2.0","build_version":"3.0.0","enabled":true,
         "uptime_seconds":3600,"components_healthy":true,"unhealthy_components":[],"recovery_in_progress":false,
         "circuit_breaker":"closed","components":{"transport":"healthy","compression":"healthy",

@@ -1,4 +1,4 @@
-//! How the node performed, and what its dataplane was given, for as long as that is remembered.
+//! History of the node's performance and of its rate and lane allocations.
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -15,58 +15,58 @@ documents!(
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct PerformanceQuery {
-    /// How far to look back; a day without it.
+    /// How far back to go, in seconds; the default is one day.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[param(minimum = 60, maximum = 31622400)]
     pub seconds: Option<u32>,
-    /// In how many parts that time is told at most; 48 without it. No part is shorter than a minute.
+    /// Maximum number of points; the default is 48. Each point covers at least a minute.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[param(minimum = 1, maximum = 1440)]
     pub points: Option<u16>,
 }
 
 impl PerformanceQuery {
-    /// Seconds without a word on them.
+    /// Default of `seconds`.
     pub const SECONDS_DEFAULT: u32 = 86_400;
-    /// A minute, and a year.
+    /// Valid range of `seconds`: a minute to a year.
     pub const SECONDS: std::ops::RangeInclusive<u32> = 60..=31_622_400;
-    /// Points without a word on them.
+    /// Default of `points`.
     pub const POINTS_DEFAULT: u16 = 48;
-    /// A day by the minute at most.
+    /// Valid range of `points`: up to one per minute of a day.
     pub const POINTS: std::ops::RangeInclusive<u16> = 1..=1440;
 }
 
-/// Answer of `GET /api/v1/dwcp/history/performance`.
+/// Response of `GET /api/v1/dwcp/history/performance`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct PerformanceHistory {
     /// `dwcp.history.performance/1`.
     pub schema: SchemaName,
-    /// Oldest first. Where there is none, control did not run.
+    /// Oldest first. A gap means that control was not running.
     pub points: Vec<PerformancePoint>,
 }
 
-/// How the node performed within some time.
+/// The node's performance during one interval.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct PerformancePoint {
-    /// When it began.
+    /// Start of the interval.
     pub timestamp: Timestamp,
-    /// Time of it that control watched.
+    /// Seconds of the interval during which control was running.
     pub seconds: f64,
     /// Plain bytes per second that receivers acknowledged.
     pub sent_bytes_per_s: u64,
     /// Plain bytes per second that were received and written.
     pub received_bytes_per_s: u64,
-    /// Transfers that ended, well or not; those that were cancelled do not count.
+    /// Finished transfers, successful or not, excluding cancelled ones.
     pub requests: u64,
     /// Transfers that failed, wholly or in part.
     pub errors: u64,
-    /// Original by compressed bytes; null where nothing was compressed.
+    /// Original bytes divided by compressed bytes; null if nothing was compressed.
     pub compression_ratio: Option<f64>,
-    /// Most lanes at once.
+    /// Peak number of lanes.
     pub lanes: u64,
     /// Median of the time from queue to completion of a send, as the upper bound of its bucket; null without sends.
     pub latency_p50_ms: Option<f64>,
-    /// What 99 of 100 sends took at most.
+    /// 99th percentile of the same.
     pub latency_p99_ms: Option<f64>,
 }
 
@@ -75,20 +75,20 @@ pub struct PerformancePoint {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct AllocationQuery {
-    /// How far to look back; 30 days without it.
+    /// How far back to go, in seconds; the default is 30 days.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[param(minimum = 60, maximum = 31622400)]
     pub seconds: Option<u32>,
 }
 
 impl AllocationQuery {
-    /// Seconds without a word on them.
+    /// Default of `seconds`.
     pub const SECONDS_DEFAULT: u32 = 30 * 86_400;
-    /// Changes in one answer.
+    /// Maximum number of changes in one response.
     pub const LIMIT: u16 = 1000;
 }
 
-/// Answer of `GET /api/v1/dwcp/history/allocations`.
+/// Response of `GET /api/v1/dwcp/history/allocations`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AllocationHistory {
     /// `dwcp.history.allocations/1`.
@@ -97,23 +97,23 @@ pub struct AllocationHistory {
     pub changes: Vec<AllocationChange>,
 }
 
-/// What something was given from some time on. Rates in bytes per second; null = no such limit.
+/// A change to an allocation. Rates are in bytes per second, and null means no limit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AllocationChange {
-    /// From when on.
+    /// When it took effect.
     pub timestamp: Timestamp,
     /// `node`, `peer` or `class`.
     pub scope: String,
     /// Name of the peer or class; empty for the node.
     pub name: String,
-    /// False: it is not there any more.
+    /// False if the allocation was removed.
     pub given: bool,
-    /// Ceiling of everything together: all lanes, all lanes to the peer, all packets of the class to one address.
+    /// Aggregate rate limit: for all lanes, all lanes to the peer, or all packets of the class to one address.
     pub rate_bytes_per_s: Option<u64>,
-    /// Ceiling of each connection of the class.
+    /// Rate limit for each connection of the class.
     pub flow_rate_bytes_per_s: Option<u64>,
-    /// Fewest lanes while there is much to send.
+    /// Minimum number of lanes under load.
     pub lanes_min: Option<u64>,
-    /// Most lanes.
+    /// Maximum number of lanes.
     pub lanes_max: Option<u64>,
 }

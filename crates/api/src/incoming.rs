@@ -112,7 +112,7 @@ impl IncomingDirection {
     /// Both directions.
     pub const ALL: [Self; 2] = [Self::Receive, Self::Serve];
 
-    /// The JSON text.
+    /// The name used in JSON.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {

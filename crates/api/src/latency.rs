@@ -1,4 +1,4 @@
-//! Where the time of chunks goes, stage by stage, measured on some of them.
+//! Chunk latency by stage, measured on a sample of chunks.
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -20,7 +20,7 @@ pub struct LatencyQuery {
     pub peer: Option<String>,
 }
 
-/// Answer of `GET /api/v1/dwcp/debug/latency`: the newest timed chunks of each worker, at most 128.
+/// Response of `GET /api/v1/dwcp/debug/latency`: the newest timed chunks of each worker, at most 128.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct LatencyReport {
     /// `dwcp.latency/1`.
@@ -34,24 +34,24 @@ pub struct LatencyReport {
 /// The chunks of one direction.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct LatencyBreakdown {
-    /// Chunks that were timed.
+    /// Number of chunks timed.
     pub chunks: u64,
-    /// Stages in the order in which a chunk goes through them. Their sums are the sum of `total`.
+    /// Stages in the order that a chunk passes them. Their sums add up to the sum of `total`.
     pub stages: Vec<StageTimes>,
-    /// From the first stage's beginning to the last one's end.
+    /// From the start of the first stage to the end of the last.
     pub total: StageTimes,
-    /// The last of the chunks, newest first, at most 16.
+    /// Up to 16 recent chunks, newest first.
     pub latest: Vec<ChunkTimes>,
 }
 
-/// Time that chunks took for one stage.
+/// Latency of one stage.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StageTimes {
     /// read, hash, queue, code, socket, acknowledgement; buffer, receive, check, decode, place, hash, write; total.
     pub stage: String,
     /// Median in nanoseconds; 0 without chunks.
     pub p50_ns: u64,
-    /// What 99 of 100 took at most.
+    /// 99th percentile in nanoseconds.
     pub p99_ns: u64,
     /// Sum over all chunks.
     pub sum_ns: u64,
@@ -60,15 +60,15 @@ pub struct StageTimes {
 /// One chunk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ChunkTimes {
-    /// The worker that had it.
+    /// The worker that handled it.
     pub worker: u16,
-    /// The peer; null where it is not configured any more.
+    /// The peer; null if it is no longer configured.
     pub peer: Option<String>,
-    /// The transfer; null where the peer has numbered it.
+    /// Transfer ID; null if the peer started the transfer.
     pub job: Option<u64>,
     /// Plain bytes.
     pub bytes: u64,
-    /// Since its last stage ended.
+    /// Milliseconds since its last stage ended.
     pub age_ms: u64,
     /// Nanoseconds of each stage.
     pub stages_ns: Vec<u64>,

@@ -1,7 +1,7 @@
-//! The HTTP interface of `dwcp-control` as types: documents, paths and a client.
+//! The HTTP interface of `dwcp-control` as types: requests, responses, routes and a client.
 //!
 //! `dwcp-control` renders these types, `dwcp` reads them; neither builds JSON by hand. Nothing here decides
-//! anything, opens a file or knows the other halves of the appliance.
+//! anything, opens a file or depends on the daemons.
 //!
 //! Programs use [`client::Client`], on the node itself. They depend on this crate in a clone of the repository, and run in
 //! a runtime of tokio:
@@ -23,7 +23,7 @@
 //! async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //!     let client = Client::new(Endpoint::Unix("/run/dwcp/control.sock".into()), Duration::from_secs(10));
 //!
-//!     // A tree, which the node goes on with even if this program ends.
+//!     // Send a tree. The transfer continues even if this program exits.
 //!     let request = TransferRequest {
 //!         direction: Direction::Send,
 //!         peer: "berlin".to_owned(),
@@ -35,7 +35,7 @@
 //!     let ended = client.wait_for(transfer.id).await?;
 //!     println!("{} bytes in {} entries", ended.counts.bytes_done, ended.counts.entries_done);
 //!
-//!     // Whatever can be read, and whatever can be written to: that comes back.
+//!     // Send from any reader, and fetch into any writer, which is returned.
 //!     client.send_from(File::open("/dev/tape")?, "berlin", PathText::new("backups/tape")?).await?;
 //!     let (_, tape) = client.fetch_into(Vec::new(), "berlin", PathText::new("backups/tape")?).await?;
 //!     println!("{} bytes came back", tape.len());

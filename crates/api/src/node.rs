@@ -1,4 +1,4 @@
-//! What a node is made of and what happens to it: components, compression figures, draining, events.
+//! The node's components, compression statistics, drain status and events.
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -16,111 +16,111 @@ documents!(
     ModeDocument = "dwcp.mode/1",
 );
 
-/// Answer of `GET /api/v1/dwcp/components`.
+/// Response of `GET /api/v1/dwcp/components`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ComponentList {
     /// `dwcp.components/1`.
     pub schema: SchemaName,
-    /// Six of them, in their fixed order.
+    /// The six components, in a fixed order.
     pub components: Vec<ComponentFigures>,
 }
 
 /// One component.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ComponentFigures {
-    /// amst, hde, pba, ass, acp, itp; its metrics begin with `dwcp_` and this.
+    /// amst, hde, pba, ass, acp or itp. Its metric names start with `dwcp_` and this ID.
     pub id: String,
-    /// What the letters stand for.
+    /// The full name behind the abbreviation.
     pub name: String,
-    /// The other reading of the letters, which is a function within the component.
+    /// The abbreviation's second expansion, which names a function of the component.
     pub function: String,
-    /// How it is.
+    /// Its state.
     pub state: ComponentState,
-    /// Why, where there is something to say.
+    /// The reason for the state, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
 }
 
-/// Answer of `GET /api/v1/dwcp/hde/stats`: what compression of outgoing chunks did since the dataplane started.
+/// Response of `GET /api/v1/dwcp/hde/stats`: compression of outgoing chunks since the dataplane started.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct CompressionStats {
     /// `dwcp.compression-stats/1`.
     pub schema: SchemaName,
-    /// Whether the configuration has it on.
+    /// Whether compression is enabled.
     pub enabled: bool,
     /// The configured codec.
     pub algorithm: String,
-    /// Original by compressed bytes over five minutes; null until 1 MiB was compressed.
+    /// Original bytes divided by compressed bytes over five minutes; null until 1 MiB was compressed.
     pub ratio: Option<f64>,
     /// Percent saved over five minutes; null until 1 MiB was compressed.
     pub savings_percent: Option<f64>,
-    /// Bytes given to the codec.
+    /// Input bytes of the codecs.
     pub bytes_original: u64,
-    /// Bytes that it made of them, differences included.
+    /// Output bytes of the codecs, including deltas.
     pub bytes_compressed: u64,
-    /// Bytes of chunks that were sent as differences to what the receiver has.
+    /// Original size of the chunks that were sent as deltas.
     pub delta_bytes_original: u64,
-    /// Bytes of those differences.
+    /// Size of those deltas.
     pub delta_bytes_sent: u64,
-    /// Share of the files that a receiver had a former version of, and this node as well; null before the first.
+    /// Fraction of files for which both the receiver and this node had a previous version; null before the first.
     pub delta_hit_rate: Option<f64>,
-    /// Chunks of differences that could not be made here, and were asked for as they are.
+    /// Delta chunks that this node could not decode and requested again in full.
     pub delta_chunks_unmade: u64,
-    /// Versions of sent files that are kept, because a receiver has them, too.
+    /// Number of baselines: stored versions of sent files that a receiver also has.
     pub baselines_synced: u64,
-    /// Bytes of them.
+    /// Total size of the baselines.
     pub baseline_bytes: u64,
     /// Bytes of memory for dictionaries of small files.
     #[serde(default)]
     pub dictionary_size_bytes: u64,
-    /// What became of chunks and packs, by algorithm: raw, lz4, snappy, zstd, zstd-dictionary, delta or reference.
-    /// Those that did nothing are left out.
+    /// Statistics of chunks and packs by algorithm: raw, lz4, snappy, zstd, zstd-dictionary, delta or reference. Unused
+    /// algorithms are omitted.
     #[serde(default)]
     pub algorithms: BTreeMap<String, AlgorithmFigures>,
 }
 
-/// What one algorithm did with chunks and packs.
+/// Statistics of one algorithm.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct AlgorithmFigures {
-    /// How many they were.
+    /// Number of chunks and packs.
     pub blocks: u64,
-    /// Their bytes.
+    /// Input bytes.
     pub bytes_in: u64,
-    /// Bytes that were made of them.
+    /// Output bytes.
     pub bytes_out: u64,
-    /// Original by compressed bytes.
+    /// Input bytes divided by output bytes.
     pub ratio: f64,
-    /// Nanoseconds of a core for each original byte, the choice included.
+    /// CPU nanoseconds per input byte, including codec selection.
     pub ns_per_byte: f64,
 }
 
-/// Answer of everything about draining.
+/// Response of the drain routes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DrainStatus {
     /// `dwcp.drain/1`.
     pub schema: SchemaName,
-    /// Whether the node takes no new transfers and starts none.
+    /// Whether the node neither accepts nor starts transfers.
     pub draining: bool,
-    /// Whether that is so and nothing is under way.
+    /// Whether the node is draining and nothing is still active.
     pub drained: bool,
-    /// Transfers under way.
+    /// Number of active transfers that this node started.
     pub under_way: u64,
-    /// Transfers under way that peers have ordered; they may order more.
+    /// Number of active transfers that peers started. Peers may start more.
     #[serde(default)]
     pub peer_transfers: u64,
-    /// Tunnelled connections that stand.
+    /// Number of open tunnel connections.
     #[serde(default)]
     pub connections: u64,
-    /// The oldest transfers under way, at most ten.
+    /// Up to ten of the oldest active transfers.
     #[serde(default)]
     pub transfers: Vec<TransferUnderWay>,
-    /// Peers with lanes, while transfers that peers have ordered or tunnelled connections are under way: those are with
-    /// some of them.
+    /// While incoming transfers or tunnel connections are active: the peers with lanes, which include those
+    /// responsible.
     #[serde(default)]
     pub peers: Vec<String>,
-    /// Transfers that wait until the node is no longer draining, here or after its next start.
+    /// Number of transfers that wait until draining ends, now or after the next start.
     pub waiting: u64,
-    /// Whether a copy of the state waited for the next start and was deleted, because the node takes transfers again.
+    /// Whether a pending restore was cancelled because the node accepts transfers again.
     #[serde(default)]
     pub restore_given_up: bool,
 }
@@ -128,17 +128,17 @@ pub struct DrainStatus {
 /// A transfer that a draining node waits for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TransferUnderWay {
-    /// Its number.
+    /// Transfer ID.
     pub id: TransferId,
     /// Name of the peer.
     pub peer: String,
 }
 
-/// Body and answer of `/api/v1/dwcp/mode`.
+/// Request and response body of `/api/v1/dwcp/mode`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ModeDocument {
-    /// `dwcp.mode/1`; may be left away in a request.
+    /// `dwcp.mode/1`; optional in a request.
     #[serde(default = "ModeDocument::schema_name")]
     pub schema: SchemaName,
     /// The mode.
@@ -151,29 +151,29 @@ impl ModeDocument {
     }
 }
 
-/// Answer of `GET /api/v1/dwcp/events`.
+/// Response of `GET /api/v1/dwcp/events`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct EventList {
     /// `dwcp.events/1`.
     pub schema: SchemaName,
-    /// Oldest first. Only the last 1,000 are kept, and none across a start of control.
+    /// Oldest first. Only the last 1,000 are kept, and none survive a restart of control.
     pub events: Vec<NodeEvent>,
 }
 
-/// Something that happened to the node.
+/// An event or log line.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct NodeEvent {
-    /// Grows with each event, also across starts of control; ask for what comes `after` it.
+    /// Increases with each event, even across restarts of control. Pass it as `after` to get later events.
     pub number: u64,
-    /// When.
+    /// When it occurred.
     pub timestamp: Timestamp,
     /// info, warn or error.
     pub level: String,
-    /// Where.
+    /// The component that reported it.
     pub component: String,
-    /// What, for people.
+    /// Human-readable description.
     pub message: String,
-    /// Values that belong to it.
+    /// Structured details.
     pub fields: BTreeMap<String, serde_json::Value>,
 }
 
@@ -182,36 +182,37 @@ pub struct NodeEvent {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct EventQuery {
-    /// Only those with a larger number, beginning with the oldest: the last one of an answer leads to the next.
+    /// Only events with a higher number, oldest first. Use the last number of a response to get the next page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<u64>,
-    /// At most so many, without `after` the newest; 100 where it is absent.
+    /// Maximum number of events; the default is 100. Without `after`, the newest are returned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[param(minimum = 1, maximum = 1000)]
     pub limit: Option<u16>,
-    /// Only those of this component.
+    /// Only events of this component.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub component: Option<String>,
-    /// Wait for something newer than `after`, for so many seconds at most.
+    /// Wait up to this many seconds for an event newer than `after`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[param(minimum = 1, maximum = 25)]
     pub wait: Option<u16>,
 }
 
 impl EventQuery {
-    /// Most events of one answer.
+    /// Maximum of `limit`.
     pub const LIMIT_MAX: u16 = 1000;
-    /// Events of an answer where none are asked for.
+    /// Default of `limit`.
     pub const LIMIT_DEFAULT: u16 = 100;
     /// Longest wait in seconds.
     pub const WAIT_MAX: u16 = 25;
 }
 
-/// Answer of `GET /api/v1/dwcp/logs`: everything that control logs, while [`EventList`] has what operators act on.
+/// Response of `GET /api/v1/dwcp/logs`: control's complete log. [`EventList`] has only the events that operators act
+/// on.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct LogLines {
     /// `dwcp.logs/1`.
     pub schema: SchemaName,
-    /// Oldest first. Only the last 2,000 are kept, and none across a start of control.
+    /// Oldest first. Only the last 2,000 are kept, and none survive a restart of control.
     pub lines: Vec<NodeEvent>,
 }

@@ -73,7 +73,7 @@ impl PathText {
     }
 }
 
-/// For people: UTF-8 as it is, control characters and other bytes escaped, so that no name can drive a terminal.
+/// Escapes control characters and invalid UTF-8, so that a file name cannot control the terminal.
 impl fmt::Display for PathText {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for chunk in self.0.utf8_chunks() {
@@ -110,7 +110,7 @@ impl ToSchema for PathText {
     }
 }
 
-/// A path: a string where it is UTF-8, else its bytes.
+/// A path: a string if it is UTF-8, otherwise its bytes.
 #[derive(Serialize, Deserialize, ToSchema)]
 #[serde(untagged)]
 enum Form {

@@ -1,4 +1,4 @@
-//! Paths of every endpoint. Control routes them, the client asks for them.
+//! The routes of the API, shared by control and the client.
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::TransferId;
@@ -9,7 +9,7 @@ pub const HEALTH: &str = "/health";
 pub const READY: &str = "/ready";
 /// Other names of [`READY`].
 pub const READY_ALIASES: [&str; 2] = ["/readyz", "/health/ready"];
-/// 200 while the process turns.
+/// 200 while the process is responsive.
 pub const LIVE: &str = "/live";
 /// Other names of [`LIVE`].
 pub const LIVE_ALIASES: [&str; 2] = ["/livez", "/health/live"];
@@ -19,13 +19,13 @@ pub const METRICS: &str = "/metrics";
 pub const STATUS: &str = "/api/v1/dwcp/status";
 /// The [`crate::Stats`] document.
 pub const STATS: &str = "/api/v1/dwcp/stats";
-/// Route pattern of the figures of one part: transport, compression, sync or consensus.
+/// Route pattern of one subsystem's statistics: transport, compression, sync or consensus.
 pub const STATS_PATTERN: &str = "/api/v1/dwcp/stats/{component}";
 /// The [`crate::FlowList`] document.
 pub const FLOWS: &str = "/api/v1/dwcp/flows";
 /// The [`crate::KernelReport`] document.
 pub const KERNEL: &str = "/api/v1/dwcp/kernel";
-/// The [`crate::TransportReport`] document; `mode` says of which.
+/// The [`crate::TransportReport`] document; `mode` selects the transport.
 pub const DEBUG_TRANSPORT: &str = "/api/v1/dwcp/debug/transport";
 /// The [`crate::LatencyReport`] document; `job` and `peer` narrow it.
 pub const DEBUG_LATENCY: &str = "/api/v1/dwcp/debug/latency";
@@ -35,17 +35,17 @@ pub const HISTORY_PERFORMANCE: &str = "/api/v1/dwcp/history/performance";
 pub const HISTORY_ALLOCATIONS: &str = "/api/v1/dwcp/history/allocations";
 /// The [`crate::PeerList`] document.
 pub const PEERS: &str = "/api/v1/dwcp/peers";
-/// Route pattern of a peer's entry in the configuration: set (PUT), taken out (DELETE).
+/// Route pattern of a peer's entry in the configuration: set (PUT), remove (DELETE).
 pub const PEER_PATTERN: &str = "/api/v1/dwcp/peers/{name}";
-/// Route pattern of an export's entry in the configuration: set (PUT), taken out (DELETE).
+/// Route pattern of an export's entry in the configuration: set (PUT), remove (DELETE).
 pub const EXPORT_PATTERN: &str = "/api/v1/dwcp/exports/{name}";
 /// The [`crate::ConfigDocument`].
 pub const CONFIG: &str = "/api/v1/dwcp/config";
 /// The same as [`CONFIG`].
 pub const CONFIG_EFFECTIVE: &str = "/api/v1/dwcp/config/effective";
-/// Judges a configuration file (POST).
+/// Validates a configuration file (POST).
 pub const CONFIG_VALIDATE: &str = "/api/v1/dwcp/config/validate";
-/// Reads the configuration again (POST).
+/// Reloads the configuration (POST).
 pub const CONFIG_RELOAD: &str = "/api/v1/dwcp/config/reload";
 /// Keys of the transport.
 pub const AMST_CONFIG: &str = "/api/v1/dwcp/amst/config";
@@ -53,35 +53,35 @@ pub const AMST_CONFIG: &str = "/api/v1/dwcp/amst/config";
 pub const HDE_CONFIG: &str = "/api/v1/dwcp/hde/config";
 /// The [`crate::CompressionStats`] document.
 pub const HDE_STATS: &str = "/api/v1/dwcp/hde/stats";
-/// Versions that are kept of what was sent: listed (GET) and deleted (DELETE).
+/// Baselines: list (GET) and delete (DELETE).
 pub const HDE_BASELINES: &str = "/api/v1/dwcp/hde/baselines";
 /// The [`crate::ComponentList`] document.
 pub const COMPONENTS: &str = "/api/v1/dwcp/components";
 /// The [`crate::ModeDocument`]: shown (GET) and set (PUT).
 pub const MODE: &str = "/api/v1/dwcp/mode";
-/// Draining: shown (GET), begun (POST) and ended (DELETE).
+/// Draining: show (GET), start (POST) and stop (DELETE).
 pub const DRAIN: &str = "/api/v1/dwcp/drain";
 /// The [`crate::EventList`] document.
 pub const EVENTS: &str = "/api/v1/dwcp/events";
 /// The [`crate::LogLines`] document.
 pub const LOGS: &str = "/api/v1/dwcp/logs";
-/// A consistent copy of the state (POST).
+/// Creates a consistent backup of the state (POST).
 pub const BACKUP: &str = "/api/v1/dwcp/backup";
-/// Takes a copy of the state for the next start (POST).
+/// Stages a backup for the next start (POST).
 pub const RESTORE: &str = "/api/v1/dwcp/restore";
-/// API keys: list (GET) and make (POST).
+/// API keys: list (GET) and create (POST).
 pub const AUTH_KEYS: &str = "/api/v1/auth/keys";
 /// Route pattern of one API key: revoke (DELETE).
 pub const AUTH_KEY_PATTERN: &str = "/api/v1/auth/keys/{id}";
 /// The [`crate::CertificateList`] document.
 pub const CERTIFICATES: &str = "/api/v1/dwcp/certificates";
-/// Makes a token (POST).
+/// Issues a token (POST).
 pub const AUTH_TOKEN: &str = "/api/v1/auth/token";
 /// Keys that tokens are signed with: list (GET), replace (POST).
 pub const AUTH_TOKEN_KEYS: &str = "/api/v1/auth/token-keys";
 /// The [`crate::AuditList`] document.
 pub const AUDIT: &str = "/api/v1/dwcp/audit";
-/// Versions of program and interface.
+/// Software and API versions.
 pub const VERSION: &str = "/version";
 /// This interface as OpenAPI 3.1.
 pub const OPENAPI: &str = "/openapi.json";
@@ -95,9 +95,9 @@ pub const BREAKER_RESET: &str = "/circuit-breaker/reset";
 pub const TRANSFERS: &str = "/api/v1/dwcp/transfers";
 /// Route pattern of one transfer: show (GET) and cancel (DELETE).
 pub const TRANSFER_PATTERN: &str = "/api/v1/dwcp/transfers/{id}";
-/// Route pattern of a transfer's rest (POST).
+/// Route pattern that pauses a transfer (POST).
 pub const TRANSFER_PAUSE_PATTERN: &str = "/api/v1/dwcp/transfers/{id}/pause";
-/// Route pattern of a rest's end (POST).
+/// Route pattern that resumes a transfer (POST).
 pub const TRANSFER_RESUME_PATTERN: &str = "/api/v1/dwcp/transfers/{id}/resume";
 /// Route pattern of one transfer's server-sent events.
 pub const TRANSFER_EVENTS_PATTERN: &str = "/api/v1/dwcp/transfers/{id}/events";
@@ -110,15 +110,15 @@ pub const INCOMING_PATTERN: &str = "/api/v1/dwcp/incoming/{id}";
 /// Tunnels: list (GET), add (POST), remove (DELETE).
 pub const TUNNELS: &str = "/api/v1/dwcp/tunnels";
 
-/// Begins a cluster (POST).
+/// Creates a cluster (POST).
 pub const CLUSTER: &str = "/api/v1/dwcp/cluster";
-/// Members: list (GET), become one (POST), let one go (DELETE).
+/// Members: list (GET), join (POST), remove (DELETE).
 pub const CLUSTER_MEMBERS: &str = "/api/v1/dwcp/cluster/members";
-/// Makes a token that admits a node (POST).
+/// Issues a join token (POST).
 pub const CLUSTER_TOKEN: &str = "/api/v1/dwcp/cluster/token";
-/// What members have told each other of themselves.
+/// The state that members have exchanged by gossip.
 pub const CLUSTER_STATE: &str = "/api/v1/dwcp/cluster/state";
-/// Replicated values, each below it.
+/// Prefix of the routes of replicated values.
 pub const CLUSTER_VALUES: &str = "/api/v1/dwcp/cluster/values";
 /// Route pattern of one replicated value: read (GET), set (PUT), remove (DELETE).
 pub const CLUSTER_VALUE_PATTERN: &str = "/api/v1/dwcp/cluster/values/{*key}";
@@ -126,10 +126,10 @@ pub const CLUSTER_VALUE_PATTERN: &str = "/api/v1/dwcp/cluster/values/{*key}";
 pub const CONSENSUS_PATTERN: &str = "/api/v1/dwcp/consensus/{group}";
 /// Route pattern of a group's suspects.
 pub const CONSENSUS_SUSPECTS_PATTERN: &str = "/api/v1/dwcp/consensus/{group}/byzantine";
-/// Route pattern of a round trip to a peer (POST).
+/// Route pattern that pings a peer (POST).
 pub const PING_PATTERN: &str = "/api/v1/dwcp/peers/{name}/ping";
 
-/// Every path without a number in it.
+/// Routes without parameters.
 pub const ALL: [&str; 42] = [
     HISTORY_PERFORMANCE,
     HISTORY_ALLOCATIONS,
@@ -181,13 +181,13 @@ pub fn transfer(id: TransferId) -> String {
     format!("{TRANSFERS}/{id}")
 }
 
-/// Path that lets a transfer rest.
+/// Path that pauses a transfer.
 #[must_use]
 pub fn transfer_pause(id: TransferId) -> String {
     format!("{TRANSFERS}/{id}/pause")
 }
 
-/// Path that lets a transfer go on.
+/// Path that resumes a transfer.
 #[must_use]
 pub fn transfer_resume(id: TransferId) -> String {
     format!("{TRANSFERS}/{id}/resume")

@@ -1,4 +1,4 @@
-//! The peers that the configuration names, and what is known of them.
+//! The configured peers and their status.
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -7,12 +7,12 @@ use crate::{BreakerState, SchemaName, Timestamp};
 
 documents!(PeerList = "dwcp.peers/1");
 
-/// Answer of `GET /api/v1/dwcp/peers`.
+/// Response of `GET /api/v1/dwcp/peers`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct PeerList {
     /// `dwcp.peers/1`.
     pub schema: SchemaName,
-    /// By name.
+    /// Sorted by name.
     pub peers: Vec<PeerFigures>,
 }
 
@@ -21,153 +21,157 @@ pub struct PeerList {
 pub struct PeerFigures {
     /// Its name in the configuration.
     pub name: String,
-    /// `host:port` that is dialled; null = it only dials this node.
+    /// `host:port` to dial; null if the peer only dials this node.
     pub address: Option<String>,
-    /// SHA-256 of its certificate, as the configuration has it.
+    /// Configured SHA-256 fingerprint of its certificate.
     pub fingerprint: String,
-    /// Whether lanes stand.
+    /// Connection state.
     pub state: PeerState,
     /// Its circuit breaker.
     #[serde(default = "BreakerState::usual")]
     pub circuit_breaker: BreakerState,
-    /// Lanes that stand, for transfers, tunnels and pings.
+    /// Number of established lanes for transfers, tunnels and pings.
     pub lanes: u32,
-    /// Whether the payload of those for transfers is encrypted; null where there are none.
+    /// Whether the payload of its transfer lanes is encrypted; null if there are none.
     pub encrypted: Option<bool>,
     /// When a lane for transfers last came up or went down; null = never.
     pub changed_at: Option<Timestamp>,
-    /// Why the last lane went down, where it was not in good order.
+    /// The error that closed the last lane, unless it closed cleanly.
     pub last_error: Option<String>,
-    /// When that was: it may have been seen to since.
+    /// Time of that error, which may have been resolved since.
     #[serde(default)]
     pub last_error_at: Option<Timestamp>,
-    /// What was measured of the path to it; null = nothing was sent yet.
+    /// Measurements of the network path; null if nothing has been sent yet.
     #[serde(default)]
     pub path: Option<PeerPath>,
 }
 
-/// What was last measured of the path to a peer, from this node's end.
+/// The latest measurements of the network path to a peer, taken at this node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct PeerPath {
-    /// What kind of path it is.
+    /// Kind of path.
     pub mode: PathMode,
-    /// What decides how fast it is.
+    /// The factor that limits its rate.
     pub limit: PathLimit,
     /// Round-trip time of the busy lanes in microseconds; 0 = none was busy.
     pub rtt_us: u32,
-    /// The least seen, in microseconds.
+    /// Minimum RTT in microseconds.
     pub rtt_min_us: u32,
-    /// Share of bytes that were sent again.
+    /// Fraction of bytes retransmitted.
     pub resent_share: f64,
     /// Bytes per second that the peer acknowledged.
     pub delivered_bytes_per_s: u64,
-    /// Ceiling of all lanes together; null = none.
+    /// Current rate limit for all lanes together; null if there is none.
     pub ceiling_bytes_per_s: Option<u64>,
-    /// What the operator allows the lanes to this peer that are busy; null = everything.
+    /// Configured rate limit for this peer's busy lanes; null if there is none.
     #[serde(default)]
     pub configured_bytes_per_s: Option<u64>,
     /// Congestion control of its lanes, by the kernel's name; null = unknown.
     #[serde(default)]
     pub congestion: Option<String>,
-    /// Lanes with something to send.
+    /// Number of lanes with data to send.
     pub busy_lanes: u16,
-    /// Times that its mode changed.
+    /// Number of times that the mode has changed.
     pub mode_transitions: u32,
-    /// When.
+    /// Time of the measurement.
     pub measured_at: Timestamp,
 }
 
-/// What kind of path it is.
+/// Kind of network path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum PathMode {
-    /// Short: the kernel's congestion control is left alone.
+    /// Low RTT: only the kernel's congestion control applies.
     Datacenter,
-    /// Long: its lanes are paced together.
+    /// High RTT: the lanes are paced together.
     Internet,
 }
 
-/// What decides how fast a path is.
+/// The factor that limits the rate on a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum PathLimit {
     /// Nothing was measured yet.
     Unknown,
-    /// The path is short, and not steered.
+    /// The path has a low RTT and is not paced.
     Short,
-    /// No queue has built up yet: the lanes still grow.
+    /// No queue has built up yet, and the lanes' windows are still growing.
     Searching,
-    /// The bottleneck is full: the rate was lowered.
+    /// The bottleneck is saturated, so the rate was lowered.
     Queue,
-    /// More gets lost than is usual: the rate was lowered.
+    /// Packet loss is higher than usual, so the rate was lowered.
     Loss,
-    /// The bottleneck has room: the rate is being raised.
+    /// The bottleneck has headroom, so the rate is being raised.
     Room,
-    /// There is not always something to send.
+    /// The sender is app-limited: it does not always have data to send.
     Demand,
-    /// A configured ceiling, of the path or of all that is sent there.
+    /// A configured rate limit, for the path or for all transfers on it.
     Configured,
-    /// The other end takes no more.
+    /// The receiver cannot accept data any faster.
     Receiver,
-    /// The lanes' send buffers hold less than the path.
+    /// The lanes' send buffers are smaller than the bandwidth-delay product.
     Buffer,
-    /// Segments get lost, which the lanes' congestion control takes for a full link.
+    /// The lanes' congestion control treats random packet loss as congestion.
     Losses,
-    /// There is something to send, and nothing of it arrives.
+    /// There is data to send, but none is delivered.
     Silent,
 }
 
 impl PathLimit {
-    /// What an operator makes of it.
+    /// An explanation for the operator.
     #[must_use]
     pub fn verdict(self) -> &'static str {
         match self {
             Self::Unknown => "nothing was measured yet: send something first",
-            Self::Silent => "nothing arrives there: the link is down, or the peer or its disk stands still",
-            Self::Short => "the path is short: it goes as fast as the kernel and both ends can",
+            Self::Silent => "no data is delivered: the link is down, or the peer or its disk is stalled",
+            Self::Short => "the path is short: only the kernel and the two hosts limit the rate",
             Self::Searching => {
-                "no queue yet: the lanes' own congestion control is the limit, and it still grows; on a lossy path it may stay so"
+                "no queue yet: the lanes' congestion windows are still growing; on a lossy path they may remain the limit"
             }
             Self::Queue => {
-                "the link is full: a queue built up at its bottleneck, and the rate was lowered to what goes through"
+                "the link is full: a queue built up at its bottleneck, and the rate was lowered to the delivery rate"
             }
             Self::Loss => {
-                "the link drops more than usual without a queue, as a policer does: the rate was lowered"
+                "the link drops more packets than usual without queueing, as a policer does: the rate was lowered"
             }
             Self::Room => "the link is nearly full: the rate is being raised until a queue shows",
             Self::Demand => {
-                "this node: there was not always something to send; look at its disk, its cores, and how small the files are"
+                "this node: it did not always have data to send; check its disk, its cores and the file sizes"
             }
             Self::Configured => {
-                "an operator's ceiling: that of the transfers (`dwcp limit`), `transport.pacing_rate`, `transport.bandwidth_limit`, the peer's `bandwidth_limit` or `classes.bulk.flow_rate` allows no more"
+                "a configured limit: that of the transfers (`dwcp limit`), `transport.pacing_rate`, \
+                 `transport.bandwidth_limit`, the peer's `bandwidth_limit` or `classes.bulk.flow_rate`"
             }
             Self::Receiver => {
-                "the other end: it takes bytes no faster; look at its disk and cores, and at its `transport.recv_buffer_size` and `net.ipv4.tcp_rmem` where the path is long"
+                "the receiver cannot keep up: check its disk and cores, and on a long path its \
+                 `transport.recv_buffer_size` and `net.ipv4.tcp_rmem`"
             }
             Self::Buffer => {
-                "the lanes' send buffers hold less than the path: see `transport.send_buffer_size` and `net.ipv4.tcp_wmem`"
+                "the lanes' send buffers are too small for the path: see `transport.send_buffer_size` and \
+                 `net.ipv4.tcp_wmem`"
             }
             Self::Losses => {
-                "segments get lost on the way, and the lanes' congestion control slows down at each loss: `transport.congestion_algorithm: auto` or `bbr` does not"
+                "packet loss: the lanes' congestion control slows down at each loss, while \
+                 `transport.congestion_algorithm: auto` or `bbr` does not"
             }
         }
     }
 }
 
-/// Whether lanes to a peer stand.
+/// Connection state of a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum PeerState {
-    /// At least one lane stands.
+    /// At least one lane is established.
     Up,
-    /// No lane, and none is wanted.
+    /// No lane is established or needed.
     Idle,
-    /// No lane, and the last try or lane failed.
+    /// No lane is established, and the last dial or lane failed.
     Down,
 }
 
 impl PeerState {
-    /// The JSON text.
+    /// The name used in JSON.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {

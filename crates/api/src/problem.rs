@@ -4,18 +4,18 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// What went wrong with a request.
+/// An error response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Problem {
-    /// A URI that names the kind of problem; `about:blank` where the status says it all.
+    /// A URI that identifies the kind of problem; `about:blank` if the status is sufficient.
     #[serde(rename = "type", default = "Problem::blank")]
     pub kind: String,
-    /// The kind, for people; the same for every occurrence.
+    /// Human-readable summary, the same for every occurrence of this kind.
     #[serde(default)]
     pub title: String,
     /// The HTTP status.
     pub status: u16,
-    /// This occurrence, for people: names the object and the way out.
+    /// Human-readable description of this occurrence, with the affected object and the fix.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
     /// Path of the request.
@@ -24,10 +24,10 @@ pub struct Problem {
     /// The request's `X-Request-Id`; the logs carry it too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_id: Option<String>,
-    /// Every single mistake, where there may be several.
+    /// The individual errors, if there can be several.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub errors: Vec<String>,
-    /// The nearest name that exists, where the request named one that does not.
+    /// The closest existing name, if the request used an unknown one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nearest: Option<String>,
 }
@@ -45,21 +45,21 @@ impl Problem {
     pub const UNKNOWN_KEY: &str = "urn:dwcp:problem:unknown-key";
     /// `type`: no such endpoint or method.
     pub const UNKNOWN_ENDPOINT: &str = "urn:dwcp:problem:unknown-endpoint";
-    /// `type`: the body or the query is not what the endpoint takes.
+    /// `type`: the body or the query is invalid.
     pub const INVALID_REQUEST: &str = "urn:dwcp:problem:invalid-request";
-    /// `type`: the transfer has ended already, so that it cannot be cancelled.
+    /// `type`: the transfer has already finished and cannot be cancelled.
     pub const FINISHED: &str = "urn:dwcp:problem:finished";
-    /// `type`: the caller may not do this.
+    /// `type`: the caller lacks permission.
     pub const PERMISSION: &str = "urn:dwcp:problem:permission";
-    /// `type`: the caller has to say who it is.
+    /// `type`: the caller must authenticate.
     pub const UNAUTHENTICATED: &str = "urn:dwcp:problem:unauthenticated";
-    /// `type`: too many requests; `Retry-After` says when again.
+    /// `type`: too many requests; `Retry-After` gives the delay.
     pub const RATE_LIMITED: &str = "urn:dwcp:problem:rate-limited";
-    /// `type`: the configuration would be wrong; `errors` has every mistake.
+    /// `type`: the configuration would be invalid; `errors` lists every error.
     pub const CONFIGURATION: &str = "urn:dwcp:problem:configuration";
-    /// `type`: somebody else changed it in between, or the same key was used for another request.
+    /// `type`: the object was changed concurrently, or the same key was used for a different request.
     pub const CONFLICT: &str = "urn:dwcp:problem:conflict";
-    /// `type`: the node takes no new work now (draining, disabled, too many transfers).
+    /// `type`: the node is not accepting work (draining, disabled, or too many transfers).
     pub const REFUSED: &str = "urn:dwcp:problem:refused";
 
     /// A problem with kind, title, status and detail.

@@ -1,4 +1,4 @@
-//! Names of document types: `"schema": "dwcp.<name>/<version>"`. A reader refuses a version it does not know.
+//! Schema names of the form `"schema": "dwcp.<name>/<version>"`. A reader rejects a version that it does not know.
 use std::borrow::Cow;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -35,12 +35,12 @@ impl PartialSchema for SchemaName {
 
 impl ToSchema for SchemaName {}
 
-/// A document that says which type it is.
+/// A JSON object that names its type in a `schema` field.
 pub trait Document: DeserializeOwned {
-    /// What [`Document::schema`] must be.
+    /// The required value of [`Document::schema`].
     const NAME: &'static str;
 
-    /// What the document says it is.
+    /// The value of the `schema` field.
     fn schema(&self) -> &SchemaName;
 }
 

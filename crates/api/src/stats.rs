@@ -1,5 +1,5 @@
-//! Raw counters: per core, of the node, of the kernel programs, whose names are those of the statistics pages; the
-//! kernel's flows and the state of its programs.
+//! Raw per-core, node and eBPF counters, named as in the statistics pages; tracked flows; and the state of the eBPF
+//! programs.
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -11,7 +11,7 @@ use crate::schema::documents;
 documents!(Stats = "dwcp.stats/1", FlowList = "dwcp.flows/1", KernelReport = "dwcp.kernel/1");
 documents!(TransportReport = "dwcp.transport/1");
 
-/// Answer of `GET /api/v1/dwcp/stats`.
+/// Response of `GET /api/v1/dwcp/stats`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Stats {
     /// `dwcp.stats/1`.
@@ -20,7 +20,7 @@ pub struct Stats {
     pub cores: Vec<CoreStats>,
     /// Counters and gauges of the whole node. Units are in the names.
     pub node: BTreeMap<String, u64>,
-    /// Figures of the kernel programs.
+    /// Statistics of the eBPF programs.
     pub bpf: BpfStats,
 }
 
@@ -29,18 +29,18 @@ pub struct Stats {
 pub struct CoreStats {
     /// Number of the worker, from 0.
     pub worker: u16,
-    /// The core that it is pinned to; null where it is not pinned.
+    /// The core that it is pinned to; null if it is not pinned.
     pub cpu: Option<u32>,
     /// Counters and gauges. Units are in the names.
     pub counters: BTreeMap<String, u64>,
 }
 
-/// Figures of the kernel programs.
+/// Statistics of the eBPF programs.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct BpfStats {
     /// Whether the classifier is attached.
     pub loaded: bool,
-    /// Why not, or by what means it is.
+    /// How it is attached, or why it is not.
     pub reason: String,
     /// Per class, direction and core.
     pub classes: Vec<BpfClass>,
@@ -61,14 +61,14 @@ pub struct BpfClass {
     pub bytes: u64,
 }
 
-/// Answer of `GET /api/v1/dwcp/flows`: connections that the kernel programs follow, busiest first.
+/// Response of `GET /api/v1/dwcp/flows`: the connections that the eBPF programs track, busiest first.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct FlowList {
     /// `dwcp.flows/1`.
     pub schema: SchemaName,
-    /// Whether connections are followed at all.
+    /// Whether connection tracking is active.
     pub followed: bool,
-    /// Flows that were looked at; the list holds 128 of them at most.
+    /// Number of flows examined. The list holds at most 128.
     pub total: u64,
     /// The flows.
     pub flows: Vec<FlowFigures>,
@@ -79,13 +79,13 @@ pub struct FlowList {
 pub struct FlowFigures {
     /// `tcp`, `udp`, or the number of the protocol.
     pub protocol: String,
-    /// Address and port of this host.
+    /// Local address and port.
     pub local: String,
-    /// Address and port of the other.
+    /// Remote address and port.
     pub remote: String,
     /// bulk, tunnel, control, consensus, other.
     pub class: String,
-    /// `open`, `closed`, or `counted` where the protocol has no connections.
+    /// `open`, `closed`, or `counted` for a connectionless protocol.
     pub state: String,
     /// Bytes acknowledged by the other end; for `counted` flows, bytes sent.
     pub bytes_sent: u64,
@@ -95,41 +95,41 @@ pub struct FlowFigures {
     pub packets_sent: u64,
     /// Packets received.
     pub packets_received: u64,
-    /// Both directions together, lately.
+    /// Recent rate of both directions together.
     pub rate_bytes_per_s: u64,
-    /// Smoothed round-trip time; null where it is not known.
+    /// Smoothed RTT in microseconds; null if unknown.
     pub rtt_us: Option<u64>,
-    /// The least lately.
+    /// Recent minimum RTT in microseconds.
     pub rtt_min_us: Option<u64>,
-    /// Packets sent again.
+    /// Packets retransmitted.
     pub retransmits: u64,
-    /// The rate that its class is held to; null where there is none.
+    /// Rate limit of its class; null if there is none.
     pub ceiling_bytes_per_s: Option<u64>,
-    /// Since it was last heard of.
+    /// Milliseconds since its last activity.
     pub idle_ms: u64,
 }
 
-/// Answer of `GET /api/v1/dwcp/kernel`: programs, maps and attachments, and what is not as it was asked for.
+/// Response of `GET /api/v1/dwcp/kernel`: eBPF programs, maps and attachments, and deviations from the configuration.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct KernelReport {
     /// `dwcp.kernel/1`.
     pub schema: SchemaName,
-    /// One entry for each thing.
+    /// One entry per object or finding.
     pub entries: Vec<KernelEntry>,
 }
 
-/// One thing in the kernel.
+/// A kernel object or finding.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct KernelEntry {
     /// program, map, attached, departure, guard, pins, programs, trouble or verifier.
     pub kind: String,
     /// Its name.
     pub name: String,
-    /// What is known of it.
+    /// Its details.
     pub detail: String,
 }
 
-/// A transport to look into.
+/// A transport to check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum TransportMode {
@@ -137,17 +137,17 @@ pub enum TransportMode {
     Rdma,
 }
 
-/// Answer of `GET /api/v1/dwcp/debug/transport`.
+/// Response of `GET /api/v1/dwcp/debug/transport`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct TransportReport {
     /// `dwcp.transport/1`.
     pub schema: SchemaName,
-    /// What was looked into.
+    /// The transport that was checked.
     pub mode: TransportMode,
-    /// Whether lanes can go over it.
+    /// Whether lanes can use it.
     pub usable: bool,
-    /// Over what, or why not.
+    /// The device in use, or why the transport is unusable.
     pub why: String,
-    /// One entry for each thing: configuration, lanes, port, gid, module, nodes or limit.
+    /// One entry per item: configuration, lanes, port, gid, module, nodes or limit.
     pub entries: Vec<KernelEntry>,
 }

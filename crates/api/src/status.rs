@@ -1,4 +1,4 @@
-//! The node at a glance: what `dwcp status` prints.
+//! The node summary that `dwcp status` prints.
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -7,41 +7,41 @@ use crate::schema::documents;
 
 documents!(Status = "dwcp.status/1");
 
-/// Answer of `GET /api/v1/dwcp/status`.
+/// Response of `GET /api/v1/dwcp/status`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Status {
     /// `dwcp.status/1`.
     pub schema: SchemaName,
-    /// Whether new transfers are taken at all.
+    /// Whether the configuration allows new transfers.
     pub enabled: bool,
     /// Version of the configuration's dialect.
     pub version: String,
-    /// `phase1`: the node moves data; `phase3`: it also agrees with other members of a cluster. The one between them
-    /// would predict, which this version does not.
+    /// `phase1`: the node transfers data. `phase3`: it also runs consensus in a cluster. This version does not
+    /// implement the prediction phase between them.
     pub phase: String,
     /// The mode in use.
     pub mode: Mode,
     /// Name of the node.
     pub node_id: String,
-    /// SHA-256 of the node's certificate, which peers list as its identity; null until the dataplane said it.
+    /// SHA-256 of the node's certificate, which peers list as its identity; null until the dataplane reports it.
     pub fingerprint: Option<String>,
     /// production, staging or development.
     pub environment: String,
-    /// Version of the programs.
+    /// Software version.
     pub build_version: String,
-    /// Where control keeps its state; null of one that is too old to say.
+    /// Control's state directory; null if the daemon is too old to report it.
     pub state_directory: Option<String>,
-    /// Since control started.
+    /// Seconds since control started.
     pub uptime_seconds: u64,
     /// Share of new work that takes the newest path, 0 to 100.
     pub rollout_percentage: u8,
-    /// Whether the node takes no new work and has none left.
+    /// Whether the node accepts no new work and has none left.
     pub drained: bool,
-    /// Peers.
+    /// Peer counts.
     pub peers: PeersTotal,
-    /// The other half.
+    /// Status of the dataplane.
     pub dataplane: DataplaneStatus,
-    /// Lanes that stand, over all workers and peers.
+    /// Number of established lanes, across all workers and peers.
     pub streams: u32,
     /// Transfers that this node started and that have not ended.
     pub transfers_active: u64,
@@ -65,7 +65,7 @@ pub enum Mode {
 }
 
 impl Mode {
-    /// The JSON text.
+    /// The name used in JSON.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -76,7 +76,7 @@ impl Mode {
     }
 }
 
-/// Peers by number.
+/// Peer counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PeersTotal {
     /// Configured.
@@ -92,26 +92,26 @@ pub struct DataplaneStatus {
     pub connected: bool,
     /// Its process id; null when it is not connected.
     pub pid: Option<u32>,
-    /// How often it was seen to start anew since control started.
+    /// Number of restarts observed since control started.
     pub restarts: u64,
     /// Number of workers.
     pub workers: u16,
-    /// What the run-time probe found.
+    /// Results of the run-time feature probe.
     pub features: Vec<Feature>,
 }
 
-/// One optional ability of the host.
+/// An optional host feature.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Feature {
     /// Such as `io_uring` or `hugepages`.
     pub name: String,
     /// Whether it is used.
     pub state: FeatureState,
-    /// Why it is not, or how it is.
+    /// How it is used, or why it is not.
     pub reason: String,
 }
 
-/// Whether an ability is used.
+/// Whether a feature is used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum FeatureState {
@@ -124,7 +124,7 @@ pub enum FeatureState {
 }
 
 impl FeatureState {
-    /// The JSON text.
+    /// The name used in JSON.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -135,12 +135,12 @@ impl FeatureState {
     }
 }
 
-/// What one worker does now.
+/// Current status of one worker.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct CoreFigures {
     /// Number of the worker, from 0.
     pub worker: u16,
-    /// The core that it is pinned to; null where it is not pinned.
+    /// The core that it is pinned to; null if it is not pinned.
     pub cpu: Option<u32>,
     /// Lanes that it carries.
     pub lanes: u32,

@@ -1,4 +1,4 @@
-//! A point in time as RFC 3339 text in UTC with milliseconds. It reads no clock: callers bring the time.
+//! A point in time, serialized as RFC 3339 in UTC with milliseconds. It never reads the clock.
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -19,7 +19,7 @@ pub struct Timestamp {
 pub struct TimestampError;
 
 impl Timestamp {
-    /// From milliseconds since 1970, cut at the end of the year 9999.
+    /// From milliseconds since 1970, clamped to the end of the year 9999.
     #[must_use]
     pub fn from_unix_ms(unix_ms: u64) -> Self {
         Self { unix_ms: unix_ms.min(UNIX_MS_MAX) }
@@ -32,7 +32,7 @@ impl Timestamp {
     }
 }
 
-/// A clock before 1970 counts as 1970.
+/// A time before 1970 is clamped to 1970.
 impl From<SystemTime> for Timestamp {
     fn from(time: SystemTime) -> Self {
         let since = time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
@@ -90,7 +90,7 @@ impl std::str::FromStr for Timestamp {
         let (year, month, day) = (number(bytes, 0, 4)?, number(bytes, 5, 7)?, number(bytes, 8, 10)?);
         let (hour, minute, second) = (number(bytes, 11, 13)?, number(bytes, 14, 16)?, number(bytes, 17, 19)?);
         let days = day_of_civil(year, month, day);
-        // The way back finds the 31st of April and the like.
+        // Converting back rejects dates such as 31 April.
         if year < 1970 || civil_of_day(days) != (year, month, day) || hour > 23 || minute > 59 || second > 59
         {
             return Err(TimestampError);
@@ -134,7 +134,7 @@ fn civil_of_day(day: u64) -> (u64, u64, u64) {
     (year_of_era + era * 400 + u64::from(month <= 2), month, day_of_month)
 }
 
-/// The way back, `days_from_civil` of the same paper; 0 for what lies before 1970.
+/// The inverse, `days_from_civil` in the same paper. Returns 0 for dates before 1970.
 fn day_of_civil(year: u64, month: u64, day: u64) -> u64 {
     if year < 1970 || month == 0 || day == 0 {
         return 0;
@@ -148,7 +148,7 @@ fn day_of_civil(year: u64, month: u64, day: u64) -> u64 {
 }
 
 const MS_PER_DAY: u64 = 86_400_000;
-/// 9999-12-31T23:59:59.999Z: four digits of year are all that RFC 3339 has.
+/// 9999-12-31T23:59:59.999Z, because RFC 3339 years have four digits.
 const UNIX_MS_MAX: u64 = 253_402_300_799_999;
 
 #[cfg(test)]

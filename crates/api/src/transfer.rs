@@ -1,5 +1,4 @@
-//! Transfers as they are: how far they have come, what they have moved and changed, how they ended. What is asked for
-//! stands in `transfer_request.rs`.
+//! The state of transfers: progress, changes and outcome. Requests are in `transfer_request.rs`.
 use std::fmt;
 use std::str::FromStr;
 
@@ -11,14 +10,14 @@ use crate::{Direction, PathText, STREAM_PATH, Safeguards, SchemaName, Timestamp,
 
 documents!(Transfer = "dwcp.transfer/1", TransferList = "dwcp.transfers/1");
 
-/// Most failures that a transfer lists; `counts.failures` has their number.
+/// Maximum number of failures that a transfer lists; `counts.failures` has the total.
 pub const FAILURES_MAX: usize = 100;
-/// Name of the event that carries a transfer on its way.
+/// Name of the event that reports progress.
 pub const EVENT_PROGRESS: &str = "progress";
-/// Name of the event that carries a transfer's end; the last of its stream.
+/// Name of the event that reports the outcome; the last of its stream.
 pub const EVENT_FINISHED: &str = "finished";
 
-/// Number of a transfer, unique on its node for ever.
+/// ID of a transfer, never reused on its node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
 #[serde(transparent)]
 pub struct TransferId(pub u64);
@@ -37,34 +36,34 @@ impl FromStr for TransferId {
     }
 }
 
-/// How far a transfer is, or how it ended.
+/// State of a transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum TransferState {
-    /// Stored, not yet given to the dataplane.
+    /// Stored, but not yet submitted to the dataplane.
     Queued,
-    /// Waiting for a lane or for the peer's answer.
+    /// Waiting for a lane or for the peer's response.
     Connecting,
     /// Data is moving.
     Running,
     /// All data is at the receiver, which makes it durable.
     Finishing,
-    /// The peer, all lanes or the dataplane went away; it is about to be tried again.
+    /// The peer, all lanes or the dataplane were lost. The transfer will be retried.
     Interrupted,
-    /// It rests until it is resumed; what has arrived is kept.
+    /// Paused until it is resumed. Data already received is kept.
     Paused,
     /// Ended: everything is durable at the receiver.
     Done,
-    /// Ended: everything that could be read and written is durable; `failures` says what is not.
+    /// Ended: everything that could be read and written is durable; `failures` lists the rest.
     Partial,
-    /// Ended: `error` says why and what to do.
+    /// Ended: `error` gives the cause and the fix.
     Failed,
-    /// Ended: as ordered.
+    /// Ended: cancelled on request.
     Cancelled,
 }
 
 impl TransferState {
-    /// Every state, in the order of a transfer's life.
+    /// Every state, in lifecycle order.
     pub const ALL: [Self; 10] = [
         Self::Queued,
         Self::Connecting,
@@ -78,7 +77,7 @@ impl TransferState {
         Self::Cancelled,
     ];
 
-    /// Whether nothing more will happen.
+    /// Whether the state is terminal.
     #[must_use]
     pub fn is_final(self) -> bool {
         match self {
@@ -92,7 +91,7 @@ impl TransferState {
         }
     }
 
-    /// The JSON text.
+    /// The name used in JSON.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -110,7 +109,7 @@ impl TransferState {
     }
 }
 
-/// What a transfer has moved.
+/// Progress counters of a transfer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Counts {
     /// Files, directories, links that are complete at the receiver.
@@ -121,14 +120,15 @@ pub struct Counts {
     pub bytes_done: u64,
     /// Plain bytes found so far.
     pub bytes_total: u64,
-    /// Plain bytes that all attempts have moved: the ratio is theirs to `bytes_wire`.
+    /// Plain bytes transferred in all attempts. The ratio is this divided by `bytes_wire`.
     #[serde(default)]
     pub bytes_moved: u64,
-    /// Bytes that crossed the wire for it in all attempts, frames included.
+    /// Bytes on the wire in all attempts, including framing.
     pub bytes_wire: u64,
-    /// Bytes that had to be sent again, in all attempts.
+    /// Bytes retransmitted in all attempts.
     pub bytes_resent: u64,
-    /// Plain bytes that were at the receiver already, unchanged or from a former attempt: done, and not sent.
+    /// Plain bytes that the receiver already had, unchanged or from a previous attempt. They count as done but were not
+    /// sent.
     #[serde(default)]
     pub bytes_resumed: u64,
     /// Entries that failed.
@@ -138,16 +138,17 @@ pub struct Counts {
 /// One entry that did not arrive.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TransferFailure {
-    /// Which, below the destination; null where only `error` names it.
+    /// Its path relative to the destination; null if only `error` names it.
     pub path: Option<PathText>,
-    /// Why, and the way out.
+    /// The cause and the fix.
     pub error: String,
-    /// Whether nothing went wrong: it is of a kind that is not sent, or gone, or an earlier source has its name.
+    /// Whether it was skipped without an error: its type is not sent, it vanished, or an earlier source has the same
+    /// name.
     #[serde(default)]
     pub left_out: bool,
 }
 
-/// What a transfer has changed at its receiver, or would change.
+/// The changes that a transfer made, or would make, at its receiver.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Changes {
     /// New entries. A receiver of version 0.1.0 counts only `deleted` in a real run.
@@ -158,38 +159,38 @@ pub struct Changes {
     pub bytes: u64,
     /// Entries that were deleted, or would be.
     pub deleted: u64,
-    /// Entries that stay and get another mode, owner, group, time or other extended attributes.
+    /// Existing entries whose mode, owner, group, time or extended attributes change.
     #[serde(default)]
     pub metadata: u64,
     /// The first names, as many as fit 8 KiB.
     pub names: Vec<ChangedName>,
 }
 
-/// One name that is changed.
+/// A changed entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ChangedName {
-    /// What happens to it.
+    /// Kind of change.
     pub change: Change,
-    /// Its path below the destination.
+    /// Its path relative to the destination.
     pub path: PathText,
 }
 
-/// What happens to a name at the receiver.
+/// Kind of change to an entry at the receiver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Change {
-    /// It was not there.
+    /// The entry is new.
     Created,
-    /// Something else was there.
+    /// It replaces an existing entry.
     Replaced,
-    /// The source does not have it.
+    /// It is deleted, because the source does not have it.
     Deleted,
-    /// It stays, and gets another mode, owner, group or time.
+    /// Only its mode, owner, group or time changes.
     Metadata,
 }
 
 impl Change {
-    /// The JSON text.
+    /// The name used in JSON.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -206,59 +207,59 @@ impl Change {
 pub struct Transfer {
     /// `dwcp.transfer/1`.
     pub schema: SchemaName,
-    /// Its number.
+    /// Transfer ID.
     pub id: TransferId,
-    /// Which way.
+    /// Whether this node sends or fetches.
     pub direction: Direction,
     /// Name of the peer.
     pub peer: String,
-    /// As asked for.
+    /// Source paths, as requested.
     pub sources: Vec<PathText>,
-    /// As asked for.
+    /// Destination path, as requested.
     pub destination: PathText,
-    /// As asked for.
+    /// Options, as requested.
     pub options: TransferOptions,
     /// As requested; absent if there are none.
     #[serde(default, skip_serializing_if = "Safeguards::is_empty")]
     pub safeguards: Safeguards,
-    /// How far.
+    /// Current state.
     pub state: TransferState,
-    /// 1 at first, one more at each new try.
+    /// Attempt number, starting at 1.
     pub attempt: u32,
-    /// Whether `counts.*_total` will not grow any more.
+    /// Whether the scan is complete, so that `counts.*_total` is final.
     pub scanned: bool,
-    /// Lanes of its session now; after its end the most that it had.
+    /// Current number of lanes in its session; once finished, the peak.
     pub lanes: u16,
-    /// Figures of the current attempt.
+    /// Counters of the current attempt.
     pub counts: Counts,
-    /// Plain bytes per second: over the last few seconds, after its end over its whole life.
+    /// Plain bytes per second: over the last few seconds, or over the whole transfer once finished.
     pub rate_bytes_per_s: u64,
-    /// Plain bytes by wire bytes; null until known.
+    /// Plain bytes divided by wire bytes; null until known.
     pub ratio: Option<f64>,
     /// Seconds left at this rate; null until known.
     pub eta_seconds: Option<u64>,
     /// When it was accepted.
     pub created_at: Timestamp,
-    /// When the dataplane first took it.
+    /// When the dataplane first started it.
     pub started_at: Option<Timestamp>,
     /// When it ended.
     pub finished_at: Option<Timestamp>,
     /// From the first start to now or to the end.
     pub elapsed_seconds: f64,
-    /// Why it failed, was interrupted or is partial, and the way out.
+    /// Why it failed, was interrupted or is partial, and the fix.
     pub error: Option<String>,
     /// The first 100 entries that failed.
     pub failures: Vec<TransferFailure>,
     /// What was or would be changed, once a transfer with `delete` or `dry_run` has ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changes: Option<Changes>,
-    /// What an operator should know though nothing failed, such as an option that the receiver could not follow.
+    /// Notices that are not failures, such as an option that the receiver could not honour.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
 }
 
 impl Transfer {
-    /// The path that people know it by: its first source, or where a stream goes that is sent and has none.
+    /// The path to show for the transfer: its first source, or the destination of a sent stream.
     #[must_use]
     pub fn title(&self) -> &PathText {
         let is_path = |source: &&PathText| {
@@ -268,14 +269,14 @@ impl Transfer {
     }
 }
 
-/// Answer of `GET /api/v1/dwcp/transfers`.
+/// Response of `GET /api/v1/dwcp/transfers`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct TransferList {
     /// `dwcp.transfers/1`.
     pub schema: SchemaName,
     /// Newest first.
     pub transfers: Vec<Transfer>,
-    /// Give it as `cursor` for the older ones; null at the end.
+    /// Pass it as `cursor` for older transfers; null on the last page.
     pub next_cursor: Option<String>,
 }
 
@@ -284,16 +285,16 @@ pub struct TransferList {
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub struct TransferQuery {
-    /// Only those in this state.
+    /// Only transfers in this state.
     #[serde(default)]
     pub state: Option<TransferState>,
-    /// Only those with this peer.
+    /// Only transfers with this peer.
     #[serde(default)]
     pub peer: Option<String>,
     /// Page size, from 1 to 500; the default is 50.
     #[serde(default)]
     pub limit: Option<u16>,
-    /// `next_cursor` of the page before.
+    /// `next_cursor` of the previous page.
     #[serde(default)]
     pub cursor: Option<String>,
 }

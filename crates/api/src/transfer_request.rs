@@ -1,4 +1,4 @@
-//! What is asked of a transfer: paths, options, what is left out, and what may be changed while it runs.
+//! Transfer requests: paths, options, filters, and changes to a running transfer.
 use std::ops::Not;
 
 use dwcp_abi::wire::{PatternError, PatternText};
@@ -7,12 +7,12 @@ use utoipa::ToSchema;
 
 use crate::PathText;
 
-/// Most sources of one transfer.
+/// Maximum number of sources in one transfer.
 pub const SOURCES_MAX: usize = 256;
-/// In place of a local path: a program brings the bytes, or takes them ([`crate::client::Client::bring`]).
+/// Replaces a local path if the calling process supplies or consumes the data ([`crate::client::Client::bring`]).
 pub const STREAM_PATH: &str = "-";
 
-/// Which way the data goes.
+/// Direction of a transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Direction {
@@ -23,7 +23,7 @@ pub enum Direction {
 }
 
 impl Direction {
-    /// The JSON text.
+    /// The name used in JSON.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -33,18 +33,19 @@ impl Direction {
     }
 }
 
-/// Body of `POST /api/v1/dwcp/transfers`; answered by 201, `Location` and the `Transfer`.
+/// Body of `POST /api/v1/dwcp/transfers`. The response is 201 with `Location` and the `Transfer`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TransferRequest {
-    /// Which way.
+    /// Whether this node sends or fetches.
     pub direction: Direction,
     /// Name of the peer.
     pub peer: String,
-    /// 1 to 256 paths: absolute local ones to send; of the peer (absolute or `export/below`) to fetch. `-` alone
-    /// sends a stream that a program of this host brings.
+    /// 1 to 256 paths: absolute local paths to send, or paths at the peer (absolute or `export/below`) to fetch. `-`
+    /// alone sends a stream that a program on this host supplies.
     pub sources: Vec<PathText>,
-    /// Where they go: of the peer to send, an absolute local one to fetch. `-` gives one fetched file to a program of this host.
+    /// A path at the peer to send to, or an absolute local path to fetch into. `-` passes one fetched file to a program
+    /// on this host.
     pub destination: PathText,
     /// Options.
     #[serde(default)]
@@ -52,14 +53,14 @@ pub struct TransferRequest {
 }
 
 impl TransferRequest {
-    /// Whether a program is at one of its ends.
+    /// Whether the local side is a stream.
     #[must_use]
     pub fn is_stream(&self) -> bool {
         is_stream(self.direction, &self.sources, &self.destination)
     }
 }
 
-/// Whether a transfer with these paths has a program at one of its ends.
+/// Whether the local side of a transfer with these paths is a stream.
 #[must_use]
 pub fn is_stream(direction: Direction, sources: &[PathText], destination: &PathText) -> bool {
     let stands_for_one = |path: &PathText| path.as_bytes() == STREAM_PATH.as_bytes();
@@ -69,73 +70,73 @@ pub fn is_stream(direction: Direction, sources: &[PathText], destination: &PathT
     }
 }
 
-/// What a transfer may differ in.
+/// Options of a transfer.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct TransferOptions {
-    /// Lanes wanted, 1 to 1024; 0 = as configured.
+    /// Number of lanes, 1 to 1024; 0 uses the configured number.
     pub streams: u16,
-    /// The receiver keeps files whose size and time are equal already.
+    /// Skip files whose size and modification time match at the receiver.
     pub skip_unchanged: bool,
-    /// The receiver keeps files whose content is equal already, whatever their time is.
+    /// Skip files whose content matches at the receiver, regardless of modification time.
     #[serde(skip_serializing_if = "Not::not")]
     pub checksum: bool,
-    /// What the source does not have is deleted inside the directories that were sent, once everything else is there, and
-    /// only if nothing failed. Names that are left out stay.
+    /// Delete entries of the transferred directories that the source does not have. This happens after everything has
+    /// arrived, and only if nothing failed. Excluded names are kept.
     #[serde(skip_serializing_if = "Not::not")]
     pub delete: bool,
-    /// Nothing is written, deleted or sent; `changes` says what would be.
+    /// Write, delete and send nothing; `changes` reports what would change.
     #[serde(skip_serializing_if = "Not::not")]
     pub dry_run: bool,
-    /// Files with several names have them at the receiver, too.
+    /// Preserve hard links.
     #[serde(skip_serializing_if = "Not::not")]
     pub hard_links: bool,
-    /// Extended attributes: `user.*`, and `security.capability` and `trusted.*` if the receiver permits them.
+    /// Preserve extended attributes: `user.*`, and `security.capability` and `trusted.*` if the receiver permits them.
     #[serde(skip_serializing_if = "Not::not")]
     pub xattrs: bool,
-    /// POSIX access control lists; users and groups in them by number.
+    /// Preserve POSIX access control lists. Their users and groups are mapped by number.
     #[serde(skip_serializing_if = "Not::not")]
     pub acls: bool,
-    /// Owners, and set-user-ID and set-group-ID bits, where the receiver may.
+    /// Preserve owners and the set-user-ID and set-group-ID bits, if the receiver is permitted to.
     #[serde(skip_serializing_if = "Not::not")]
     pub owner: bool,
-    /// Groups, where the receiver may.
+    /// Preserve groups, if the receiver is permitted to.
     #[serde(skip_serializing_if = "Not::not")]
     pub group: bool,
-    /// Owners and groups by number; else by name, where both ends know it.
+    /// Map owners and groups by number. Otherwise they are mapped by name if both sides know the name.
     #[serde(skip_serializing_if = "Not::not")]
     pub numeric_ids: bool,
-    /// Devices are made as nodes, where the receiver may.
+    /// Recreate device files, if the receiver is permitted to.
     #[serde(skip_serializing_if = "Not::not")]
     pub devices: bool,
-    /// Named pipes and sockets are made as nodes.
+    /// Recreate named pipes and sockets.
     #[serde(skip_serializing_if = "Not::not")]
     pub specials: bool,
-    /// Of a file system that is mounted inside a source there is an empty directory, and nothing is sent of it.
+    /// Do not cross file system boundaries; mount points arrive as empty directories.
     #[serde(skip_serializing_if = "Not::not")]
     pub one_file_system: bool,
-    /// What it gets of the lanes beside other transfers with the same peer.
+    /// Priority relative to other transfers with the same peer.
     #[serde(skip_serializing_if = "Priority::is_normal")]
     pub priority: Priority,
-    /// Its own most, in bits per second such as `10Mbps`, or a timetable as of `transport.bandwidth_limit`; empty = none. The
-    /// limits of node and peer hold as well.
+    /// Rate limit in bits per second, such as `10Mbps`, or a schedule as in `transport.bandwidth_limit`. Empty means
+    /// none. The limits of the node and the peer also apply.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub bandwidth_limit: String,
-    /// What is left out: the first rule whose pattern matches a name decides, and a name that none matches is sent.
+    /// Filter rules. The first rule that matches a name decides, and a name that matches none is sent.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub filters: Vec<Filter>,
 }
 
-/// What a transfer gets of the lanes that it shares with others: four times as much as one of the priority below.
+/// A transfer's weight on shared lanes. Each level gets four times the share of the level below.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Priority {
-    /// More than others.
+    /// Four times the share of `normal`.
     High,
-    /// As most have it.
+    /// The default.
     #[default]
     Normal,
-    /// What others leave, and a little.
+    /// A quarter of the share of `normal`, and any unused capacity.
     Low,
 }
 
@@ -143,7 +144,7 @@ impl Priority {
     /// Every priority, the highest first.
     pub const ALL: [Self; 3] = [Self::High, Self::Normal, Self::Low];
 
-    /// The JSON text.
+    /// The name used in JSON.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -159,7 +160,7 @@ impl Priority {
     }
 }
 
-/// Body of `PATCH /api/v1/dwcp/transfers/{id}`: what is left out stays as it is.
+/// Body of `PATCH /api/v1/dwcp/transfers/{id}`. Omitted fields are unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct TransferChange {
@@ -171,19 +172,19 @@ pub struct TransferChange {
     pub bandwidth_limit: Option<String>,
 }
 
-/// One rule of what is left out. Patterns are those of rsync: `*`, `**`, `?`, `[…]`, a `/` at the start for the root of what
-/// is sent, a `/` at the end for directories only.
+/// A filter rule with an rsync pattern: `*`, `**`, `?`, `[…]`. A leading `/` anchors it at the transfer root, and a
+/// trailing `/` matches only directories.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Filter {
-    /// What matches is sent.
+    /// Matching entries are sent.
     Include(PathText),
-    /// What matches is not sent, nor is anything inside of it.
+    /// Matching entries and their contents are not sent.
     Exclude(PathText),
 }
 
 impl Filter {
-    /// What names are matched against.
+    /// The rule's pattern.
     #[must_use]
     pub fn pattern(&self) -> &PathText {
         match self {
@@ -191,10 +192,10 @@ impl Filter {
         }
     }
 
-    /// Demands a pattern that can be used: whoever takes one from a person refuses it here, not the job later.
+    /// Validates the pattern, so that bad input is rejected before a job is created.
     ///
     /// # Errors
-    /// Names the pattern and says what is wrong with it.
+    /// The pattern and the reason why it is invalid.
     pub fn check(&self) -> Result<(), PatternRefused> {
         let pattern = self.pattern();
         PatternText::parse(pattern.as_bytes())
@@ -207,9 +208,9 @@ impl Filter {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the pattern '{pattern}' cannot be used: {reason}")]
 pub struct PatternRefused {
-    /// Which.
+    /// The pattern.
     pub pattern: PathText,
-    /// Why.
+    /// Why it is invalid.
     pub reason: PatternError,
 }
 

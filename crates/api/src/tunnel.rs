@@ -1,4 +1,4 @@
-//! Tunnels: listeners of this node whose connections a peer connects to its targets.
+//! Tunnels: local listeners whose connections a peer forwards to a target.
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -7,18 +7,18 @@ use crate::{SchemaName, Timestamp};
 
 documents!(TunnelList = "dwcp.tunnels/1", TunnelAnswer = "dwcp.tunnel/1");
 
-/// Answer of `GET /api/v1/dwcp/tunnels`.
+/// Response of `GET /api/v1/dwcp/tunnels`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TunnelList {
     /// `dwcp.tunnels/1`.
     pub schema: SchemaName,
-    /// By address.
+    /// Sorted by address.
     pub tunnels: Vec<TunnelFigures>,
-    /// Tunnelled connections with each peer, from either end; only peers that had any.
+    /// Tunnel connections in both directions, for each peer that has had any.
     pub peers: Vec<TunnelPeer>,
 }
 
-/// Answer of `POST /api/v1/dwcp/tunnels`.
+/// Response of `POST /api/v1/dwcp/tunnels`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TunnelAnswer {
     /// `dwcp.tunnel/1`.
@@ -32,7 +32,7 @@ pub struct TunnelAnswer {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TunnelRequest {
-    /// Where to listen: a port (then at 127.0.0.1), or `address:port`.
+    /// Listen address: a port on 127.0.0.1, or `address:port`.
     pub listen: String,
     /// Name of the peer.
     pub peer: String,
@@ -45,37 +45,37 @@ pub struct TunnelRequest {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct TunnelQuery {
-    /// Where the tunnel listens, as when it was added.
+    /// Listen address of the tunnel, as given when it was added.
     pub listen: String,
 }
 
-/// One tunnel. Totals since the dataplane started or the tunnel came.
+/// One tunnel. Totals are since the dataplane started or the tunnel was added.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TunnelFigures {
     /// `address:port`.
     pub listen: String,
-    /// Name of the peer that connects the target.
+    /// Name of the peer that connects to the target.
     pub peer: String,
     /// `host:port`, as seen from the peer.
     pub target: String,
-    /// Where it was ordered.
+    /// How the tunnel was created.
     pub origin: TunnelOrigin,
     /// Whether it listens.
     pub state: TunnelState,
     /// Why it does not listen, or why the last connection was refused.
     pub last_error: Option<String>,
-    /// When that was: others may have been connected since. Null = not known.
+    /// Time of that error; later connections may have succeeded. Null if unknown.
     #[serde(default)]
     pub last_error_at: Option<Timestamp>,
-    /// Connections that stand.
+    /// Open connections.
     pub connections: u32,
-    /// Connections that were begun.
+    /// Total connections started.
     pub connections_total: u64,
-    /// Of those, not connected to the target.
+    /// Connections that did not reach the target.
     pub refused_total: u64,
-    /// Bytes to the target.
+    /// Bytes sent to the target.
     pub bytes_sent: u64,
-    /// Bytes from it.
+    /// Bytes received from the target.
     pub bytes_received: u64,
 }
 
@@ -84,20 +84,20 @@ pub struct TunnelFigures {
 pub struct TunnelPeer {
     /// Its name.
     pub peer: String,
-    /// Lanes for tunnels that stand.
+    /// Established tunnel lanes.
     pub lanes: u16,
-    /// Lanes lost while connections stood; the connections went on.
+    /// Lanes lost while connections were open. The connections survived.
     pub lanes_lost: u64,
     /// Round-trip time of a tunnel's lane in microseconds; null = not measured.
     pub rtt_us: Option<u32>,
-    /// Connections of programs here to targets at the peer that stand, also of tunnels that were removed.
+    /// Open connections from local clients to targets at the peer, including those of removed tunnels.
     #[serde(default)]
     pub begun_connections: u32,
-    /// Connections of the peer to targets here that stand.
+    /// Open connections from the peer to local targets.
     pub accepted_connections: u32,
-    /// Connections that the peer asked for.
+    /// Total connections that the peer requested.
     pub accepted_total: u64,
-    /// Of those, refused: not in `tunnels.allow`, or the target did not answer.
+    /// Requests refused because the target is not in `tunnels.allow` or did not answer.
     pub refused_total: u64,
     /// Bytes from targets here to the peer.
     pub bytes_sent: u64,
@@ -105,7 +105,7 @@ pub struct TunnelPeer {
     pub bytes_received: u64,
 }
 
-/// Where a tunnel was ordered.
+/// How a tunnel was created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum TunnelOrigin {
@@ -121,15 +121,15 @@ pub enum TunnelOrigin {
 pub enum TunnelState {
     /// It does.
     Listening,
-    /// It does not, and is tried again every few seconds; `last_error` says why.
+    /// The tunnel is listening.
     Failed,
-    /// The dataplane has not said yet, or there is none; or it may not listen by the configuration, and `last_error`
-    /// says why.
+    /// Listening failed and is retried every few seconds; `last_error` gives the reason.
     Waiting,
 }
 
 impl TunnelState {
-    /// The JSON text.
+    /// The dataplane is absent or has not reported yet; or the configuration forbids listening, and `last_error` gives
+    /// the reason.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -141,7 +141,7 @@ impl TunnelState {
 }
 
 impl TunnelOrigin {
-    /// The JSON text.
+    /// The name used in JSON.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {

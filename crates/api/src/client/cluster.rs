@@ -1,4 +1,4 @@
-//! Requests about clusters. Part of the client.
+//! Client requests for clusters.
 use hyper::{Method, StatusCode};
 
 use super::{Client, ClientError, percent_encode, to_json};
@@ -7,7 +7,7 @@ use crate::{
     ConsensusChange, ConsensusStatus, ConsensusSuspects, Problem, paths,
 };
 
-/// The one group that there is.
+/// The only consensus group.
 const GROUP: &str = "cluster";
 
 impl Client {
@@ -43,7 +43,7 @@ impl Client {
         self.change(Method::POST, paths::CLUSTER_MEMBERS, Some(to_json(request)?), StatusCode::CREATED).await
     }
 
-    /// `DELETE /api/v1/dwcp/cluster/members`: another member.
+    /// `DELETE /api/v1/dwcp/cluster/members`: removes another member.
     ///
     /// # Errors
     /// Any [`ClientError`].
@@ -52,7 +52,7 @@ impl Client {
         self.change(Method::DELETE, &path, None, StatusCode::OK).await
     }
 
-    /// `DELETE /api/v1/dwcp/cluster/members`: this node. The answer says where it was.
+    /// `DELETE /api/v1/dwcp/cluster/members`: removes this node, and returns the previous membership.
     ///
     /// # Errors
     /// Any [`ClientError`].
@@ -60,7 +60,7 @@ impl Client {
         self.change(Method::DELETE, paths::CLUSTER_MEMBERS, None, StatusCode::OK).await
     }
 
-    /// `DELETE /api/v1/dwcp/cluster/members?force=true`: this node, without asking the others.
+    /// `DELETE /api/v1/dwcp/cluster/members?force=true`: removes this node without consensus.
     ///
     /// # Errors
     /// Any [`ClientError`].

@@ -1,4 +1,4 @@
-//! One HTTP/1.1 exchange: connect, send, read a bounded answer.
+//! One HTTP/1.1 exchange: connect, send a request, and read a response of bounded size.
 use std::time::Duration;
 
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
@@ -14,7 +14,7 @@ use tokio::net::{TcpStream, UnixStream};
 use super::{ClientError, Endpoint, Login, from_json};
 use crate::Problem;
 
-/// Connects, sends one request with or without JSON, and waits for the head of its answer.
+/// Connects, sends one request with an optional JSON body, and waits for the response head.
 pub(super) async fn open(
     endpoint: &Endpoint,
     method: Method,
@@ -24,8 +24,8 @@ pub(super) async fn open(
     open_as(endpoint, method, path, "application/json", body).await
 }
 
-/// As [`open`], for a caller who gives up after `timeout`: the daemon hears of it (RFC 7240 section 4.3), and says
-/// before that why it has no better answer. What is ordered under a key is ordered once, however often it is said.
+/// Like [`open`], but sends the caller's `timeout` (RFC 7240 section 4.3), so that the daemon can explain a delay
+/// before it expires. A request with an idempotency `key` takes effect only once, however often it is sent.
 pub(super) async fn open_within(
     endpoint: &Endpoint,
     timeout: Duration,
@@ -36,12 +36,12 @@ pub(super) async fn open_within(
 ) -> Result<Response<Incoming>, ClientError> {
     let mut request = request(endpoint, method, path, "application/json", body)?;
     if let Some(key) = key {
-        // What it may not be made of, the daemon says.
+        // The daemon validates the key's characters.
         let key =
             HeaderValue::from_bytes(key.as_bytes()).map_err(|error| ClientError::Address(error.into()))?;
         request.headers_mut().insert("idempotency-key", key);
     }
-    // The answer needs some of the time for its way.
+    // Leave time for the response to arrive.
     let seconds = timeout.as_secs().saturating_sub(1);
     if seconds > 0 {
         let wait = HeaderValue::try_from(format!("wait={seconds}"));
@@ -51,7 +51,7 @@ pub(super) async fn open_within(
     send_to(endpoint, request).await
 }
 
-/// As [`open`], with a body of another type.
+/// Like [`open`], with a body of another content type.
 pub(super) async fn open_as(
     endpoint: &Endpoint,
     method: Method,
@@ -82,7 +82,7 @@ async fn send_to(
     }
 }
 
-/// A whole answer in memory.
+/// A complete response in memory.
 #[derive(Debug)]
 pub(super) struct Reply {
     status: StatusCode,
@@ -107,7 +107,7 @@ impl Reply {
         Ok(Self { status, body })
     }
 
-    /// The body as JSON, where the status is one of `expected`.
+    /// Parses the body as JSON if the status is one of `expected`.
     pub(super) fn parse_with<T: DeserializeOwned>(self, expected: &[StatusCode]) -> Result<T, ClientError> {
         if !expected.contains(&self.status) {
             return Err(self.into_error());
@@ -115,7 +115,7 @@ impl Reply {
         from_json(&self.body)
     }
 
-    /// The body as text, where the status is 200.
+    /// Returns the body as text if the status is 200.
     pub(super) fn text(self) -> Result<String, ClientError> {
         if self.status != StatusCode::OK {
             return Err(self.into_error());
@@ -159,8 +159,8 @@ where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(ClientError::Lost)?;
-    // The task ends with the connection: at the end of the answer, or when its body is dropped. What goes wrong
-    // there reaches the caller through the request or the body.
+    // The task ends with the connection: after the response, or when its body is dropped. Its errors reach the caller
+    // through the request or the body.
     tokio::spawn(connection);
     sender.send_request(request).await.map_err(ClientError::Lost)
 }
@@ -173,5 +173,5 @@ fn connect_error(endpoint: &Endpoint, source: std::io::Error) -> ClientError {
     ClientError::Unreachable { endpoint, source }
 }
 
-/// Longest answer; the largest page of transfers with every failure listed stays below it in practice.
+/// Maximum response size. In practice the largest page of transfers fits, with every failure listed.
 const BODY_BYTES_MAX: usize = 64 * 1024 * 1024;

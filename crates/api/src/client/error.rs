@@ -1,60 +1,60 @@
-//! What can go wrong between a client and control, as far as a caller can act on it.
+//! Client errors, distinguished as far as a caller can act on them.
 use std::io;
 
 use super::Endpoint;
 use crate::{Problem, Transfer};
 
-/// Why there is no answer, or none that helps.
+/// Why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// Nobody listens there.
+    /// The connection could not be established.
     #[error("cannot reach the daemon at {endpoint}: {source}")]
     Unreachable {
-        /// Where.
+        /// The daemon's endpoint.
         endpoint: Endpoint,
-        /// What the system said.
+        /// The system error.
         source: io::Error,
     },
-    /// The socket is there but this user may not use it.
+    /// The socket exists, but this user lacks permission to use it.
     #[error("no permission to use {endpoint}: {source}")]
     Permission {
-        /// Where.
+        /// The daemon's endpoint.
         endpoint: Endpoint,
-        /// What the system said.
+        /// The system error.
         source: io::Error,
     },
-    /// The node at the other end may be another one than is meant: nothing was said to it.
+    /// The server's certificate failed verification, so no request was sent.
     #[error("the certificate of {endpoint} is not accepted: {reason}; its fingerprint is {fingerprint}")]
     Certificate {
-        /// Where.
+        /// The daemon's endpoint.
         endpoint: Endpoint,
-        /// What is wrong with it.
+        /// Why it was rejected.
         reason: String,
         /// `sha256:` and 64 hexadecimal digits.
         fingerprint: String,
     },
-    /// What node or client are to be known by is of no use.
+    /// The trust anchor, credentials or host name are invalid.
     #[error("HTTPS is not possible: {0}")]
     Https(String),
-    /// No complete answer in time.
+    /// No complete response arrived in time.
     #[error("no answer from the daemon within {seconds} s")]
     Timeout {
-        /// How long was waited.
+        /// The timeout that expired.
         seconds: f64,
     },
-    /// It was there, went away in the middle of a transfer's reports, and is not back.
+    /// The daemon became unreachable while a transfer was followed, and did not come back.
     #[error("the daemon went away and did not come back within {seconds} s")]
     Gone {
-        /// How long was waited.
+        /// The timeout that expired.
         seconds: f64,
     },
-    /// The connection broke in the middle of a request or answer.
+    /// The connection broke during a request or response.
     #[error("the connection to the daemon was lost: {0}")]
     Lost(#[source] hyper::Error),
-    /// The daemon said no.
+    /// The daemon rejected the request.
     #[error("{0}")]
     Refused(Box<Problem>),
-    /// An answer that this version does not expect.
+    /// An HTTP status that this version does not expect.
     #[error(
         "the daemon answered with the unexpected status {status}: is it another version, or another program?"
     )]
@@ -62,47 +62,47 @@ pub enum ClientError {
         /// The HTTP status.
         status: u16,
     },
-    /// A body that does not fit its type.
-    #[error("the daemon's answer is not what this version expects: {0}")]
+    /// The body does not match the expected type.
+    #[error("the daemon's response is not what this version expects: {0}")]
     Decode(#[source] serde_json::Error),
-    /// A document of another type or version.
+    /// The response has a different schema name or version.
     #[error(
-        "the daemon's answer is a {found}, expected {expected}: command and daemon are of different versions"
+        "the daemon's response is a {found}, expected {expected}: command and daemon are of different versions"
     )]
     Schema {
-        /// What was expected.
+        /// The expected schema.
         expected: &'static str,
-        /// What came.
+        /// The schema received.
         found: String,
     },
-    /// An answer beyond its bound.
-    #[error("the daemon's answer is longer than {bytes_max} bytes")]
+    /// The response exceeds the size limit.
+    #[error("the daemon's response is longer than {bytes_max} bytes")]
     TooLong {
-        /// The bound.
+        /// The limit.
         bytes_max: usize,
     },
-    /// What was to take the answer did not.
-    #[error("the answer cannot be written: {0}")]
+    /// Writing the response to its target failed.
+    #[error("the response cannot be written: {0}")]
     Output(#[source] io::Error),
-    /// Not text.
-    #[error("the daemon's answer is not UTF-8")]
+    /// The response is not UTF-8.
+    #[error("the daemon's response is not UTF-8")]
     Utf8,
-    /// The address or path is not one that HTTP can carry.
+    /// The address or path is not valid in HTTP.
     #[error("not a usable address: {0}")]
     Address(#[source] hyper::http::Error),
-    /// A program's reader or writer failed, or it did not reach the dataplane.
+    /// The caller's reader or writer failed, or the dataplane could not be reached.
     #[error("the stream broke: {0}")]
     Stream(#[source] io::Error),
-    /// The dataplane's socket for streams is on the node itself.
-    #[error("streams go through a socket of the node itself: run this there, and without an address")]
+    /// Streams need the dataplane's Unix socket, so they work only on the node itself.
+    #[error("streams need the node's local socket: run this on the node, without an address")]
     NotLocal,
-    /// A transfer that was waited for has ended, and not well.
+    /// An awaited transfer finished unsuccessfully.
     #[error("transfer {} {}: {}", .0.id, .0.state.name(), .0.error.as_deref().unwrap_or("no reason was given"))]
     Ended(Box<Transfer>),
 }
 
 impl ClientError {
-    /// Whether a daemon that restarts can look like this.
+    /// Whether the error is transient, as during a restart of the daemon.
     #[must_use]
     pub fn is_passing(&self) -> bool {
         match self {

@@ -11,13 +11,13 @@ use crate::{EVENT_FINISHED, EVENT_PROGRESS, Transfer};
 /// One report of a transfer.
 #[derive(Debug, Clone, PartialEq)]
 pub enum TransferEvent {
-    /// On its way.
+    /// The transfer is in progress.
     Progress(Box<Transfer>),
-    /// Its end; nothing follows.
+    /// The transfer has finished; no event follows.
     Finished(Box<Transfer>),
 }
 
-/// The reports of one transfer, as they come.
+/// The stream of reports of one transfer.
 #[derive(Debug)]
 pub struct TransferEvents {
     body: Incoming,
@@ -25,7 +25,7 @@ pub struct TransferEvents {
 }
 
 impl TransferEvents {
-    /// A stream without any sign of life for so long counts as lost; control sends a comment every 15 s.
+    /// A stream that is idle for this long is considered lost. Control sends a comment every 15 s.
     pub const IDLE_MAX: Duration = Duration::from_secs(60);
 
     pub(super) fn new(body: Incoming) -> Self {
@@ -63,7 +63,7 @@ struct Message {
 }
 
 impl Message {
-    /// The report in it; `None` for events of a later version.
+    /// Parses the report; `None` for an event type of a later version.
     fn parse(self) -> Result<Option<TransferEvent>, ClientError> {
         if self.event == EVENT_PROGRESS.as_bytes() {
             return Ok(Some(TransferEvent::Progress(Box::new(check(from_json(&self.data)?)?))));
@@ -75,7 +75,7 @@ impl Message {
     }
 }
 
-/// Cuts bytes into messages.
+/// Splits a byte stream into messages.
 #[derive(Debug, Default)]
 struct Lines {
     line: Vec<u8>,
@@ -131,7 +131,7 @@ impl Lines {
     }
 }
 
-/// Longest message: a transfer with the most sources and failures, all of them as long as they may be, fits.
+/// Maximum message size. A transfer with the maximum number and length of sources and failures fits.
 const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 #[cfg(test)]

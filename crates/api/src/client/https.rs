@@ -1,5 +1,4 @@
-//! HTTPS to a node on another host: by what the client knows the node, and the node the client. A node that is not
-//! known is told nothing.
+//! HTTPS to a remote node: server verification and client authentication. Nothing is sent to an unverified server.
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
@@ -23,31 +22,31 @@ use super::{ClientError, Endpoint};
 pub struct Https {
     /// `host:port`.
     pub authority: String,
-    /// Without it no node is known: the error says which certificate was shown.
+    /// If `None`, no server is accepted, and the error reports the certificate that it presented.
     pub trust: Option<Trust>,
-    /// Without it the client is a stranger.
+    /// If `None`, the client is unauthenticated.
     pub login: Option<Login>,
 }
 
-/// By what a node's certificate is known.
+/// How a node's certificate is verified.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Trust {
-    /// Its SHA-256, whatever host it is for.
+    /// By its SHA-256 fingerprint, regardless of host name.
     Fingerprint([u8; 32]),
-    /// Certificates in PEM, one of which has signed it, or is it. It has to be for the host that is asked.
+    /// By PEM certificates, one of which must be its signer or the certificate itself. The host name must match.
     Signers(Vec<u8>),
 }
 
-/// By what a node knows the client.
+/// How the client authenticates.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub enum Login {
     /// An API key or a token.
     Bearer(String),
-    /// A certificate, those between it and its authority, and its key, in PEM.
+    /// A certificate, its intermediates and its private key, in PEM.
     Certificate(Vec<u8>),
 }
 
-/// Secrets are in no log.
+/// Omits the secrets, so that they never reach a log.
 impl fmt::Debug for Login {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -58,7 +57,7 @@ impl fmt::Debug for Login {
 }
 
 impl Https {
-    /// Makes sure that the node at the other end is the one that is meant.
+    /// Performs the TLS handshake and verifies the server.
     pub(super) async fn secure(&self, stream: TcpStream) -> Result<TlsStream<TcpStream>, ClientError> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = Arc::new(Verifier {
@@ -70,7 +69,7 @@ impl Https {
         let host = self.authority.rsplit_once(':').map_or(self.authority.as_str(), |(host, _)| host);
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let connecting = TlsConnector::from(Arc::new(config))
-            .connect(ServerName::try_from(host).map_err(unusable("the host's name"))?, stream);
+            .connect(ServerName::try_from(host).map_err(unusable("the host name"))?, stream);
         connecting.await.map_err(|source| {
             let endpoint = Endpoint::Https(Box::new(self.clone()));
             match verifier.refused.get().cloned() {
@@ -102,10 +101,10 @@ fn unusable<E: fmt::Display>(what: &'static str) -> impl FnOnce(E) -> ClientErro
     move |error| ClientError::Https(format!("{what}: {error}"))
 }
 
-/// Which certificates of nodes are accepted.
+/// The server certificates that are accepted.
 #[derive(Debug)]
 enum Known {
-    Nobody,
+    Nothing,
     One([u8; 32]),
     Signed(Arc<WebPkiServerVerifier>),
 }
@@ -113,26 +112,26 @@ enum Known {
 impl Known {
     fn by(trust: Option<&Trust>, provider: &Arc<CryptoProvider>) -> Result<Self, ClientError> {
         let pem = match trust {
-            None => return Ok(Self::Nobody),
+            None => return Ok(Self::Nothing),
             Some(Trust::Fingerprint(fingerprint)) => return Ok(Self::One(*fingerprint)),
             Some(Trust::Signers(pem)) => pem,
         };
         let mut roots = RootCertStore::empty();
         for certificate in CertificateDer::pem_slice_iter(pem) {
-            let certificate = certificate.map_err(unusable("the certificates that are trusted"))?;
-            roots.add(certificate).map_err(unusable("the certificates that are trusted"))?;
+            let certificate = certificate.map_err(unusable("the trusted certificates"))?;
+            roots.add(certificate).map_err(unusable("the trusted certificates"))?;
         }
         let builder = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider));
-        builder.build().map(Self::Signed).map_err(unusable("the certificates that are trusted"))
+        builder.build().map(Self::Signed).map_err(unusable("the trusted certificates"))
     }
 }
 
-/// Verifies the other end of one connection, and remembers whom it did not accept.
+/// Verifies the server of one connection, and records a rejected certificate.
 #[derive(Debug)]
 struct Verifier {
     known: Known,
     algorithms: WebPkiSupportedAlgorithms,
-    /// The fingerprint, and what is wrong.
+    /// Its fingerprint and the reason for rejecting it.
     refused: OnceLock<(String, String)>,
 }
 
@@ -148,14 +147,14 @@ impl ServerCertVerifier for Verifier {
         let digested = digest(&SHA256, end_entity);
         let shown: &[u8] = digested.as_ref();
         let reason = match &self.known {
-            Known::Nobody => "nothing is known of it yet".to_owned(),
+            Known::Nothing => "no trusted fingerprint or CA was given".to_owned(),
             Known::One(known) if shown == known => return Ok(ServerCertVerified::assertion()),
-            Known::One(_) => "it is not the one that is known".to_owned(),
+            Known::One(_) => "it does not match the trusted fingerprint".to_owned(),
             Known::Signed(signers) => {
                 match signers.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
                     Ok(verified) => return Ok(verified),
                     Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
-                        "none of those that are trusted has signed it".to_owned()
+                        "it is not signed by a trusted CA".to_owned()
                     }
                     Err(error) => error.to_string(),
                 }

@@ -1,5 +1,5 @@
-//! Typed client of control's HTTP interface, over a unix socket, plain TCP or TLS. One connection per request: the
-//! command lives for a moment, and a connection that follows a transfer must not hold up another request.
+//! Typed client for control's HTTP API, over a Unix socket, plain TCP or TLS. It opens one connection per request,
+//! because commands are short-lived and following a transfer must not block other requests.
 mod cluster;
 mod connection;
 mod error;
@@ -54,7 +54,7 @@ impl fmt::Display for Endpoint {
     }
 }
 
-/// A client of one control. Cheap to make: nothing is opened before the first request.
+/// A client for one control daemon. It is cheap to create, because it connects only when a request is made.
 #[derive(Debug, Clone)]
 pub struct Client {
     endpoint: Endpoint,
@@ -62,8 +62,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// How long a daemon that went away may take to come back: longer than the longest pause of the supervisor and a start
-    /// of control.
+    /// How long to wait for an unreachable daemon to come back. It exceeds the supervisor's longest restart delay plus
+    /// control's startup time.
     pub const RETURN_TIMEOUT: Duration = Duration::from_secs(30);
 
     /// A client of the control at `endpoint`; `timeout` bounds each whole request.
@@ -72,7 +72,7 @@ impl Client {
         Self { endpoint, timeout }
     }
 
-    /// Where it asks.
+    /// The endpoint that requests go to.
     #[must_use]
     pub fn endpoint(&self) -> &Endpoint {
         &self.endpoint
@@ -165,20 +165,20 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`]; after [`ClientError::Timeout`] or [`ClientError::Lost`] the transfer may exist.
     pub async fn create_transfer(&self, request: &TransferRequest) -> Result<Transfer, ClientError> {
-        self.order(request, None).await
+        self.submit(request, None).await
     }
 
-    /// The same for an order that may be given again: with an idempotency key that was used before, nothing is created,
-    /// and the first one's transfer comes back.
+    /// Like [`Self::create_transfer`], but safe to retry: if the idempotency key was used before, nothing is created
+    /// and the existing transfer is returned.
     ///
     /// # Errors
-    /// Those of [`Self::create_transfer`]; the way out of an uncertain one is the same call.
+    /// Those of [`Self::create_transfer`]. If the outcome is uncertain, repeat the call.
     pub async fn create_transfer_once(
         &self,
         request: &TransferRequest,
         key: &str,
     ) -> Result<Transfer, ClientError> {
-        self.order(request, Some(key)).await
+        self.submit(request, Some(key)).await
     }
 
     /// Creates a transfer with safeguards, under an idempotency key if one is given.
@@ -190,10 +190,10 @@ impl Client {
         request: &crate::SafeguardedRequest,
         key: Option<&str>,
     ) -> Result<Transfer, ClientError> {
-        self.order(request, key).await
+        self.submit(request, key).await
     }
 
-    async fn order(
+    async fn submit(
         &self,
         request: &impl serde::Serialize,
         key: Option<&str>,
@@ -203,7 +203,7 @@ impl Client {
         check(reply.parse_with(&[StatusCode::CREATED])?)
     }
 
-    /// `DELETE /api/v1/dwcp/transfers/{id}`: asks for the end; the state follows when the dataplane agrees.
+    /// `DELETE /api/v1/dwcp/transfers/{id}`: requests cancellation. The state changes once the dataplane confirms.
     ///
     /// # Errors
     /// Any [`ClientError`].
@@ -212,7 +212,7 @@ impl Client {
         check(reply.parse_with(&[StatusCode::ACCEPTED])?)
     }
 
-    /// `PATCH /api/v1/dwcp/transfers/{id}`: another priority or limit, while it runs.
+    /// `PATCH /api/v1/dwcp/transfers/{id}`: changes the priority or limit, even while it runs.
     ///
     /// # Errors
     /// Any [`ClientError`].
@@ -225,7 +225,7 @@ impl Client {
         check(reply.parse_with(&[StatusCode::ACCEPTED])?)
     }
 
-    /// `POST …/{id}/pause`: lets it rest; the state follows when the dataplane has ended the attempt.
+    /// `POST …/{id}/pause`: pauses it. The state changes once the dataplane has stopped the attempt.
     ///
     /// # Errors
     /// Any [`ClientError`].
@@ -234,7 +234,7 @@ impl Client {
         check(reply.parse_with(&[StatusCode::ACCEPTED])?)
     }
 
-    /// `POST …/{id}/resume`: lets it go on with what has arrived.
+    /// `POST …/{id}/resume`: resumes it, keeping the data already received.
     ///
     /// # Errors
     /// Any [`ClientError`].
@@ -243,7 +243,7 @@ impl Client {
         check(reply.parse_with(&[StatusCode::ACCEPTED])?)
     }
 
-    /// `GET …/{id}/events`: the transfer's states until its end.
+    /// `GET …/{id}/events`: streams the transfer's state until it finishes.
     ///
     /// # Errors
     /// Any [`ClientError`].
@@ -257,19 +257,19 @@ impl Client {
         Ok(TransferEvents::new(response.into_body()))
     }
 
-    /// The same through daemons that are started anew, which may take up to `return_timeout`.
+    /// Like [`Self::follow_transfer`], but reconnects for up to `return_timeout` if the daemon restarts.
     #[must_use]
     pub fn reports(&self, id: TransferId, return_timeout: Duration) -> Reports {
         Reports::new(self.clone(), id, return_timeout)
     }
 
-    /// Waits for a transfer's end, however long it takes, also while control is started anew: it may be away for
-    /// [`Self::RETURN_TIMEOUT`], from the beginning too.
+    /// Waits without a time limit for a transfer to finish. Control may be unreachable for up to
+    /// [`Self::RETURN_TIMEOUT`] at a time, including at the start.
     ///
     /// # Errors
-    /// [`ClientError::Ended`] where anything of it did not arrive, and any other; the transfer goes on then.
+    /// [`ClientError::Ended`] if any part of the transfer did not arrive. After any other error the transfer continues.
     pub async fn wait_for(&self, id: TransferId) -> Result<Transfer, ClientError> {
-        let mut reports = self.reports(id, Self::RETURN_TIMEOUT).of_one_away();
+        let mut reports = self.reports(id, Self::RETURN_TIMEOUT).tolerating_initial_outage();
         let transfer = loop {
             if let Some(TransferEvent::Finished(transfer)) = reports.next().await? {
                 break *transfer;
@@ -295,7 +295,7 @@ impl Client {
         self.exchange_under(None, method, path, body).await
     }
 
-    /// As [`Self::exchange`], under an idempotency key.
+    /// Like [`Self::exchange`], with an idempotency key.
     async fn exchange_under(
         &self,
         key: Option<&str>,
@@ -310,7 +310,7 @@ impl Client {
         self.within(work).await
     }
 
-    /// As [`Self::exchange`], for a body that is no JSON; not bounded in time.
+    /// Like [`Self::exchange`], for a body that is not JSON, and without a timeout.
     async fn send_bytes(
         &self,
         path: &str,
@@ -329,7 +329,7 @@ impl Client {
     }
 }
 
-/// Refuses a document of another type or version.
+/// Rejects a response with a different schema name or version.
 fn check<T: Document>(document: T) -> Result<T, ClientError> {
     let found = document.schema().as_str();
     if found == T::NAME {

@@ -1,4 +1,4 @@
-//! Requests about the node itself: breakers, configuration, draining, events. Part of the client.
+//! Client requests about the node itself: breakers, configuration, draining and events.
 use http_body_util::BodyExt;
 use hyper::{Method, StatusCode};
 
@@ -21,7 +21,7 @@ impl Client {
         self.document(paths::BREAKERS).await
     }
 
-    /// `POST /circuit-breaker/reset`: of one peer, or of all.
+    /// `POST /circuit-breaker/reset`: resets one peer's breaker, or all.
     ///
     /// # Errors
     /// Any [`ClientError`].
@@ -36,7 +36,7 @@ impl Client {
     /// `POST /api/v1/dwcp/peers/{name}/ping`: one round trip.
     ///
     /// # Errors
-    /// Any [`ClientError`]; that nobody answered is none.
+    /// Any [`ClientError`]. A peer that does not answer is not an error.
     pub async fn ping(&self, peer: &str) -> Result<PingAnswer, ClientError> {
         let path = paths::PING_PATTERN.replace("{name}", &percent_encode(peer));
         self.change(Method::POST, &path, None, StatusCode::OK).await
@@ -50,7 +50,7 @@ impl Client {
         self.document(paths::HDE_BASELINES).await
     }
 
-    /// `DELETE /api/v1/dwcp/hde/baselines?…`: what is left.
+    /// `DELETE /api/v1/dwcp/hde/baselines?…`: returns the remaining entries.
     ///
     /// # Errors
     /// Any [`ClientError`].
@@ -74,16 +74,16 @@ impl Client {
         self.document(paths::TUNNELS).await
     }
 
-    /// `POST /api/v1/dwcp/tunnels`: also where there is such a tunnel already.
+    /// `POST /api/v1/dwcp/tunnels`: succeeds even if the tunnel already exists.
     ///
     /// # Errors
-    /// Any [`ClientError`]; then none listens.
+    /// Any [`ClientError`]; the tunnel is then not listening.
     pub async fn add_tunnel(&self, request: &TunnelRequest) -> Result<TunnelAnswer, ClientError> {
         let reply = self.exchange(Method::POST, paths::TUNNELS, Some(to_json(request)?)).await?;
         check(reply.parse_with(&[StatusCode::CREATED, StatusCode::OK])?)
     }
 
-    /// `DELETE /api/v1/dwcp/tunnels?listen=…`: what is left.
+    /// `DELETE /api/v1/dwcp/tunnels?listen=…`: returns the remaining entries.
     ///
     /// # Errors
     /// Any [`ClientError`].
@@ -145,7 +145,7 @@ impl Client {
     /// `GET /api/v1/dwcp/debug/latency`.
     ///
     /// # Errors
-    /// Any [`ClientError`]; [`ClientError::Problem`] where there is no such peer.
+    /// Any [`ClientError`]; [`ClientError::Refused`] if the peer is unknown.
     pub async fn latency(&self, query: &LatencyQuery) -> Result<LatencyReport, ClientError> {
         let job = query.job.map(|job| format!("job={job}"));
         let peer = query.peer.as_ref().map(|peer| format!("peer={}", percent_encode(peer)));
@@ -178,7 +178,7 @@ impl Client {
         self.document(&format!("{}?origin=true", paths::CONFIG)).await
     }
 
-    /// `PATCH /api/v1/dwcp/config`: an object of keys; null takes back what was set.
+    /// `PATCH /api/v1/dwcp/config`: an object of keys; null unsets a key.
     ///
     /// # Errors
     /// Any [`ClientError`]; then nothing has changed.
@@ -191,7 +191,7 @@ impl Client {
         self.change(Method::PATCH, &path, Some(to_json(changes)?), StatusCode::OK).await
     }
 
-    /// `PUT` of an entry at [`paths::PEER_PATTERN`] or [`paths::EXPORT_PATTERN`]; `DELETE` where there is none.
+    /// `PUT` of an entry at [`paths::PEER_PATTERN`] or [`paths::EXPORT_PATTERN`]; `DELETE` if `entry` is `None`.
     ///
     /// # Errors
     /// Any [`ClientError`]; then nothing has changed.
@@ -223,7 +223,7 @@ impl Client {
         self.document(paths::DRAIN).await
     }
 
-    /// `POST /api/v1/dwcp/drain`: no new transfers from now on.
+    /// `POST /api/v1/dwcp/drain`: stops accepting transfers.
     ///
     /// # Errors
     /// Any [`ClientError`].
@@ -231,7 +231,7 @@ impl Client {
         self.change(Method::POST, paths::DRAIN, None, StatusCode::ACCEPTED).await
     }
 
-    /// `DELETE /api/v1/dwcp/drain`: transfers again.
+    /// `DELETE /api/v1/dwcp/drain`: accepts transfers again.
     ///
     /// # Errors
     /// Any [`ClientError`].
@@ -263,7 +263,7 @@ impl Client {
         self.document(paths::AUTH_KEYS).await
     }
 
-    /// `POST /api/v1/auth/keys`: the only answer that has the key.
+    /// `POST /api/v1/auth/keys`: the only response that contains the key.
     ///
     /// # Errors
     /// Any [`ClientError`].
@@ -304,10 +304,10 @@ impl Client {
         self.document(paths::AUTH_TOKEN_KEYS).await
     }
 
-    /// `POST /api/v1/auth/token-keys`: a new key; no token counts that was made before.
+    /// `POST /api/v1/auth/token-keys`: generates a new key and invalidates all tokens.
     ///
     /// # Errors
-    /// Any [`ClientError`]; then the former keys stay.
+    /// Any [`ClientError`]; the previous keys then remain valid.
     pub async fn rotate_token_keys(&self) -> Result<TokenKeyList, ClientError> {
         self.change(Method::POST, paths::AUTH_TOKEN_KEYS, None, StatusCode::OK).await
     }
@@ -324,10 +324,10 @@ impl Client {
         self.document(&format!("{}{query}", paths::AUDIT)).await
     }
 
-    /// `POST /api/v1/dwcp/backup`: the copy's bytes, written to `target` as they come. Not bounded in time.
+    /// `POST /api/v1/dwcp/backup`: streams the backup to `target`, without a timeout.
     ///
     /// # Errors
-    /// Any [`ClientError`]; [`ClientError::Output`] where `target` does not take them.
+    /// Any [`ClientError`]; [`ClientError::Output`] if writing to `target` fails.
     pub async fn back_up(&self, target: &mut impl std::io::Write) -> Result<u64, ClientError> {
         let response = connection::open(&self.endpoint, Method::POST, paths::BACKUP, None).await?;
         if response.status() != StatusCode::OK {
@@ -344,7 +344,7 @@ impl Client {
         Ok(total)
     }
 
-    /// `POST /api/v1/dwcp/restore`: the node takes the copy for its next start, or only judges it.
+    /// `POST /api/v1/dwcp/restore`: stages a backup for the next start, or only verifies it.
     ///
     /// # Errors
     /// Any [`ClientError`]; then nothing has changed.
@@ -354,7 +354,7 @@ impl Client {
         check(reply.parse_with(&[StatusCode::OK, StatusCode::ACCEPTED])?)
     }
 
-    /// A request that changes something, and its document.
+    /// Sends a modifying request and parses its response.
     pub(super) async fn change<T: Document>(
         &self,
         method: Method,

@@ -1,4 +1,4 @@
-//! A transfer's reports through daemons that go away and come back.
+//! Follows a transfer's reports across restarts of the daemon.
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -6,21 +6,21 @@ use tokio::time::Instant;
 use super::{Client, ClientError, TransferEvent, TransferEvents};
 use crate::TransferId;
 
-/// The reports of one transfer, whatever becomes of the control that gives them.
+/// The reports of one transfer, with automatic reconnection.
 #[derive(Debug)]
 pub struct Reports {
     client: Client,
     id: TransferId,
-    /// How long a daemon may be away.
+    /// How long the daemon may be unreachable.
     return_timeout: Duration,
     stream: Option<TransferEvents>,
     /// Set from the loss of a stream until the next report.
-    away: Option<Away>,
+    away: Option<Outage>,
 }
 
-/// Since when, and how long the next pause is.
+/// When the connection was lost, and the next retry delay.
 #[derive(Debug)]
-struct Away {
+struct Outage {
     since: Instant,
     pause: Duration,
 }
@@ -30,17 +30,17 @@ impl Reports {
         Self { client, id, return_timeout, stream: None, away: None }
     }
 
-    /// The same of a daemon that may be away already.
-    pub(super) fn of_one_away(self) -> Self {
-        // The first try waits for nothing.
-        Self { away: Some(Away { since: Instant::now(), pause: Duration::ZERO }), ..self }
+    /// Also retries the first connection, for a daemon that is already unreachable.
+    pub(super) fn tolerating_initial_outage(self) -> Self {
+        // The first attempt is immediate.
+        Self { away: Some(Outage { since: Instant::now(), pause: Duration::ZERO }), ..self }
     }
 
-    /// The next report; `None` where the daemon went away, once for each time: the next call looks for it. Dropping the
-    /// future begins its waits anew.
+    /// The next report, or `None` once for each lost connection; the next call then reconnects. Dropping the future
+    /// restarts its waits.
     ///
     /// # Errors
-    /// [`ClientError::Gone`] where it does not come back in time, and any other.
+    /// [`ClientError::Gone`] if the daemon does not come back in time, or any other [`ClientError`].
     pub async fn next(&mut self) -> Result<Option<TransferEvent>, ClientError> {
         loop {
             let Some(stream) = &mut self.stream else {
@@ -58,14 +58,14 @@ impl Reports {
             }
             self.stream = None;
             if self.away.is_none() {
-                self.away = Some(Away { since: Instant::now(), pause: PAUSE_MIN });
+                self.away = Some(Outage { since: Instant::now(), pause: PAUSE_MIN });
                 return Ok(None);
             }
         }
     }
 
-    /// One try. The pause before it grows until a report comes through, so that a daemon which answers and hangs up
-    /// is not asked without end.
+    /// Makes one connection attempt. The backoff grows until a report arrives, so that a daemon that accepts and then
+    /// hangs up is not retried in a tight loop.
     async fn connect(&mut self) -> Result<(), ClientError> {
         if let Some(away) = &mut self.away {
             if away.since.elapsed() >= self.return_timeout {

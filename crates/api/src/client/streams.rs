@@ -1,5 +1,6 @@
-//! Streams: a program brings the bytes of a transfer, or takes them. They go between the program and the dataplane, over a
-//! socket beside control's ([`dwcp_abi::link::StreamHello`] draws what is said), so this works on the node itself only.
+//! Streams: transfers whose data the calling process supplies or consumes. The data flows directly to or from the
+//! dataplane over a socket next to control's ([`dwcp_abi::link::StreamHello`] documents the protocol), so streams work
+//! only on the node itself.
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -11,37 +12,37 @@ use tokio::sync::oneshot;
 use super::{Client, ClientError, Endpoint};
 use crate::{Direction, PathText, STREAM_PATH, Transfer, TransferId, TransferOptions, TransferRequest};
 
-/// The program's part of a stream, which goes on beside whatever the caller does.
+/// The caller's side of a stream, which runs on a background thread.
 #[derive(Debug)]
 pub struct Streaming {
     ended: oneshot::Receiver<Result<u64, Broken>>,
 }
 
-/// Which end of a stream failed.
+/// Which side of a stream failed.
 #[derive(Debug)]
 enum Broken {
-    /// The program's reader or writer.
+    /// The caller's reader or writer.
     Program(io::Error),
-    /// The connection to the dataplane, which ends with the transfer: that says why.
+    /// The connection to the dataplane. It closes when the transfer ends, and the transfer reports the reason.
     Dataplane(io::Error),
 }
 
 impl Streaming {
-    /// Waits for its end: the bytes that went through. That a stream was brought does not say that it has arrived: the
-    /// transfer's own end does. One that was taken is complete.
+    /// Waits for the stream to end and returns its length. For a send, only the transfer's final state shows that the
+    /// data has arrived. For a fetch, success means that the data is complete.
     ///
     /// # Errors
-    /// The reader or writer failed, or the transfer did.
+    /// The reader, the writer or the transfer failed.
     pub async fn end(self) -> io::Result<u64> {
         match self.ended.await {
             Ok(Ok(bytes)) => Ok(bytes),
             Ok(Err(Broken::Program(error) | Broken::Dataplane(error))) => Err(error),
-            Err(_) => Err(io::Error::other("its thread was lost")),
+            Err(_) => Err(io::Error::other("the stream's thread ended without a result")),
         }
     }
 
-    /// What reader or writer had failed with before the transfer ended, which then ended for that. Does not wait: a reader
-    /// may be quiet for ever.
+    /// The error of the reader or writer, if that ended the transfer. This does not wait, because a reader may block
+    /// forever.
     #[must_use]
     pub fn failure(mut self) -> Option<io::Error> {
         match self.ended.try_recv() {
@@ -50,23 +51,22 @@ impl Streaming {
         }
     }
 
-    /// Why a transfer did not end well, of which `error` is known.
+    /// Prefers the reader's or writer's error to the transfer's `error`.
     fn reason(self, error: ClientError) -> ClientError {
         self.failure().map_or(error, ClientError::Stream)
     }
 }
 
 impl Client {
-    /// Sends what `reader` gives, to its end, as one file at the peer. It has its name there once all of it is durable; when
-    /// the reader fails, nothing of it remains. Where the transfer fails, the reader is let go after its next piece.
+    /// Sends all data from `reader` as one file to the peer. The file gets its final name only once it is durable. If
+    /// the reader fails, nothing is stored. If the transfer fails, the reader is dropped after its next read.
     ///
-    /// Who drops the future has only stopped waiting: reader and transfer go on, on a thread of their own. What is to be
-    /// given up is begun by [`Client::bring`], which tells the transfer's number, and ended by
-    /// [`Client::cancel_transfer`].
+    /// Dropping the future only stops the wait: the reader and the transfer continue on a separate thread. For a
+    /// cancellable stream, use [`Client::bring`], which returns the transfer's ID, and [`Client::cancel_transfer`].
     ///
     /// # Errors
-    /// [`ClientError::Stream`] when the reader failed, [`ClientError::Ended`] when the transfer did not end well, and any
-    /// other.
+    /// [`ClientError::Stream`] if the reader failed, [`ClientError::Ended`] if the transfer failed, or any other
+    /// [`ClientError`].
     pub async fn send_from(
         &self,
         reader: impl Read + Send + 'static,
@@ -78,13 +78,13 @@ impl Client {
         self.wait_for(transfer.id).await.map_err(|error| brought.reason(error))
     }
 
-    /// Gives one file of the peer to `writer`, and the writer back. Each part was verified before the writer gets it; that
-    /// all of it came is known when this returns. A future that is dropped leaves both going, as with
-    /// [`Client::send_from`].
+    /// Fetches one file from the peer into `writer`, and returns the writer. Each part is verified before it is
+    /// written, but the file is known to be complete only when this returns. Dropping the future leaves the stream
+    /// running, as with [`Client::send_from`].
     ///
     /// # Errors
-    /// [`ClientError::Stream`] when the writer failed, [`ClientError::Ended`] when the transfer did not end well, and any
-    /// other: what the writer got is not the whole then.
+    /// [`ClientError::Stream`] if the writer failed, [`ClientError::Ended`] if the transfer failed, or any other
+    /// [`ClientError`]. The written data is then incomplete.
     pub async fn fetch_into<W: Write + Send + 'static>(
         &self,
         mut writer: W,
@@ -95,7 +95,7 @@ impl Client {
         let (give, back) = oneshot::channel();
         let work = move |connection: &UnixStream| -> Result<u64, Broken> {
             let bytes = drain(connection, &mut writer)?;
-            // Whoever does not wait for the end does not want it back.
+            // A caller that stopped waiting does not need the writer.
             drop(give.send(writer));
             Ok(bytes)
         };
@@ -105,11 +105,13 @@ impl Client {
             Err(error) => return Err(taken.reason(error)),
         };
         taken.end().await.map_err(ClientError::Stream)?;
-        let writer = back.await.map_err(|_| ClientError::Stream(io::Error::other("its thread was lost")))?;
+        let writer = back.await.map_err(|_| {
+            ClientError::Stream(io::Error::other("the stream's thread ended without a result"))
+        })?;
         Ok((transfer, writer))
     }
 
-    /// Orders a transfer whose source is [`STREAM_PATH`], and brings its bytes on a thread of its own.
+    /// Creates a transfer whose source is [`STREAM_PATH`], and supplies its data on a separate thread.
     ///
     /// # Errors
     /// [`ClientError::NotLocal`], [`ClientError::Stream`], and those of [`Client::create_transfer`].
@@ -121,7 +123,7 @@ impl Client {
         self.stream(request, StreamWay::In, move |connection| feed(reader, connection)).await
     }
 
-    /// Orders a transfer whose destination is [`STREAM_PATH`], and takes its bytes on a thread of its own.
+    /// Creates a transfer whose destination is [`STREAM_PATH`], and consumes its data on a separate thread.
     ///
     /// # Errors
     /// [`ClientError::NotLocal`], [`ClientError::Stream`], and those of [`Client::create_transfer`].
@@ -145,7 +147,8 @@ impl Client {
         match start(&socket, transfer.id, way, work) {
             Ok(streaming) => Ok((transfer, streaming)),
             Err(error) => {
-                // It would wait in vain. Where this fails as well, the dataplane gives it up after a while.
+                // The transfer would wait for a stream that never comes. If cancelling fails too, the dataplane times
+                // it out.
                 drop(self.cancel_transfer(transfer.id).await);
                 Err(ClientError::Stream(error))
             }
@@ -153,7 +156,7 @@ impl Client {
     }
 }
 
-/// Meets the transfer at the dataplane.
+/// Connects to the dataplane and attaches to the transfer.
 fn start(
     socket: &Path,
     id: TransferId,
@@ -166,10 +169,10 @@ fn start(
     hello.encode(&mut bytes).map_err(|error| io::Error::other(error.to_string()))?;
     connection.write_all(&bytes)?;
     let (done, ended) = oneshot::channel();
-    // Not one of the runtime's: a reader may never return, and nobody must wait for it at the end of the process.
+    // Not a runtime thread: a reader may never return, and must not block the process from exiting.
     std::thread::Builder::new().name(format!("stream-{id}")).spawn(move || {
-        // Whoever does not wait for the end does not need it. It is said before the connection closes: a transfer that ends
-        // for it ends later.
+        // The caller may have stopped waiting. Send the result before closing the connection, so that it is available
+        // by the time the transfer fails.
         let _ = done.send(work(&connection));
         drop(connection);
     })?;
@@ -193,7 +196,7 @@ fn feed(mut reader: impl Read, mut connection: &UnixStream) -> Result<u64, Broke
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             other => other.map_err(Broken::Program)?,
         };
-        // A length of 0 says that this was all.
+        // A length of 0 marks the end of the data.
         buffer[..4].copy_from_slice(&(count as u32).to_le_bytes());
         connection.write_all(&buffer[..4 + count]).map_err(Broken::Dataplane)?;
         if count == 0 {
@@ -221,7 +224,7 @@ fn drain(mut connection: &UnixStream, mut writer: impl Write) -> Result<u64, Bro
     }
 }
 
-/// As much as a pipe holds when it is asked for more (pipe(7), `pipe-max-size`) takes a quarter of the calls.
+/// A quarter of the largest pipe buffer (pipe(7), `pipe-max-size`), which keeps the number of system calls low.
 const BUFFER_BYTES: usize = 256 * 1024;
 
 const _: () = assert!(BUFFER_BYTES <= STREAM_FRAME_BYTES_MAX && !STREAM_PATH.is_empty());

@@ -1,4 +1,4 @@
-//! The client against scripted HTTP/1.1 conversations on a unix socket. The daemon's own tests cover the other end.
+//! Tests the client against scripted HTTP/1.1 exchanges on a Unix socket. The daemon's own tests cover the server.
 mod streaming;
 
 use std::path::Path;
@@ -10,7 +10,7 @@ use tokio::net::UnixListener;
 use super::*;
 use crate::{Problem, TransferState};
 
-/// Answers one connection: reads a request's head, writes `answer`, hangs up. Gives the request back.
+/// Serves one connection: reads the request head, writes `answer` and closes. Returns the request.
 async fn serve_once(socket: &Path, answer: String) -> String {
     let listener = UnixListener::bind(socket).unwrap();
     let (mut stream, _) = listener.accept().await.unwrap();
@@ -59,7 +59,7 @@ async fn a_list_is_asked_for_with_its_query() {
         ask(answer("200 OK", "application/json", body), async |client| client.transfers(&query).await).await;
     let asked = "transfers?state=running&peer=k%C3%B6ln&limit=7&cursor=a%20b%26c HTTP/1.1\r\n";
     assert!(request.starts_with(&format!("GET /api/v1/dwcp/{asked}")), "{request}");
-    assert!(request.contains("\r\nprefer: wait=59\r\n"), "it says how long it waits: {request}");
+    assert!(request.contains("\r\nprefer: wait=59\r\n"), "the timeout is sent: {request}");
     assert_eq!(list.unwrap().next_cursor.as_deref(), Some("a b&c"));
 }
 
@@ -118,7 +118,7 @@ async fn silence_ends_in_a_timeout() {
 }
 
 #[tokio::test]
-async fn nobody_there_is_unreachable() {
+async fn a_missing_socket_is_unreachable() {
     let client = Client::new(Endpoint::Unix("/nonexistent/control.sock".into()), Duration::from_secs(5));
     assert!(matches!(client.status().await, Err(ClientError::Unreachable { .. })));
 }

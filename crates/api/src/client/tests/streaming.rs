@@ -1,5 +1,5 @@
-//! Streams and their transfers' ends, against a node that follows a script: one connection after the other, at control's
-//! socket and at the dataplane's.
+//! Tests streams and their outcomes against a scripted node, which serves one connection at a time on control's and the
+//! dataplane's sockets.
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ struct Node {
 }
 
 impl Node {
-    /// The next request, which must begin so.
+    /// Accepts the next request, which must start with `expected`.
     fn asked(&self, expected: &str) -> UnixStream {
         let (connection, _) = self.control.accept().unwrap();
         let request = read_request(&connection);
@@ -32,7 +32,7 @@ impl Node {
         self.asked("POST /api/v1/dwcp/transfers ").write_all(answer.as_bytes()).unwrap();
     }
 
-    /// Takes a transfer, and the program that is one of its ends.
+    /// Accepts a transfer and its stream connection.
     fn program(&self) -> UnixStream {
         self.accept_transfer();
         let (mut program, _) = self.streams.accept().unwrap();
@@ -49,12 +49,12 @@ impl Node {
 
     fn report_end(&self, state: &str, error: &str) {
         let event = format!("event: finished\ndata: {}\n\n", transfer(state, error));
-        // In one piece: whoever has heard the end hangs up.
+        // A single write, because the client hangs up as soon as it sees the final event.
         let chunk = format!("{:x}\r\n{event}\r\n", event.len());
         self.reports().write_all(chunk.as_bytes()).unwrap();
     }
 
-    /// Control dies, and is started anew.
+    /// Simulates a restart of control.
     fn restart_control(&mut self) {
         let socket = self.directory.join("s");
         std::fs::remove_file(&socket).unwrap();
@@ -62,7 +62,7 @@ impl Node {
     }
 }
 
-/// Its first line; the body is taken, too, as what nobody read would reset the connection.
+/// Returns the request line. The body is read too, because unread data would reset the connection.
 fn read_request(connection: &UnixStream) -> String {
     let mut reader = BufReader::new(connection);
     let (mut request, mut length) = (String::new(), 0_usize);
@@ -92,13 +92,13 @@ fn transfer(state: &str, error: &str) -> String {
     .replace('\n', "")
 }
 
-/// Asks a node that follows `script`.
+/// Runs a client call against a node that follows `script`.
 async fn ask<T>(script: impl FnOnce(Node) + Send + 'static, question: impl AsyncFnOnce(Client) -> T) -> T {
     let directory = std::env::temp_dir().join(format!("dwcp-api-{}-{}", std::process::id(), unique()));
     std::fs::create_dir(&directory).unwrap();
     let bind = |name: &str| UnixListener::bind(directory.join(name)).unwrap();
     let node = Node { directory: directory.clone(), control: bind("s"), streams: bind(STREAM_SOCKET) };
-    // Nobody waits for it: where the client does not follow the script, the test says so.
+    // The thread is not joined: if the client deviates from the script, the test's assertions fail.
     std::thread::spawn(move || script(node));
     let client = Client::new(Endpoint::Unix(directory.join("s")), Duration::from_secs(60));
     let result = question(client).await;
@@ -111,7 +111,7 @@ fn path() -> PathText {
 }
 
 #[tokio::test]
-async fn why_the_peer_refuses_is_said_whatever_the_reader_does() {
+async fn a_peer_refusal_is_reported_for_any_reader() {
     let (quiet, _other_end) = UnixStream::pair().unwrap();
     let readers: [Box<dyn Read + Send>; 2] = [Box::new(io::repeat(0)), Box::new(quiet)];
     for reader in readers {
@@ -144,7 +144,7 @@ impl Write for Full {
     }
 }
 
-/// Gives a program `bytes`, and fails when it hangs up.
+/// Sends `bytes` to the client, and fails the transfer when the client hangs up.
 fn fail_with_the_program(bytes: &'static [u8]) -> impl FnOnce(Node) + Send + 'static {
     move |node| {
         let mut program = node.program();
@@ -155,7 +155,7 @@ fn fail_with_the_program(bytes: &'static [u8]) -> impl FnOnce(Node) + Send + 'st
 }
 
 #[tokio::test]
-async fn what_reader_and_writer_failed_with_is_the_reason() {
+async fn reader_and_writer_errors_are_reported() {
     let script = fail_with_the_program(b"");
     let sent = ask(script, async |client| client.send_from(Full, "berlin", path()).await).await;
     assert!(matches!(&sent, Err(ClientError::Stream(error)) if error.to_string() == "no tape"), "{sent:?}");
@@ -166,7 +166,7 @@ async fn what_reader_and_writer_failed_with_is_the_reason() {
 }
 
 #[tokio::test]
-async fn a_control_that_is_started_anew_is_found_again() {
+async fn the_client_reconnects_after_a_control_restart() {
     let script = |mut node: Node| {
         let mut came = Vec::new();
         node.program().read_to_end(&mut came).unwrap();
@@ -181,7 +181,7 @@ async fn a_control_that_is_started_anew_is_found_again() {
 }
 
 #[tokio::test]
-async fn a_control_that_is_away_at_the_first_question_is_found_too() {
+async fn the_first_request_is_retried_too() {
     let script = |node: Node| {
         drop(node.asked("GET /api/v1/dwcp/transfers/7/events "));
         node.report_end("done", "");
@@ -191,7 +191,7 @@ async fn a_control_that_is_away_at_the_first_question_is_found_too() {
 }
 
 #[tokio::test]
-async fn what_was_fetched_is_written_when_that_is_said() {
+async fn fetch_returns_only_after_all_data_is_written() {
     let script = |node: Node| {
         let mut program = node.program();
         node.report_end("done", "");
@@ -204,7 +204,7 @@ async fn what_was_fetched_is_written_when_that_is_said() {
 
 #[tokio::test]
 async fn no_transfer_waits_for_a_program_that_cannot_come() {
-    // Nobody listens there, and nobody is asked.
+    // Nothing listens there, and no connection is attempted.
     let elsewhere = Client::new(Endpoint::Tcp("127.0.0.1:1".to_owned()), Duration::from_secs(60));
     let refused = elsewhere.send_from(io::empty(), "berlin", path()).await;
     assert!(matches!(refused, Err(ClientError::NotLocal)), "{refused:?}");
